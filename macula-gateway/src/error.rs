@@ -126,6 +126,9 @@ pub(crate) enum SignInError {
     /// Nobody can be checked: the users' file cannot be read, or too many others sign in at this moment.
     #[error("the gateway cannot check passwords at this moment: try again later")]
     Unavailable,
+    /// The sessions of the gateway's last run would miss what the client publishes.
+    #[error("the gateway is still restoring the subscriptions of its last run: try again later")]
+    Starting,
 }
 
 /// The policy does not allow a user to do something.

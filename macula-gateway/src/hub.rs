@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use macula::Node;
 use macula::config::Anonymous;
 use macula_http::Line;
 use macula_proto::{Events, report};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::{ANONYMOUS, Client, Clients, Newcomer, Proof};
@@ -18,6 +19,9 @@ use crate::offers::Offers;
 use crate::session::Sessions;
 use crate::throttle::Rate;
 use crate::users::Users;
+
+/// How long a client waits for the sessions of the gateway's last run. Many give up after 15 s.
+const RESTORED_WITHIN: Duration = Duration::from_secs(10);
 
 /// What all doors share.
 pub(crate) struct Hub {
@@ -62,7 +66,7 @@ impl Hub {
 
     /// Finds out who a client is.
     pub(crate) async fn sign_in(&self, login: Login<'_>) -> Result<Arc<Client>, SignInError> {
-        let client = self.identify(&login).await.and_then(|(user, proof)| self.admit(&login, &user, proof));
+        let client = self.admit(&login).await;
         match &client {
             // Each request may be a client of its own.
             Ok(client) if client.protocol == Protocol::Http => {}
@@ -88,13 +92,15 @@ impl Hub {
         client
     }
 
-    fn admit(&self, login: &Login<'_>, user: &str, proof: Proof) -> Result<Arc<Client>, SignInError> {
+    async fn admit(&self, login: &Login<'_>) -> Result<Arc<Client>, SignInError> {
+        timeout(RESTORED_WITHIN, self.sessions.restored()).await.map_err(|_| SignInError::Starting)?;
+        let (user, proof) = self.identify(login).await?;
         let new = Newcomer {
             id: login.client_id.into(),
             from: login.line.from,
             protocol: login.protocol,
             proof,
-            rights: self.users.rights(user),
+            rights: self.users.rights(&user),
             traffic: self.metrics.traffic(login.protocol),
             ended: self.stop.child_token(),
         };

@@ -87,7 +87,7 @@ impl Metrics {
             SignInError::Wrong => "wrong_password",
             SignInError::TooManyAttempts => "too_many_attempts",
             SignInError::Full => "full",
-            SignInError::Unavailable => "unavailable",
+            SignInError::Unavailable | SignInError::Starting => "unavailable",
         });
     }
 

@@ -4,7 +4,9 @@ use std::sync::Weak;
 use std::time::{Duration, SystemTime};
 
 use macula::authorization::Right;
-use macula::{Acknowledged, Name, Node, Payload, Publish, Published};
+use macula::{
+    Acknowledged, DirectoryError, Error, Name, Node, Payload, Publish, PublishError, Published, RetainError,
+};
 
 use crate::client::Client;
 use crate::error::Forbidden;
@@ -62,7 +64,31 @@ pub(crate) enum PublishFailure {
     Forbidden(#[from] Forbidden),
     /// The mesh does not take it: it breaks a limit, this node has no right to it, or the node stops.
     #[error(transparent)]
-    Mesh(#[from] macula::Error),
+    Mesh(#[from] Error),
+    /// It was sent to the subscribers that are known, and there may be others.
+    #[error("not all subscribers could be looked up, so some may lack the message")]
+    Unresolved,
+}
+
+impl PublishFailure {
+    /// Whether nothing is wrong with the message: it may be taken later, or at another gateway.
+    pub(crate) const fn is_temporary(&self) -> bool {
+        matches!(
+            self,
+            Self::Unresolved
+                | Self::Mesh(
+                    Error::NotJoined { .. }
+                        | Error::Closed
+                        | Error::Publish(PublishError::Closed)
+                        | Error::Retain(RetainError::Earlier(_) | RetainError::Publish(PublishError::Closed))
+                        | Error::Retain(RetainError::Directory {
+                            error: DirectoryError::Unreachable { .. },
+                            ..
+                        })
+                        | Error::Directory(DirectoryError::Unreachable { .. } | DirectoryError::Closed)
+                )
+        )
+    }
 }
 
 impl Hub {
@@ -106,8 +132,8 @@ pub(crate) async fn publish(
     Ok(match (quality, is_kept) {
         (Quality::AtMostOnce, false) => node.publish_with(publish).await?.into(),
         (Quality::AtMostOnce, true) => node.publish_retained(publish).await?.published.into(),
-        (_, false) => node.publish_acknowledged(publish, TAKEN_WITHIN).await?.into(),
-        (_, true) => node.publish_retained_acknowledged(publish, TAKEN_WITHIN).await?.into(),
+        (_, false) => node.publish_acknowledged(publish, TAKEN_WITHIN).await?.try_into()?,
+        (_, true) => node.publish_retained_acknowledged(publish, TAKEN_WITHIN).await?.try_into()?,
     })
 }
 
@@ -119,10 +145,27 @@ impl From<Published> for Reached {
     }
 }
 
-impl From<Acknowledged> for Reached {
-    fn from(acknowledged: Acknowledged) -> Self {
-        let Acknowledged { taken, missed, groups, unserved, .. } = acknowledged;
+impl TryFrom<Acknowledged> for Reached {
+    type Error = PublishFailure;
+
+    fn try_from(acknowledged: Acknowledged) -> Result<Self, PublishFailure> {
+        let Acknowledged { taken, missed, groups, unserved, unresolved, .. } = acknowledged;
+        if unresolved > 0 {
+            return Err(PublishFailure::Unresolved);
+        }
         let missed = missed.len() + unserved.len();
-        Self { takers: taken.len() + groups.len() + missed, missed }
+        Ok(Self { takers: taken.len() + groups.len() + missed, missed })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_look_up_does_not_mean_that_nobody_subscribes() {
+        assert_eq!(Reached::try_from(Acknowledged::default()).unwrap(), Reached::default());
+        let unsure = Reached::try_from(Acknowledged { unresolved: 1, ..Acknowledged::default() });
+        assert!(unsure.unwrap_err().is_temporary());
     }
 }

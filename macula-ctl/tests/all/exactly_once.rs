@@ -1,8 +1,8 @@
-//! Messages of QoS 2 come once, though their gateway is killed while they are under way.
+//! Messages of QoS 2 come once, though their gateway is killed while they are under way, or cannot take them yet.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read as _, Result, Write as _};
-use std::net::TcpStream;
+use std::io::{ErrorKind, Read as _, Result, Write as _};
+use std::net::{TcpStream, UdpSocket};
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
@@ -18,6 +18,9 @@ const REPEATED: u8 = 0x08;
 const PUBREC: u8 = 0x50;
 const PUBREL: u8 = 0x62;
 const PUBCOMP: u8 = 0x70;
+
+/// In a CONNACK: the client is to try again.
+const UNAVAILABLE: u8 = 3;
 
 /// A client of MQTT 3.1.1 that goes on with its session at the next gateway when it loses one.
 struct Client<'a> {
@@ -49,8 +52,8 @@ impl<'a> Client<'a> {
         Ok((head[0], body))
     }
 
-    fn subscribe(&mut self) {
-        self.send(0x82, b"\0\x01\0\x01t\x02").unwrap();
+    fn subscribe(&mut self, topic: &str) {
+        self.send(0x82, &[&[0, 1, 0, topic.len() as u8], topic.as_bytes(), &[2]].concat()).unwrap();
         assert_eq!(self.next().unwrap(), (0x90, vec![0, 1, 2]));
     }
 
@@ -133,6 +136,13 @@ impl<'a> Client<'a> {
     }
 }
 
+/// Publishes the numbers from 0 to `last`. Whatever comes twice comes before that one.
+fn publish_up_to(last: usize, user: &User, gateways: &[String]) {
+    let mut publisher = Client::connect(user, "p", gateways);
+    publisher.publish_all(0..last);
+    publisher.publish_all(last..last + 1);
+}
+
 /// Connects to the first gateway that answers.
 fn find(user: &User, id: &str, gateways: &[String]) -> TcpStream {
     let mut found = None;
@@ -151,6 +161,9 @@ fn hello(gateway: &str, id: &str) -> Result<(TcpStream, bool)> {
     stream.write_all(&[&[0x10, body.len() as u8], &body[..]].concat())?;
     let mut answer = [0; 4];
     stream.read_exact(&mut answer)?;
+    if answer[3] == UNAVAILABLE {
+        return Err(ErrorKind::ConnectionRefused.into());
+    }
     assert_eq!((answer[0], answer[3]), (0x20, 0), "it is let in");
     Ok((stream, answer[2] == 1))
 }
@@ -179,18 +192,13 @@ fn a_killed_gateway_leaves_no_message_twice_and_none_out() {
     }
     let mut program = user.stream(&["--node", "c", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
     let mut subscriber = Client::connect(&user, "s", &gateways[1..]);
-    subscriber.subscribe();
+    subscriber.subscribe("t");
     let mut next = || program.json()["payload"].as_str().unwrap().parse::<usize>().unwrap();
 
     let taken = AtomicUsize::new(0);
     thread::scope(|scope| {
         let subscribing = scope.spawn(|| subscriber.take_all(COUNT, &taken));
-        let publishing = scope.spawn(|| {
-            let mut publisher = Client::connect(&user, "p", &gateways);
-            publisher.publish_all(0..COUNT);
-            // Whatever comes twice comes before this one.
-            publisher.publish_all(COUNT..COUNT + 1);
-        });
+        let publishing = scope.spawn(|| publish_up_to(COUNT, &user, &gateways));
         let mut numbers: Vec<usize> = (0..100).map(|_| next()).collect();
         a.kill();
         while !numbers.contains(&COUNT) {
@@ -211,15 +219,11 @@ fn a_gateway_that_is_killed_with_both_clients_goes_on_where_it_was() {
     let mut node = start(&user, "a", &[]);
     let gateways = [mqtt(&user, "a")];
     let mut subscriber = Client::connect(&user, "s", &gateways);
-    subscriber.subscribe();
+    subscriber.subscribe("t");
     let taken = AtomicUsize::new(0);
     thread::scope(|scope| {
         let subscribing = scope.spawn(|| subscriber.take_all(COUNT, &taken));
-        let publishing = scope.spawn(|| {
-            let mut publisher = Client::connect(&user, "p", &gateways);
-            publisher.publish_all(0..COUNT);
-            publisher.publish_all(COUNT..COUNT + 1);
-        });
+        let publishing = scope.spawn(|| publish_up_to(COUNT, &user, &gateways));
         for killed_at in [100, 200, 300] {
             user.until("messages come", || taken.load(Relaxed) >= killed_at);
             node.kill();
@@ -228,4 +232,40 @@ fn a_gateway_that_is_killed_with_both_clients_goes_on_where_it_was() {
         publishing.join().unwrap();
         assert_eq!(subscribing.join().unwrap(), (0..=COUNT).collect::<Vec<_>>());
     });
+}
+
+#[test]
+fn a_restarted_gateway_confirms_nothing_before_its_sessions_subscribe_again() {
+    let user = User::new();
+    let node = start(&user, "a", &[]);
+    let gateways = [mqtt(&user, "a")];
+    let mut subscriber = Client::connect(&user, "s", &gateways);
+    // They are restored in the order of their names, a few at a time.
+    (0..500).for_each(|number| subscriber.subscribe(&format!("other{number}")));
+    subscriber.subscribe("t");
+    node.kill();
+    let _node = thread::scope(|scope| {
+        scope.spawn(|| publish_up_to(3, &user, &gateways));
+        start(&user, "a", &[("MACULA_GATEWAY_MQTT", &gateways[0])])
+    });
+    assert_eq!(subscriber.take_all(3, &AtomicUsize::new(0)), [0, 1, 2, 3]);
+}
+
+#[test]
+fn a_gateway_that_cannot_join_its_mesh_confirms_nothing_until_it_has() {
+    let user = User::new();
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let _a = start(&user, "a", &[("MACULA_BOOTSTRAP_SEEDS", &silent.local_addr().unwrap().to_string())]);
+    let gateways = [mqtt(&user, "a")];
+    let b = user.start("b", &[]);
+    let mut program = user.stream(&["--node", "b", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
+    let mut publisher = Client::connect(&user, "p", &gateways);
+    publisher.publish(0, 1, 7).unwrap();
+    assert_eq!(publisher.next().unwrap_err().kind(), ErrorKind::UnexpectedEof, "it ends without an answer");
+
+    user.json(&["--node", "a", "join", &b.addr()]);
+    publisher.go_on();
+    publisher.publish(REPEATED, 1, 7).unwrap();
+    assert_eq!(publisher.next().unwrap(), (PUBREC, vec![0, 1]));
+    assert_eq!(program.json()["payload"], "7");
 }

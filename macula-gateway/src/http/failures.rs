@@ -18,7 +18,7 @@ impl From<SignInError> for Failure {
                 (ErrorCode::Forbidden, StatusCode::UNAUTHORIZED)
             }
             SignInError::TooManyAttempts => (ErrorCode::Forbidden, StatusCode::TOO_MANY_REQUESTS),
-            SignInError::Full | SignInError::Unavailable => {
+            SignInError::Full | SignInError::Unavailable | SignInError::Starting => {
                 (ErrorCode::Overloaded, StatusCode::SERVICE_UNAVAILABLE)
             }
         };
@@ -39,6 +39,7 @@ impl From<PublishFailure> for Failure {
         match error {
             PublishFailure::Forbidden(error) => error.into(),
             PublishFailure::Mesh(error) => error.into(),
+            PublishFailure::Unresolved => Self::new(ErrorCode::Unreachable, error),
         }
     }
 }

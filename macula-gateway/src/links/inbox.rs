@@ -178,7 +178,7 @@ async fn publish(node: &Node, realm: Realm, topic: Name, passed: Passed) -> Resu
         (true, false) => node.publish_acknowledged(publish, TAKEN_WITHIN).await?,
         (true, true) => node.publish_retained_acknowledged(publish, TAKEN_WITHIN).await?,
     };
-    Ok(acknowledged.missed.is_empty() && acknowledged.unserved.is_empty())
+    Ok(acknowledged.missed.is_empty() && acknowledged.unserved.is_empty() && acknowledged.unresolved == 0)
 }
 
 /// Whether a value that the other mesh has is to be the topic's value here: there is none, or one that came by as many links or more.

@@ -155,6 +155,9 @@ impl Ports {
         }
         let opened = wanted.map(|addr| self.listen(door, addr)).transpose()?;
         self.close(door).await;
+        if opened.is_some() {
+            self.hub.sessions.expect_clients();
+        }
         self.open.lock().extend(opened);
         Ok(())
     }

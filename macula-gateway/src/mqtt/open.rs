@@ -113,6 +113,7 @@ async fn sign_in(
         SignInError::Unavailable => {
             Fault { reason: Reason::ServerUnavailable, why: "passwords cannot be checked" }
         }
+        SignInError::Starting => Fault { reason: Reason::ServerUnavailable, why: "the gateway is starting" },
     })?;
     Ok((opening, client))
 }

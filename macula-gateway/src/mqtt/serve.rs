@@ -62,6 +62,9 @@ pub(super) struct Served {
     calls: Option<Box<Calls>>,
     /// When the log last said that a message is refused.
     complained: Option<Instant>,
+    /// The mesh could not take a message for the time being. Neither that one nor a later one is answered, and the connection ends: only
+    /// then does a client send them again.
+    is_stalled: bool,
 }
 
 /// What became of a client's message.
@@ -71,6 +74,7 @@ struct Published {
     retained: Option<Name>,
     qos: Quality,
     packet_id: u16,
+    /// [`Reason::ServerBusy`]: the client is to send it again.
     reason: Reason,
     /// Why it is refused, for the log.
     why: Option<String>,
@@ -104,6 +108,7 @@ impl Served {
             released,
             calls: None,
             complained: None,
+            is_stalled: false,
         }
     }
 
@@ -132,6 +137,9 @@ impl Served {
         let mut silence = pin!(sleep_until(first.into()));
         loop {
             self.take_packets().await?;
+            if self.is_stalled {
+                return Err(Ended::Told(Reason::ServerBusy));
+            }
             // Without room, the client's messages stay in its session.
             let (has_room, may_read) = (self.link.has_room(), self.is_idle_enough());
             let mut deliveries = Vec::new();
@@ -164,7 +172,8 @@ impl Served {
     }
 
     fn is_idle_enough(&self) -> bool {
-        !self.throttle.is_paused()
+        !self.is_stalled
+            && !self.throttle.is_paused()
             && [self.work.len(), self.received.len(), self.released.len()].iter().all(|len| *len < WORK_MAX)
     }
 
@@ -330,7 +339,10 @@ impl Served {
         if let Some(topic) = retained {
             self.pace.published(&topic);
         }
-        self.machine.answer(qos, packet_id, reason, &mut self.link.out);
+        self.is_stalled |= reason == Reason::ServerBusy && qos != Quality::AtMostOnce;
+        if !self.is_stalled {
+            self.machine.answer(qos, packet_id, reason, &mut self.link.out);
+        }
     }
 
     /// Subscribes to all at the same time. The client gets nothing meanwhile: the answer has to come before the first message.
@@ -440,7 +452,8 @@ async fn publish(hub: &Hub, client: &Client, outgoing: Outgoing) -> (Reason, Opt
             let reason = match &error {
                 PublishFailure::Forbidden(_) => Reason::NotAuthorized,
                 PublishFailure::Mesh(error) if is_forbidden(error) => Reason::NotAuthorized,
-                PublishFailure::Mesh(_) => Reason::Unspecified,
+                _ if error.is_temporary() => Reason::ServerBusy,
+                PublishFailure::Mesh(_) | PublishFailure::Unresolved => Reason::Unspecified,
             };
             (reason, Some(error.to_string()))
         }
@@ -451,7 +464,9 @@ async fn publish(hub: &Hub, client: &Client, outgoing: Outgoing) -> (Reason, Opt
 async fn settle(exchange: &Exchange, reason: Reason, session: &Weak<Session>, attached: &Weak<Attached>) {
     if !reason.is_error() {
         session.upgrade().iter().for_each(|session| session.published(exchange));
-    } else if let Some(attached) = attached.upgrade() {
+    } else if reason != Reason::ServerBusy
+        && let Some(attached) = attached.upgrade()
+    {
         // The client may use the identifier for another message.
         attached.released(exchange.packet()).await;
     }

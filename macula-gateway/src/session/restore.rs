@@ -31,17 +31,14 @@ const RECENT: Duration = Duration::from_secs(300);
 const ANNOUNCED_AT_ONCE: usize = 64;
 
 impl Sessions {
-    /// Takes over what the disk has, written so long ago. Messages come to the sessions again as soon as the mesh knows what they want.
-    pub(super) fn restore(&self, loaded: Vec<LoadedSession>, age: Duration) {
-        if loaded.is_empty() {
-            return;
-        }
+    /// Takes over what the disk has, which is `age` old. The sessions get no messages until they [subscribe](Self::subscribe_all).
+    pub(super) fn restore(&self, loaded: Vec<LoadedSession>, age: Duration) -> Vec<Arc<Session>> {
         let sessions: Vec<Arc<Session>> = loaded.into_iter().map(|loaded| self.restore_one(loaded)).collect();
         for session in &sessions {
             session.state.lock().copy.is_recent = age < RECENT;
         }
         tracing::info!(sessions = sessions.len(), "took over the sessions of clients from the disk");
-        tokio::spawn(self.clone().subscribe_all(sessions));
+        sessions
     }
 
     fn restore_one(&self, loaded: LoadedSession) -> Arc<Session> {

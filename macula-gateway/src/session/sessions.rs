@@ -45,6 +45,8 @@ struct Inner {
     dropped: AtomicU64,
     /// Wills that are being published.
     wills: TaskTracker,
+    /// Announces the subscriptions of the last run.
+    restoring: TaskTracker,
     /// The gateway's: an operator may end a session from anywhere.
     runtime: Handle,
 }
@@ -85,11 +87,26 @@ impl Sessions {
             last_id,
             dropped: AtomicU64::new(0),
             wills: TaskTracker::new(),
+            restoring: TaskTracker::new(),
             runtime: Handle::current(),
         }));
-        sessions.restore(loaded, age);
+        if !loaded.is_empty() {
+            let restored = sessions.restore(loaded, age);
+            sessions.0.restoring.spawn(sessions.clone().subscribe_all(restored));
+        }
+        sessions.0.restoring.close();
         tokio::spawn(sessions.copies().clone().run(sessions.clone()));
         sessions
+    }
+
+    /// Returns once the sessions of the last run miss nothing that is published.
+    pub(crate) async fn restored(&self) {
+        self.0.restoring.wait().await;
+    }
+
+    /// A port is open: from now on, this gateway and others keep copies of each other's sessions.
+    pub(crate) fn expect_clients(&self) {
+        self.copies().begin();
     }
 
     /// Returns once the wills are published of all clients that are gone.
@@ -168,7 +185,6 @@ impl Sessions {
         name: SessionName,
         options: SessionOptions,
     ) -> Result<(Attached, Resumed), AttachError> {
-        self.copies().begin();
         let limits = self.limits(options.in_flight_max.max(1));
         // A session that ends with its connection has nothing to go on with.
         let is_over = |session: Arc<Session>| session.state.lock().expires_after.is_zero();

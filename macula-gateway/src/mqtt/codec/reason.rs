@@ -15,6 +15,7 @@ pub(crate) enum Reason {
     ClientIdInvalid = 0x85,
     NotAuthorized = 0x87,
     ServerUnavailable = 0x88,
+    ServerBusy = 0x89,
     ShuttingDown = 0x8B,
     BadAuthenticationMethod = 0x8C,
     KeepAliveTimeout = 0x8D,

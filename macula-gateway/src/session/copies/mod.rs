@@ -22,7 +22,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::config::GatewaySection;
 use macula::{Call, HandlerError, Node, NodeId, RegisterOptions, Reply, SESSIONS_PROCEDURE};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -44,6 +43,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// How often, as long as the directory does not answer.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// The pause before a look for a newcomer: the directory tells of it meanwhile, and no peer can cause more looks than ten a second.
+const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 /// A gateway that has met nobody by then goes on alone.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(15);
@@ -80,6 +82,8 @@ struct Inner {
     has_peers: AtomicBool,
     /// There are clients, or may be.
     is_wanted: Notify,
+    /// A node that is not among `gateways` has spoken as one.
+    has_newcomer: Notify,
     /// Whether it was looked who else is a gateway.
     has_looked: watch::Sender<bool>,
 }
@@ -92,29 +96,14 @@ impl Copies {
             peers: Mutex::default(),
             has_peers: AtomicBool::new(false),
             is_wanted: Notify::new(),
+            has_newcomer: Notify::new(),
             has_looked: watch::Sender::new(false),
         }))
     }
 
-    /// Clients come: this is a gateway, whatever the configuration says.
+    /// Clients may come: this is a gateway.
     pub(crate) fn begin(&self) {
-        if !*self.0.has_looked.borrow() {
-            self.0.is_wanted.notify_one();
-        }
-    }
-
-    /// Returns once clients may come.
-    async fn wanted(&self) {
-        let has_port = || {
-            let config = self.0.node.config();
-            let GatewaySection { http, http_tls, mqtt, mqtt_tls, mqtt_ws, .. } = &config.gateway;
-            [http, http_tls, mqtt, mqtt_tls, mqtt_ws].into_iter().any(Option::is_some)
-        };
-        while !has_port() {
-            if timeout(LOOK_EVERY, self.0.is_wanted.notified()).await.is_ok() {
-                return;
-            }
-        }
+        self.0.is_wanted.notify_one();
     }
 
     /// Serves other gateways, and follows which there are, until the node stops.
@@ -122,7 +111,7 @@ impl Copies {
         let node = &self.0.node;
         tokio::select! {
             () = node.closed().cancelled_owned() => return,
-            () = self.wanted() => {}
+            () = self.0.is_wanted.notified() => {}
         }
         let options =
             RegisterOptions { description: "gateways: sessions of clients".into(), ..Default::default() };
@@ -140,12 +129,23 @@ impl Copies {
             let may_begin = has_found || begun.elapsed() > ARRIVES_WITHIN;
             if may_begin && !self.0.has_looked.send_replace(true) {
                 tokio::spawn(sessions.clone().reclaim());
+                self.greet();
             }
             tokio::select! {
                 () = closed.cancelled() => {}
                 () = sleep(if has_found { LOOK_EVERY } else { LOOK_AGAIN }) => {}
                 _ = events.recv() => {}
+                () = self.0.has_newcomer.notified() => sleep(LOOK_PAUSE).await,
             }
+        }
+    }
+
+    /// Makes this gateway known to those of whose sessions it is to have copies. One that does not hear it finds out within [`LOOK_EVERY`].
+    fn greet(&self) {
+        let gateways = self.0.gateways.borrow().clone();
+        for id in gateways.into_iter().filter(|id| self.rank(id) < COPIES) {
+            let node = self.0.node.clone();
+            tokio::spawn(async move { peer::tell(&node, id, &[]).await });
         }
     }
 
@@ -252,6 +252,10 @@ fn distance(one: &NodeId, other: &NodeId) -> [u8; 32] {
 
 /// Answers another gateway.
 async fn answer(node: Node, sessions: Sessions, call: Call) -> Result<Reply, HandlerError> {
+    let copies = &sessions.copies().0;
+    if !copies.gateways.borrow().contains(&call.caller) {
+        copies.has_newcomer.notify_one();
+    }
     let gateway = Gateway::new(node, call.caller);
     let request = Request::read(&call.payload).map_err(|error| HandlerError::new(error.to_string()))?;
     match request {

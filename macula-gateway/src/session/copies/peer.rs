@@ -151,7 +151,8 @@ async fn serve(shared: Arc<Shared>, node: Node, id: NodeId, sessions: Sessions) 
     }
 }
 
-async fn tell(node: &Node, id: NodeId, notes: &[&[u8]]) -> bool {
+/// Returns whether the notes need not be told again.
+pub(super) async fn tell(node: &Node, id: NodeId, notes: &[&[u8]]) -> bool {
     let payload = Request::of_notes(notes.iter().copied());
     if payload.len() > PAYLOAD_BYTES_MAX {
         tracing::warn!(
