@@ -2,16 +2,18 @@
 //!
 //! ```text
 //!  from git        the last commit, with the settings that docs/LIBRARY.md has for such programs
-//!  from packages   what `cargo package` makes, with as few features as possible
-//!  new projects    what `cargo macula new` begins, and an example
+//!  from packages   the crates of a release: the library with as few features as possible, and the commands
+//!  new projects    what that `cargo macula new` begins: its own program, and each example
 //! ```
 //!
 //! The first two run the first program of that page. The first one also says what a node takes that has founded a group.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use crate::command::{cargo, output, watch};
+use crate::command::{cargo, output, target, watch};
+use crate::dist;
 
 const PAGE: &str = "docs/LIBRARY.md";
 
@@ -35,12 +37,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// The histograms of openraft alone would take 27,000.
 const FOUNDER_KB_MAX: u32 = 24_000;
 
-/// Builds and runs both in a folder that no setting of this workspace reaches.
+/// Builds and runs them in a folder that no setting of this workspace reaches.
 pub(crate) fn run(root: &Path) -> Result<(), String> {
+    let root = &root.canonicalize().map_err(|cause| format!("{}: {cause}", root.display()))?;
     let folder = std::env::temp_dir().join(format!("macula-installed-{}", std::process::id()));
     let outcome = from_git(root, &folder)
         .and_then(|()| from_packages(root, &folder))
-        .and_then(|()| new_projects(root, &folder));
+        .and_then(|()| new_project(root, &folder))
+        .and_then(|()| examples(root, &folder));
     let removed = fs::remove_dir_all(&folder).map_err(|cause| format!("{}: {cause}", folder.display()));
     outcome.and(removed)
 }
@@ -63,43 +67,68 @@ fn from_git(root: &Path, folder: &Path) -> Result<(), String> {
 }
 
 fn from_packages(root: &Path, folder: &Path) -> Result<(), String> {
-    let names = ["proto", "transport", "membership", "dht", "pubsub", "rpc", "platform"];
-    let names: Vec<String> = names.iter().map(|name| format!("macula-{name}")).collect();
-    let packages: Vec<&str> = names.iter().map(String::as_str).chain(["macula"]).collect();
-    let target = folder.join("packages").display().to_string();
-    let mut package = vec!["package", "--allow-dirty", "--no-verify", "--target-dir", &target];
-    for name in &packages {
-        package.extend(["--package", *name]);
-    }
-    watch(cargo(root, &package), |_| ())?;
-    let place = folder.join("packages/package");
     let version = env!("CARGO_PKG_VERSION");
-    let mut settings = format!(
-        "[dependencies]\nmacula = {{ version = \"{version}\", default-features = false }}\n\
-         tokio = {{ version = \"1\", features = [\"full\"] }}\n[patch.crates-io]\n"
-    );
-    for name in packages {
-        let mut unpack = std::process::Command::new("tar");
-        unpack.arg("-xzf").arg(format!("{name}-{version}.crate")).current_dir(&place);
+    let unpacked = |name: &str| folder.join(format!("{name}-{version}"));
+    // They ask the registry for each other, which does not have this version before it is released.
+    let mut patches = "\n[patch.crates-io]\n".to_owned();
+    for (name, file) in dist::crates(root)? {
+        let mut unpack = Command::new("tar");
+        unpack.arg("-xzf").arg(file).arg("-C").arg(folder);
         output(unpack)?;
-        settings += &format!("{name} = {{ path = \"{}/{name}-{version}\" }}\n", place.display());
+        patches += &format!("{name} = {{ path = \"{}\" }}\n", unpacked(&name).display());
     }
+    let settings = format!(
+        "[dependencies]\nmacula = {{ version = \"{version}\", default-features = false }}\n\
+         tokio = {{ version = \"1\", features = [\"full\"] }}\n{patches}"
+    );
     let program = folder.join("from-packages");
     write_program(root, &program, &read(&root.join(PAGE))?, &settings)?;
-    greet(root, &program)
+    greet(root, &program)?;
+    let commands = unpacked("macula-ctl");
+    write(&commands.join(".cargo/config.toml"), &patches)?;
+    watch(outside(root, &commands, &["build", "--bins"]), |_| ())
 }
 
-/// Tests the project that everybody begins with, and compiles one made of an example.
-fn new_projects(root: &Path, folder: &Path) -> Result<(), String> {
-    watch(cargo(root, &["build", "--bin", "cargo-macula"]), |_| ())?;
-    for (project, template, check) in [("my_app", None, "test"), ("my_chat", Some("chat_room"), "check")] {
-        let mut new = std::process::Command::new(root.join("target/debug/cargo-macula"));
-        new.args(["macula", "new"]).arg(folder.join(project));
-        new.args(template.into_iter().flat_map(|name| ["--template", name]));
-        println!("{}", output(new)?.trim());
-        watch(outside(root, &folder.join(project), &[check]), |_| ())?;
+/// Tests the project that everybody begins with, and does what its README says.
+fn new_project(root: &Path, folder: &Path) -> Result<(), String> {
+    let project = create(root, &folder.join("my_app"), None)?;
+    watch(outside(root, &project, &["test"]), |_| ())?;
+    let run = |program: &str, arguments: &[&str]| {
+        let mut command = Command::new(built(root).join("debug").join(program));
+        command.args(arguments).current_dir(&project).env("CARGO_TARGET_DIR", built(root));
+        // The node meets no other of this machine.
+        command.env("XDG_STATE_HOME", folder).env("XDG_RUNTIME_DIR", folder);
+        command.env("MACULA_NODE_ADDRESS", "127.0.0.1:0");
+        output(command)
+    };
+    print!("{}", run("cargo-macula", &["macula", "start"])?);
+    let answer = run("macula_ctl", &["--node", "my_app", "call", "greet", "Ada"]);
+    run("macula_ctl", &["--node", "my_app", "stop"])?;
+    match answer?.trim() {
+        "Hello, Ada!" => Ok(()),
+        other => Err(format!("the new project answers `{other}`")),
+    }
+}
+
+/// Makes a project of each example, and runs its program.
+fn examples(root: &Path, folder: &Path) -> Result<(), String> {
+    let examples = root.join("macula/examples");
+    let entries = fs::read_dir(&examples).map_err(|cause| format!("{}: {cause}", examples.display()))?;
+    for entry in entries.filter_map(Result::ok).filter(|entry| entry.path().join("main.rs").is_file()) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let project = create(root, &folder.join(format!("my_{name}")), Some(&name))?;
+        output(outside(root, &project, &["run", "--", "--help"]))?;
     }
     Ok(())
+}
+
+/// `cargo macula new`, as the packages have it.
+fn create(root: &Path, project: &Path, template: Option<&str>) -> Result<PathBuf, String> {
+    let mut new = Command::new(built(root).join("debug/cargo-macula"));
+    new.args(["macula", "new"]).arg(project).arg("--source").arg(root);
+    new.args(template.into_iter().flat_map(|name| ["--template", name]));
+    print!("{}", output(new)?);
+    Ok(project.to_owned())
 }
 
 /// Runs the page's program.
@@ -111,11 +140,16 @@ fn greet(root: &Path, program: &Path) -> Result<(), String> {
     has_greeted.then_some(()).ok_or_else(|| format!("the program {name} did not print its message"))
 }
 
-/// Cargo in a program's folder. What both programs have in common is compiled once, for later runs as well.
-fn outside(root: &Path, program: &Path, args: &[&str]) -> std::process::Command {
+/// Cargo in a program's folder.
+fn outside(root: &Path, program: &Path, args: &[&str]) -> Command {
     let mut command = cargo(program, args);
-    command.env("CARGO_TARGET_DIR", root.join("target/installed"));
+    command.env("CARGO_TARGET_DIR", built(root));
     command
+}
+
+/// Where all programs are built: what they have in common is compiled once, for later runs as well.
+fn built(root: &Path) -> PathBuf {
+    target(root).join("installed")
 }
 
 fn write_program(root: &Path, program: &Path, page: &str, settings: &str) -> Result<(), String> {

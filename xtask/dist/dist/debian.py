@@ -1,6 +1,10 @@
 """A Debian package: the program, a service with a user of its own, completions and man pages."""
 
-from .files import File, Folder, compressed, program, tar
+import hashlib
+import textwrap
+from email.utils import formatdate
+
+from .files import File, compressed, program, tar
 from .release import DESCRIPTION, SUMMARY, Release
 
 # Where each shell looks for them.
@@ -10,24 +14,28 @@ COMPLETIONS = {
     "zsh": "usr/share/zsh/vendor-completions/_macula_ctl",
 }
 SCRIPTS = ["postinst", "prerm", "postrm"]
+MAINTAINER = "Macula maintainers <maintainers@macula.invalid>"
 
 
 def build(release: Release) -> tuple[str, bytes]:
     debian = release.root / "xtask/dist/debian"
-    files: list[File | Folder] = [
+    files = [
         File("etc/macula/macula.toml", (debian / "macula.toml").read_bytes()),
         program("usr/bin/macula_ctl", release.program("macula_ctl")),
         File("usr/lib/systemd/system/macula.service", (debian / "macula.service").read_bytes()),
-        File("usr/share/doc/macula/changelog.gz", compressed(release.text("CHANGELOG.md"))),
-        File("usr/share/doc/macula/copyright", release.text("LICENSE") + b"\n" + release.licences),
+        File("usr/share/doc/macula/LICENCES.txt.gz", compressed(release.licences)),
+        File("usr/share/doc/macula/NEWS.gz", compressed(release.text("CHANGELOG.md"))),
+        File("usr/share/doc/macula/changelog.gz", compressed(changelog(release).encode())),
+        File("usr/share/doc/macula/copyright", (debian / "copyright").read_bytes()),
     ]
     files += [
         File(path, (release.programs / "completions" / shell).read_bytes()) for shell, path in COMPLETIONS.items()
     ]
     pages = sorted((release.programs / "man").iterdir())
     files += [File(f"usr/share/man/man1/{page.name}.gz", compressed(page.read_bytes())) for page in pages]
-    size = sum(len(file.content) for file in files if isinstance(file, File))
+    size = sum(len(file.content) for file in files)
     control = [File("control", fields(release, size).encode()), File("conffiles", b"/etc/macula/macula.toml\n")]
+    control.append(File("md5sums", "".join(map(checksum, files)).encode()))
     control += [program(script, (debian / script).read_bytes()) for script in SCRIPTS]
     parts = [
         ("debian-binary", b"2.0\n"),
@@ -39,18 +47,34 @@ def build(release: Release) -> tuple[str, bytes]:
 
 
 def fields(release: Release, size: int) -> str:
+    description = textwrap.fill(DESCRIPTION, 79, initial_indent=" ", subsequent_indent=" ")
     return f"""\
 Package: macula
 Version: {release.version}
 Architecture: {release.machine.debian}
-Maintainer: Macula maintainers <maintainers@macula.invalid>
+Maintainer: {MAINTAINER}
 Section: net
 Priority: optional
 Installed-Size: {-(-size // 1024)}
-Depends: passwd, init-system-helpers
+Depends: passwd
 Description: {SUMMARY}
- {DESCRIPTION}
+{description}
 """
+
+
+def changelog(release: Release) -> str:
+    return f"""\
+macula ({release.version}) stable; urgency=medium
+
+  * See NEWS.gz.
+
+ -- {MAINTAINER}  {formatdate(release.time).replace("-0000", "+0000")}
+"""
+
+
+def checksum(file: File) -> str:
+    """A line for `dpkg --verify`."""
+    return f"{hashlib.md5(file.content, usedforsecurity=False).hexdigest()}  {file.path}\n"
 
 
 def member(name: str, content: bytes, time: int) -> bytes:

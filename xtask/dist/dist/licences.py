@@ -8,6 +8,18 @@ from typing import Any
 # Ways in which packages call such files.
 NAMES = ("license", "licence", "copying", "copyright", "notice", "unlicense")
 
+# What the compiler links into a static program, and cargo does not list.
+TOOLCHAIN = """\
+The standard library of Rust (MIT OR Apache-2.0)
+The runtime library of GCC (GPL-3.0-or-later WITH GCC-exception-3.1)
+The GNU C Library (LGPL-2.1-or-later)
+
+The source code of the GNU C Library is at https://www.gnu.org/software/libc/. To link Macula with another
+version of it, build Macula from its source code. The library's licence follows.
+
+"""
+LGPL = Path("/usr/share/common-licenses/LGPL-2.1")
+
 
 def collect(root: Path, machine: str) -> bytes:
     """All texts, each once, with the packages that it holds for."""
@@ -28,6 +40,9 @@ def collect(root: Path, machine: str) -> bytes:
         ]:
             texts.setdefault(text, []).append(name)
     parts = ["\n".join(names) + "\n\n" + text for text, names in texts.items()]
+    if not LGPL.is_file():
+        raise SystemExit(f"error: {LGPL} is missing: make releases on Debian or Ubuntu")
+    parts.append(TOOLCHAIN + LGPL.read_text().strip())
     return ("\n\n" + "=" * 80 + "\n\n").join(
         ["Programs and libraries that are part of Macula", *parts]
     ).encode() + b"\n"

@@ -61,7 +61,8 @@ def test_the_debian_package_has_a_service_and_keeps_what_operators_change(releas
     assert name == "macula_1.2.3_amd64.deb"
     parts = members(package)
     assert list(parts) == ["debian-binary", "control.tar.gz", "data.tar.gz"]
-    assert set(names(parts["control.tar.gz"])) == {"./control", "./conffiles", "./postinst", "./prerm", "./postrm"}
+    control = {"./control", "./conffiles", "./md5sums", "./postinst", "./prerm", "./postrm"}
+    assert set(names(parts["control.tar.gz"])) == control
     files = names(parts["data.tar.gz"])
     assert files["./usr/bin/macula_ctl"] == 0o755
     assert set(files) == {
@@ -69,6 +70,8 @@ def test_the_debian_package_has_a_service_and_keeps_what_operators_change(releas
         "./usr/bin/macula_ctl",
         "./usr/lib/systemd/system/macula.service",
         "./usr/share/bash-completion/completions/macula_ctl",
+        "./usr/share/doc/macula/LICENCES.txt.gz",
+        "./usr/share/doc/macula/NEWS.gz",
         "./usr/share/doc/macula/changelog.gz",
         "./usr/share/doc/macula/copyright",
         "./usr/share/fish/vendor_completions.d/macula_ctl.fish",
