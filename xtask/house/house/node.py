@@ -1,18 +1,25 @@
 """A node with a gateway, in a process of its own."""
 
 import asyncio
+import contextlib
 import os
+import random
 import socket
 from pathlib import Path
 
 # A busy machine may take long.
 PATIENCE_SECS = 180
 
+# The system gives connections ports from 32768 on, so none takes one of these while its node is dead.
+PORTS = iter(random.sample(range(20000, 30000), 1000))
+
 
 def free_port(kind: socket.SocketKind) -> int:
-    with socket.socket(socket.AF_INET, kind) as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+    for port in PORTS:
+        with socket.socket(socket.AF_INET, kind) as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return port
+    raise RuntimeError("no port is free")
 
 
 class Node:
