@@ -192,6 +192,13 @@ impl Watch {
         }
     }
 
+    /// Waits while lookups fail and are tried again: until [`ready`](Self::ready) has an answer, or says that there is nobody to ask.
+    pub async fn retried(&self) {
+        let is_over = |outcome: &Option<_>| matches!(outcome, Some(Ok(()) | Err(DirectoryError::NoPeers)));
+        // An error: the directory is closed, which `ready` says.
+        let _ = self.ready.clone().wait_for(is_over).await;
+    }
+
     /// Whether the first lookup has ended, successfully or not.
     pub fn is_ready(&self) -> bool {
         self.ready.borrow().is_some()

@@ -65,8 +65,8 @@ pub(crate) enum PublishFailure {
     /// The mesh does not take it: it breaks a limit, this node has no right to it, or the node stops.
     #[error(transparent)]
     Mesh(#[from] Error),
-    /// It was sent to the subscribers that are known, and there may be others.
-    #[error("not all subscribers could be looked up, so some may lack the message")]
+    /// The directory did not say in time who subscribes.
+    #[error("the subscribers could not be looked up, so the message was not sent")]
     Unresolved,
 }
 
@@ -125,7 +125,7 @@ pub(crate) async fn publish(
         Quality::ExactlyOnce => payload = payload.header(QUALITY, "2"),
         Quality::AtMostOnce | Quality::AtLeastOnce => {}
     }
-    let mut publish = Publish::to(topic, payload);
+    let mut publish = Publish::to(topic, payload).all_or_none();
     if let Some(lifetime) = lifetime.filter(|_| is_kept) {
         publish = publish.retain_for(lifetime);
     }

@@ -21,6 +21,7 @@ pub struct Publish {
     pub(crate) payload: Payload,
     pub(crate) options: PublishOptions,
     pub(crate) lifetime: Option<Duration>,
+    pub(crate) is_to_all: bool,
 }
 
 impl Publish {
@@ -31,13 +32,7 @@ impl Publish {
     pub fn new(topic: &str, payload: impl IntoPayload) -> Result<Self, Error> {
         let topic = topic.parse()?;
         let (bytes, content_type) = payload.into_payload()?;
-        Ok(Self {
-            topic,
-            realm: None,
-            payload: typed(bytes, content_type),
-            options: PublishOptions::default(),
-            lifetime: None,
-        })
+        Ok(Self::to(topic, typed(bytes, content_type)))
     }
 
     /// A message of bytes that somebody else made, with their content type and headers, in the node's first realm.
@@ -50,7 +45,8 @@ impl Publish {
     /// # Ok::<(), macula::NameError>(())
     /// ```
     pub fn to(topic: Name, payload: Payload) -> Self {
-        Self { topic, realm: None, payload, options: PublishOptions::default(), lifetime: None }
+        let options = PublishOptions::default();
+        Self { topic, realm: None, payload, options, lifetime: None, is_to_all: false }
     }
 
     /// In this realm.
@@ -100,6 +96,15 @@ impl Publish {
     #[must_use]
     pub const fn retain_for(mut self, lifetime: Duration) -> Self {
         self.lifetime = Some(lifetime);
+        self
+    }
+
+    /// If it is [acknowledged](crate::Node::publish_acknowledged): sent only once all subscribers are looked up, which may take as long as
+    /// the acknowledgements may. If [`unresolved`](crate::Acknowledged::unresolved) is not zero, nobody got it, so it can be published
+    /// again. Without this, it is sent to the subscribers that are known by then.
+    #[must_use]
+    pub const fn all_or_none(mut self) -> Self {
+        self.is_to_all = true;
         self
     }
 }

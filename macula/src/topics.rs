@@ -208,9 +208,13 @@ impl Node {
         let left = self.inner.presence.arrived_within(within).await?;
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let pubsub = &self.inner.core.pubsub;
-        let Publish { topic, payload, options, .. } = message;
-        let sending = spans::publish(topic.as_str(), payload, |payload| {
-            pubsub.publish_acknowledged(&realm, &topic, payload, options, left)
+        let Publish { topic, payload, options, is_to_all, .. } = message;
+        let (realm, topic) = (&realm, &topic);
+        let sending = spans::publish(topic.as_str(), payload, |payload| async move {
+            match is_to_all {
+                true => pubsub.publish_to_all(realm, topic, payload, options, left).await,
+                false => pubsub.publish_acknowledged(realm, topic, payload, options, left).await,
+            }
         });
         Ok(sending.await?)
     }
@@ -263,13 +267,15 @@ impl Node {
     pub fn publish_retained_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let inner = self.inner.clone();
-        let Publish { topic, payload, options, lifetime, .. } = message;
+        let Publish { topic, payload, options, lifetime, is_to_all, .. } = message;
         self.on_node(async move {
             inner.presence.arrived_within(JOINING_MAX).await?;
-            let pubsub = &inner.core.pubsub;
-            let published =
-                pubsub.publish_retained_acknowledged(&realm, &topic, payload, options, lifetime, within);
-            Ok(published.await?)
+            let (pubsub, realm, topic) = (&inner.core.pubsub, &realm, &topic);
+            Ok(if is_to_all {
+                pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within).await?
+            } else {
+                pubsub.publish_retained_acknowledged(realm, topic, payload, options, lifetime, within).await?
+            })
         })
     }
 

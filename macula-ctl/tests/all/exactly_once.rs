@@ -143,6 +143,17 @@ fn publish_up_to(last: usize, user: &User, gateways: &[String]) {
     publisher.publish_all(last..last + 1);
 }
 
+fn wait_until_they_know_each_other(user: &User, gateways: &[String; 2]) {
+    static PROBES: AtomicUsize = AtomicUsize::new(0);
+    for (from, to) in [(0, 1), (1, 0)] {
+        user.until("gateways know each other", || {
+            let id = format!("probe{}", PROBES.fetch_add(1, Relaxed));
+            hello(&gateways[from], &id).unwrap();
+            hello(&gateways[to], &id).unwrap().1
+        });
+    }
+}
+
 /// Connects to the first gateway that answers.
 fn find(user: &User, id: &str, gateways: &[String]) -> TcpStream {
     let mut found = None;
@@ -182,14 +193,7 @@ fn a_killed_gateway_leaves_no_message_twice_and_none_out() {
     let _c = user.start("c", &["--join", &join]);
     user.wait_for_members("a", 3);
     let gateways = [mqtt(&user, "a"), mqtt(&user, "b")];
-    let mut ids = (0..).map(|n| format!("probe{n}"));
-    for (from, to) in [(0, 1), (1, 0)] {
-        user.until("gateways know each other", || {
-            let id = ids.next().unwrap();
-            hello(&gateways[from], &id).unwrap();
-            hello(&gateways[to], &id).unwrap().1
-        });
-    }
+    wait_until_they_know_each_other(&user, &gateways);
     let mut program = user.stream(&["--node", "c", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
     let mut subscriber = Client::connect(&user, "s", &gateways[1..]);
     subscriber.subscribe("t");
@@ -268,4 +272,28 @@ fn a_gateway_that_cannot_join_its_mesh_confirms_nothing_until_it_has() {
     publisher.publish(REPEATED, 1, 7).unwrap();
     assert_eq!(publisher.next().unwrap(), (PUBREC, vec![0, 1]));
     assert_eq!(program.json()["payload"], "7");
+}
+
+#[test]
+fn a_copy_that_is_back_first_after_a_power_cut_keeps_what_it_confirms() {
+    let user = User::new();
+    let a = start(&user, "a", &[]);
+    let b = start(&user, "b", &[("MACULA_SEEDS", &a.addr())]);
+    let gateways = [mqtt(&user, "a"), mqtt(&user, "b")];
+    wait_until_they_know_each_other(&user, &gateways);
+    Client::connect(&user, "s", &gateways[1..]).subscribe("t");
+    user.until("the copy subscribes", || {
+        user.ctl(&["--node", "a", "subscriptions"]).stdout().contains(" t ")
+    });
+    // The copy has this on its disk, and its session with it.
+    publish_up_to(0, &user, &gateways[..1]);
+    b.kill();
+    a.kill();
+
+    let a = start(&user, "a", &[("MACULA_GATEWAY_MQTT", &gateways[0])]);
+    Client::connect(&user, "later", &gateways[..1]).publish_all(1..4);
+    let _b = start(&user, "b", &[("MACULA_GATEWAY_MQTT", &gateways[1]), ("MACULA_SEEDS", &a.addr())]);
+    wait_until_they_know_each_other(&user, &gateways);
+    let mut subscriber = Client::connect(&user, "s", &gateways[1..]);
+    assert_eq!(subscriber.take_all(3, &AtomicUsize::new(0)), [0, 1, 2, 3]);
 }

@@ -220,6 +220,19 @@ fn a_watch_hides_whom_its_node_knows_to_be_gone_before_the_holders_do() {
 }
 
 #[test]
+fn a_watch_that_failed_is_answered_as_soon_as_the_silent_are_known_to_be_gone() {
+    let mut mesh = Mesh::joined(20, 2);
+    let (watcher, other) = (mesh.ids[0], mesh.ids[1]);
+    mesh.dead.insert(other);
+    mesh.watch(watcher, key(1));
+    mesh.run_for(seconds(20));
+    assert!(mesh.shown[&(watcher, key(1))].is_err());
+    mesh.lose(watcher, other);
+    mesh.run_for(seconds(1));
+    assert!(mesh.values(watcher, key(1)).is_empty());
+}
+
+#[test]
 fn a_watch_moves_on_when_its_holders_die() {
     let mut mesh = Mesh::joined(6, 80);
     let (watcher, announcer) = (mesh.ids[5], mesh.ids[40]);

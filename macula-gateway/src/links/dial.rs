@@ -25,6 +25,9 @@ use crate::hub::Hub;
 /// How long a door may take until it lets a link in.
 const DIALLING_MAX: Duration = Duration::from_secs(15);
 
+/// How long the first dial waits for the node to join its own mesh.
+const JOINING_MAX: Duration = Duration::from_secs(5);
+
 /// Pauses between two tries double from the first to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -40,6 +43,8 @@ pub(super) async fn keep(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
         }
         sleep(PAUSE_MAX).await;
     };
+    // What comes before the node has joined would reach nobody else.
+    let _ = end.outbox.while_away(timeout(JOINING_MAX, hub.node.arrived())).await;
     let mut pause = PAUSE_MIN;
     loop {
         let (began, hello) = (Instant::now(), link.hello(end.run));

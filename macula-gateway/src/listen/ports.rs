@@ -88,6 +88,8 @@ impl Ports {
         for door in Door::ALL {
             self.adjust(door, door.wanted(&config.gateway)).await?;
         }
+        // What is wrong with their file is in the log, and in the node's health.
+        let _ = links::follow(&self.hub);
         Ok(())
     }
 

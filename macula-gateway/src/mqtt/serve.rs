@@ -40,6 +40,9 @@ const COMPLAINT_EVERY: Duration = Duration::from_secs(60);
 /// How long a subscription waits for what its client has published before.
 const SETTLING_MAX: Duration = Duration::from_secs(1);
 
+/// How long a message that is to arrive waits for the node to join its mesh.
+const JOINING_MAX: Duration = Duration::from_secs(10);
+
 /// How long a client may take to read why its connection ends.
 const FAREWELL_MAX: Duration = Duration::from_secs(2);
 
@@ -65,6 +68,8 @@ pub(super) struct Served {
     /// The mesh could not take a message for the time being. Neither that one nor a later one is answered, and the connection ends: only
     /// then does a client send them again.
     is_stalled: bool,
+    /// The node is known to have joined its mesh, or to have none to join.
+    has_arrived: bool,
 }
 
 /// What became of a client's message.
@@ -74,7 +79,6 @@ struct Published {
     retained: Option<Name>,
     qos: Quality,
     packet_id: u16,
-    /// [`Reason::ServerBusy`]: the client is to send it again.
     reason: Reason,
     /// Why it is refused, for the log.
     why: Option<String>,
@@ -83,6 +87,11 @@ struct Published {
 impl Published {
     fn new(qos: Quality, packet_id: u16, reason: Reason) -> Self {
         Self { retained: None, qos, packet_id, reason, why: None }
+    }
+
+    /// Whether the client is to send it again.
+    fn is_stalled(&self) -> bool {
+        self.reason == Reason::ServerBusy && self.qos != Quality::AtMostOnce
     }
 }
 
@@ -109,6 +118,7 @@ impl Served {
             calls: None,
             complained: None,
             is_stalled: false,
+            has_arrived: false,
         }
     }
 
@@ -123,9 +133,7 @@ impl Served {
         let Self { mut work, link, attached, received, released, calls, client, .. } = *self;
         // The session is free for the client's next connection.
         drop((link, attached, received, released, calls));
-        while !work.is_empty() {
-            work.next().await;
-        }
+        while !work.is_empty() && !work.next().await.is_stalled() {}
         drop(client);
         ended
     }
@@ -252,6 +260,13 @@ impl Served {
 
     async fn publish(&mut self, publishing: Publishing) {
         let Publishing { message, qos, packet_id, is_repeated } = publishing;
+        if qos != Quality::AtMostOnce && !self.has_arrived {
+            // Large, and needed once.
+            Box::pin(self.arrive()).await;
+        }
+        if self.is_stalled {
+            return;
+        }
         let mut exchange = None;
         if qos == Quality::ExactlyOnce && message.is_ok() {
             exchange = match self.attached.begin(packet_id, is_repeated) {
@@ -315,8 +330,24 @@ impl Served {
         self.begin(ready(Published::new(qos, packet_id, reason)));
     }
 
+    /// Waits until the node has joined. Messages that each waited for that by themselves would go on in any order.
+    async fn arrive(&mut self) {
+        self.has_arrived = timeout(JOINING_MAX, self.hub.node.arrived()).await.is_ok();
+        if !self.has_arrived {
+            self.complain("this node has not joined its mesh yet");
+            self.stall();
+        }
+    }
+
+    /// Gives up what is under way: it would overtake what the client sends again.
+    fn stall(&mut self) {
+        (self.is_stalled, self.work) = (true, InOrder::default());
+    }
+
     fn begin(&mut self, work: impl Future<Output = Published> + Send + 'static) {
-        if let Some(published) = self.work.begin(work) {
+        if !self.is_stalled
+            && let Some(published) = self.work.begin(work)
+        {
             self.answer(published);
         }
     }
@@ -332,6 +363,7 @@ impl Served {
     }
 
     fn answer(&mut self, published: Published) {
+        let is_stalled = published.is_stalled();
         let Published { retained, qos, packet_id, reason, why } = published;
         if let Some(why) = why {
             self.complain(&why);
@@ -339,10 +371,10 @@ impl Served {
         if let Some(topic) = retained {
             self.pace.published(&topic);
         }
-        self.is_stalled |= reason == Reason::ServerBusy && qos != Quality::AtMostOnce;
-        if !self.is_stalled {
-            self.machine.answer(qos, packet_id, reason, &mut self.link.out);
+        if is_stalled {
+            return self.stall();
         }
+        self.machine.answer(qos, packet_id, reason, &mut self.link.out);
     }
 
     /// Subscribes to all at the same time. The client gets nothing meanwhile: the answer has to come before the first message.

@@ -42,8 +42,8 @@ pub(super) struct CopyState {
     pub(super) is_partial: bool,
     /// That was not long ago.
     pub(super) is_recent: bool,
-    /// This gateway was away, and has not heard yet what its home has.
-    was_away: bool,
+    /// Keys of the messages that the earlier run left, until it is known what the home has. The client may be done with them.
+    pub(super) left_over: Option<BTreeSet<u64>>,
     /// That is on its way.
     is_fetching: bool,
     /// That earlier run had it as a copy.
@@ -141,11 +141,8 @@ impl Sessions {
         if is_home {
             state.copy.leave();
         }
-        if state.copy.is_doubtful {
-            if !state.copy.is_recent {
-                state.clear();
-            }
-            state.copy.was_away = true;
+        if state.copy.is_doubtful && !state.copy.is_recent {
+            state.drop_left_over();
         }
         if let Some(attachment) = state.attachment.take() {
             attachment.displace();
@@ -355,6 +352,11 @@ impl State {
         changes
     }
 
+    /// Whether it has shared subscriptions.
+    pub(super) fn has_groups(&self) -> bool {
+        self.subscriptions.keys().any(|(_, group)| group.is_some())
+    }
+
     /// Only the home has a member in each group. Drop what this returns when the session is not locked.
     fn leave_groups(&mut self) -> Vec<Interest> {
         let groups = self.subscriptions.values_mut().filter(|subscribed| subscribed.wanted.group.is_some());
@@ -419,10 +421,13 @@ impl State {
         }
         self.exchanges.restore(home.seen.iter().copied(), &home.record.exchanges);
         let mut own = self.snapshot();
-        if std::mem::take(&mut self.copy.was_away) {
+        let (left_over, has_forgotten) = (self.copy.left_over.take(), home.done.len() as u64 >= DONE_MAX);
+        if let Some(left_over) = left_over.filter(|_| has_forgotten) {
             // The client may be done with them: that is allowed to happen with the others.
-            own.queue.retain(|saved| saved.delivery.quality != Quality::ExactlyOnce);
-        } else if has_missed_some && home.done.len() as u64 >= DONE_MAX {
+            own.queue.retain(|SavedDelivery { delivery, .. }| {
+                delivery.quality != Quality::ExactlyOnce || !left_over.contains(&delivery.message.key())
+            });
+        } else if has_missed_some && has_forgotten {
             // Nobody knows what became of those before.
             let is_done = |saved: &SavedDelivery| home.done.contains(&saved.delivery.message.key());
             let from = own.queue.iter().position(is_done).unwrap_or(own.queue.len());
@@ -467,10 +472,19 @@ impl State {
         self.copy.stamp = record.stamp + 1;
         (self.copy.home, self.copy.was_copy, self.copy.left) = (None, false, None);
         (self.copy.is_doubtful, self.copy.is_partial) = (false, false);
+        self.copy.left_over = None;
         self.refill(all);
         self.copy.numbers.clear();
         self.copy.received.clear();
         changes
+    }
+
+    /// Forgets the messages that an earlier run left, and keeps those that have come since.
+    fn drop_left_over(&mut self) {
+        let left_over = self.copy.left_over.replace(BTreeSet::new()).unwrap_or_default();
+        let mut own = self.snapshot();
+        own.queue.retain(|saved| !left_over.contains(&saved.delivery.message.key()));
+        self.refill(vec![own]);
     }
 
     /// Forgets all that is to be confirmed.

@@ -95,3 +95,16 @@ async fn a_session_that_moves_leaves_its_groups_behind() {
     all.sort_unstable();
     assert_eq!(all, ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"]);
 }
+
+#[tokio::test]
+async fn a_clean_start_ends_the_connection_of_its_name_at_any_gateway() {
+    let gateways = Gateway::many(5).await;
+    for (at, next) in gateways.iter().enumerate().skip(1) {
+        let id = format!("device{at}");
+        let clean = || SessionOptions { starts_clean: true, ..lasting() };
+        let (earlier, _) = gateways[0].attach(&id, clean()).await;
+        until_copied(&gateways, &id, 0).await;
+        let _later = next.attach(&id, clean()).await;
+        until(|| earlier.displaced().is_cancelled()).await;
+    }
+}

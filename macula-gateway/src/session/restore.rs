@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::authorization::Right;
+use macula::{DirectoryError, Error, SubscribeError};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::sessions::Sessions;
 use super::state::{Place, Session, Subscribed, unix_millis};
@@ -26,6 +28,9 @@ const ASKED_AT_ONCE: usize = 200;
 
 /// What a gateway had so long ago may still be missing elsewhere. Older messages come from others alone: a client does not want them again.
 const RECENT: Duration = Duration::from_secs(300);
+
+/// The pause before a subscription is announced again that no holder answered.
+const RETRY: Duration = Duration::from_secs(1);
 
 /// So many subscriptions are announced at once.
 const ANNOUNCED_AT_ONCE: usize = 64;
@@ -59,6 +64,8 @@ impl Sessions {
         state.keeper = self.keeper(id);
         (state.copy.stamp, state.copy.was_copy) = (record.stamp, record.is_copy);
         state.copy.is_doubtful = true;
+        let left_over = state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect();
+        state.copy.left_over = Some(left_over);
         state.expires_after = expires_after;
         state.since = Instant::now().checked_sub(away).unwrap_or_else(Instant::now);
         state.will = record.will.as_ref().and_then(SavedWill::read);
@@ -78,8 +85,9 @@ impl Sessions {
     }
 
     /// Finds out whether other gateways went on with sessions of which this one may be the home: it left them in an earlier run, or took them
-    /// over. Those that have copies elsewhere say nothing by themselves.
-    pub(crate) async fn reclaim(self) {
+    /// over. Those that have copies elsewhere say nothing by themselves. `first_round` is dropped once all were asked for, and
+    /// those subscribe again that stay here.
+    pub(crate) async fn reclaim(self, mut first_round: Option<TaskTrackerToken>) {
         let is_open = |session: &Arc<Session>| session.state.lock().is_abandoned();
         let (closed, mut is_first) = (self.node().closed(), true);
         while !closed.is_cancelled() {
@@ -91,15 +99,22 @@ impl Sessions {
                     (Of::from(&session.name), state.copy.stamp + u64::from(!state.copy.is_doubtful))
                 });
                 let Ok(have_homes) = self.copies().have_homes(asked.collect()).await else { continue };
-                self.reclaim_some(some.iter().cloned().zip(have_homes), is_first);
+                let reclaimed = self.reclaim_some(some.iter().cloned().zip(have_homes), is_first);
+                self.clone().subscribe_all(reclaimed).await;
             }
             is_first = false;
+            drop(first_round.take());
             tokio::time::sleep(ASK_EVERY).await;
         }
     }
 
     /// Each with whether another gateway has it. `may_be_told`: it may have to say yet that this one is to have a copy.
-    fn reclaim_some(&self, sessions: impl Iterator<Item = (Arc<Session>, bool)>, may_be_told: bool) {
+    /// Returns those of which this gateway is the home again.
+    fn reclaim_some(
+        &self,
+        sessions: impl Iterator<Item = (Arc<Session>, bool)>,
+        may_be_told: bool,
+    ) -> Vec<Arc<Session>> {
         let mut reclaimed = Vec::new();
         for (session, is_gone) in sessions {
             let mut state = session.state.lock();
@@ -118,9 +133,7 @@ impl Sessions {
                 reclaimed.push(session);
             }
         }
-        if !reclaimed.is_empty() {
-            tokio::spawn(self.clone().subscribe_all(reclaimed));
-        }
+        reclaimed
     }
 
     /// Whether this gateway is the home of a session whose client came then or later.
@@ -165,12 +178,18 @@ impl Sessions {
         }
         // What the mesh sends from the first moment on has somebody to go to.
         self.router().put(session, &wanted);
-        let interest = match self.router().subscribe(session, &wanted).await {
-            Ok(interest) => interest,
-            Err(error) => {
-                let pattern = &wanted.pattern;
-                tracing::warn!(%pattern, %error, "a client that is away gets no messages of one of its subscriptions");
-                return;
+        let interest = loop {
+            match self.router().subscribe(session, &wanted).await {
+                Ok(interest) => break interest,
+                // Those that do not answer come back, or are found to be dead.
+                Err(Error::Subscribe(SubscribeError::Directory(DirectoryError::Unreachable { .. }))) => {
+                    tokio::time::sleep(RETRY).await;
+                }
+                Err(error) => {
+                    let pattern = &wanted.pattern;
+                    tracing::warn!(%pattern, %error, "a client that is away gets no messages of one of its subscriptions");
+                    return;
+                }
             }
         };
         let place: Place = (wanted.pattern.clone(), wanted.group.clone());

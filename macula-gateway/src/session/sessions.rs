@@ -94,8 +94,11 @@ impl Sessions {
             let restored = sessions.restore(loaded, age);
             sessions.0.restoring.spawn(sessions.clone().subscribe_all(restored));
         }
+        // Shared subscriptions stand only once it is known that no other gateway has gone on with them.
+        let has_groups = sessions.all().iter().any(|session| session.state.lock().has_groups());
+        let reclaiming = has_groups.then(|| sessions.0.restoring.token());
         sessions.0.restoring.close();
-        tokio::spawn(sessions.copies().clone().run(sessions.clone()));
+        tokio::spawn(sessions.copies().clone().run(sessions.clone(), reclaiming));
         sessions
     }
 
@@ -215,9 +218,10 @@ impl Sessions {
 
     /// Ends what there is of this name, so that it does not come back.
     async fn start_clean(&self, name: &SessionName) {
-        let Some(old) = self.0.by_name.lock().remove(name) else {
-            return self.copies().tell(|| Note::Ended { of: Of::from(name), stamp: unix_millis() });
-        };
+        let ended = || Note::Ended { of: Of::from(name), stamp: unix_millis() };
+        // Any gateway may have a connection or a session of this name.
+        self.copies().tell_the_rest(ended);
+        let Some(old) = self.0.by_name.lock().remove(name) else { return self.copies().tell(ended) };
         let keeper = {
             let mut state = old.state.lock();
             // Its home hears of it as well.

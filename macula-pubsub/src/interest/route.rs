@@ -287,6 +287,15 @@ impl TopicRoute {
         failed
     }
 
+    /// Waits while look-ups fail and are tried again, at most until `deadline`.
+    pub(crate) async fn retried(&self, deadline: Instant) {
+        if !self.complete.load(Ordering::Acquire) {
+            for watch in &self.watches {
+                let _ = tokio::time::timeout_at(deadline, watch.retried()).await;
+            }
+        }
+    }
+
     pub(crate) const fn realm(&self) -> &Realm {
         &self.realm
     }

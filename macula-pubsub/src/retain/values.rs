@@ -146,9 +146,38 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         lifetime: Option<Duration>,
         within: Duration,
     ) -> Result<Acknowledged, RetainError> {
+        self.retain_until_taken(realm, topic, payload, options.into(), lifetime, within).await
+    }
+
+    /// The same, and sends the message as [`publish_to_all`](Self::publish_to_all) does. The value is kept in any case.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn publish_retained_to_all(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        payload: Payload,
+        options: PublishOptions,
+        lifetime: Option<Duration>,
+        within: Duration,
+    ) -> Result<Acknowledged, RetainError> {
+        let terms = Terms { is_to_all: true, ..options.into() };
+        self.retain_until_taken(realm, topic, payload, terms, lifetime, within).await
+    }
+
+    async fn retain_until_taken(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        payload: Payload,
+        terms: Terms,
+        lifetime: Option<Duration>,
+        within: Duration,
+    ) -> Result<Acknowledged, RetainError> {
         let inner = &self.inner;
         let Kept { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
-        let terms = Terms { retained_as: number, ..options.into() };
+        let terms = Terms { retained_as: number, ..terms };
         let route = inner.route(realm, topic);
         let acknowledged = inner.publish_until_taken(route, payload, terms, within).await;
         let acknowledged = acknowledged.map_err(PublishError::from)?;

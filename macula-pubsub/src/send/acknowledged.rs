@@ -148,6 +148,24 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let route = self.inner.route_for(realm, topic, &payload)?;
         Ok(self.inner.publish_until_taken(route, payload, options.into(), within).await?)
     }
+
+    /// As [`publish_acknowledged`](Self::publish_acknowledged), but the message is sent only once all subscribers are looked up. That may
+    /// take `within`, too. If it does not succeed, nothing was sent, and [`Acknowledged::unresolved`] is not zero.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn publish_to_all(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        payload: Payload,
+        options: PublishOptions,
+        within: Duration,
+    ) -> Result<Acknowledged, PublishError> {
+        let route = self.inner.route_for(realm, topic, &payload)?;
+        let terms = Terms { is_to_all: true, ..options.into() };
+        Ok(self.inner.publish_until_taken(route, payload, terms, within).await?)
+    }
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
@@ -159,10 +177,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         terms: Terms,
         within: Duration,
     ) -> Result<Acknowledged, PayloadError> {
-        let (now, patience) = (Instant::now(), within.min(self.config.lookup_timeout));
+        let now = Instant::now();
+        let patience = if terms.is_to_all { within } else { within.min(self.config.lookup_timeout) };
         let terms = Terms { is_acknowledged: true, ..terms };
         let (progress, unresolved) = self.look_up(route, payload, terms, now + patience).await?;
-        let acknowledged = self.await_all(progress, terms.options, now + within).await;
+        let deadline = if terms.is_to_all { Instant::now() } else { now } + within;
+        let acknowledged = self.await_all(progress, terms.options, deadline).await;
         self.metrics.acknowledged_seconds.observe(now.elapsed());
         Ok(Acknowledged { unresolved, ..acknowledged })
     }

@@ -44,11 +44,13 @@ pub(crate) struct Terms {
     pub(crate) retained_as: u64,
     /// Whether each node is to say what became of it.
     pub(crate) is_acknowledged: bool,
+    /// Whether it is not sent at all, unless all subscribers could be looked up.
+    pub(crate) is_to_all: bool,
 }
 
 impl From<PublishOptions> for Terms {
     fn from(options: PublishOptions) -> Self {
-        Self { options, retained_as: 0, is_acknowledged: false }
+        Self { options, retained_as: 0, is_acknowledged: false, is_to_all: false }
     }
 }
 

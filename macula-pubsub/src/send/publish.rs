@@ -248,7 +248,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             {
                 // Otherwise a later message would overtake this one as soon as the look-ups are done.
                 let _turn = route.turn.lock().await;
+                if terms.is_to_all {
+                    route.retried(deadline).await;
+                }
                 let unresolved = route.ready(deadline).await;
+                if terms.is_to_all && unresolved > 0 {
+                    let nothing = Progress { published: Published::default(), messages: 0, pending: None };
+                    return Ok((nothing, unresolved));
+                }
                 if let Some(mut order) = route.order() {
                     return Ok((self.dispatch(&route, &mut order, payload, terms)?, unresolved));
                 }

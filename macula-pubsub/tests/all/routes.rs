@@ -167,6 +167,28 @@ async fn a_look_up_that_takes_too_long_is_an_error_that_says_whom_the_message_re
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_message_to_all_is_sent_once_all_are_looked_up_or_not_at_all() {
+    let (node, directory, _) = moody(Mood::Silent);
+    let mut subscription =
+        node.subscribe(&realm(), "a".parse().unwrap(), SubscribeOptions::default()).await.unwrap();
+    let (realm, topic, within) = (realm(), name("a"), Duration::from_secs(10));
+    let publish = |text| node.publish_to_all(&realm, &topic, Payload::new(text), Default::default(), within);
+    let unsent = publish("1").await.unwrap();
+    assert!(unsent.unresolved > 0 && unsent.taken.is_empty(), "{unsent:?}");
+
+    let failure = DirectoryError::Unreachable { asked: 1, waited: within };
+    directory.sources.lock().iter().for_each(|source| source.failed(failure.clone()));
+    let (sent, first) = tokio::join!(publish("2"), async {
+        let_pass(Duration::from_secs(9)).await;
+        directory.sources.lock().iter().for_each(|source| source.update(Found::default()));
+        let_pass(Duration::from_secs(2)).await;
+        next(&mut subscription).await.payload.bytes.clone()
+    });
+    assert_eq!(first, "2");
+    assert!(sent.unwrap().is_complete(), "subscribers have all of their time");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lone_node_publishes_to_itself() {
     let (node, _, _) = moody(Mood::Alone);
     let mut subscription =

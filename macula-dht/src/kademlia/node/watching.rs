@@ -112,7 +112,8 @@ impl Node {
         self.rewatch(now, |_, watched| {
             let had = watched.holders.remove(id).is_some();
             watched.reach = watched.reach.filter(|_| !had);
-            had
+            // A lookup that nobody answered may have waited for this node.
+            had || watched.failures > 0
         });
     }
 

@@ -26,6 +26,7 @@ use macula::{Call, HandlerError, Node, NodeId, RegisterOptions, Reply, SESSIONS_
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 pub(crate) use note::{Note, Of};
 pub(crate) use snapshot::Snapshot;
@@ -80,6 +81,8 @@ struct Inner {
     /// Those that have copies of this one's sessions.
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     has_peers: AtomicBool,
+    /// The other ones, which hear only that a client starts clean.
+    rest: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     /// There are clients, or may be.
     is_wanted: Notify,
     /// A node that is not among `gateways` has spoken as one.
@@ -95,6 +98,7 @@ impl Copies {
             gateways: watch::Sender::default(),
             peers: Mutex::default(),
             has_peers: AtomicBool::new(false),
+            rest: Mutex::default(),
             is_wanted: Notify::new(),
             has_newcomer: Notify::new(),
             has_looked: watch::Sender::new(false),
@@ -106,8 +110,8 @@ impl Copies {
         self.0.is_wanted.notify_one();
     }
 
-    /// Serves other gateways, and follows which there are, until the node stops.
-    pub(crate) async fn run(self, sessions: Sessions) {
+    /// Serves other gateways, and follows which there are, until the node stops. For `reclaiming`, see [`Sessions::reclaim`].
+    pub(crate) async fn run(self, sessions: Sessions, mut reclaiming: Option<TaskTrackerToken>) {
         let node = &self.0.node;
         tokio::select! {
             () = node.closed().cancelled_owned() => return,
@@ -128,7 +132,7 @@ impl Copies {
             let has_found = self.look(&sessions, &mut listed).await;
             let may_begin = has_found || begun.elapsed() > ARRIVES_WITHIN;
             if may_begin && !self.0.has_looked.send_replace(true) {
-                tokio::spawn(sessions.clone().reclaim());
+                tokio::spawn(sessions.clone().reclaim(reclaiming.take()));
                 self.greet();
             }
             tokio::select! {
@@ -164,9 +168,10 @@ impl Copies {
         listed.extend(named.filter_map(|id| instances.get(&id).map(|instance| (id, *instance))));
         let mut gateways: Vec<NodeId> = listed.keys().copied().filter(|id| *id != node.node_id()).collect();
         gateways.sort_by_key(|id| distance(&node.node_id(), id));
-        let chosen: Vec<NodeId> = gateways.iter().take(COPIES).copied().collect();
-        self.0.gateways.send_replace(gateways);
-        self.choose(&chosen, &instances, sessions);
+        let (chosen, rest) = gateways.split_at(COPIES.min(gateways.len()));
+        self.0.gateways.send_replace(gateways.clone());
+        self.choose(chosen, &instances, sessions);
+        self.follow(&mut self.0.rest.lock(), rest, &instances, sessions);
         sessions.follow_homes(|home| match (instances.contains_key(home), self.rank(home)) {
             (false, 0) => Part::Heir,
             (true, COPIES..) => Part::None,
@@ -178,6 +183,25 @@ impl Copies {
     /// These are to have copies of this gateway's sessions.
     fn choose(&self, chosen: &[NodeId], instances: &BTreeMap<NodeId, u64>, sessions: &Sessions) {
         let mut peers = self.0.peers.lock();
+        let (has_lost_some, new) = self.follow(&mut peers, chosen, instances, sessions);
+        self.0.has_peers.store(!peers.is_empty(), Relaxed);
+        drop(peers);
+        if has_lost_some || !new.is_empty() {
+            sessions.copies_changed(|note| {
+                let note = Arc::new(Written::from(note));
+                new.iter().for_each(|peer| peer.tell(note.clone()));
+            });
+        }
+    }
+
+    /// Has `peers` be the present runs of the `chosen`. Returns whether some were given up, and the new ones.
+    fn follow(
+        &self,
+        peers: &mut BTreeMap<NodeId, Arc<Peer>>,
+        chosen: &[NodeId],
+        instances: &BTreeMap<NodeId, u64>,
+        sessions: &Sessions,
+    ) -> (bool, Vec<Arc<Peer>>) {
         let before = peers.len();
         peers.retain(|id, peer| {
             let is_good = chosen.contains(id) && peer.is_good(instances.get(id).copied());
@@ -195,14 +219,7 @@ impl Copies {
                 );
             }
         }
-        self.0.has_peers.store(!peers.is_empty(), Relaxed);
-        drop(peers);
-        if has_lost_some || !new.is_empty() {
-            sessions.copies_changed(|note| {
-                let note = Arc::new(Written::from(note));
-                new.iter().for_each(|peer| peer.tell(note.clone()));
-            });
-        }
+        (has_lost_some, new)
     }
 
     /// How many other gateways are nearer to one than this is: the nearest have copies of its sessions, and the first of them goes on with
@@ -218,6 +235,15 @@ impl Copies {
         if self.0.has_peers.load(Relaxed) {
             let note = Arc::new(Written::from(note()));
             self.0.peers.lock().values().for_each(|peer| peer.tell(note.clone()));
+        }
+    }
+
+    /// Tells the gateways that have no copies. `note` is made if there is one.
+    pub(crate) fn tell_the_rest(&self, note: impl FnOnce() -> Note) {
+        let rest = self.0.rest.lock();
+        if !rest.is_empty() {
+            let note = Arc::new(Written::from(note()));
+            rest.values().for_each(|peer| peer.tell(note.clone()));
         }
     }
 
