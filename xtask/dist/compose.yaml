@@ -4,28 +4,34 @@ name: macula
 x-node: &node
   image: macula/macula:${MACULA_VERSION:-0.1.0}
   restart: unless-stopped
+  read_only: true
   stop_grace_period: 60s
   healthcheck:
     test: [CMD, /macula_ctl, health, --ready]
+    interval: 5s
     start_period: 30s
 
-services:
-  a:
-    <<: *node
-    command: [start, --listen, "[::]:4000"]
-    volumes: ["a:/data"]
-    # Other machines join here.
-    ports: ["4000:4000/udp"]
-  b:
-    <<: *node
-    command: [start, --listen, "[::]:4000", --join, "a:4000"]
-    volumes: ["b:/data"]
-  c:
-    <<: *node
-    command: [start, --listen, "[::]:4000", --join, "a:4000"]
-    volumes: ["c:/data"]
+# No node is the first one: one that has lost its volume joins the others, and founds no second group.
+x-mesh: &mesh
+  MACULA_SEEDS: one:4000,two:4000,three:4000
+  MACULA_PLATFORM_FOUNDERS_EXPECTED: 3
 
+services:
+  one:
+    <<: *node
+    environment: {<<: *mesh, MACULA_NODE_NAME: one, MACULA_NODE: one}
+    volumes: ["one:/data"]
+  two:
+    <<: *node
+    environment: {<<: *mesh, MACULA_NODE_NAME: two, MACULA_NODE: two}
+    volumes: ["two:/data"]
+  three:
+    <<: *node
+    environment: {<<: *mesh, MACULA_NODE_NAME: three, MACULA_NODE: three}
+    volumes: ["three:/data"]
+
+# Compose takes a name of one letter for a drive of Windows.
 volumes:
-  a:
-  b:
-  c:
+  one:
+  two:
+  three:

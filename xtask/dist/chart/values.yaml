@@ -1,4 +1,4 @@
-# Nodes of the mesh. Three of them keep elections, locks and logs; one of these may be lost.
+# Nodes of the mesh. The first three keep elections, locks and logs; one of these may be lost.
 replicaCount: 3
 
 image:
@@ -7,8 +7,11 @@ image:
   tag: ""
   pullPolicy: IfNotPresent
 
+# For a registry that needs a password, as in `[{name: registry}]`.
+imagePullSecrets: []
+
 service:
-  # What others than pods reach the mesh by; with LoadBalancer, they need to get in: see `ticket`.
+  # What other nodes join through. Close the mesh before you make it a LoadBalancer: see `ticket`.
   type: ClusterIP
   port: 4000
   annotations: {}
@@ -26,7 +29,7 @@ ticket:
 certificates:
   secretName: ""
 
-# Who may do what, as in docs/POLICY.md. Without a policy, all is allowed.
+# Who may do what, as in docs/POLICY.md. Without a policy, all is allowed. A change needs no restart.
 policy: ""
 
 persistence:
@@ -48,4 +51,5 @@ disruptionBudget:
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
+# By default, pods prefer different machines.
 affinity: {}

@@ -1,5 +1,7 @@
+{{- /* A node has the name of its pod, which is this one and a number, in at most 32 characters. */}}
 {{- define "macula.name" -}}
-{{- if contains .Chart.Name .Release.Name }}{{ .Release.Name }}{{ else }}{{ .Release.Name }}-{{ .Chart.Name }}{{ end -}}
+{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name .Chart.Name) (contains .Chart.Name .Release.Name) }}
+{{- $name | trunc 28 | trimAll "-" }}
 {{- end }}
 
 {{- define "macula.selector" -}}

@@ -8,31 +8,41 @@ spec:
   serviceName: {{ include "macula.name" . }}-nodes
   # No node waits for another one to be ready: they need each other for that.
   podManagementPolicy: Parallel
+  # A pod is ready before it has caught up with the group: the next one waits for that.
+  minReadySeconds: 10
   selector:
     matchLabels: {{- include "macula.selector" . | nindent 6 }}
   template:
     metadata:
       labels: {{- include "macula.labels" . | nindent 8 }}
       annotations:
-        # A changed configuration restarts the pods, one after the other.
-        checksum/configuration: {{ include (print $.Template.BasePath "/configuration.yaml") . | sha256sum }}
+        # Changed settings restart the pods, one after the other. The policy's text and the number of pods do not.
+        checksum/configuration: {{ include "macula.settings" . | sha256sum }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
       terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
+      # Their variables would begin with MACULA_, as those of the configuration do.
+      enableServiceLinks: false
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets: {{- toYaml . | nindent 8 }}
+      {{- end }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
+        # Otherwise each start would make the node's keys readable for the group.
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
       containers:
         - name: macula
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [start, --config, /etc/macula/macula.toml]
+          args: [start, --config, "/etc/macula/$(MACULA_NODE_NAME).toml"]
           env:
             - name: MACULA_NODE_NAME
               valueFrom:
@@ -109,9 +119,19 @@ spec:
       {{- with .Values.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.affinity }}
-      affinity: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
+        # Voters that share a machine are lost together.
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- include "macula.selector" . | nindent 20 }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
