@@ -373,6 +373,11 @@ pub(crate) async fn check(
     json(checks.into_iter().map(api::Check::from).collect())
 }
 
+pub(crate) async fn check_production(request: Request) -> Document<Vec<api::Check>> {
+    let checks = request.node.check_production().await?;
+    json(checks.into_iter().map(api::Check::from).collect())
+}
+
 pub(crate) async fn seed_add(
     request: Request,
     Body(api::Address { addr }): Body<api::Address>,

@@ -85,6 +85,7 @@ fn of_node() -> Vec<Route> {
     vec![
         get("/v1/status", VIEWER, node::status, "Shows how the node is."),
         get("/v1/check", VIEWER, node::check, "Looks for what may keep the node from working."),
+        get("/v1/check/production", VIEWER, node::check_production, "Goes through the production checklist."),
         get(
             "/v1/events",
             VIEWER,

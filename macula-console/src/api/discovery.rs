@@ -22,11 +22,13 @@ pub struct Seed {
     pub joined: bool,
 }
 
-/// One row of `GET /v1/check`: something that was looked at. With `?addr=`, the node there is looked at too.
+/// One row of `GET /v1/check` or `GET /v1/check/production`: something that was looked at. With `?addr=`, the first looks at the node
+/// there too.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Check {
     /// What was looked at: `node`, `mesh`, `certificate`, `realm`, `dns`, `udp`, `mtu`, `clock`, `multicast`, `buckets`, `quorum`, `versions`,
-    /// `policy` or `configuration`; others may follow.
+    /// `policy` or `configuration`. For production also `access`, `rights`, `renewal`, `data`, `voters`, `machines`, `seeds`, `gateway`, `admin`,
+    /// `files`, `buffers` or `settings`. Others may follow.
     pub check: String,
     /// How it is.
     pub result: CheckResult,

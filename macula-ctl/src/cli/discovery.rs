@@ -14,6 +14,11 @@ pub(crate) struct Check {
     /// running node tries the address instead. Without an address, the running node is checked.
     #[arg(value_name = "ADDR")]
     pub(crate) addr: Option<String>,
+    /// Go through the production checklist: closed mesh, policy, data that lasts, enough voters and seeds, protected ports, system limits
+    ///
+    /// Whatever a plain `check` finds wrong follows at the end. Warnings do not change the exit code.
+    #[arg(long, conflicts_with = "addr")]
+    pub(crate) production: bool,
     /// Check again until nothing fails, for at most this time, as in 30s
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) wait: Option<Duration>,

@@ -1,9 +1,9 @@
-//! `check`: what keeps a node from its mesh, or would.
+//! `check`: what keeps a node from its mesh, or would, and what it lacks for production.
 
 use std::time::{Duration, Instant};
 
 use macula::config::RawConfig;
-use macula_console::api::{Check, CheckResult};
+use macula_console::api::{Check, CheckResult, ErrorCode};
 use tokio::time::sleep;
 
 use super::messages::query;
@@ -22,6 +22,7 @@ pub(crate) async fn checkup(args: &cli::Check, global: &Global) -> Result<(), Cl
     let progress = super::progress("checking");
     let checks = loop {
         let checks = match &args.addr {
+            _ if args.production => for_production(global.node.as_deref()).await,
             Some(addr) if !global.is_picked => from_outside(addr).await,
             addr => of_node(global.node.as_deref(), addr.as_deref()).await,
         };
@@ -61,6 +62,17 @@ async fn of_node(node: Option<&str>, addr: Option<&str>) -> Result<Vec<Check>, C
     })?;
     let asked = addr.map(|addr| format!("?addr={}", query(addr))).unwrap_or_default();
     client.get(&format!("/v1/check{asked}")).await
+}
+
+async fn for_production(node: Option<&str>) -> Result<Vec<Check>, CliError> {
+    context::client(node).await?.get("/v1/check/production").await.map_err(|error| match error {
+        CliError::Node(info) if info.code == ErrorCode::NotFound => CliError::Here {
+            kind: Kind::Unsound,
+            message: "the node runs an earlier release, which has no production checklist".into(),
+            hint: Some("restart it with this `macula_ctl`, or build its program with this release".into()),
+        },
+        other => other,
+    })
 }
 
 /// With the configuration that `start` would find in the environment.

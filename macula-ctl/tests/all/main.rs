@@ -30,6 +30,7 @@ mod links;
 mod members;
 mod mesh;
 mod operator;
+mod production;
 mod pubsub;
 mod quick_start;
 mod recovery;

@@ -1,5 +1,6 @@
 //! Finds a node by an address, as one that joins does.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -60,6 +61,16 @@ pub(super) async fn names(resolver: &Resolver, seeds: Vec<Seed>) -> Vec<Check> {
         checks.push(Check::ok(Subject::Dns, "no seed has a name to look up"));
     }
     checks
+}
+
+/// All addresses that these seeds stand for.
+pub(super) async fn addresses(resolver: &Resolver, seeds: Vec<Seed>) -> BTreeSet<SocketAddr> {
+    let mut lookups = JoinSet::new();
+    for seed in seeds {
+        let resolver = resolver.clone();
+        lookups.spawn(async move { look_up(&resolver, &seed).await.1 });
+    }
+    lookups.join_all().await.into_iter().flatten().flatten().collect()
 }
 
 /// An address needs no look-up, and hence no check.

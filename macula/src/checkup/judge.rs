@@ -247,12 +247,12 @@ fn apart(ms: i64) -> String {
     format!("{by:.1?} {}", if ms < 0 { "behind" } else { "ahead of" })
 }
 
-fn count(number: impl TryInto<u64>, one: &str, several: &str) -> String {
+pub(super) fn count(number: impl TryInto<u64>, one: &str, several: &str) -> String {
     let number = number.try_into().unwrap_or(u64::MAX);
     format!("{number} {}", if number == 1 { one } else { several })
 }
 
-fn listed(items: &[impl AsRef<str>]) -> String {
+pub(super) fn listed(items: &[impl AsRef<str>]) -> String {
     let shown = items.iter().take(NAMES_MAX).map(AsRef::as_ref);
     let mut listed = shown.collect::<Vec<_>>().join(", ");
     if items.len() > NAMES_MAX {

@@ -5,11 +5,15 @@
 //!                    ├─▶ meet other nodes, read settings ──▶ judge ──▶ a Check for each thing, with its mend
 //!   a Visitor ───────┘
 //! ```
+//!
+//! For production, `setup` gathers further facts of a running node, and `checklist` judges them.
 
+mod checklist;
 mod door;
 mod judge;
 mod meet;
 mod node;
+mod setup;
 mod visitor;
 
 /// One thing that was looked at, and what to do about it.
@@ -56,6 +60,30 @@ pub enum Subject {
     Versions,
     /// The policies of other nodes.
     Policy,
+    /// Whether nodes need a certificate to get in.
+    Access,
+    /// Whether a policy limits what members and clients may do.
+    Rights,
+    /// Who replaces the node's certificate before it expires.
+    Renewal,
+    /// Whether the data directory lasts, and has room.
+    Data,
+    /// Whether groups survive the loss of a voter.
+    Voters,
+    /// Whether the mesh survives the loss of a machine.
+    Machines,
+    /// Whether the node has more than one way to join.
+    Seeds,
+    /// The ports for clients that are no nodes.
+    Gateway,
+    /// The port of the admin API and the web console.
+    Admin,
+    /// The process's limit of open files.
+    Files,
+    /// The kernel's limit of UDP buffers.
+    Buffers,
+    /// Changes of the configuration that a restart would undo.
+    Settings,
 }
 
 impl Subject {
@@ -75,6 +103,18 @@ impl Subject {
             Self::Quorum => "quorum",
             Self::Versions => "versions",
             Self::Policy => "policy",
+            Self::Access => "access",
+            Self::Rights => "rights",
+            Self::Renewal => "renewal",
+            Self::Data => "data",
+            Self::Voters => "voters",
+            Self::Machines => "machines",
+            Self::Seeds => "seeds",
+            Self::Gateway => "gateway",
+            Self::Admin => "admin",
+            Self::Files => "files",
+            Self::Buffers => "buffers",
+            Self::Settings => "settings",
         }
     }
 }

@@ -4,6 +4,7 @@ use macula_membership::{Member, Membership as _};
 use macula_proto::NodeId;
 use macula_transport::{CertificateWarning, QuicTransport, Target, Transport as _};
 
+use super::checklist::checklist;
 use super::meet::{MET_MAX, PeerReport, meet};
 use super::{Check, Subject, door, judge};
 #[cfg(feature = "coordination")]
@@ -38,6 +39,35 @@ impl Node {
     pub fn check(&self, addr: Option<&str>) -> Answer<Vec<Check>> {
         let (node, addr) = (self.clone(), addr.map(String::from));
         self.on_node(async move { Ok(node.checks(addr.as_deref()).await) })
+    }
+
+    /// Goes through the production checklist: is the mesh closed, is there a policy, does the data last, does the mesh survive the loss of a
+    /// node, are ports protected? Whatever [`check`](Self::check) finds wrong follows at the end. It takes up to some ten seconds.
+    ///
+    /// ```
+    /// use macula::{Subject, Verdict};
+    ///
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// let mut checks = node.check_production().await?;
+    /// checks.retain(|check| check.verdict == Verdict::Failure);
+    /// let failed: Vec<Subject> = checks.iter().map(|check| check.subject).collect();
+    /// assert!(failed.starts_with(&[Subject::Access, Subject::Rights, Subject::Data]), "{checks:?}");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Closed`](crate::Error::Closed) if the node is shut down.
+    pub fn check_production(&self) -> Answer<Vec<Check>> {
+        let node = self.clone();
+        self.on_node(async move {
+            let (setup, usual) = tokio::join!(node.setup(), node.checks(None));
+            let mut checks = checklist(&setup, &node.config());
+            checks.extend(usual.into_iter().filter(|check| check.verdict > Verdict::Ok));
+            Ok(checks)
+        })
     }
 
     async fn checks(&self, addr: Option<&str>) -> Vec<Check> {
