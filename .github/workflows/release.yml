@@ -5,15 +5,17 @@ on:
     tags: ["v*"]
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
   packages:
     strategy:
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        include:
+          - { machine: x86_64, runner: ubuntu-24.04 }
+          - { machine: aarch64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
       - name: The tag is the version
@@ -24,14 +26,24 @@ jobs:
           rustup toolchain install "$version" --profile minimal
           rustup default "$version"
       - run: cargo xtask dist
+      - name: It installs on a bare Debian
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes debian-archive-keyring debootstrap podman runc skopeo systemd-container
+          sudo target/debug/xtask bare
+      - name: The crates and new projects build
+        run: cargo xtask installed
       - uses: actions/upload-artifact@v4
         with:
-          name: packages-${{ matrix.runner }}
-          path: target/dist
+          name: packages-${{ matrix.machine }}
+          path: target/artifacts/${{ matrix.machine }}
+          if-no-files-found: error
 
   publish:
     needs: packages
     runs-on: ubuntu-24.04
+    permissions:
+      contents: write
     steps:
       - uses: actions/download-artifact@v4
         with:
@@ -39,7 +51,9 @@ jobs:
       - name: One list of checksums
         run: |
           mkdir all
-          find packages -type f ! -name SHA256SUMS -exec mv -t all {} +
+          # Both folders have the crates and the chart.
+          for folder in packages/*; do cp "$folder"/* all; done
+          rm all/SHA256SUMS
           cd all && sha256sum -- * > SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes all/*
         env:
