@@ -38,7 +38,7 @@ const COMPRESSED: Settings = &[
 ];
 
 /// Longest time until all nodes agree after the last fault: 200 compressed periods.
-const BOUND: Duration = Duration::from_secs(20);
+pub(crate) const BOUND: Duration = Duration::from_secs(20);
 
 /// The pause without faults after each agreement, so that nodes have written changes to disk.
 const CALM: Duration = Duration::from_millis(1_500);
@@ -85,7 +85,32 @@ enum Step {
     Blip,
 }
 
+impl Step {
+    const ALL: &[Self] = &[
+        Self::Join,
+        Self::Restart,
+        Self::Kill,
+        Self::Stop,
+        Self::Leave,
+        Self::Rejoin,
+        Self::Pause,
+        Self::Resume,
+        Self::Blip,
+    ];
+}
+
+/// The result of [`crashes`].
+pub(crate) struct Recovery {
+    pub(crate) kills: u32,
+    /// The longest time until all nodes agreed on who is alive.
+    pub(crate) agreement: Duration,
+    /// The longest time from then until a message reached all of them.
+    pub(crate) delivery: Duration,
+}
+
 struct Chaos {
+    /// The steps to draw from.
+    kinds: &'static [Step],
     /// Draws the steps; the same seed gives the same ones.
     random: fastrand::Rng,
     nodes: Vec<NodeProcess>,
@@ -108,16 +133,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     std::fs::create_dir_all(&home).map_err(|error| format!("{}: {error}", home.display()))?;
     let (minutes, count) = (options.minutes, options.nodes);
     println!("chaos: {count} nodes, {minutes} min, seed {seed}; logs in {}", home.display());
-    let names = (0..count).map(|n| NodeProcess::new(&binary, &home, format!("n{n}"), COMPRESSED));
-    let mut chaos = Chaos {
-        random: fastrand::Rng::with_seed(seed),
-        nodes: names.collect::<Result<_, _>>()?,
-        traffic: Traffic::start(),
-        steps: BTreeMap::new(),
-        bursts: 0,
-        probes: 0,
-        slowest: Default::default(),
-    };
+    let mut chaos = Chaos::new(&binary, &home, count, seed, Step::ALL)?;
     let outcome = chaos.live(Duration::from_secs_f64(minutes * 60.0));
     chaos.traffic.hush();
     chaos.report();
@@ -136,12 +152,43 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     }
 }
 
-fn build(root: &Path) -> Result<PathBuf, String> {
+/// Kills random nodes for `time`, and starts them again with their data or without. The same seed kills the same ones.
+pub(crate) fn crashes(
+    binary: &Path,
+    home: &Path,
+    nodes: u8,
+    time: Duration,
+    seed: u64,
+) -> Result<Recovery, String> {
+    let mut chaos = Chaos::new(binary, home, nodes, seed, &[Step::Kill, Step::Restart, Step::Join])?;
+    let outcome = chaos.live(time);
+    chaos.traffic.hush();
+    outcome?;
+    let (agreement, delivery) = (chaos.slowest[0].0, chaos.slowest[1].0);
+    Ok(Recovery { kills: chaos.steps.get(&Step::Kill).copied().unwrap_or(0), agreement, delivery })
+}
+
+/// Builds `macula_ctl`, and returns its path.
+pub(crate) fn build(root: &Path) -> Result<PathBuf, String> {
     watch(cargo(root, &["build", "--release", "--locked", "--package", "macula-ctl"]), |_| ())?;
     Ok(target(root).join("release/macula_ctl"))
 }
 
 impl Chaos {
+    fn new(binary: &Path, home: &Path, count: u8, seed: u64, kinds: &'static [Step]) -> Result<Self, String> {
+        let nodes = (0..count).map(|n| NodeProcess::new(binary, home, format!("n{n}"), COMPRESSED));
+        Ok(Self {
+            kinds,
+            random: fastrand::Rng::with_seed(seed),
+            nodes: nodes.collect::<Result<_, _>>()?,
+            traffic: Traffic::start(),
+            steps: BTreeMap::new(),
+            bursts: 0,
+            probes: 0,
+            slowest: Default::default(),
+        })
+    }
+
     fn live(&mut self, time: Duration) -> Result<(), String> {
         for at in 0..self.nodes.len() {
             self.start(at, at > 0)?;
@@ -161,9 +208,8 @@ impl Chaos {
 
     /// Draws a step that is currently possible, and performs it. `None` if there is none.
     fn draw_step(&mut self) -> Option<Result<String, String>> {
-        use Step::{Blip, Join, Kill, Leave, Pause, Rejoin, Restart, Resume, Stop};
-        let kinds = [Join, Restart, Kill, Stop, Leave, Rejoin, Pause, Resume, Blip];
-        let possible: Vec<_> = kinds.into_iter().filter(|step| !self.candidates(*step).is_empty()).collect();
+        let possible: Vec<_> =
+            self.kinds.iter().copied().filter(|step| !self.candidates(*step).is_empty()).collect();
         let step = *self.random.choice(&possible)?;
         let at = self.random.choice(self.candidates(step))?;
         let name = format!("{step:?} {}", self.nodes[at].name);

@@ -48,6 +48,8 @@ pub(crate) struct NodeProcess {
     pub(crate) heard: Arc<AtomicU64>,
     /// The program to start next.
     pub(crate) binary: PathBuf,
+    /// Where peers reach it, if a relay stands before its port.
+    pub(crate) advertise: Option<String>,
     home: PathBuf,
     /// Its configuration, as environment variables.
     settings: Settings,
@@ -67,6 +69,7 @@ impl NodeProcess {
             knew: BTreeSet::new(),
             heard: Arc::default(),
             binary,
+            advertise: None,
             home,
             settings,
             child: None,
@@ -104,6 +107,9 @@ impl NodeProcess {
             .stderr(log.map_err(failed)?);
         if let Some(seed) = seed {
             command.args(["--join", seed]);
+        }
+        if let Some(addr) = &self.advertise {
+            command.args(["--advertise", addr]);
         }
         self.child = Some(command.spawn().map_err(failed)?);
         let deadline = Instant::now() + START_PATIENCE;
@@ -157,18 +163,27 @@ impl NodeProcess {
         Ok(present.filter_map(|row| row["id"].as_str()).map(str::to_owned).collect())
     }
 
+    /// Its process id, while it runs.
+    pub(crate) fn pid(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
     /// Resident memory in KiB and open file descriptors, from the kernel.
     pub(crate) fn footprint(&self) -> Option<(u64, usize)> {
-        let pid = self.child.as_ref()?.id();
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let rss = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-        let rss = rss.trim().trim_end_matches(" kB").parse().ok()?;
-        Some((rss, fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count()))
+        let pid = self.pid()?;
+        Some((status_kib(pid, "VmRSS:")?, fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count()))
     }
 
     fn data_dir(&self) -> PathBuf {
         self.home.join(&self.name)
     }
+}
+
+/// A size from the kernel's status of a process, in KiB.
+pub(crate) fn status_kib(pid: u32, field: &str) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let size = status.lines().find_map(|line| line.strip_prefix(field))?;
+    size.trim().trim_end_matches(" kB").parse().ok()
 }
 
 impl Drop for NodeProcess {

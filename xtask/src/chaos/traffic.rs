@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use crate::admin::{Admin, Lines};
 
-const PROCEDURE: &str = "chaos.echo";
+/// What [`offer`] offers: it returns its arguments.
+pub(crate) const PROCEDURE: &str = "chaos.echo";
 
 /// How long a publication or a call may take before it counts as failed.
 const PATIENCE: Duration = Duration::from_secs(8);
@@ -75,8 +76,6 @@ impl Traffic {
     /// [`probe`] that reached it can be read from what this returns.
     pub(crate) fn attach(&self, node: &Admin) -> Result<Arc<AtomicU64>, String> {
         let messages = node.lines("/v1/subscribe?pattern=chaos.*", Duration::from_secs(30))?;
-        let calls =
-            node.lines(&format!("/v1/serve?procedure={PROCEDURE}&concurrency=8"), Duration::from_secs(30))?;
         let (counts, heard) = (self.counts.clone(), Arc::<AtomicU64>::default());
         let latest = heard.clone();
         thread::spawn(move || {
@@ -86,8 +85,7 @@ impl Traffic {
                 None => {}
             });
         });
-        let node = node.clone();
-        thread::spawn(move || serve(&node, calls));
+        offer(node)?;
         Ok(heard)
     }
 
@@ -99,6 +97,15 @@ impl Traffic {
             let _ = talker.join();
         }
     }
+}
+
+/// Answers calls of [`PROCEDURE`] until the node ends.
+pub(crate) fn offer(node: &Admin) -> Result<(), String> {
+    let calls =
+        node.lines(&format!("/v1/serve?procedure={PROCEDURE}&concurrency=8"), Duration::from_secs(30))?;
+    let node = node.clone();
+    thread::spawn(move || serve(&node, calls));
+    Ok(())
 }
 
 /// Publishes a number that the application at each node records.
@@ -167,7 +174,7 @@ fn serve(node: &Admin, calls: Lines) {
 }
 
 /// Reads until the node ends the stream.
-fn each(mut lines: Lines, mut on: impl FnMut(&serde_json::Value)) {
+pub(crate) fn each(mut lines: Lines, mut on: impl FnMut(&serde_json::Value)) {
     let mut line = String::new();
     loop {
         match lines.next(&mut line) {
@@ -178,6 +185,7 @@ fn each(mut lines: Lines, mut on: impl FnMut(&serde_json::Value)) {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+/// Locks a mutex, even if its last holder panicked.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

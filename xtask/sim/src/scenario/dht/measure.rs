@@ -165,8 +165,12 @@ impl Traces {
     /// The figures.
     pub(in crate::scenario) fn rows(&self) -> Vec<Row> {
         let (mean, p99) = self.referrals();
+        let hops = || self.all.iter().map(|trace| trace.hops);
+        let hops_mean = f64::from(hops().sum::<u32>()) / self.all.len().max(1) as f64;
         vec![
             row("referrals to the closest node", format!("mean {mean:.2}, p99 {p99}")),
+            row("hops of a lookup, on average", format!("{hops_mean:.2}")),
+            row("hops of a lookup, at most", hops().max().unwrap_or(0).to_string()),
             row("requests to ask all the closest", format!("{:.1}", self.requests_each())),
             row("time to ask all the closest", spread(self.all.iter().map(|trace| trace.took).collect())),
             row("of the truly closest found", format!("{:.1} %", 100.0 * self.recall())),

@@ -1,0 +1,117 @@
+//! `cargo xtask proof`: chaos and load scenarios, each with its figures beside their targets. docs/PROOF.md has the results.
+//!
+//! ```text
+//!   proof ──┬─► crashes ────────────────────► chaos            real nodes that are killed
+//!           ├─► partition, loss, slow ──────► mesh ► network   real nodes behind a relay that cuts, drops, delays
+//!           ├─► load ───────────────────────► rig              `macula_ctl bench`, and the simulator
+//!           └─► growth ─► jobs, drawing ────► mesh, usage      what ten times the size costs
+//! ```
+//!
+//! A scenario fails if a figure misses its target. That a fault took effect is one of its figures.
+
+mod application;
+mod crashes;
+mod figure;
+mod growth;
+mod load;
+mod loss;
+mod mesh;
+mod network;
+mod partition;
+mod rig;
+mod slow;
+mod usage;
+
+use std::path::{Path, PathBuf};
+
+use clap::ValueEnum;
+
+use crate::command::target;
+use figure::Figure;
+use rig::Rig;
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Scenarios to run [default: all of them]
+    scenarios: Vec<Scenario>,
+    /// Use this `macula_ctl` [default: a new release build]
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// Use this `macula-sim` [default: a new release build]
+    #[arg(long, value_name = "PATH")]
+    simulator: Option<PathBuf>,
+    /// With `growth`: measure only sizes whose name contains this
+    #[arg(long, value_name = "TEXT")]
+    only: Option<String>,
+    /// With `growth`: write the drawing to this file [default: target/proof/growth.svg]
+    #[arg(long, value_name = "FILE")]
+    drawing: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Scenario {
+    /// Random nodes are killed; the others agree on who is alive
+    Crashes,
+    /// The mesh is split; only the majority leads and writes, and all heal
+    Partition,
+    /// Packets are lost; acknowledged messages and calls get through
+    Loss,
+    /// Packets are delayed; deadlines are kept
+    Slow,
+    /// 10,000 messages a second
+    Messages,
+    /// 5,000 calls a second
+    Calls,
+    /// Fewer than 5 hops among 10,000 nodes (simulated)
+    Hops,
+    /// 1,000 members (simulated)
+    Members,
+    /// Ten times the usual size costs no more than the job demands
+    Growth,
+}
+
+/// Runs the scenarios one after the other, also after one has failed.
+pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
+    let chosen = if options.scenarios.is_empty() { Scenario::value_variants() } else { &options.scenarios };
+    let rig = Rig::new(root, options.binary.clone(), options.simulator.clone());
+    let mut failed = Vec::new();
+    for scenario in chosen {
+        let named = scenario.to_possible_value().expect("no scenario is hidden");
+        println!("{}: {}", named.get_name(), named.get_help().cloned().unwrap_or_default());
+        let figures = scenario.run(root, &rig, &options);
+        match &figures {
+            Ok(figures) => figures.iter().for_each(|figure| println!("  {figure}")),
+            Err(problem) => println!("  FAILED  {problem}"),
+        }
+        if !figures.is_ok_and(|figures| figures.iter().all(Figure::is_met)) {
+            failed.push(named.get_name().to_owned());
+        }
+    }
+    if !failed.is_empty() {
+        let logs = rig.folder.exists().then(|| format!("; the nodes' logs are in {}", rig.folder.display()));
+        return Err(format!("failed: {}{}", failed.join(", "), logs.unwrap_or_default()));
+    }
+    // The logs of a successful run are useless, but harmless if they cannot be removed.
+    let _ = std::fs::remove_dir_all(&rig.folder);
+    println!("proof: every target is met");
+    Ok(())
+}
+
+impl Scenario {
+    fn run(self, root: &Path, rig: &Rig, options: &Options) -> Result<Vec<Figure>, String> {
+        match self {
+            Self::Crashes => crashes::run(rig),
+            Self::Partition => partition::run(rig),
+            Self::Loss => loss::run(rig),
+            Self::Slow => slow::run(rig),
+            Self::Messages => load::messages(rig),
+            Self::Calls => load::calls(rig),
+            Self::Hops => load::hops(rig),
+            Self::Members => load::members(rig),
+            Self::Growth => {
+                let file = options.drawing.clone().unwrap_or_else(|| target(root).join("proof/growth.svg"));
+                growth::run(rig, options.only.as_deref().unwrap_or_default(), &file)
+            }
+        }
+    }
+}

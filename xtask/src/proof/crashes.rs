@@ -1,0 +1,19 @@
+//! Crashes: random nodes are killed and come back, and each time the living agree on who is alive.
+
+use std::time::Duration;
+
+use super::figure::Figure;
+use super::rig::Rig;
+use crate::chaos::{self, BOUND};
+
+const NODES: u8 = 7;
+const TIME: Duration = Duration::from_secs(45);
+
+pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
+    let recovery = chaos::crashes(&rig.binary()?, &rig.home()?, NODES, TIME, fastrand::u64(..))?;
+    Ok(vec![
+        Figure::at_least("fault: processes killed", recovery.kills.into(), 1),
+        Figure::within("longest time until all agree on the members", recovery.agreement, BOUND),
+        Figure::within("longest time from then until a message reaches all", recovery.delivery, BOUND),
+    ])
+}

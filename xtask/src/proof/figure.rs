@@ -1,0 +1,65 @@
+//! A measured value beside its target.
+
+use std::fmt::{self, Display};
+use std::time::Duration;
+
+/// One line of a scenario's result.
+pub(super) struct Figure {
+    what: String,
+    value: String,
+    target: String,
+    is_met: bool,
+}
+
+impl Figure {
+    /// A figure with a target of its own kind.
+    pub(super) fn new(what: impl Display, value: impl Display, target: impl Display, is_met: bool) -> Self {
+        Self { what: what.to_string(), value: value.to_string(), target: target.to_string(), is_met }
+    }
+
+    pub(super) fn at_least(what: impl Display, count: u64, least: u64) -> Self {
+        Self::new(what, count, format!("at least {least}"), count >= least)
+    }
+
+    /// `count` of `total` must be all of them, and more than none.
+    pub(super) fn all(what: impl Display, count: usize, total: usize) -> Self {
+        Self::new(what, format!("{count} of {total}"), "all", count == total && total > 0)
+    }
+
+    /// `count` of `total` must be none of them, though there was at least one.
+    pub(super) fn none(what: impl Display, count: usize, total: usize) -> Self {
+        Self::new(what, format!("{count} of {total}"), "none", count == 0 && total > 0)
+    }
+
+    pub(super) fn within(what: impl Display, took: Duration, limit: Duration) -> Self {
+        Self::new(what, seconds(took), format!("at most {limit:?}"), took <= limit)
+    }
+
+    pub(super) fn is_met(&self) -> bool {
+        self.is_met
+    }
+}
+
+impl Display for Figure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { what, value, target, is_met } = self;
+        let verdict = if *is_met { "ok" } else { "MISSED" };
+        write!(f, "{verdict:<7} {what:<60} {value:>18}   target: {target}")
+    }
+}
+
+pub(super) fn seconds(time: Duration) -> String {
+    format!("{:.3} s", time.as_secs_f64())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_of_no_attempts_proves_nothing() {
+        assert!(Figure::all("calls", 3, 3).is_met() && Figure::none("writes", 0, 3).is_met());
+        assert!(!Figure::all("calls", 2, 3).is_met() && !Figure::none("writes", 1, 3).is_met());
+        assert!(!Figure::all("calls", 0, 0).is_met() && !Figure::none("writes", 0, 0).is_met());
+    }
+}

@@ -1,0 +1,74 @@
+//! Loss: the network drops a fifth of all packets, and every acknowledged message and every call gets through.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::application::{self, Received};
+use super::figure::Figure;
+use super::mesh::{Mesh, wait};
+use super::network::Conditions;
+use super::rig::Rig;
+use crate::admin::Admin;
+use crate::chaos::traffic::lock;
+
+const LOSS: f64 = 0.2;
+const SUBSCRIBERS: usize = 2;
+
+/// Messages, and as many calls.
+const NUMBERS: u64 = 400;
+
+/// Clients that share them.
+const CLIENTS: u64 = 8;
+
+const DEADLINE: Duration = Duration::from_secs(10);
+
+/// The fate of one number.
+struct Attempt {
+    is_acknowledged: bool,
+    is_answered: bool,
+    /// The longer of both times.
+    took: Duration,
+}
+
+pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
+    let (mesh, network) = Mesh::behind_relay(rig, 1 + SUBSCRIBERS, &[])?;
+    let received = application::attach(&mesh)?;
+    network.set(Conditions { loss: LOSS, ..Conditions::default() });
+    let clients: Vec<_> = (1..=CLIENTS)
+        .map(|first| {
+            let (node, numbers) = (mesh.nodes[0].admin(), (first..=NUMBERS).step_by(CLIENTS as usize));
+            thread::spawn(move || numbers.map(|number| attempt(&node, number)).collect::<Vec<_>>())
+        })
+        .collect();
+    let attempts: Vec<_> = clients.into_iter().flat_map(|client| client.join().unwrap_or_default()).collect();
+    let packets = network.set(Conditions::default());
+    let total = packets.dropped + packets.forwarded;
+    let is_lossy = packets.dropped as f64 > total as f64 * LOSS * 0.75;
+    let count = |is: fn(&Attempt) -> bool| attempts.iter().filter(|attempt| is(attempt)).count();
+    let slowest = attempts.iter().map(|attempt| attempt.took).max().unwrap_or_default();
+    // A node acknowledges a message when it has written it to its client, which may not have read it yet.
+    let is_read = || received.iter().all(|numbers| lock(numbers).len() >= count(|one| one.is_acknowledged));
+    wait("the subscribers have read what was acknowledged", is_read)?;
+    let numbers = NUMBERS as usize;
+    Ok(vec![
+        Figure::new("fault: packets dropped", format!("{} of {total}", packets.dropped), "a fifth", is_lossy),
+        Figure::all("messages acknowledged by both subscribers", count(|one| one.is_acknowledged), numbers),
+        Figure::all("copies received exactly once", received.iter().map(once).sum(), numbers * SUBSCRIBERS),
+        Figure::all("calls answered", count(|one| one.is_answered), numbers),
+        Figure::within("slowest message or call", slowest, DEADLINE),
+    ])
+}
+
+fn attempt(node: &Admin, number: u64) -> Attempt {
+    let begun = Instant::now();
+    let is_acknowledged = application::publish(node, number, DEADLINE) == Ok(SUBSCRIBERS);
+    let published = Instant::now();
+    let is_answered = application::call(node, number, DEADLINE).is_ok();
+    Attempt { is_acknowledged, is_answered, took: published.elapsed().max(published - begun) }
+}
+
+/// How many of the numbers came exactly once.
+fn once(received: &Received) -> usize {
+    let received = lock(received);
+    (1..=NUMBERS).filter(|number| received.iter().filter(|came| *came == number).count() == 1).count()
+}

@@ -1,0 +1,135 @@
+//! A UDP relay between all nodes of a mesh, which drops, delays and cuts. It needs no privileges.
+//!
+//! ```text
+//!   node a ──► front of b ── conditions ──► front of a ──► node b
+//! ```
+//!
+//! Each node advertises its *front*, a socket of the relay. A packet leaves through the front of its sender, so no node
+//! ever learns the real address of another.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::chaos::traffic::lock;
+
+const PACKET_BYTES_MAX: usize = 65_536;
+
+/// Most packets that wait for their delay to pass. Further ones wait in the front's socket, or are dropped there.
+const QUEUE_PACKETS_MAX: usize = 4_096;
+
+/// How soon the relay's threads end after it was dropped.
+const LINGER: Duration = Duration::from_millis(200);
+
+/// What happens to packets, in both directions.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Conditions {
+    /// The share that is dropped, from 0 to 1.
+    pub(super) loss: f64,
+    pub(super) delay: Duration,
+    /// The nodes with these numbers reach only each other.
+    pub(super) cut_off: &'static [usize],
+}
+
+/// Packets since the conditions were last set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Counts {
+    pub(super) forwarded: u64,
+    pub(super) dropped: u64,
+}
+
+pub(super) struct Network {
+    /// The address of each node's front.
+    pub(super) fronts: Vec<SocketAddr>,
+    state: Arc<Mutex<(Conditions, Counts)>>,
+}
+
+struct Packet {
+    due: Instant,
+    from: usize,
+    to: SocketAddr,
+    bytes: Vec<u8>,
+}
+
+impl Network {
+    /// Starts a healthy network between the nodes at these addresses.
+    pub(super) fn between(nodes: &[SocketAddr]) -> io::Result<Self> {
+        let state = Arc::default();
+        let (queue, packets) = sync_channel::<Packet>(QUEUE_PACKETS_MAX);
+        let (mut sockets, mut fronts) = (Vec::new(), Vec::new());
+        for to in 0..nodes.len() {
+            let front = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+            front.set_read_timeout(Some(LINGER))?;
+            fronts.push(front.local_addr()?);
+            sockets.push(front.try_clone()?);
+            let (nodes, state, queue) = (nodes.to_vec(), Arc::downgrade(&state), queue.clone());
+            thread::spawn(move || receive(&front, to, &nodes, &state, &queue));
+        }
+        thread::spawn(move || {
+            for Packet { due, from, to, bytes } in packets {
+                thread::sleep(due.saturating_duration_since(Instant::now()));
+                // A packet that cannot be sent is lost, as on any network.
+                let _ = sockets[from].send_to(&bytes, to);
+            }
+        });
+        Ok(Self { fronts, state })
+    }
+
+    /// Applies these conditions from now on. Returns the counts under the earlier ones.
+    pub(super) fn set(&self, conditions: Conditions) -> Counts {
+        std::mem::replace(&mut *lock(&self.state), (conditions, Counts::default())).1
+    }
+}
+
+/// Queues or drops the packets for the node `to`, until the network is dropped.
+fn receive(
+    front: &UdpSocket,
+    to: usize,
+    nodes: &[SocketAddr],
+    state: &Weak<Mutex<(Conditions, Counts)>>,
+    queue: &SyncSender<Packet>,
+) {
+    let mut buffer = vec![0; PACKET_BYTES_MAX];
+    while let Some(state) = state.upgrade() {
+        let Ok((length, sender)) = front.recv_from(&mut buffer) else { continue };
+        let Some(from) = nodes.iter().position(|node| *node == sender) else { continue };
+        let mut state = lock(&state);
+        let (Conditions { loss, delay, cut_off }, counts) = &mut *state;
+        if cut_off.contains(&from) != cut_off.contains(&to) || fastrand::f64() < *loss {
+            counts.dropped += 1;
+            continue;
+        }
+        counts.forwarded += 1;
+        let packet =
+            Packet { due: Instant::now() + *delay, from, to: nodes[to], bytes: buffer[..length].to_vec() };
+        drop(state);
+        if queue.send(packet).is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packets_come_late_from_the_front_of_their_sender_and_do_not_cross_a_cut() {
+        let nodes = [(); 3].map(|()| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
+        let network = Network::between(&nodes.each_ref().map(|node| node.local_addr().unwrap())).unwrap();
+        let delay = Duration::from_millis(20);
+        network.set(Conditions { delay, cut_off: &[0], ..Conditions::default() });
+        let begun = Instant::now();
+        nodes[0].send_to(b"cut", network.fronts[2]).unwrap();
+        nodes[1].send_to(b"late", network.fronts[2]).unwrap();
+        let mut buffer = [0; 8];
+        nodes[2].set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let (length, sender) = nodes[2].recv_from(&mut buffer).unwrap();
+        assert_eq!((&buffer[..length], sender), (&b"late"[..], network.fronts[1]));
+        assert!(begun.elapsed() >= delay);
+        assert_eq!(network.set(Conditions::default()), Counts { forwarded: 1, dropped: 1 });
+    }
+}

@@ -1,0 +1,71 @@
+//! A slow network: what cannot arrive in time ends at its deadline, and what has enough time succeeds.
+
+use std::time::{Duration, Instant};
+
+use super::application::{self, call, publish};
+use super::figure::{Figure, seconds};
+use super::mesh::Mesh;
+use super::network::Conditions;
+use super::rig::Rig;
+
+/// The delay in each direction.
+const DELAY: Duration = Duration::from_millis(300);
+
+/// A deadline that no answer can meet, and one that all should.
+const SHORT: Duration = Duration::from_millis(200);
+const LONG: Duration = Duration::from_secs(5);
+
+/// How late a deadline may be reported. A node that waits for the answer instead is 400 ms late.
+const LATENESS_MAX: Duration = Duration::from_millis(200);
+
+const SUBSCRIBERS: usize = 2;
+const ROUNDS: usize = 10;
+
+/// Attempts of one kind: whether each ended as it should, and how long it took.
+#[derive(Default)]
+struct Attempts(Vec<(bool, Duration)>);
+
+pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
+    let (mesh, network) = Mesh::behind_relay(rig, 1 + SUBSCRIBERS, &[])?;
+    application::attach(&mesh)?;
+    network.set(Conditions { delay: DELAY, ..Conditions::default() });
+    let node = mesh.nodes[0].admin();
+    let (mut hurried, mut patient, mut splits) = (Attempts::default(), Attempts::default(), 0);
+    for _ in 0..ROUNDS {
+        hurried.time(|| call(&node, 1, SHORT).is_err_and(|error| error.starts_with("timeout")));
+        hurried.time(|| publish(&node, 1, SHORT) == Ok(0));
+        patient.time(|| call(&node, 2, LONG).is_ok());
+        patient.time(|| publish(&node, 2, LONG) == Ok(SUBSCRIBERS));
+        splits += usize::from(!mesh.is_whole());
+    }
+    let fastest = patient.times().min().unwrap_or_default();
+    let lateness = hurried.times().map(|took| took.abs_diff(SHORT)).max().unwrap_or_default();
+    Ok(vec![
+        Figure::new(
+            "fault: fastest round trip",
+            seconds(fastest),
+            format!("at least {:?}", DELAY * 2),
+            fastest >= DELAY * 2,
+        ),
+        hurried.figure(format!("calls and messages that time out, given {SHORT:?}")),
+        Figure::within("largest distance of a timeout from its deadline", lateness, LATENESS_MAX),
+        patient.figure(format!("calls and messages that succeed, given {LONG:?}")),
+        Figure::none("checks at which a live node counted as dead", splits, ROUNDS),
+    ])
+}
+
+impl Attempts {
+    fn time(&mut self, attempt: impl FnOnce() -> bool) {
+        let begun = Instant::now();
+        let is_right = attempt();
+        self.0.push((is_right, begun.elapsed()));
+    }
+
+    fn times(&self) -> impl Iterator<Item = Duration> {
+        self.0.iter().map(|(_, took)| *took)
+    }
+
+    fn figure(&self, what: String) -> Figure {
+        Figure::all(what, self.0.iter().filter(|(is_right, _)| *is_right).count(), self.0.len())
+    }
+}
