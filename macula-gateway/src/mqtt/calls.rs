@@ -157,15 +157,14 @@ impl Calls {
 }
 
 fn answer(result: Result<Reply, Error>, correlation: Option<Bytes>) -> Payload {
-    let payload = match result {
+    // It stands first, so that it counts whichever headers the reply has.
+    let payload =
+        correlation.into_iter().fold(Payload::default(), |it, data| it.header(CORRELATION_DATA, data));
+    match result {
         Ok(reply) => {
-            let payload = Payload::new(reply.payload).content_type(&reply.content_type);
+            let payload = Payload { bytes: reply.payload, ..payload }.content_type(&reply.content_type);
             reply.headers.iter().fold(payload, |payload, (name, value)| payload.header(name, value.clone()))
         }
-        Err(error) => Payload::default().header(ERROR, error.to_string()),
-    };
-    match correlation {
-        Some(correlation) => payload.header(CORRELATION_DATA, correlation),
-        None => payload,
+        Err(error) => payload.header(ERROR, error.to_string()),
     }
 }

@@ -75,6 +75,9 @@ fn topic(message: &Routed) -> Vec<u8> {
 }
 
 /// Writes what can be a property: names and values of headers that are no text cannot.
+///
+/// Any publisher can set any header. A subscriber has to end its connection at a second response topic or correlation data, and at a
+/// response topic that is no topic (section 3.3.2.3). So the first header of each of these names counts, and only if it is valid.
 fn put_properties(into: &mut Vec<u8>, payload: &Payload) {
     if payload.headers.get(PAYLOAD_FORMAT).is_some() {
         into.extend([id::PAYLOAD_FORMAT, 1]);
@@ -82,20 +85,45 @@ fn put_properties(into: &mut Vec<u8>, payload: &Payload) {
     if !payload.content_type.is_empty() && !payload.content_type.contains('\0') {
         put_text(into, id::CONTENT_TYPE, &payload.content_type);
     }
-    for (name, value) in payload.headers.iter() {
-        let text = str::from_utf8(value).ok().filter(|text| !text.contains('\0'));
-        match (name, text) {
-            (EXPIRES | PAYLOAD_FORMAT, _) => {}
-            (CORRELATION_DATA, _) => {
-                into.push(id::CORRELATION_DATA);
-                put_field(into, value);
-            }
-            (RESPONSE_TOPIC, Some(topic)) => put_text(into, id::RESPONSE_TOPIC, topic),
-            (name, Some(value)) if !name.contains('\0') => {
-                put_text(into, id::USER, name);
-                put_field(into, value.as_bytes());
-            }
-            _ => {}
+    let answer_to = payload.headers.get(RESPONSE_TOPIC).and_then(|topic| text(topic));
+    if let Some(topic) = answer_to.filter(|topic| !topic.is_empty() && !topic.contains(['+', '#'])) {
+        put_text(into, id::RESPONSE_TOPIC, topic);
+    }
+    if let Some(data) = payload.headers.get(CORRELATION_DATA) {
+        into.push(id::CORRELATION_DATA);
+        put_field(into, data);
+    }
+    for (name, value) in payload.headers.iter().filter(|(name, _)| !is_special(name) && !name.contains('\0'))
+    {
+        if let Some(value) = text(value) {
+            put_text(into, id::USER, name);
+            put_field(into, value.as_bytes());
+        }
+    }
+}
+
+fn text(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn properties(headers: &[(&str, &'static str)]) -> Vec<u8> {
+        let payload =
+            headers.iter().fold(Payload::default(), |payload, (name, value)| payload.header(name, *value));
+        let mut written = Vec::new();
+        put_properties(&mut written, &payload);
+        written
+    }
+
+    #[test]
+    fn no_header_makes_a_property_at_which_a_subscriber_has_to_disconnect() {
+        assert_eq!(properties(&[(RESPONSE_TOPIC, "a"), (RESPONSE_TOPIC, "b")]), b"\x08\0\x01a");
+        assert_eq!(properties(&[(CORRELATION_DATA, "a"), (CORRELATION_DATA, "b")]), b"\x09\0\x01a");
+        for no_topic in ["", "a/+", "#"] {
+            assert_eq!(properties(&[(RESPONSE_TOPIC, no_topic)]), b"", "{no_topic}");
         }
     }
 }
