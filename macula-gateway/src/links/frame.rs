@@ -4,6 +4,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::{DecodeError, Message as _};
+
+/// Most fields of a frame, with those of its hello, messages, calls and answers. A field of 2 bytes may take some 300 in memory. The fullest
+/// frame that a node sends, 511 messages with all the headers that they may have, has a third of this.
+const FIELDS_MAX: usize = 65_536;
+
+/// The fields of a [`Frame`] that are messages themselves.
+const PARTS: [u32; 4] = [1, 2, 5, 6];
 
 /// Whatever there is to say at the moment; most fields are empty.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -136,6 +145,15 @@ pub(super) struct Failed {
 }
 
 impl Frame {
+    /// Reads what the other end sent, or says what is wrong with it. Fields are counted before memory is taken for them.
+    pub(super) fn read(bytes: Bytes) -> Result<Self, String> {
+        let fields = count_fields(&bytes, &PARTS).map_err(|error| error.to_string())?;
+        if fields > FIELDS_MAX {
+            return Err(format!("a frame has {fields} fields, and at most {FIELDS_MAX} are allowed"));
+        }
+        Self::decode(bytes).map_err(|error| error.to_string())
+    }
+
     /// Whether there is something to say.
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -151,5 +169,55 @@ impl Frame {
         self.calls.extend(calls);
         self.answers.extend(answers);
         self.cancelled.extend(cancelled);
+    }
+}
+
+/// Counts the fields of a message, and those of its fields with the tags `nested`.
+fn count_fields(mut message: &[u8], nested: &[u32]) -> Result<usize, DecodeError> {
+    let mut count = 0;
+    while !message.is_empty() {
+        let (tag, wire_type) = decode_key(&mut message)?;
+        let mut value = message;
+        skip_field(wire_type, tag, &mut message, DecodeContext::default())?;
+        count += 1;
+        if wire_type == WireType::LengthDelimited && nested.contains(&tag) {
+            let length = decode_varint(&mut value)? as usize;
+            count += count_fields(&value[..length], &[])?;
+        }
+    }
+    Ok(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(frame: &Frame) -> Result<Frame, String> {
+        Frame::read(frame.encode_to_vec().into())
+    }
+
+    #[test]
+    fn the_fullest_frame_of_a_node_is_read() {
+        let headers = vec![Header { name: "a".into(), value: "b".into() }; 34];
+        let message =
+            Passed { number: 1, topic: "a".into(), payload: "b".into(), headers, ..Passed::default() };
+        let frame = Frame { messages: vec![message; 511], taken: (0..100_000).collect(), ..Frame::default() };
+        assert_eq!(read(&frame), Ok(frame));
+    }
+
+    #[test]
+    fn too_many_fields_are_refused_wherever_they_are() {
+        let headers = vec![Header::default(); FIELDS_MAX];
+        let named: BTreeMap<_, _> = (0..FIELDS_MAX).map(|n| (n.to_string(), String::new())).collect();
+        let hello = Hello { sends: vec![String::new(); FIELDS_MAX], ..Hello::default() };
+        for frame in [
+            Frame { messages: vec![Passed::default(); FIELDS_MAX + 1], ..Frame::default() },
+            Frame { messages: vec![Passed { headers, ..Passed::default() }], ..Frame::default() },
+            Frame { calls: vec![Called { headers: named.clone(), ..Called::default() }], ..Frame::default() },
+            Frame { answers: vec![Answered { headers: named, ..Answered::default() }], ..Frame::default() },
+            Frame { hello: Some(hello), ..Frame::default() },
+        ] {
+            assert!(read(&frame).is_err_and(|why| why.contains("65537 fields")));
+        }
     }
 }

@@ -68,7 +68,7 @@ impl Reader {
         let bytes = next.map_err(|_| format!("the other end has been silent for {SILENCE_MAX:?}"))?;
         let bytes = bytes.unwrap_or_else(|| Err("the other end closed the connection".into()))?;
         self.heard = Instant::now();
-        Frame::decode(bytes)
+        Frame::read(bytes)
             .map_err(|error| format!("the other end does not speak the link's protocol: {error}"))
     }
 }
