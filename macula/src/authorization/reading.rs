@@ -58,7 +58,7 @@ type Name<'t> = Spanned<Cow<'t, str>>;
 impl Reading {
     /// The sections of a file, and warnings.
     pub(super) fn of(path: Arc<PathBuf>, text: &str) -> Result<(Vec<Section>, Vec<String>), ConfigErrors> {
-        let (table, unreadable) = DeTable::parse_recoverable(text);
+        let (table, unreadable) = config::parse_toml(text);
         let mut reading = Self {
             path,
             line_ends: text.match_indices('\n').map(|(at, _)| at).collect(),

@@ -32,7 +32,7 @@ pub(crate) use hint::{edits, nearest};
 pub use key::{Change, Key};
 pub use path::expanded;
 pub use raw::RawConfig;
-pub(crate) use raw::{explained, read_text};
+pub(crate) use raw::{explained, parse_toml, read_text};
 pub use reference::reference_page;
 pub use resolved::{Config, Entry};
 pub use schema::{

@@ -6,6 +6,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, Origin};
@@ -19,6 +20,9 @@ use super::{Config, ConfigErrors, key_index};
 
 /// Larger configuration files are refused unread, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Most errors of syntax that are reported of a file. Each wrong character may be one, and each message may quote its whole line.
+const SYNTAX_ERRORS_MAX: usize = 16;
 
 /// What files, the environment and the program say, one on top of the other.
 ///
@@ -75,7 +79,7 @@ impl RawConfig {
     pub fn text(mut self, path: impl Into<PathBuf>, text: &str) -> Self {
         let path = Arc::new(path.into());
         let origin = |at: usize| Origin::File { path: path.clone(), line: line_of(text, at) };
-        let (table, errors) = DeTable::parse_recoverable(text);
+        let (table, errors) = parse_toml(text);
         let line = |error: &toml::de::Error| line_of(text, error.span().map_or(0, |span| span.start));
         let unreadable: Vec<usize> = errors.iter().map(line).collect();
         self.errors.extend(errors.iter().zip(&unreadable).map(|(error, line)| ConfigError::Syntax {
@@ -85,7 +89,7 @@ impl RawConfig {
         // Below a section that cannot be read nobody knows whose keys there are.
         let is_section =
             |line: &usize| text.lines().nth(line - 1).is_none_or(|line| line.trim().starts_with('['));
-        if unreadable.iter().any(is_section) {
+        if unreadable.len() == SYNTAX_ERRORS_MAX || unreadable.iter().any(is_section) {
             return self;
         }
         for (section, content) in table.get_ref() {
@@ -167,7 +171,7 @@ impl RawConfig {
     /// Checks everything.
     ///
     /// # Errors
-    /// All that is wrong, not just the first.
+    /// All that is wrong, not just the first; of a file that is no TOML, at most 16 errors.
     pub fn build(self) -> Result<Config, ConfigErrors> {
         let (config, errors) = self.resolve();
         if errors.is_empty() { Ok(config) } else { Err(ConfigErrors(errors)) }
@@ -231,6 +235,13 @@ pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     let text = decoded(&bytes).map_err(|error| error.to_string())?;
     // Carriage returns alone end the lines of some editors.
     Ok(if text.contains('\n') { text.into_owned() } else { text.replace('\r', "\n") })
+}
+
+/// What can be read of a text, and the first errors.
+pub(crate) fn parse_toml(text: &str) -> (Spanned<DeTable<'_>>, Vec<toml::de::Error>) {
+    let (table, mut errors) = DeTable::parse_recoverable(text);
+    errors.truncate(SYNTAX_ERRORS_MAX);
+    (table, errors)
 }
 
 fn line_of(text: &str, at: usize) -> usize {
