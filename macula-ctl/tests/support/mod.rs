@@ -55,6 +55,8 @@ impl User {
     fn bare(&self, mut command: Command) -> Command {
         command
             .env_clear()
+            // For `cargo xtask coverage`.
+            .envs(std::env::vars_os().filter(|(name, _)| name == "LLVM_PROFILE_FILE"))
             .env("HOME", self.home.path())
             .env("TMPDIR", self.home.path())
             .env("XDG_RUNTIME_DIR", self.home.path().join("run"))
