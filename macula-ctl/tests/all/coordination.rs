@@ -523,3 +523,21 @@ fn who_leaves_gives_up_locks_and_vote_and_takes_part_again_after_a_join() {
     assert_eq!(user.json(&["--node", "c", "log", "append", "orders", "after"])["first"], 1);
     user.wait_for(&["--node", "c", "status"], "it is well", |status| status["health"] == "healthy");
 }
+
+/// Pods may be added or removed before the first use: the number that they expect is wrong then.
+#[test]
+fn nodes_that_expect_each_other_found_their_group_before_it_is_used() {
+    let user = User::new();
+    let start = |name, seed: &str| {
+        let args = ["start", "--name", name, "--listen", "127.0.0.1:0", "--join", seed, "-o", "ndjson"];
+        user.launch(name, &args, &[("MACULA_PLATFORM_FOUNDERS_EXPECTED", "2")])
+    };
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let a = start("a", &silent.local_addr().unwrap().to_string());
+    let _b = start("b", &a.addr());
+    let group = |name| {
+        let is_founded = |groups: &Value| groups[0]["group"].is_string();
+        user.wait_for(&["--node", name, "raft", "status"], "a group", is_founded)[0]["group"].clone()
+    };
+    assert_eq!(group("a"), group("b"));
+}

@@ -35,6 +35,8 @@ pub(crate) struct Groups {
     /// Elections, locks or logs were used without a data directory, and the log has said what follows.
     pub(super) is_noted: Arc<AtomicBool>,
     metrics: StoreMetrics,
+    /// Realms whose groups are founded before their first use: by then there may be more or fewer nodes than expected.
+    founded_early: Vec<Realm>,
 }
 
 impl Groups {
@@ -63,7 +65,9 @@ impl Groups {
         core.feed.follow(Layer::Coordination, layer.events());
         core.feed.follow(Layer::State, state.events());
         let (is_durable, is_older) = (data.is_some(), extras.is_older);
-        Ok(Self { layer, state, is_durable, is_older, is_noted: Arc::default(), metrics })
+        let founded_early =
+            if settings.founders_expected > 0 { config.node.realms.clone() } else { Vec::new() };
+        Ok(Self { layer, state, is_durable, is_older, is_noted: Arc::default(), metrics, founded_early })
     }
 
     pub(crate) fn spawn(
@@ -71,16 +75,19 @@ impl Groups {
         supervisor: &Supervisor,
         presence: &Arc<Presence<QuicTransport>>,
     ) -> Result<(), SpawnError> {
-        let (layer, presence) = (self.layer.clone(), presence.clone());
+        let (layer, presence, realms) = (self.layer.clone(), presence.clone(), self.founded_early.clone());
         supervisor.spawn(task::COORDINATION, move |stop| {
-            let (layer, presence) = (layer.clone(), presence.clone());
+            let (layer, presence, realms) = (layer.clone(), presence.clone(), realms.clone());
             async move {
                 // A group that is founded before the neighbours have answered is never merged with theirs.
                 tokio::select! {
                     () = stop.cancelled() => {}
                     () = presence.met_neighbours() => {}
                 }
-                layer.run(stop).await;
+                tokio::select! {
+                    () = layer.run(stop) => {}
+                    () = ask_for_groups(&layer, &realms) => {}
+                }
             }
         })?;
         let state = self.state.clone();
@@ -156,6 +163,15 @@ impl<T: HangUp> Peers for Around<T> {
         self.transport.hang_up_if_dead(id);
         self.insist(id);
     }
+}
+
+/// Has the groups of these realms looked for, as their first use would. Never returns.
+async fn ask_for_groups(layer: &Coordination, realms: &[Realm]) {
+    for realm in realms {
+        // Answered or not, the node goes on looking.
+        let _ = layer.logs(realm, None).await;
+    }
+    std::future::pending().await
 }
 
 /// The clock that leases are counted on.
