@@ -134,3 +134,20 @@ fn a_revoked_node_is_out_everywhere_and_at_any_address_until_it_is_let_in_again(
     user.until("it may join again", || user.ctl(&["--node", "c", "join", &door.addr()]).code() == 0);
     user.wait_for_members("b", 3);
 }
+
+/// As in Kubernetes, where all pods have one ticket, and another address after each restart.
+#[test]
+fn a_ticket_is_good_at_a_seed_after_its_issuer_has_moved() {
+    let user = User::new();
+    let issuer = first(&user);
+    let (ticket, before) = (ticket(&user, &[]), issuer.addr());
+    issuer.kill();
+    let successor = ["start", "--name", "successor", "--listen", &before, "-o", "ndjson"];
+    let _successor = user.launch("successor", &successor, &[]);
+    let issuer = user.start("node", &["--join", &ticket]);
+    let log = fs::read_to_string(user.log("node")).unwrap();
+    assert!(!log.contains("could not use the ticket"), "it has looked for itself: {log}");
+
+    let _b = user.start("b", &["--join", &ticket, "--join", &issuer.addr()]);
+    user.wait_for_members("node", 2);
+}

@@ -16,6 +16,7 @@ use super::files::{Enrolled, MeshFiles};
 use super::notices::Notices;
 use super::{MeshError, Refused, Ticket, name_of};
 use crate::StartError;
+use crate::bootstrap::Resolver;
 use crate::config::{Config, ConfigError};
 use crate::credentials::CredentialFiles;
 use crate::data_dir::DataDir;
@@ -165,7 +166,11 @@ pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(),
     let is_new = |ticket: &&Ticket| !files.is_member() || files.used_ticket() != Some(ticket.id());
     let Some(ticket) = ticket.filter(is_new) else { return Ok(()) };
     let own = credentials.identity(Some(data))?;
-    match enrol_patiently(&files, &own, ticket, &config.node.name).await {
+    // Nodes that share a configuration all have the ticket that one of them made.
+    if files.is_member() && ticket.issuer().id == own.id() {
+        return Ok(());
+    }
+    match enrol_patiently(&files, &own, ticket, config).await {
         // The certificate that it has may still be good.
         Err(error) if files.is_member() => {
             tracing::warn!(%error, "could not use the ticket; starting with the certificate that is there");
@@ -212,11 +217,11 @@ async fn enrol_patiently(
     files: &MeshFiles,
     own: &Identity,
     ticket: &Ticket,
-    name: &str,
+    config: &Config,
 ) -> Result<Enrolled, MeshError> {
     let deadline = Instant::now() + START_PATIENCE;
     loop {
-        match enrol(files, own, ticket, name).await {
+        match enrol_anywhere(files, own, ticket, config).await {
             Err(error) if may_pass(&error) && Instant::now() < deadline => {
                 tracing::warn!(%error, "cannot get a certificate yet; trying again");
                 sleep(PAUSE).await;
@@ -224,4 +229,32 @@ async fn enrol_patiently(
             outcome => return outcome,
         }
     }
+}
+
+/// Asks the issuer at the ticket's addresses, and else at those of the seeds: it may have moved, as a pod does at each restart.
+async fn enrol_anywhere(
+    files: &MeshFiles,
+    own: &Identity,
+    ticket: &Ticket,
+    config: &Config,
+) -> Result<Enrolled, MeshError> {
+    let name = &config.node.name;
+    let missed = match enrol(files, own, ticket, name).await {
+        Err(error) if may_be_elsewhere(&error) => error,
+        outcome => return outcome,
+    };
+    let resolver = Resolver::new(&config.bootstrap.dns_servers);
+    let mut addrs = Vec::new();
+    for seed in &config.bootstrap.seeds {
+        addrs.extend(resolver.addresses(seed).await.unwrap_or_default());
+    }
+    match enrol(files, own, &ticket.with_addrs(addrs), name).await {
+        Err(error) if may_be_elsewhere(&error) => Err(missed),
+        outcome => outcome,
+    }
+}
+
+/// Whether the issuer did not answer, or a node that issues no certificates did in its place.
+const fn may_be_elsewhere(error: &MeshError) -> bool {
+    matches!(error, MeshError::Unreachable { .. } | MeshError::Refused(Refused::Other(_)))
 }

@@ -77,6 +77,11 @@ impl Ticket {
         Self { secret: rand::random(), issuer: Contact { id: issuer.id, addrs } }
     }
 
+    /// The same ticket, for an issuer that is at one of these addresses. They need not fit into a text.
+    pub(super) fn with_addrs(&self, addrs: Vec<SocketAddr>) -> Self {
+        Self { secret: self.secret, issuer: Contact { id: self.issuer.id, addrs } }
+    }
+
     /// Whether a text is to be a ticket, right or wrong, and not an address.
     pub fn is_meant(text: &str) -> bool {
         let text = plain(text);
