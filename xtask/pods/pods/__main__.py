@@ -1,0 +1,78 @@
+"""The command line."""
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from . import closed, compose, release, scenarios
+from .cluster import Cluster
+from .container import Image
+from .mesh import Mesh
+from .network import Network
+from .pod import Machine
+
+SCENARIOS = {
+    scenario.__name__: scenario
+    for scenario in [
+        *(scenarios.start, scenarios.specified, scenarios.scale, scenarios.many, scenarios.single),
+        *(scenarios.roll, scenarios.lose, scenarios.halves, scenarios.policy),
+        *(closed.tickets, closed.invited, closed.certificates, compose.compose),
+    ]
+}
+
+# Each scenario is process 1 of namespaces of its own: its links, mounts and processes end with it.
+APART = [
+    "setpriv",
+    "--pdeathsig=KILL",
+    "unshare",
+    "--net",
+    "--mount",
+    "--pid",
+    "--fork",
+    "--kill-child",
+    "--mount-proc",
+]
+
+
+def play(name: str, home: Path) -> None:
+    folder = home / name
+    folder.mkdir()
+    cluster = Cluster(Machine(folder, Image(home), Network(folder)), home / "chart.tgz")
+    SCENARIOS[name](cluster, Mesh(cluster.machine, lambda: cluster.pods))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="pods", description="Run the pods of the chart as processes in namespaces")
+    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"of {', '.join(SCENARIOS)} [default: all]")
+    parser.add_argument("--program", type=Path, required=True, help="the macula_ctl to use")
+    parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if unknown := set(options.scenarios) - SCENARIOS.keys():
+        parser.error(f"no scenario is called {', '.join(unknown)}; there are {', '.join(SCENARIOS)}")
+    if os.geteuid() != 0:
+        parser.error("only root can make the namespaces")
+    if options.inside and os.getpid() == 1:
+        play(options.scenarios[0], options.inside)
+        return 0
+    home = Path(tempfile.mkdtemp(prefix="pods-"))
+    release.unpack(options.program, home)
+    failed = []
+    for name in dict.fromkeys(options.scenarios or SCENARIOS):
+        print(f"{name}: {SCENARIOS[name].__doc__}", flush=True)
+        again = [sys.executable, "-m", "pods", name, f"--program={options.program}", f"--inside={home}"]
+        if subprocess.run([*APART, *again]).returncode != 0:
+            failed.append(name)
+    if failed:
+        print(f"failed: {', '.join(failed)}; logs and volumes are in {home}")
+        return 1
+    shutil.rmtree(home)
+    print("all scenarios passed")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,77 @@
+"""A bridge with a DNS server, in the network namespace of this process."""
+
+import itertools
+import queue
+import subprocess
+import threading
+import time
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from .system import run
+
+GATEWAY = IPv4Address("10.42.0.1")
+
+# A cluster's DNS server hears late of pods: a new one finds its own name missing, or at its former address.
+DNS_LAG_SECONDS = 2
+
+
+@dataclass(frozen=True)
+class Sandbox:
+    """The namespaces that a pod keeps while its container restarts."""
+
+    hostname: str
+    address: IPv4Address
+    link: str
+    # Options with which `nsenter` gets in.
+    namespaces: tuple[str, ...]
+
+    def unplug(self) -> None:
+        run("ip", "link", "delete", self.link)
+
+
+class Network:
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._numbers = itertools.count(1)
+        self._changes: queue.Queue[tuple[float, list[str]]] = queue.Queue()
+        run("ip", "link", "set", "lo", "up")
+        # Without an address of its own, a bridge takes that of a port, and loses it with the port.
+        run("ip", "link", "add", "pods", "address", "02:00:00:00:00:01", "up", "type", "bridge")
+        run("ip", "address", "add", f"{GATEWAY}/16", "dev", "pods")
+        threading.Thread(target=self._answer, daemon=True).start()
+
+    def sandbox(self, hostname: str, folder: Path) -> Sandbox:
+        """New namespaces on the bridge, with an address that nobody had before."""
+        number = next(self._numbers)
+        address, link = GATEWAY + number, f"pod{number}"
+        net, uts = folder / "net", folder / "uts"
+        net.touch()
+        uts.touch()
+        namespaces = (f"--net={net}", f"--uts={uts}")
+        run("unshare", *namespaces, "hostname", hostname)
+        run("ip", "link", "add", link, "type", "veth", "peer", "name", "eth0", "netns", net)
+        run("ip", "link", "set", link, "master", "pods", "up")
+        inside = ("nsenter", *namespaces, "ip")
+        run(*inside, "link", "set", "lo", "up")
+        run(*inside, "link", "set", "eth0", "up")
+        run(*inside, "address", "add", f"{address}/16", "dev", "eth0")
+        run(*inside, "route", "add", "default", "via", str(GATEWAY))
+        return Sandbox(hostname, address, link, namespaces)
+
+    def publish(self, records: list[str]) -> None:
+        """Has the DNS server answer with these records alone, given as options of dnsmasq."""
+        self._changes.put((time.monotonic() + DNS_LAG_SECONDS, records))
+
+    def _answer(self) -> None:
+        # It knows no other servers, and says so of every name that it has no record for.
+        options = ["--keep-in-foreground", "--conf-file=", "--pid-file=", "--no-resolv", "--no-hosts", "--local=/#/"]
+        options += ["--log-queries", f"--log-facility={self._folder / 'dns.txt'}", "--user=root"]
+        records: list[str] = []
+        while True:
+            # It reads SRV records only when it starts.
+            with subprocess.Popen(["dnsmasq", *options, *records]) as server:
+                due, records = self._changes.get()
+                time.sleep(max(0, due - time.monotonic()))
+                server.terminate()

@@ -1,0 +1,175 @@
+"""What happens to an open mesh in a cluster."""
+
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+
+from .cluster import Cluster
+from .mesh import Mesh
+from .pod import Pod
+from .system import expect, until
+
+
+def start(cluster: Cluster, mesh: Mesh) -> None:
+    """Three pods start at once; later all are deleted at once, and come back at other addresses."""
+    cluster.apply({})
+    mesh.check("installed")
+    pod, ids = cluster.pods[0], mesh.ids()
+    why = pod.refusal("debug", "bundle", "../tmp/bundle")
+    expect("Read-only file system" in why, why)
+    cluster.delete(0, 1, 2)
+    cluster.create_missing()
+    mesh.check("all deleted at once")
+    cluster.pods[1].crash()
+    mesh.check("a container killed")
+    expect(mesh.ids() == ids, "a node has another id")
+    warnings = [line for pod in cluster.pods for line in pod.log.read_text().splitlines() if "other users can" in line]
+    expect(not warnings, f"{warnings}")
+
+
+def specified(cluster: Cluster, mesh: Mesh) -> None:
+    """Values with a load balancer, an address for IPv4 alone and a duration without a unit."""
+    cluster.apply(
+        {
+            "replicaCount": 3,
+            "image": {"repository": "macula/macula", "tag": "1.0.0"},
+            "service": {"type": "LoadBalancer", "port": 4000},
+            "config": {
+                "node": {"address": "0.0.0.0:4000"},
+                "membership": {"protocol_period": 1000},
+                "routing": {"k": 20},
+            },
+        }
+    )
+    mesh.check("installed")
+    expect("0.0.0.0:4000" in cluster.pods[0].run("config", "get", "node.address"), "the address is not in force")
+
+
+def scale(cluster: Cluster, mesh: Mesh) -> None:
+    """3, 5, 3 and 5 pods. The votes stay with the first three, also when one of them dies."""
+    cluster.apply({})
+    mesh.check("installed")
+    first = cluster.pods
+    with mesh.in_use():
+        cluster.apply({"replicaCount": 5})
+    mesh.check("scaled to 5")
+    for pod in first[:2]:
+        pod.crash()
+        mesh.check(f"{pod.name} killed")
+    with mesh.in_use():
+        cluster.apply({"replicaCount": 3})
+        until(mesh.expect_group)
+    mesh.check("scaled to 3")
+    cluster.apply({"replicaCount": 5})
+    mesh.check("scaled to 5, with the old volumes")
+    expect(cluster.pods[:3] == first, "pods were restarted")
+
+
+def many(cluster: Cluster, mesh: Mesh) -> None:
+    """Seven pods start at once, and four of them stop at once."""
+    cluster.apply({"replicaCount": 7})
+    mesh.check("installed")
+    cluster.apply({"replicaCount": 3})
+    mesh.check("scaled to 3")
+
+
+def single(cluster: Cluster, mesh: Mesh) -> None:
+    """One pod becomes three before anybody has used the group. Then two give up their votes, go, and return."""
+    cluster.apply({"replicaCount": 1})
+    cluster.apply({"replicaCount": 3})
+    mesh.check("installed with 1, scaled to 3")
+    for name in ("macula-2", "macula-1"):
+        until(partial(cluster.pods[0].run, "raft", "remove", name))
+    cluster.apply({"replicaCount": 1})
+    mesh.check("scaled to 1")
+    cluster.apply({"replicaCount": 3})
+    for name in ("macula-1", "macula-2"):
+        until(partial(cluster.pods[0].run, "raft", "add", name))
+    mesh.check("scaled to 3, with the old volumes")
+
+
+def roll(cluster: Cluster, mesh: Mesh) -> None:
+    """A changed configuration restarts the pods one after the other, while a log is in use."""
+    cluster.apply({})
+    mesh.check("installed")
+    ids, before = mesh.ids(), cluster.pods
+    with mesh.in_use():
+        cluster.apply({"config": {"routing": {"k": 12}}})
+    mesh.check("rolled")
+    expect(mesh.ids() == ids, "a node has another id")
+    for pod in cluster.pods:
+        expect(pod not in before and "12" in pod.run("config", "get", "routing.k"), f"{pod.name} is as before")
+
+
+def lose(cluster: Cluster, mesh: Mesh) -> None:
+    """Pod 0 loses its volume: once while the others answer, once while they do not."""
+    cluster.apply({})
+    mesh.check("installed")
+    before = mesh.ids()
+    with mesh.in_use():
+        lose_volume(cluster, 0)
+    mesh.check("pod 0 lost its volume")
+    expect(mesh.ids()["macula-0"] != before["macula-0"], "the node has kept its key")
+    with paused(cluster.pods[1:]):
+        lose_volume(cluster, 0, is_awaited=False)
+        until(partial(cluster.pods[0].run, "health", "--live"))
+        # Each waits for a group for some seconds.
+        for _ in range(2):
+            cluster.pods[0].refusal("log", "append", "orders", "to a second group")
+    mesh.check("the same while the others were paused")
+
+
+def lose_volume(cluster: Cluster, ordinal: int, is_awaited: bool = True) -> None:
+    """The node dies with its disk, and says nothing to the others."""
+    cluster.pods[ordinal].crash()
+    cluster.delete(ordinal, with_claims=True)
+    cluster.create_missing()
+    if is_awaited:
+        cluster.wait_until_ready()
+
+
+def halves(cluster: Cluster, mesh: Mesh) -> None:
+    """Two new pods find each other while the old ones do not answer: that must not remain a mesh of its own."""
+    cluster.apply({})
+    mesh.check("installed")
+    with paused(cluster.pods):
+        cluster.apply({"replicaCount": 5}, is_awaited=False)
+        new = cluster.pods[3]
+        until(lambda: expect(len(new.ask("members")) == 2, "pods 3 and 4 have not met"))
+        # Meanwhile, what they sent to the old ones becomes too old to be answered.
+        for _ in range(2):
+            new.refusal("log", "append", "orders", "to a second group")
+    mesh.check("scaled to 5 while the others were paused")
+
+
+@contextmanager
+def paused(pods: list[Pod]) -> Iterator[None]:
+    for pod in pods:
+        pod.send(signal.SIGSTOP)
+    yield
+    for pod in pods:
+        pod.send(signal.SIGCONT)
+
+
+def policy(cluster: Cluster, mesh: Mesh) -> None:
+    """The policy changes while the pods run."""
+
+    def allow(topics: str) -> None:
+        cluster.apply({"policy": f'[everybody]\nlog = ["#"]\nstate = ["#"]\npublish = ["{topics}"]\n'})
+
+    def in_force(pod: Pod, allowed: str, forbidden: str) -> None:
+        pod.run("publish", allowed, "on")
+        why = pod.refusal("publish", forbidden, "on")
+        expect("may not publish" in why, why)
+
+    allow("home.#")
+    pods = cluster.pods
+    for pod in pods:
+        in_force(pod, "home.light", "office.light")
+    mesh.check("installed")
+    allow("office.#")
+    for pod in pods:
+        until(partial(in_force, pod, "office.light", "home.light"))
+    expect(cluster.pods == pods, "pods were restarted")
+    mesh.check("policy changed")
