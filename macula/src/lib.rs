@@ -219,3 +219,9 @@ struct LibraryPage;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/POLICY.md")]
 struct PolicyPage;
+
+/// Those of the guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/guide/1-getting-started.md")]
+#[doc = include_str!("../../docs/guide/5-api.md")]
+struct GuidePages;

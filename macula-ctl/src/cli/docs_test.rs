@@ -20,7 +20,8 @@ fn code(text: &str) -> Vec<&str> {
 
 #[test]
 fn commands_in_running_text_are_understood() {
-    let docs = fs::read_dir(root().join("docs")).unwrap().map(|file| file.unwrap().path());
+    let folders = ["docs", "docs/guide"].map(|folder| fs::read_dir(root().join(folder)).unwrap());
+    let docs = folders.into_iter().flatten().map(|file| file.unwrap().path());
     let pages = docs.chain([root().join("README.md")]).filter(|page| page.extension() == Some("md".as_ref()));
     for page in pages {
         let text = fs::read_to_string(&page).unwrap();

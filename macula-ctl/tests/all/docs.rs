@@ -2,11 +2,14 @@
 
 use std::fs::{self, File};
 use std::net::TcpListener;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Instant;
 
 use crate::support::{PATIENCE, User};
+
+const GUIDE: &str = "docs/guide";
 
 /// Ports of the pages. A free one takes the place of each.
 const PORTS: [&str; 4] = ["8080", "8081", "1883", "8883"];
@@ -59,15 +62,16 @@ pages! {
     coordination: "docs/COORDINATION.md";
     monitoring: "docs/MONITORING.md";
     performance: "docs/PERFORMANCE.md";
+    guide_getting_started: "docs/guide/1-getting-started.md";
+    guide_concepts: "docs/guide/2-concepts.md";
+    guide_deployment: "docs/guide/3-deployment.md";
+    guide_operations: "docs/guide/4-operations.md";
 }
 
 #[test]
 fn every_page_is_tested() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let docs = fs::read_dir(root.join("docs")).unwrap();
-    let docs = docs.map(|file| format!("docs/{}", file.unwrap().file_name().to_str().unwrap()));
     let doctests = read("macula/src/lib.rs");
-    for page in docs.filter(|page| page.ends_with(".md")).chain(["README.md".to_owned()]) {
+    for page in pages_in("docs").chain(pages_in(GUIDE)).chain(["README.md".to_owned()]) {
         let text = read(&page);
         let has_commands = blocks(&text, "console").next().is_some();
         assert!(!has_commands || PAGES.contains(&page.as_str()), "{page} has commands: add it to `pages!`");
@@ -76,6 +80,31 @@ fn every_page_is_tested() {
             !has_programs || doctests.contains(&page),
             "{page} has programs: add it to macula/src/lib.rs"
         );
+    }
+}
+
+#[test]
+fn the_guide_leaves_only_installing_untested() {
+    for page in pages_in(GUIDE) {
+        for block in read(&page).split("\n```").skip(1).step_by(2) {
+            let (kind, content) = block.split_once('\n').unwrap();
+            let is_run = matches!(kind, "console" | "rust") || kind.starts_with("toml ");
+            assert!(is_run || content.contains(" install "), "{page}: no test runs `{content}`");
+        }
+    }
+}
+
+#[test]
+fn the_links_of_the_guide_lead_somewhere() {
+    for page in pages_in(GUIDE) {
+        for link in read(&page).split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let text = read(&format!("{GUIDE}/{file}"));
+            let mut headings =
+                text.lines().filter_map(|line| Some(line.strip_prefix('#')?.split_once(' ')?.1));
+            let is_named = |heading: &str| heading.to_lowercase().replace(' ', "-") == anchor;
+            assert!(anchor.is_empty() || headings.any(is_named), "{page}: {link} names no heading");
+        }
     }
 }
 
@@ -90,7 +119,18 @@ fn an_ellipsis_stands_for_any_words() {
 
 /// The text of a file of this repository.
 fn read(file: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file)).unwrap()
+    fs::read_to_string(root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
+}
+
+fn root() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+}
+
+/// The pages in a folder of this repository.
+fn pages_in(folder: &'static str) -> impl Iterator<Item = String> {
+    let files = fs::read_dir(root().join(folder)).unwrap();
+    let files = files.map(move |file| format!("{folder}/{}", file.unwrap().file_name().to_str().unwrap()));
+    files.filter(|file| file.ends_with(".md"))
 }
 
 /// What stands in a page's fenced blocks of one kind.
@@ -161,6 +201,8 @@ struct Terminals<'p> {
     /// In the place of [`PORTS`].
     free: Vec<String>,
     user: User,
+    /// Has the nodes' data directories. The user's home may be in memory, which fails `check --production`.
+    disk: tempfile::TempDir,
 }
 
 struct Terminal<'p> {
@@ -188,7 +230,9 @@ impl<'p> Terminals<'p> {
         let free = held.iter().map(|port| port.local_addr().unwrap().port().to_string()).collect();
         drop(held);
         let (open, nodes) = (Vec::new(), Vec::new());
-        let mut terminals = Self { open, nodes, free, user: User::new() };
+        let disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let mut terminals = Self { open, nodes, free, user: User::new(), disk };
+        symlink(terminals.disk.path(), terminals.user.home().join(".local")).unwrap();
         for (name, content) in files(page) {
             fs::write(terminals.user.home().join(name), terminals.with_free_ports(content)).unwrap();
         }

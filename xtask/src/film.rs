@@ -1,0 +1,155 @@
+//! `cargo xtask film`: runs the first commands of the guide, and draws what they print as an animation.
+
+mod picture;
+
+use std::fs::{self, File};
+use std::net::UdpSocket;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, io, thread};
+
+use picture::Line;
+
+use crate::web;
+
+const PAGE: &str = "docs/guide/1-getting-started.md";
+const FILM: &str = "docs/guide/first-minutes.svg";
+
+/// The film has the commands before this heading.
+const END: &str = "\n## Configure a node\n";
+
+/// The port through which the page's nodes join. A node of somebody else's must not have it.
+const PORT: u16 = 4000;
+
+/// Longest time until a command ends, or says that it goes on.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The time that other terminals get to print what a command causes.
+const SETTLING: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Use this `macula_ctl` [default: build it]
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+}
+
+/// Records the film, and replaces the one in the guide.
+pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
+    let binary = web::macula_ctl(root, options.binary)?;
+    let page = fs::read_to_string(root.join(PAGE)).map_err(|cause| format!("{PAGE}: {cause}"))?;
+    UdpSocket::bind(("0.0.0.0", PORT)).map_err(|cause| format!("the film needs UDP port {PORT}: {cause}"))?;
+    let home = env::temp_dir().join(format!("macula-film-{}", std::process::id()));
+    fs::create_dir(&home).map_err(|cause| format!("{}: {cause}", home.display()))?;
+    let film = record(&commands(&page), &binary, &home);
+    // What stays is in the folder for temporary files.
+    let _ = fs::remove_dir_all(&home);
+    let film = film.map_err(|cause| format!("{PAGE}: {cause}"))?;
+    fs::write(root.join(FILM), &film).map_err(|cause| format!("{FILM}: {cause}"))?;
+    println!("film: wrote {FILM}, {} bytes", film.len());
+    Ok(())
+}
+
+fn commands(page: &str) -> Vec<&str> {
+    let filmed = page.split(END).next().unwrap_or_default();
+    let blocks = filmed.split("\n```").filter_map(|block| block.strip_prefix("console\n"));
+    blocks.flat_map(str::lines).filter_map(|line| line.strip_prefix("$ ")).collect()
+}
+
+fn record(commands: &[&str], binary: &Path, home: &Path) -> io::Result<String> {
+    std::os::unix::fs::symlink(binary, home.join("macula_ctl"))?;
+    let mut terminals: Vec<Terminal> = Vec::new();
+    for (step, command) in commands.iter().enumerate() {
+        terminals.push(Terminal::open(command, step, home)?);
+        thread::sleep(SETTLING);
+        terminals.iter_mut().try_for_each(|terminal| terminal.read(step, home))?;
+    }
+    let (mut running, mut shell) = (Vec::new(), Vec::new());
+    for terminal in &mut terminals {
+        let lines = std::mem::take(&mut terminal.lines);
+        match terminal.has_ended()? {
+            true => shell.extend(lines),
+            false => running.push(lines),
+        }
+    }
+    Ok(picture::draw(&running, &shell))
+}
+
+/// A command and what it has printed. Its process is killed when this is dropped.
+struct Terminal {
+    command: String,
+    process: Child,
+    output: PathBuf,
+    /// The first one is the command.
+    lines: Vec<Line>,
+}
+
+impl Terminal {
+    /// Types a command, and waits until it has ended, or says how to end it.
+    fn open(command: &str, step: usize, home: &Path) -> io::Result<Self> {
+        let output = home.join(format!("terminal-{step}"));
+        let file = File::create(&output)?;
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("PATH=\"$HOME:$PATH\"; exec {command}")]).current_dir(home);
+        shell.env_clear().env("HOME", home).env("PATH", env::var_os("PATH").unwrap_or_default());
+        let process = shell.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?;
+        let lines = vec![Line { text: format!("$ {command}"), step, is_typed: true }];
+        let mut terminal = Self { command: command.into(), process, output, lines };
+        let deadline = Instant::now() + PATIENCE;
+        while !terminal.has_ended()? && !fs::read_to_string(&terminal.output)?.contains("Ctrl-C") {
+            if Instant::now() > deadline {
+                return Err(terminal.failure("hangs"));
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+        Ok(terminal)
+    }
+
+    /// A command that failed is an error.
+    fn has_ended(&mut self) -> io::Result<bool> {
+        match self.process.try_wait()? {
+            Some(status) if !status.success() => Err(self.failure("failed")),
+            status => Ok(status.is_some()),
+        }
+    }
+
+    fn failure(&self, what: &str) -> io::Error {
+        let said = fs::read_to_string(&self.output).unwrap_or_default();
+        io::Error::other(format!("`{}` {what}: {}", self.command, said.trim()))
+    }
+
+    /// Notes the new lines as an effect of this step.
+    fn read(&mut self, step: usize, home: &Path) -> io::Result<()> {
+        let said = fs::read_to_string(&self.output)?.replace(&*home.to_string_lossy(), "~");
+        let new = said.lines().skip(self.lines.len() - 1);
+        self.lines.extend(new.map(|text| Line { text: text.into(), step, is_typed: false }));
+        Ok(())
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::workspace_root;
+
+    #[test]
+    fn the_film_shows_the_commands_that_the_guide_has() {
+        let [page, film] = [PAGE, FILM].map(|file| fs::read_to_string(workspace_root().join(file)).unwrap());
+        let mut written: Vec<String> = commands(&page).into_iter().map(picture::escaped).collect();
+        let mut filmed: Vec<&str> =
+            film.split(">$ ").skip(1).filter_map(|rest| rest.split('<').next()).collect();
+        written.sort_unstable();
+        filmed.sort_unstable();
+        assert!(page.contains(END) && !written.is_empty());
+        assert_eq!(filmed, written, "run `cargo xtask film`");
+    }
+}

@@ -1,0 +1,172 @@
+//! Draws terminals as an SVG that plays by itself, without scripts. A viewer that cannot animate shows the last frame.
+
+/// Characters in a line of a terminal of half the picture's width.
+const COLUMNS: usize = 62;
+
+// In pixels.
+const CHARACTER: usize = 8;
+const LINE: usize = 19;
+const PADDING: usize = 12;
+const GAP: usize = 10;
+const NARROW: usize = COLUMNS * CHARACTER + 2 * PADDING;
+const WIDE: usize = 2 * NARROW + GAP;
+
+// In milliseconds.
+const KEYSTROKE: usize = 45;
+const BEFORE_OUTPUT: usize = 400;
+const READING: usize = 2_200;
+const LAST_FRAME: usize = 5_000;
+
+const STYLE: &str = "text{font:13px ui-monospace,Menlo,Consolas,'DejaVu Sans Mono',monospace;white-space:pre;fill:#d5dbe3}\
+                     .typed{fill:#7ee0a3;font-weight:bold}.log{fill:#8792a2}.terminal{fill:#161b22}";
+
+/// A line in a terminal.
+pub(super) struct Line {
+    pub(super) text: String,
+    /// The number of the command that it is, or after which it was printed.
+    pub(super) step: usize,
+    pub(super) is_typed: bool,
+}
+
+/// Terminals in which a command goes on stand in pairs, above the one for all other commands.
+pub(super) fn draw(running: &[Vec<Line>], shell: &[Line]) -> String {
+    let clock = Clock::of(running.iter().flatten().chain(shell));
+    let (mut body, mut top) = (String::new(), 0);
+    for pair in running.chunks(2) {
+        let rows = pair.iter().map(Vec::len).max().unwrap_or(0);
+        for (lines, left) in pair.iter().zip([0, NARROW + GAP]) {
+            body += &terminal(lines, [left, top, NARROW, height(rows)], &clock);
+        }
+        top += height(rows) + GAP;
+    }
+    body += &terminal(shell, [0, top, WIDE, height(shell.len())], &clock);
+    let bottom = top + height(shell.len());
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDE}\" height=\"{bottom}\" viewBox=\"0 0 {WIDE} {bottom}\" \
+         xml:space=\"preserve\">\n<!-- Drawn by `cargo xtask film`. -->\n<title>The first minutes with Macula</title>\n\
+         <style>{STYLE}</style>\n{body}</svg>\n"
+    )
+}
+
+const fn height(rows: usize) -> usize {
+    rows * LINE + 2 * PADDING
+}
+
+fn terminal(lines: &[Line], [left, top, width, height]: [usize; 4], clock: &Clock) -> String {
+    let mut drawn = format!(
+        "<g transform=\"translate({left} {top})\">\n<rect class=\"terminal\" width=\"{width}\" height=\"{height}\" rx=\"6\"/>\n"
+    );
+    for (row, line) in lines.iter().enumerate() {
+        let log = log_message(&line.text);
+        let text = cut(log.as_deref().unwrap_or(&line.text), (width - 2 * PADDING) / CHARACTER);
+        let (top, length) = (PADDING + row * LINE, text.chars().count() * CHARACTER);
+        let (begun, entered) = clock.typing[line.step];
+        let (class, shown) = match (line.is_typed, log.is_some()) {
+            (true, _) => ("typed", begun),
+            (false, true) => ("log", entered + BEFORE_OUTPUT),
+            (false, false) => ("output", entered + BEFORE_OUTPUT),
+        };
+        let appears = clock.animate("opacity", "discrete", &[(0, 0), (shown, 1)]);
+        let (baseline, text) = (top + 14, escaped(&text));
+        drawn += &format!(
+            "<text class=\"{class}\" x=\"{PADDING}\" y=\"{baseline}\" textLength=\"{length}\">{text}{appears}</text>\n"
+        );
+        if line.is_typed {
+            // A cover shrinks towards the end of the line.
+            let shrinks = [(0, length), (begun, length), (entered, 0), (clock.total, 0)];
+            let (shrinks, end) = (clock.animate("width", "linear", &shrinks), PADDING + length + 1);
+            drawn += &format!(
+                "<rect class=\"terminal\" transform=\"matrix(-1 0 0 1 {end} {top})\" width=\"0\" height=\"{LINE}\">{shrinks}</rect>\n"
+            );
+        }
+    }
+    drawn + "</g>\n"
+}
+
+/// When things happen in the film, in milliseconds.
+struct Clock {
+    /// When the typing of each command begins and ends.
+    typing: Vec<(usize, usize)>,
+    total: usize,
+}
+
+impl Clock {
+    fn of<'l>(lines: impl Iterator<Item = &'l Line>) -> Self {
+        let mut commands: Vec<&Line> = lines.filter(|line| line.is_typed).collect();
+        commands.sort_by_key(|line| line.step);
+        let (mut typing, mut now) = (Vec::new(), BEFORE_OUTPUT);
+        for command in commands {
+            let entered = now + command.text.chars().count() * KEYSTROKE;
+            typing.push((now, entered));
+            now = entered + BEFORE_OUTPUT + READING;
+        }
+        Self { typing, total: now + LAST_FRAME }
+    }
+
+    /// Gives an attribute these values at these times, again and again.
+    fn animate(&self, attribute: &str, mode: &str, keys: &[(usize, usize)]) -> String {
+        let times: Vec<_> =
+            keys.iter().map(|(at, _)| format!("{:.4}", *at as f64 / self.total as f64)).collect();
+        let values: Vec<_> = keys.iter().map(|(_, value)| value.to_string()).collect();
+        format!(
+            "<animate attributeName=\"{attribute}\" calcMode=\"{mode}\" keyTimes=\"{}\" values=\"{}\" dur=\"{}ms\" repeatCount=\"indefinite\"/>",
+            times.join(";"),
+            values.join(";"),
+            self.total
+        )
+    }
+}
+
+/// Level and message of a log line. Its time and module would fill the terminal.
+fn log_message(line: &str) -> Option<String> {
+    let (head, message) = line.split_once(": ")?;
+    let [time, level, _module] = head.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+    time.ends_with('Z').then(|| format!("{level} {message}"))
+}
+
+fn cut(text: &str, columns: usize) -> String {
+    match text.chars().nth(columns) {
+        Some(_) => text.chars().take(columns - 1).chain(['…']).collect(),
+        None => text.to_owned(),
+    }
+}
+
+pub(super) fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(text: &str, step: usize, is_typed: bool) -> Line {
+        Line { text: text.into(), step, is_typed }
+    }
+
+    #[test]
+    fn output_appears_after_its_cause_in_whichever_terminal() {
+        let subscriber =
+            vec![line("$ subscribe", 0, true), line("ready", 0, false), line("a <message>", 1, false)];
+        let film = draw(&[subscriber], &[line("$ publish", 1, true)]);
+        let appears = |text: &str| {
+            let times = film.split_once(text).unwrap().1.split_once("keyTimes=\"0.0000;").unwrap().1;
+            times.split_once('"').unwrap().0.parse::<f64>().unwrap()
+        };
+        let times = ["$ subscribe", "ready", "$ publish", "a &lt;message&gt;"].map(appears);
+        assert!(times.is_sorted_by(|one, next| one < next) && times[3] < 1.0, "{times:?}");
+    }
+
+    #[test]
+    fn only_log_lines_lose_their_beginning() {
+        assert_eq!(
+            log_message("2030-01-31T12:00:00Z  WARN macula::mesh: it is: open").unwrap(),
+            "WARN it is: open"
+        );
+        assert_eq!(log_message("the mesh is: open"), None);
+    }
+
+    #[test]
+    fn a_long_line_ends_with_its_terminal() {
+        assert_eq!((cut("größer", 6), cut("größere", 6)), ("größer".into(), "größe…".into()));
+    }
+}
