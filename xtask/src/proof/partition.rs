@@ -11,10 +11,19 @@ use super::mesh::{Mesh, PATIENCE, wait};
 use super::network::Conditions;
 use super::rig::Rig;
 use crate::chaos::traffic::{each, lock};
+use crate::process::Settings;
 
 const NODES: usize = 5;
 const MINORITY: &[usize] = &[0, 1];
 const MAJORITY: &[usize] = &[2, 3, 4];
+
+/// Membership runs four times as fast as by default. A node that reaches few others distrusts itself, and waits much
+/// longer before it declares them dead.
+const SETTINGS: Settings = &[
+    ("MACULA_PLATFORM_VOTERS", "5"),
+    ("MACULA_MEMBERSHIP_PROTOCOL_PERIOD", "250ms"),
+    ("MACULA_MEMBERSHIP_SUSPECT_TIMEOUT", "1s"),
+];
 
 /// The name of the election, and of the log.
 const NAME: &str = "split";
@@ -39,7 +48,7 @@ type Leases = Arc<Mutex<Vec<Lease>>>;
 type Writes = Vec<(String, bool)>;
 
 pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
-    let (mesh, network) = Mesh::behind_relay(rig, NODES, &[("MACULA_PLATFORM_VOTERS", "5")])?;
+    let (mesh, network) = Mesh::behind_relay(rig, NODES, SETTINGS)?;
     mesh.found_group()?;
     let leases = campaign(&mesh)?;
     if mesh.get(0, "/v1/groups")?[0]["role"] != "leader" || lock(&leases).iter().any(|lease| lease.node != 0)
