@@ -15,6 +15,9 @@
 mod client;
 mod error;
 mod front;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod gateway;
 mod http;
 mod hub;

@@ -7,7 +7,7 @@ use macula_proto::{Frame, FrameDecoder, NodeId, Realm, UnixMillis, decode};
 use prost::Message as _;
 
 use crate::group::wire_forms::{
-    Ask, Interest, Look, Question, Remembered, Reply, VoterState, change_in, change_out,
+    Ask, Interest, Look, Question, Remembered, Replica, Reply, VoterState, change_in, change_out,
 };
 use crate::lease::{KeepAlive, KeptAlive};
 use crate::objects::{
@@ -15,9 +15,11 @@ use crate::objects::{
     WriterSequence,
 };
 use crate::raft::{Kept, codec};
+pub use crate::state::fuzzing::{state_message, state_record};
+pub use crate::store::fuzzing::{journal_record, log_row};
 use crate::{GroupId, VoterId};
 
-/// Feeds bytes to every decoder of what comes from the disk and from other nodes. Returns how many took them.
+/// Feeds bytes to every decoder of what groups read from the disk and from other nodes. Returns how many took them.
 ///
 /// # Panics
 /// If what was decoded is not the same after it was encoded and decoded again.
@@ -42,8 +44,14 @@ pub fn decode_all(input: &[u8]) -> usize {
             |bytes| codec::image_in(decode(bytes).ok()?).ok(),
             |(meta, objects)| Some(codec::image_out(meta, objects.clone()).encode_to_vec()),
         ),
+        Replica::read(GroupId(9), bytes.clone(), &Realm::default()).is_ok_and(|replica| replica.is_some()),
     ];
     taken.into_iter().filter(|taken| *taken).count() + frames(bytes).iter().map(decode_frame).sum::<usize>()
+}
+
+/// Whether a text is that of [`FileFences`](crate::FileFences).
+pub fn fences_file(text: &str) -> bool {
+    crate::fence::file::read(text).is_ok()
 }
 
 /// Whether it is one; then it is the same after another turn.

@@ -4,7 +4,7 @@
 //! on, somebody else may hold it. No lease helps against that, only the resource does: it remembers the largest token
 //! that it saw, and refuses smaller ones.
 
-mod file;
+pub(crate) mod file;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -32,6 +32,7 @@ pub use wire::message::Manage;
 #[cfg(feature = "testing")]
 pub(crate) mod wire_forms {
     pub(crate) use crate::group::member::compare::{Remembered, VoterState};
+    pub(crate) use crate::group::member::replica::Replica;
     pub(crate) use crate::group::session::feed::{Interest, change_in, change_out};
     pub(crate) use crate::group::session::seen::Look;
     pub(crate) use crate::group::wire::message::{Ask, Question, Reply};

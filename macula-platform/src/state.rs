@@ -22,6 +22,8 @@ mod edit;
 mod expiries;
 mod find;
 mod follow;
+#[cfg(feature = "testing")]
+pub(crate) mod fuzzing;
 mod generation;
 mod holdings;
 mod intake;

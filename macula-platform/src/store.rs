@@ -16,6 +16,8 @@ mod doubt;
 mod file;
 mod file_watch;
 mod frame;
+#[cfg(feature = "testing")]
+pub(crate) mod fuzzing;
 mod journal;
 mod memory;
 mod memtable;

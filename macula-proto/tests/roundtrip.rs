@@ -18,7 +18,7 @@ fn check_fixpoint(shape: &Shape, input: &[u8]) -> Result<(), MessageError> {
 }
 
 proptest! {
-    // A failing seed is printed; keep it as a file in `tests/corpus`.
+    // A failing seed is printed; keep it as a file in `xtask/fuzz/cases`.
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]

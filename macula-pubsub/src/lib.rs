@@ -97,6 +97,9 @@ pub mod conformance;
 mod deliver;
 mod error;
 mod fanout;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod interest;
 #[cfg(feature = "testing")]
 mod memory;

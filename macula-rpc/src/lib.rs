@@ -130,6 +130,9 @@ pub use error::{Attempt, CallError, Cause, HandlerError, RegisterError};
 #[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryRpc, MemoryRpcNetwork};
 pub use metrics::{Outcome, RpcMetrics};
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub use mux::fuzzing;
 pub use procedures::{Procedures, ProviderInfo};
 pub use rpc::Rpc;
 pub use server::handler::{Call, CallerGone, Handler, HandlerFuture, RequestParts};

@@ -98,6 +98,9 @@ pub use identity::{
 };
 pub use lane::{LaneId, LaneQueue, LaneSender, Outgoing, lane_queue};
 pub use metrics::{Dropped, TransportMetrics};
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub use quic::fuzzing;
 pub use quic::{
     Applicant, BindError, CertificateSummary, CertificateWarning, Certified, ChainChecker, Issuer,
     QuicConfig, QuicRx, QuicTransport, QuicTx, Trust, TrustError, ask_issuer, certificate_key, dates_warning,

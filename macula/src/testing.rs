@@ -19,6 +19,9 @@
 //! # Ok(()) }
 //! ```
 
+#[doc(hidden)]
+pub mod fuzzing;
+
 use std::sync::Arc;
 
 pub use macula_platform::{Plant, RedbStore, StoreError, StoreMetrics, StoreOptions};

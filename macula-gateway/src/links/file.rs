@@ -116,10 +116,14 @@ fn place(url: &str) -> Option<(String, u16, bool)> {
 
 /// The links of a file, or what is wrong with it, with the line.
 pub(super) fn read(path: &Path, here: &Realm) -> Result<Vec<Link>, String> {
-    let text = text_of(path)?;
+    parse(&text_of(path)?, path, here)
+}
+
+/// The same of the file's text.
+pub(super) fn parse(text: &str, path: &Path, here: &Realm) -> Result<Vec<Link>, String> {
     let line = |at: usize| 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
     let failed = |at: usize, why: &str| format!("{}:{}: {why}", path.display(), line(at));
-    let table = DeTable::parse(&text);
+    let table = DeTable::parse(text);
     let table = table.map_err(|error| failed(error.span().map_or(0, |span| span.start), error.message()))?;
     if table.get_ref().len() > LINKS_MAX {
         return Err(failed(0, &format!("there may be {LINKS_MAX} links")));

@@ -16,6 +16,8 @@ mod dial;
 mod end;
 mod file;
 mod frame;
+#[cfg(feature = "testing")]
+mod fuzzing;
 mod inbox;
 mod metrics;
 mod outbox;

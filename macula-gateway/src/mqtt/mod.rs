@@ -7,6 +7,8 @@
 
 mod calls;
 mod codec;
+#[cfg(feature = "testing")]
+mod fuzzing;
 mod in_order;
 mod link;
 mod machine;

@@ -64,7 +64,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    fn read(text: &str) -> Self {
+    pub(super) fn read(text: &str) -> Self {
         let mut table = Self::default();
         for (at, line) in text.lines().map(str::trim).enumerate() {
             let fault = match line.split_once(':') {

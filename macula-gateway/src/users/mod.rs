@@ -2,6 +2,8 @@
 
 mod authorities;
 mod file;
+#[cfg(feature = "testing")]
+mod fuzzing;
 mod guesses;
 mod password;
 mod proven;

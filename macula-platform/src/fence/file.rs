@@ -133,7 +133,7 @@ impl Fences for FileFences {
     }
 }
 
-fn read(text: &str) -> Result<BTreeMap<Name, Seen>, (usize, Damage)> {
+pub(crate) fn read(text: &str) -> Result<BTreeMap<Name, Seen>, (usize, Damage)> {
     let mut lines = text.lines().zip(1..);
     if lines.next().is_none_or(|(title, _)| title != TITLE) {
         return Err((1, Damage::Title));

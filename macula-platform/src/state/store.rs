@@ -516,7 +516,11 @@ fn read(database: &Database, realm: &[u8]) -> Result<Loaded, Error> {
 
 const HEADLESS: Garbage = Garbage("rows without the rest of their object");
 
-fn read_object(id: &[u8], head: &[u8], rows: Vec<(Key, Bytes)>) -> Result<(ObjectId, Object), Garbage> {
+pub(super) fn read_object(
+    id: &[u8],
+    head: &[u8],
+    rows: Vec<(Key, Bytes)>,
+) -> Result<(ObjectId, Object), Garbage> {
     let id = ObjectId::from_bytes(Bytes::copy_from_slice(id))?;
     let row = |(key, row)| Ok::<_, Garbage>((key, Row::from_bytes(row)?));
     let rows = rows.into_iter().map(row).collect::<Result<_, _>>()?;

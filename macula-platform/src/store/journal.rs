@@ -170,7 +170,7 @@ impl Journal {
 }
 
 /// What stands before the batches. The checksum is over all that follows it.
-fn header(body: &[u8], Start { journal, number, .. }: Start) -> [u8; HEADER_BYTES] {
+pub(super) fn header(body: &[u8], Start { journal, number, .. }: Start) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     // A record that is too long for it fits no journal.
     header[4..8].copy_from_slice(&(body.len() as u32).to_le_bytes());

@@ -38,12 +38,12 @@ impl Place {
         (self.group.0, self.log, first)
     }
 
-    const fn sealed(self, first: u64) -> [u64; 3] {
+    pub(super) const fn sealed(self, first: u64) -> [u64; 3] {
         [(self.log >> 64) as u64, self.log as u64, first]
     }
 
     /// What is in a row.
-    fn open(self, first: u64, sealed: &[u8]) -> Result<Run, StoreError> {
+    pub(super) fn open(self, first: u64, sealed: &[u8]) -> Result<Run, StoreError> {
         let mut run = open(&self.sealed(first), sealed)?;
         let mut entries = Vec::new();
         while let Ok(length) = run.try_get_u32_le() {

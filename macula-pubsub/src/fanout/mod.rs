@@ -23,7 +23,7 @@ mod member;
 mod publisher;
 mod roster;
 pub mod tree;
-mod wire;
+pub(crate) mod wire;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -16,6 +16,8 @@
 //! for it; so what a peer can have waiting here is bounded by that and by the handlers that may run.
 
 mod frames;
+#[cfg(feature = "testing")]
+pub mod fuzzing;
 #[cfg(test)]
 mod mux_test;
 mod outbox;

@@ -26,7 +26,7 @@ const ROUNDS: u32 = 600_000;
 const ROUNDS_MAX: u32 = 20_000_000;
 
 /// How a key is encrypted.
-struct Scheme<'a> {
+pub(crate) struct Scheme<'a> {
     salt: &'a [u8],
     rounds: u32,
     first_block: [u8; 16],
@@ -75,7 +75,7 @@ pub(crate) fn decrypt(der: &[u8], passphrase: &str) -> Result<SecretKey, Credent
 }
 
 /// Takes such a document apart; `None` if it is encrypted in another way.
-fn read(der: &[u8]) -> Option<(Scheme<'_>, &[u8])> {
+pub(crate) fn read(der: &[u8]) -> Option<(Scheme<'_>, &[u8])> {
     let (outer, _) = split(der)?;
     let mut parts = elements(outer.content);
     let (scheme, encrypted) = (parts.next()?, parts.next()?);

@@ -175,7 +175,7 @@ fn named_realms(connection: &Connection, me: &Introduction) -> Option<Vec<Realm>
 
 /// Judges a peer's hello. `named` are the realms that its certificate lets it into. Who is certified for others than this node's still
 /// takes part in the directory and in membership, which all realms of a mesh share.
-fn check(
+pub(super) fn check(
     frame: &Frame,
     me: &Introduction,
     peer: NodeId,
@@ -234,7 +234,7 @@ async fn refuse(connection: &Connection, tx: &mut SendStream, refusal: Refusal) 
     HelloError::Refusing(refusal)
 }
 
-fn welcomed(frame: &Frame) -> Result<(), HelloError> {
+pub(super) fn welcomed(frame: &Frame) -> Result<(), HelloError> {
     let welcome: wire::Welcome = frame.header().map_err(|cause| HelloError::Protocol(cause.to_string()))?;
     match welcome.refusal {
         0 => Ok(()),

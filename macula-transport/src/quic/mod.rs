@@ -29,6 +29,8 @@ mod duplicate;
 mod endpoint;
 #[cfg(feature = "aws-lc-rs")]
 mod exchange;
+#[cfg(feature = "testing")]
+pub mod fuzzing;
 mod handshake;
 mod hello;
 mod inspect;

@@ -14,6 +14,8 @@
 
 #[cfg(feature = "dns")]
 mod dns;
+#[cfg(feature = "testing")]
+pub(crate) mod fuzzing;
 mod history;
 mod peers;
 mod plan;

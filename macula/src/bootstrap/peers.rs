@@ -99,7 +99,7 @@ impl PeersFile {
     }
 }
 
-fn read(json: &[u8]) -> Result<Vec<KnownPeer>, String> {
+pub(super) fn read(json: &[u8]) -> Result<Vec<KnownPeer>, String> {
     let content: Content = serde_json::from_slice(json).map_err(|error| error.to_string())?;
     if content.version != VERSION {
         return Err(format!("it has version {}, not {VERSION}", content.version));

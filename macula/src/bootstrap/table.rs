@@ -69,7 +69,7 @@ impl TableFile {
     }
 }
 
-fn read(content: &[u8]) -> Result<SavedTable, String> {
+pub(super) fn read(content: &[u8]) -> Result<SavedTable, String> {
     let table = content.strip_prefix(HEADING).ok_or("its heading is wrong")?;
     let bytes = Bytes::copy_from_slice(table);
     let contacts = Table::saved(bytes.clone()).map_err(|error| error.to_string())?;

@@ -210,7 +210,7 @@ struct UseEntry {
 
 const VERSION: u32 = 1;
 
-fn written(invitations: &Invitations) -> io::Result<Vec<u8>> {
+pub(super) fn written(invitations: &Invitations) -> io::Result<Vec<u8>> {
     let texts = |realms: &Vec<Realm>| realms.iter().map(ToString::to_string).collect();
     let used =
         |used: &Use| UseEntry { node: used.node.to_string(), name: used.name.clone(), at_ms: used.at.0 };
@@ -228,7 +228,7 @@ fn written(invitations: &Invitations) -> io::Result<Vec<u8>> {
     Ok(serde_json::to_vec_pretty(&file)?)
 }
 
-fn read(content: &[u8]) -> Result<Invitations, String> {
+pub(super) fn read(content: &[u8]) -> Result<Invitations, String> {
     let file: File = serde_json::from_slice(content).map_err(|error| error.to_string())?;
     if file.version != VERSION {
         return Err(format!("its version is {}, and this release reads {VERSION}", file.version));

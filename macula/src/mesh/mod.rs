@@ -17,6 +17,8 @@ mod desk;
 mod enrolment;
 mod error;
 mod files;
+#[cfg(feature = "testing")]
+pub(crate) mod fuzzing;
 mod handle;
 mod invitations;
 mod keeper;

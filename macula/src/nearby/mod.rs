@@ -9,7 +9,7 @@
 //! A beacon is a hint: whoever is found by one proves who he is in the handshake, like a seed. On the loopback only nodes of one user
 //! find each other, since whoever tries something out there does not expect company: see [`place`].
 
-mod beacon;
+pub(crate) mod beacon;
 mod neighbours;
 mod sockets;
 

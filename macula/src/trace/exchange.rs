@@ -318,7 +318,7 @@ impl Question {
 }
 
 impl Subject {
-    fn to_wire(&self) -> wire::TraceAsk {
+    pub(super) fn to_wire(&self) -> wire::TraceAsk {
         let Question { realm, name, of } = match self {
             Self::Realm(realm) => return wire::TraceAsk { realm: realm.to_wire(), ..Default::default() },
             Self::Name(question) => question,
@@ -330,7 +330,7 @@ impl Subject {
         }
     }
 
-    fn from_wire(asked: &wire::TraceAsk) -> Option<Self> {
+    pub(super) fn from_wire(asked: &wire::TraceAsk) -> Option<Self> {
         let realm = Realm::from_wire(&asked.realm).ok()?;
         let (name, of) = match (asked.topic.is_empty(), asked.procedure.is_empty()) {
             (true, true) => return Some(Self::Realm(realm)),
@@ -373,7 +373,7 @@ fn registration(info: &RegistrationInfo, is_barred: bool) -> TracedEntry {
     }
 }
 
-fn entry_to_wire(entry: &TracedEntry) -> wire::TraceEntry {
+pub(super) fn entry_to_wire(entry: &TracedEntry) -> wire::TraceEntry {
     wire::TraceEntry {
         realm: entry.realm.to_wire(),
         name: entry.name.clone(),
@@ -389,7 +389,7 @@ fn entry_to_wire(entry: &TracedEntry) -> wire::TraceEntry {
 }
 
 /// `None`: no subscription or procedure can be called that.
-fn entry_from_wire(entry: wire::TraceEntry) -> Option<TracedEntry> {
+pub(super) fn entry_from_wire(entry: wire::TraceEntry) -> Option<TracedEntry> {
     let text = |text: String, bytes_max| (!text.is_empty()).then(|| cut(&text, bytes_max));
     Some(TracedEntry {
         realm: Realm::from_wire(&entry.realm).ok()?,

@@ -10,6 +10,8 @@
 
 mod call;
 mod exchange;
+#[cfg(feature = "testing")]
+pub(crate) mod fuzzing;
 mod inquiry;
 mod judge;
 mod message;

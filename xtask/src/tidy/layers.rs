@@ -14,7 +14,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its height and the crates of this workspace that it may use; `None`: all that are lower. Tests of a
 /// crate may use all that are lower, and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 18] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 19] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -33,6 +33,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 18] = [
     ("macula-sim", 7, None),
     ("macula-bench", 7, None),
     ("macula-torture", 7, None),
+    ("macula-fuzz", 7, None),
     ("xtask", 8, Some(&[])),
 ];
 

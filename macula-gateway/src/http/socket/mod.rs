@@ -9,6 +9,8 @@
 mod byte_stream;
 mod command;
 mod connection;
+#[cfg(feature = "testing")]
+mod fuzzing;
 mod requests;
 mod served;
 mod writer;

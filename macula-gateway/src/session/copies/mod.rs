@@ -10,6 +10,8 @@
 //! Publishers that wait for an acknowledgement wait for the copies, too: each of them has the message on its disk.
 
 mod find;
+#[cfg(feature = "testing")]
+mod fuzzing;
 mod note;
 mod peer;
 mod snapshot;

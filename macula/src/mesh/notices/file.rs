@@ -49,7 +49,7 @@ impl NoticesFile {
     }
 }
 
-fn notices_in(content: &[u8]) -> Result<Vec<Notice>, &'static str> {
+pub(super) fn notices_in(content: &[u8]) -> Result<Vec<Notice>, &'static str> {
     let (content, digest) = content.split_last_chunk::<DIGEST_BYTES>().ok_or("it is too short")?;
     if Sha256::digest(content).as_slice() != digest {
         return Err("its checksum is wrong");

@@ -13,6 +13,8 @@
 mod authorities;
 mod exchange;
 mod file;
+#[cfg(feature = "testing")]
+pub(crate) mod fuzzing;
 mod ignored;
 mod metrics;
 mod notice;

@@ -1,0 +1,29 @@
+//! The decoders of links, as fuzzing calls them.
+
+use bytes::Bytes;
+use macula::Realm;
+use prost::Message as _;
+
+use super::file;
+use super::frame::Frame;
+use super::path::Path;
+use crate::fuzzing::Decoders;
+
+impl Decoders {
+    /// What the other end of a link sends is the same after it is written and read again.
+    pub fn link_frame(input: &[u8]) -> bool {
+        let Ok(frame) = Frame::read(Bytes::copy_from_slice(input)) else { return false };
+        for header in frame.messages.iter().flat_map(|message| &message.headers) {
+            let path = Path::read(&header.value);
+            assert_eq!(Path::read(path.header().as_bytes()), path);
+        }
+        assert_eq!(Frame::read(frame.encode_to_vec().into()), Ok(frame));
+        true
+    }
+
+    /// The file of links. A text that may name another file is left out, so that nothing is read from the disk.
+    pub fn links_file(text: &str) -> bool {
+        let may_name_a_file = text.contains("_file") || text.contains('\\');
+        !may_name_a_file && file::parse(text, "links.toml".as_ref(), &Realm::default()).is_ok()
+    }
+}

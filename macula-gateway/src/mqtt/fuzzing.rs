@@ -1,0 +1,89 @@
+//! The decoders of MQTT, as fuzzing calls them.
+
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::Instant;
+
+use bytes::BytesMut;
+use macula::{NodeId, Pattern};
+
+use super::codec::{Connect, Fault, Frame, Framer, Incoming, Outbox, Version};
+use super::machine::{Destination, Machine, Message, Opening, Request};
+use super::topics;
+use crate::fuzzing::Decoders;
+use crate::router::{Origin, Routed};
+use crate::session::{Delivery, Quality};
+
+/// Small, so that fuzzing finds packets that are longer.
+const PACKET_BYTES_MAX: usize = 300;
+
+/// Seconds since 1970.
+const NOW: u64 = 1_800_000_000;
+
+impl Decoders {
+    /// All that a client sends on a connection. It yields the same packets however it is cut, and a subscriber gets a valid packet for each
+    /// message.
+    pub fn mqtt(input: &[u8]) -> bool {
+        let (frames, end) = packets(input, input.len().max(1), PACKET_BYTES_MAX);
+        assert_eq!(packets(input, 1, PACKET_BYTES_MAX), (frames.clone(), end), "byte by byte");
+        let Some(Ok(connect)) = frames.first().map(Connect::read) else { return false };
+        let now = Instant::now();
+        let (mut machine, mut out) = (Machine::new(&connect, &[], now), Outbox::default());
+        let mut read = |frame| match machine.read(frame, now, NOW, &mut out)? {
+            Some(Request::Publish(publishing)) => {
+                publishing.message.into_iter().for_each(|it| echo(&mut machine, connect.version, it));
+                Ok::<_, Fault>(())
+            }
+            _ => Ok(()),
+        };
+        Opening::of(&connect).is_ok() && frames[1..].iter().all(|frame| read(frame).is_ok())
+    }
+
+    /// A topic comes back from the mesh as it was, and as a filter it means itself alone.
+    pub fn mqtt_topic(text: &str) -> bool {
+        let (filter, _) = (topics::filter(text), topics::topic(text));
+        // No packet brings this character.
+        let Some(name) = topics::name(text).ok().filter(|_| !text.contains('\0')) else {
+            return filter.is_ok();
+        };
+        assert_eq!(topics::topic(name.as_str()), text);
+        if !text.starts_with("$share/") {
+            assert_eq!(filter.map(|filter| filter.pattern), Ok(Pattern::from(&name)));
+        }
+        true
+    }
+}
+
+/// The packets in `input`, and the fault that ends them.
+fn packets(input: &[u8], chunk_bytes: usize, bytes_max: usize) -> (Vec<Frame>, Option<Fault>) {
+    let (mut framer, mut pending, mut frames) = (Framer::default(), BytesMut::new(), Vec::new());
+    for chunk in input.chunks(chunk_bytes) {
+        pending.extend_from_slice(chunk);
+        loop {
+            match framer.next(&mut pending, bytes_max) {
+                Ok(Some(frame)) => frames.push(frame),
+                Ok(None) => break,
+                Err(fault) => return (frames, Some(fault)),
+            }
+        }
+    }
+    (frames, None)
+}
+
+/// Delivers a client's message to the client itself.
+fn echo(machine: &mut Machine, version: Version, Message { to, payload, retain, .. }: Message) {
+    let Destination::Topic(topic) = to else { return };
+    let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 0, sequence: 0 };
+    let (message, quality) = (Arc::new(Routed::new(topic, payload, origin)), Quality::AtLeastOnce);
+    let identifiers = Arc::default();
+    let delivery = Delivery { number: 1, message, quality, retain, repeated: false, identifiers };
+    let mut out = Outbox::default();
+    if machine.deliver(&delivery, NOW, &mut out) {
+        let mut written = Vec::new();
+        assert!(out.poll_write(&mut Context::from_waker(Waker::noop()), &mut written).is_ready());
+        let (sent, _) = packets(&written, usize::MAX, usize::MAX);
+        let read: Vec<_> = sent.iter().map(|frame| Incoming::read(frame, version)).collect();
+        let [Ok(Incoming::Publish(publish))] = &read[..] else { panic!("{read:?} of {sent:?}") };
+        assert_eq!(publish.payload, delivery.message.payload.bytes);
+    }
+}

@@ -1,0 +1,48 @@
+//! The decoders of shared state, as fuzzing calls them.
+
+use bytes::Bytes;
+use macula_proto::{Frame, UnixMillis};
+
+use super::codec::{Decode as _, Encode as _, Reader};
+use super::edit::view;
+use super::message::Message;
+use super::object::{Change, Kind, Object};
+use super::store::read_object;
+
+/// Whether a frame is a message about shared state.
+///
+/// # Panics
+/// If the message has another encoding than it came in, or its change makes a difference the second time.
+pub fn state_message(frame: &Frame) -> bool {
+    let Ok((_, bytes)) = Message::realm_of(frame) else { return false };
+    let Ok(message) = Message::from_bytes(bytes.clone()) else { return false };
+    assert_eq!(message.to_bytes(), bytes, "one form for each message");
+    if let Message::Changed { id, change, .. }
+    | Message::Whole { id, change, .. }
+    | Message::Rows { id, change, .. } = &message
+        && let Ok(mut object) = change.to_object(id.kind)
+    {
+        check(&object, id.kind);
+        assert_eq!(object.join(id.kind, change).map(|joined| joined.is_changed), Ok(false));
+    }
+    true
+}
+
+/// Whether these are the id, the head and the rows of an object on disk, each behind its length.
+///
+/// # Panics
+/// If the object cannot be shown or sent.
+pub fn state_record(input: &[u8]) -> bool {
+    let mut from = Reader(Bytes::copy_from_slice(input));
+    let (Ok(id), Ok(head)) = (from.part(), from.part()) else { return false };
+    let rows = std::iter::from_fn(|| Some((from.part().ok()?, from.part().ok()?))).collect();
+    read_object(&id, &head, rows).inspect(|(id, object)| check(object, id.kind)).is_ok()
+}
+
+fn check(object: &Object, kind: Kind) {
+    let _ = (view(object.content(), kind, &[], UnixMillis(1)), object.digest(), object.bytes());
+    let whole = object.whole();
+    if let Ok(sent) = Change::from_bytes(whole.to_bytes()) {
+        assert_eq!(sent, whole);
+    }
+}

@@ -1,0 +1,56 @@
+//! Private decoders, as fuzzing calls them. Each function panics if a law is broken, and returns whether the input was accepted.
+
+use bytes::Bytes;
+use macula_proto::{Contact, Frame, FrameKind, NodeId, Verifier, wire};
+
+use crate::deliver::run::Run;
+use crate::fanout::wire::{self as tree, Said};
+use crate::message::{Incoming, Place};
+use crate::retain::keys::read_shard;
+
+const PEER: NodeId = NodeId::from_bytes([1; 32]);
+
+/// A message or a series: its header settles on one encoding, and its payloads are as many and as long as they were counted.
+pub fn publish(frame: &Frame) -> bool {
+    let again = |header: wire::Publish| {
+        let Incoming { content, wait, scope, number, places } =
+            Incoming::from_wire(PEER, header, Bytes::new()).ok()?;
+        Some(content.to_wire(wait, &scope, number, places.iter().map(Place::to_wire).collect()))
+    };
+    let Some(once) = frame.header().ok().and_then(again) else { return false };
+    assert_eq!(again(once.clone()).as_ref(), Some(&once));
+    let is_series = frame.kind() == FrameKind::PUBLISH_SERIES;
+    let (mut run, _, is_whole) = Run::read(once.sequence, frame.payload().clone(), is_series);
+    let (messages, bytes) = (run.messages, run.bytes);
+    assert_eq!((0..messages).map(|_| run.next_payload().len()).sum::<usize>(), bytes);
+    is_whole
+}
+
+/// What the nodes of a fan-out tree tell each other settles on one encoding.
+pub fn tree_word(frame: &Frame) -> bool {
+    let link = frame.header::<wire::TreeLink>().unwrap_or_default();
+    let from = Contact::from_wire(link.sender.as_ref()).map_or(PEER, |sender| sender.id);
+    let again = |frame: &Frame| match tree::read_word(from, frame)? {
+        (key, Said::Word(sender, word)) => tree::word(&key, &sender, &word).ok(),
+        (key, Said::Invite(others)) => {
+            tree::invitation(&key, &Contact { id: from, addrs: Vec::new() }, &others).ok()
+        }
+    };
+    let Some(once) = again(frame) else { return false };
+    assert_eq!(again(&once), Some(once));
+    true
+}
+
+/// A message in a fan-out tree is forwarded as it came.
+pub fn tree_message(frame: &Frame, verifier: &dyn Verifier) -> bool {
+    let Ok((_, parcel)) = tree::read_message(frame.clone(), verifier) else { return false };
+    let forwarded = tree::message(&parcel).expect("it is signed").expect("it came in a frame");
+    assert_eq!(forwarded.header::<wire::TreeMessage>(), frame.header());
+    assert_eq!(forwarded.payload(), frame.payload());
+    true
+}
+
+/// A shard of an index of retained messages.
+pub fn retained_index(value: &Bytes) -> bool {
+    !read_shard(value).topics.is_empty()
+}

@@ -1,0 +1,119 @@
+//! Targets for what operators write: configuration, policies, seeds, users and links.
+
+use macula::authorization::{Permission, Policy, Principal, Right};
+use macula::bootstrap::Seed;
+use macula::config::{Config, KEYS, RawConfig, Tag, Value, decoded};
+use macula::{Pattern, Realm};
+use macula_gateway::fuzzing::Decoders;
+
+use crate::Target;
+use crate::inputs::{Inputs, as_text, examples, texts};
+use crate::proto::parses;
+
+pub(crate) const TARGETS: &[Target] = &[
+    Target::new("config-file", config_file, config_files),
+    Target::new("config-variable", |input| as_text(input, variable), variables),
+    Target::new("policy", |input| as_text(input, policy), || examples("POLICY.md")),
+    Target::new(
+        "words",
+        |input| as_text(input, word),
+        || {
+            texts(&[
+                "example.org:4000",
+                "[2001:db8::1]:4000",
+                "192.0.2.1",
+                "zone=east",
+                "user:anna",
+                "role:a",
+            ])
+        },
+    ),
+    Target::new(
+        "users-file",
+        |input| as_text(input, Decoders::users_file),
+        || texts(&[&format!("# users\nanna:$7$101$c2FsdA==${0}==\nbo:$6$c2FsdA==${0}==", "A".repeat(86))]),
+    ),
+    Target::new(
+        "links-file",
+        |input| as_text(input, Decoders::links_file),
+        || {
+            texts(&[
+                "[a]\nurl = 'http://[::1]:80/'\nsend = ['a.#']\nreceive = 'b.*'\nprefix = 'c'\nprefix_there = 'd'",
+                "[a]\nurl = 'wss://b'\nuser = 'c'\nrealm = 'd'\nrealm_there = 'e'\noffer = ['f']\ncall = ['g']",
+            ])
+        },
+    ),
+];
+
+/// A file in UTF-8 or UTF-16.
+fn config_file(input: &[u8]) -> bool {
+    decoded(input).is_ok_and(|text| config(Config::builder().text("macula.toml", &text)))
+}
+
+fn config_files() -> Inputs {
+    let file = |key: &macula::config::Key| {
+        format!("[{}]\n{} = {}\n", key.section(), key.field(), key.default_value()).into_bytes()
+    };
+    let utf16 = "\u{feff}[log]\nlevel = 'debug'".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    KEYS.iter().map(file).chain([utf16]).collect()
+}
+
+/// `NAME=VALUE`.
+fn variable(text: &str) -> bool {
+    text.split_once('=')
+        .is_some_and(|(name, value)| config(Config::builder().env_from([(name.into(), value.into())])))
+}
+
+fn variables() -> Inputs {
+    KEYS.iter().map(|key| format!("{}={}", key.env(), key.default.unwrap_or("a")).into_bytes()).collect()
+}
+
+/// Errors can be shown, and values are shown as a file would have them.
+fn config(raw: RawConfig) -> bool {
+    let Ok(config) = raw.build().map_err(|errors| errors.to_string()) else { return false };
+    let mut entries = config.entries();
+    entries.retain(|entry| entry.origin != macula::config::Origin::Default && entry.value != Value::Unset);
+    let file: Vec<_> = entries.iter().map(|entry| format!("{} = {}", entry.key.name, entry.value)).collect();
+    let again = Config::builder().text("macula.toml", &file.join("\n")).build();
+    let again = again.unwrap_or_else(|errors| panic!("{file:?}: {errors}"));
+    for entry in entries {
+        assert_eq!(again.get(entry.key.name).ok(), Some(entry.value));
+    }
+    true
+}
+
+/// A policy explains what it decides; and who has a right to a pattern has it to the names in it.
+fn policy(text: &str) -> bool {
+    let Ok(policy) = Policy::parse("policy.toml", text).map_err(|errors| errors.to_string()) else {
+        return false;
+    };
+    let (realm, anybody) = (Realm::default(), Principal::User("anybody".into()));
+    let pattern: Pattern = "home.*.temperature".parse().expect("it is a pattern");
+    for who in policy.principals().take(4).chain([&anybody]) {
+        for right in [Right::Publish, Right::Subscribe, Right::Call] {
+            let allows = |name| policy.allows(who, &[], &realm, right, name);
+            let explanation = policy.explain(who, &[], &realm, &Permission::To(right, pattern.clone()));
+            assert_eq!(explanation.is_allowed, allows(pattern.as_str()));
+            assert!(allows("home.hall.temperature") || !allows(pattern.as_str()));
+        }
+    }
+    true
+}
+
+/// A seed, a tag or a principal.
+fn word(text: &str) -> bool {
+    parses::<Seed>(text) | parses::<Tag>(text) | parses::<Principal>(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_with_thousands_of_wrong_characters_has_few_errors() {
+        for text in [format!("a = '{}'", "\x12".repeat(6_000)), "a b\n".repeat(6_000)] {
+            assert_eq!(Config::builder().text("a.toml", &text).build().unwrap_err().0.len(), 16);
+            assert_eq!(Policy::parse("a.toml", &text).unwrap_err().0.len(), 16);
+        }
+    }
+}
