@@ -24,18 +24,10 @@ SCENARIOS = {
     ]
 }
 
-# Each scenario is process 1 of namespaces of its own: its links, mounts and processes end with it.
-APART = [
-    "setpriv",
-    "--pdeathsig=KILL",
-    "unshare",
-    "--net",
-    "--mount",
-    "--pid",
-    "--fork",
-    "--kill-child",
-    "--mount-proc",
-]
+# Each scenario has namespaces of its own: its links, mounts and processes end with it.
+APART = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child"]
+# A shell is process 1 there, and reaps orphans: a container cannot end while a probe that timed out is a zombie in it.
+APART += ["--mount-proc", "sh", "-c", '"$@"; exit', "sh"]
 
 
 def play(name: str, home: Path) -> None:
@@ -55,7 +47,7 @@ def main() -> int:
         parser.error(f"no scenario is called {', '.join(unknown)}; there are {', '.join(SCENARIOS)}")
     if os.geteuid() != 0:
         parser.error("only root can make the namespaces")
-    if options.inside and os.getpid() == 1:
+    if options.inside:
         play(options.scenarios[0], options.inside)
         return 0
     home = Path(tempfile.mkdtemp(prefix="pods-"))
