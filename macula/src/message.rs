@@ -101,7 +101,7 @@ impl Publish {
 
     /// If it is [acknowledged](crate::Node::publish_acknowledged): sent only once all subscribers are looked up, which may take as long as
     /// the acknowledgements may. If [`unresolved`](crate::Acknowledged::unresolved) is not zero, nobody got it, so it can be published
-    /// again. Without this, it is sent to the subscribers that are known by then.
+    /// again. Without this, it is sent to the subscribers that are known by then, and not to a node that has yet to acknowledge 4 MiB.
     #[must_use]
     pub const fn all_or_none(mut self) -> Self {
         self.is_to_all = true;

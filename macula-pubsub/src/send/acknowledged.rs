@@ -152,6 +152,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// As [`publish_acknowledged`](Self::publish_acknowledged), but the message is sent only once all subscribers are looked up. That may
     /// take `within`, too. If it does not succeed, nothing was sent, and [`Acknowledged::unresolved`] is not zero.
     ///
+    /// No node is left out because too much is [unacknowledged](crate::PubSubConfig::unacked_bytes) by it. The caller bounds how many such
+    /// messages are under way: each is kept until its call ends.
+    ///
     /// # Errors
     /// The same.
     pub async fn publish_to_all(
@@ -182,14 +185,21 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let terms = Terms { is_acknowledged: true, ..terms };
         let (progress, unresolved) = self.look_up(route, payload, terms, now + patience).await?;
         let deadline = if terms.is_to_all { Instant::now() } else { now } + within;
-        let acknowledged = self.await_all(progress, terms.options, deadline).await;
+        let acknowledged = self.await_all(progress, terms, deadline).await;
         self.metrics.acknowledged_seconds.observe(now.elapsed());
         Ok(Acknowledged { unresolved, ..acknowledged })
     }
 
     /// Has a copy sent until it is acknowledged. Gives the peer back if too much is unacknowledged.
-    pub(crate) fn entrust(&self, link: &Arc<Link>, frame: Frame, number: Number) -> Result<Errand, NodeId> {
-        let outcome = link.entrust(number, frame, &self.transport, &self.tasks).ok_or(link.peer())?;
+    pub(crate) fn entrust(
+        &self,
+        link: &Arc<Link>,
+        frame: Frame,
+        number: Number,
+        terms: Terms,
+    ) -> Result<Errand, NodeId> {
+        let outcome = link.entrust(number, frame, !terms.is_to_all, &self.transport, &self.tasks);
+        let outcome = outcome.ok_or(link.peer())?;
         Ok(Errand { link: link.clone(), number, outcome })
     }
 
@@ -201,7 +211,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     async fn await_all(
         self: &Arc<Self>,
         progress: Progress,
-        options: PublishOptions,
+        terms: Terms,
         deadline: Instant,
     ) -> Acknowledged {
         let mut acknowledged =
@@ -214,9 +224,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut groups = JoinSet::new();
         for (pick, content) in unserved.into_iter().zip(content.iter().cycle()) {
             let (inner, content, group) = (self.clone(), content.clone(), pick.group.clone());
-            groups.spawn(async move { (group, inner.serve_group(&content, pick, options, deadline).await) });
+            groups.spawn(async move { (group, inner.serve_group(&content, pick, terms, deadline).await) });
         }
-        self.settle_delivery(delivery, (Instant::now() + options.wait).min(deadline)).await;
+        self.settle_delivery(delivery, (Instant::now() + terms.options.wait).min(deadline)).await;
         let links: Vec<Arc<Link>> = errands.iter().map(|errand| errand.link.clone()).collect();
         for mut errand in errands {
             let outcome = self.outcome(&mut errand, &links, deadline).await;
@@ -258,7 +268,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         &self,
         content: &Content,
         mut pick: Pick,
-        options: PublishOptions,
+        terms: Terms,
         deadline: Instant,
     ) -> Option<NodeId> {
         let scope = Scope::handed_over(pick.group.clone());
@@ -274,8 +284,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 Member::There(link) => link.peer(),
             };
             let outcome = match member {
-                Member::Here => self.outcome_here(content, &scope, options, until).await,
-                Member::There(link) => self.outcome_there(content, &scope, link, options, until).await,
+                Member::Here => self.outcome_here(content, &scope, terms.options, until).await,
+                Member::There(link) => self.outcome_there(content, &scope, link, terms, until).await,
             };
             self.metrics.acknowledge(ack_outcome(outcome));
             if outcome == Ok(Outcome::Taken) {
@@ -303,13 +313,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         content: &Content,
         scope: &Scope,
         link: Arc<Link>,
-        options: PublishOptions,
+        terms: Terms,
         until: Instant,
     ) -> Result<Outcome, MissReason> {
         let number = self.next_number();
-        let frame = content.to_frame_at(options.wait, scope, Some(number), &[]);
+        let frame = content.to_frame_at(terms.options.wait, scope, Some(number), &[]);
         let frame = frame.map_err(|_| MissReason::Full)?;
-        let mut errand = self.entrust(&link, frame, number).map_err(|_| MissReason::Full)?;
+        let mut errand = self.entrust(&link, frame, number, terms).map_err(|_| MissReason::Full)?;
         self.outcome(&mut errand, &[link], until).await
     }
 

@@ -44,7 +44,7 @@ pub(crate) struct Terms {
     pub(crate) retained_as: u64,
     /// Whether each node is to say what became of it.
     pub(crate) is_acknowledged: bool,
-    /// Whether it is not sent at all, unless all subscribers could be looked up.
+    /// Whether it is sent to all subscribers or to none: see [`publish_to_all`](crate::PubSub::publish_to_all).
     pub(crate) is_to_all: bool,
 }
 

@@ -116,7 +116,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         for (pick, content) in unserved.into_iter().zip(content.iter().cycle()) {
             let (inner, content, group) = (self.clone(), content.clone(), pick.group.clone());
             fates.spawn(async move {
-                let node = inner.serve_group(&content, pick, options, deadline).await;
+                let node = inner.serve_group(&content, pick, options.into(), deadline).await;
                 let outcome = if node.is_some() { CopyOutcome::Taken } else { CopyOutcome::Unserved };
                 (node, Some(group), outcome)
             });

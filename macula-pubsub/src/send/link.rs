@@ -243,17 +243,18 @@ impl Link {
     }
 
     /// Sends a frame, and sends it again on each new connection, before all that is newer, until it is
-    /// [acknowledged](Self::acknowledge) or [forgotten](Self::forget). `None`: too much is unacknowledged.
+    /// [acknowledged](Self::acknowledge) or [forgotten](Self::forget). `None`: too much is unacknowledged, and it `may_refuse`.
     pub(crate) fn entrust<T: Transport>(
         self: &Arc<Self>,
         number: Number,
         frame: Frame,
+        may_refuse: bool,
         transport: &T,
         tasks: &TaskTracker,
     ) -> Option<oneshot::Receiver<Outcome>> {
         let mut state = self.state.lock();
         let bytes = state.unacked_bytes + frame.wire_len();
-        if bytes > self.limits.unacked_bytes_max && !state.unacked.is_empty() {
+        if may_refuse && bytes > self.limits.unacked_bytes_max && !state.unacked.is_empty() {
             return None;
         }
         state.unacked_bytes = bytes;
@@ -541,7 +542,8 @@ mod tests {
         asked.state.lock().lane = Some(lane);
         let payload = Bytes::from(vec![0; 80]);
         let frame = Frame::new(FrameKind::PUBLISH, &wire::Publish::default(), payload).unwrap();
-        let entrust = |number| asked.entrust(Number(number), frame.clone(), &transport, &TaskTracker::new());
+        let entrust =
+            |number| asked.entrust(Number(number), frame.clone(), true, &transport, &TaskTracker::new());
         let mut outcome = entrust(1).unwrap();
         assert!(entrust(2).is_none(), "too much is unacknowledged");
         other.acknowledge(Number(1), Outcome::Taken);

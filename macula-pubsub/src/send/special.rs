@@ -67,7 +67,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut progress = Progress::of(1);
         links.for_each(|link| match number {
             None => progress.add(self.offer(link, frame.clone(), options), Vec::new()),
-            Some(number) => progress.entrust(self.entrust(link, frame.clone(), number)),
+            Some(number) => progress.entrust(self.entrust(link, frame.clone(), number, terms)),
         });
         for (frame, (link, picks)) in picked.into_iter().zip(copies.picked.values()) {
             progress.add(self.offer(link, frame, options), picks.clone());

@@ -248,6 +248,27 @@ async fn unacknowledged_messages_are_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn messages_to_all_leave_nobody_out_however_much_is_unacknowledged() {
+    let mut mesh = Mesh::new();
+    mesh.config.unacked_bytes = 10_000;
+    let [anna, bert] = mesh.nodes();
+    let mut slow = subscribe(&bert, "t").await;
+    let publish = |number: u8| {
+        let (anna, large, options) =
+            (anna.clone(), Payload::new(vec![number; 3_000]), PublishOptions::default());
+        tokio::spawn(async move { anna.publish_to_all(&realm(), &name("t"), large, options, WITHIN).await })
+    };
+    let publishing: Vec<_> = (0..10).map(publish).collect();
+    let_pass(WITHIN / 2).await;
+    for number in 0..10 {
+        assert_eq!(next(&mut slow).await.payload[0], number);
+    }
+    for publishing in publishing {
+        assert_eq!(publishing.await.unwrap().unwrap().taken, [mesh.id(2)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_group_has_it_when_one_member_does() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
