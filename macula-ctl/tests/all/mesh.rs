@@ -151,3 +151,19 @@ fn a_ticket_is_good_at_a_seed_after_its_issuer_has_moved() {
     let _b = user.start("b", &["--join", &ticket, "--join", &issuer.addr()]);
     user.wait_for_members("node", 2);
 }
+
+#[test]
+fn nodes_that_join_with_a_ticket_found_no_group_of_their_own() {
+    let user = User::new();
+    let _issuer = first(&user);
+    let ticket = ticket(&user, &["--count", "2"]);
+    // With this key, a node looks for its group at once.
+    let start = |name| {
+        let args = ["start", "--name", name, "--listen", "127.0.0.1:0", "--join", &ticket, "-o", "ndjson"];
+        user.launch(name, &args, &[("MACULA_PLATFORM_FOUNDERS_EXPECTED", "3")])
+    };
+    let _others = [start("b"), start("c")];
+    for (number, name) in (1..).zip(["node", "b", "c"]) {
+        assert_eq!(user.json(&["--node", name, "log", "append", "orders", name])["first"], number);
+    }
+}

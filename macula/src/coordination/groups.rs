@@ -171,7 +171,7 @@ async fn ask_for_groups(layer: &Coordination, realms: &[Realm]) {
         // Answered or not, the node goes on looking.
         let _ = layer.logs(realm, None).await;
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 /// The clock that leases are counted on.
@@ -205,7 +205,8 @@ fn store(
 fn settings(config: &Config, _extras: &Extras, me: NodeId, kept: bool) -> CoordinationConfig {
     let platform = &config.platform;
     let founders: BTreeSet<NodeId> = platform.founders.iter().copied().collect();
-    let founding = match (founders.is_empty(), config.bootstrap.seeds.is_empty()) {
+    let is_first = config.bootstrap.seeds.is_empty() && config.bootstrap.ticket.is_none();
+    let founding = match (founders.is_empty(), is_first) {
         (false, _) if founders.contains(&me) => Founding::With(founders),
         (true, true) => Founding::Alone,
         _ => Founding::Others,
