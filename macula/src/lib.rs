@@ -215,6 +215,11 @@ pub use visitor::Visitor;
 #[doc = include_str!("../../docs/LIBRARY.md")]
 struct LibraryPage;
 
+/// That of README.md.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+struct Readme;
+
 /// That of docs/POLICY.md.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/POLICY.md")]
