@@ -10,21 +10,30 @@
 //!      ├───► web                           the console in a real browser
 //!      ├───► clients ► web                 the client libraries for JavaScript and Python
 //!      ├───► house ──► clients             devices and web pages while nodes are killed
-//!      ├───► dist                          what people install
-//!      └───► tools                         sim, bench, torture; fuzzing and the wire code
+//!      ├───► proof ──► chaos, process      chaos and load scenarios beside their targets; growth
+//!      ├───► coverage, fuzz                which lines the tests run; decoders under libFuzzer
+//!      ├───► dist, bare, pods              what people install, tried on a bare Debian and as pods
+//!      ├───► film                          the guide's first minutes, as an animation
+//!      └───► tools                         sim, bench, torture, and the wire code
 //! ```
 
 mod admin;
 mod alone;
+mod bare;
 mod chaos;
 mod ci;
 mod clients;
 mod command;
 mod compat;
+mod coverage;
 mod dist;
+mod film;
+mod fuzz;
 mod house;
 mod installed;
+mod pods;
 mod process;
+mod proof;
 mod tally;
 mod tidy;
 mod tools;
@@ -55,12 +64,12 @@ enum Task {
     Alone,
     /// Build and run programs that depend on this repository by git, and on its packages
     Installed,
-    /// Feed mutated frames and messages to every decoder
-    Fuzz {
-        /// Duration in seconds
-        #[arg(long, default_value_t = 60)]
-        seconds: u64,
-    },
+    /// Fuzz every decoder and parser, guided by coverage
+    Fuzz(fuzz::Options),
+    /// Measure which lines the tests run, and name those that they do not
+    Coverage(coverage::Options),
+    /// Run the chaos and load scenarios, and draw what ten times the usual size costs
+    Proof(proof::Options),
     /// Simulate meshes of thousands of nodes, each run decided by its seed
     #[command(disable_help_flag = true)]
     Sim {
@@ -95,6 +104,12 @@ enum Task {
     House(house::Options),
     /// Make all that a release consists of: programs, archives, packages for Debian, Python and npm, an image, crates
     Dist(dist::Options),
+    /// Install a release in several ways on a bare Debian, and start a mesh there
+    Bare(bare::Options),
+    /// Run the pods of the Kubernetes chart as processes in namespaces: scale them, roll them, lose a volume
+    Pods(pods::Options),
+    /// Record the first five minutes of the guide as an animation
+    Film(film::Options),
     /// Generate the code of the wire messages again, after a change to a `.proto` file
     Wire,
 }
@@ -107,7 +122,9 @@ fn main() -> ExitCode {
         Some(Task::Tidy) => tidy::run(&root),
         Some(Task::Alone) => alone::run(&root),
         Some(Task::Installed) => installed::run(&root),
-        Some(Task::Fuzz { seconds }) => tools::fuzz(&root, seconds),
+        Some(Task::Fuzz(options)) => fuzz::run(&root, options),
+        Some(Task::Coverage(options)) => coverage::run(&root, options),
+        Some(Task::Proof(options)) => proof::run(&root, options),
         Some(Task::Sim { arguments }) => tools::run(&root, "release", "macula-sim", &arguments),
         Some(Task::Bench { arguments }) => tools::run(&root, "dist", "macula-bench", &arguments),
         Some(Task::Chaos(options)) => chaos::run(&root, options),
@@ -117,6 +134,9 @@ fn main() -> ExitCode {
         Some(Task::Clients(options)) => clients::run(&root, options),
         Some(Task::House(options)) => house::run(&root, options),
         Some(Task::Dist(options)) => dist::run(&root, options),
+        Some(Task::Bare(options)) => bare::run(&root, options),
+        Some(Task::Pods(options)) => pods::run(&root, options),
+        Some(Task::Film(options)) => film::run(&root, options),
         Some(Task::Wire) => tools::wire(&root),
     };
     match outcome {

@@ -12,7 +12,7 @@ const SEEDS_ALIAS: &str = "MACULA_SEEDS";
 
 /// Those that `macula_ctl` reads or gives to the programs that it runs, and those of this project's own tests.
 const OURS: [&str; 8] =
-    ["NODE", "CALLER", "LOCK_TOKEN", "CONSOLE_WEB", "UPDATE_DOCS", "VECTORS", "FUZZ_SECONDS", "FUZZ_SEED"];
+    ["NODE", "CALLER", "LOCK_TOKEN", "CONSOLE_WEB", "UPDATE_DOCS", "VECTORS", "FUZZ_TARGET", "FUZZ_INPUTS"];
 
 /// What people call keys, besides their names: as the options of `start`, and as other products do.
 const OTHER_NAMES: [(&str, &str); 15] = [
