@@ -44,8 +44,8 @@ fn check(root: &Path, binary: &Path, mut on_line: impl FnMut(&str)) -> Result<()
     web::lint(&folder)?;
     watch(web::tests(&folder, binary, None), &mut on_line)?;
 
-    // The simulated house and the packing of releases are in Python as well.
-    for folder in ["clients/python", "xtask/house", "xtask/dist"] {
+    // The simulated house, the packing of releases and the runner of pods are in Python as well.
+    for folder in ["clients/python", "xtask/house", "xtask/dist", "xtask/pods"] {
         check_python(root, &root.join(folder), binary, &mut on_line)?;
     }
     Ok(())
