@@ -40,6 +40,12 @@ impl Source {
         format!("{name} = {{ {place}{features} }}\n")
     }
 
+    /// A `Cargo.lock` with the versions that Macula was tested with. Cargo drops those that a project does not use.
+    pub(crate) fn versions(&self) -> Option<String> {
+        let Self::Directory(directory) = self else { return None };
+        std::fs::read_to_string(directory.join("Cargo.lock")).ok()
+    }
+
     /// The settings of Macula's own workspace that programs do well to have, too: see docs/LIBRARY.md.
     pub(crate) fn patches(&self) -> String {
         let Self::Directory(directory) = self else { return String::new() };

@@ -23,6 +23,9 @@ pub(crate) fn create(path: &Path, example: Option<&str>, source: &Source) -> Res
     let project = path.canonicalize().map_err(failed(path))?;
     write(&project.join(".gitignore"), "/target\n")?;
     write(&project.join("Cargo.toml"), &manifest(name, example.is_some(), source))?;
+    if let Some(versions) = source.versions() {
+        write(&project.join("Cargo.lock"), &versions)?;
+    }
     write(&project.join("src/main.rs"), MAIN)?;
     if let Some(example) = example {
         if let Err(problem) = copy_example(example, &project) {
@@ -33,6 +36,9 @@ pub(crate) fn create(path: &Path, example: Option<&str>, source: &Source) -> Res
         write(&project.join("README.md"), &README.replace("{{name}}", name))?;
     }
     println!("created {}: its README.md says how to run it", path.display());
+    if matches!(source, Source::Registry) {
+        println!("note: it takes Macula from the package registry; `--source DIR` takes a checkout instead");
+    }
     Ok(())
 }
 
@@ -79,6 +85,12 @@ fn copy_example(name: &str, project: &Path) -> Result<(), String> {
         let text = || fs::read_to_string(&file).map_err(failed(&file));
         if name_of_file == "README.md" {
             write(&project.join(name_of_file), &own_words(&text()?, name))?;
+        } else if name_of_file.ends_with(".sh") {
+            // The copy may be run, as the original.
+            let script = project.join(name_of_file);
+            fs::copy(&file, &script).map_err(failed(&file))?;
+            let program = project.file_name().unwrap_or_default().to_string_lossy();
+            write(&script, &own_script(&text()?, name, &program))?;
         } else if name_of_file.ends_with(".rs") {
             let text = text()?;
             if text.contains(SHARED_MODULE) {
@@ -118,7 +130,8 @@ fn macula_of(project: &Path) -> Result<PathBuf, String> {
 
 /// An example's README, for a project of its own: other commands, and no links to pages that it lacks.
 fn own_words(readme: &str, example: &str) -> String {
-    let text = readme.replace(&format!("cargo run -p macula --example {example}"), "cargo run");
+    let text = readme.replace(&format!(" -p macula --example {example}"), "");
+    let text = text.replace(&format!("$ macula/examples/{example}/"), "$ ./");
     let mut parts = text.split("](../");
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |text, part| {
@@ -126,6 +139,12 @@ fn own_words(readme: &str, example: &str) -> String {
         let after = part.split_once(')').map_or("", |(_, after)| after);
         format!("{before}{label}{after}")
     })
+}
+
+/// An example's script, which then builds and runs the project's program.
+fn own_script(script: &str, example: &str, program: &str) -> String {
+    let text = script.replace(&format!(" -p macula --example {example}"), "");
+    text.replace(&format!("/examples/{example}"), &format!("/{program}"))
 }
 
 fn write(file: &Path, text: &str) -> Result<(), String> {
@@ -145,6 +164,13 @@ mod tests {
     fn a_readme_speaks_of_the_project_alone() {
         let readme = "`cargo run -p macula --example chat -- --nick a`, [STATE.md](../../../docs/STATE.md#x) and [that](https://a.b).";
         assert_eq!(own_words(readme, "chat"), "`cargo run -- --nick a`, STATE.md and [that](https://a.b).");
+    }
+
+    #[test]
+    fn a_script_runs_the_program_of_the_project() {
+        let script = "cargo build -q -p macula --example arcade\ntarget/debug/examples/arcade";
+        assert_eq!(own_script(script, "arcade", "game"), "cargo build -q\ntarget/debug/game");
+        assert_eq!(own_words("$ macula/examples/arcade/run.sh", "arcade"), "$ ./run.sh");
     }
 
     #[test]
