@@ -45,7 +45,6 @@ use crate::error::CliError;
 
 fn main() -> ExitCode {
     stderr::explain_panics();
-    let cli = Cli::read();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -53,8 +52,16 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    output::set_format(cli.global.output);
-    let outcome = runtime.block_on(run(cli));
+    let outcome = runtime.block_on(async {
+        let terminated = signals::terminated_early();
+        let cli = Cli::read();
+        output::set_format(cli.global.output);
+        tokio::select! {
+            outcome = run(cli) => outcome,
+            // As a shell reports a process that SIGTERM has ended.
+            () = terminated => std::process::exit(143),
+        }
+    });
     // A reader of stdin or a program of `serve` that still hangs must not keep the process.
     runtime.shutdown_background();
     #[cfg(feature = "otel")]

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::sync::LazyLock;
 use std::task::Poll;
 
+use parking_lot::Mutex;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::error::{CliError, Kind};
@@ -17,6 +18,23 @@ const STOP: [SignalKind; 3] = [SignalKind::interrupt(), SignalKind::terminate(),
 static IGNORED: LazyLock<u64> =
     LazyLock::new(|| ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default()));
 
+/// SIGTERM for the first process of a container, until a command takes it over.
+static EARLY: Mutex<Option<Signal>> = Mutex::new(None);
+
+/// Waits for a SIGTERM that no command handles yet. The system ends any other process then, but drops the signal if it is for the
+/// first one of a container.
+pub(crate) fn terminated_early() -> impl Future<Output = ()> {
+    if std::process::id() == 1 {
+        *EARLY.lock() = signal(SignalKind::terminate()).ok();
+    }
+    poll_fn(|context| EARLY.lock().as_mut().map_or(Poll::Pending, |early| early.poll_recv(context).map(drop)))
+}
+
+fn listen(kind: SignalKind) -> std::io::Result<Signal> {
+    let early = EARLY.lock().take_if(|_| kind == SignalKind::terminate());
+    early.map_or_else(|| signal(kind), Ok)
+}
+
 /// Signals as they come.
 pub(crate) struct Signals(Vec<(SignalKind, Signal)>);
 
@@ -28,7 +46,7 @@ impl Signals {
         let is_heeded = |kind: &SignalKind| *kind == SignalKind::terminate() || !has(*IGNORED, *kind);
         let heeded = kinds.into_iter().filter(is_heeded);
         let listeners: Result<Vec<_>, std::io::Error> =
-            heeded.map(|kind| signal(kind).map(|signal| (kind, signal))).collect();
+            heeded.map(|kind| listen(kind).map(|signal| (kind, signal))).collect();
         let failed =
             |error| CliError::new(Kind::Other, format!("signals cannot be handled on this system: {error}"));
         listeners.map(Self).map_err(failed)
