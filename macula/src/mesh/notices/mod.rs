@@ -94,6 +94,7 @@ impl Notices {
     }
 
     /// Whether a node may be in a realm, as far as its certificate goes.
+    #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination asks for it"))]
     pub(crate) fn may_be_in(&self, id: &NodeId, realm: &Realm) -> bool {
         match self.standing(id) {
             Standing::Member(claims) => claims.is_in(realm),
