@@ -182,7 +182,7 @@ async fn a_message_to_all_is_sent_once_all_are_looked_up_or_not_at_all() {
         let_pass(Duration::from_secs(9)).await;
         directory.sources.lock().iter().for_each(|source| source.update(Found::default()));
         let_pass(Duration::from_secs(2)).await;
-        next(&mut subscription).await.payload.bytes.clone()
+        next(&mut subscription).await.payload.clone()
     });
     assert_eq!(first, "2");
     assert!(sent.unwrap().is_complete(), "subscribers have all of their time");
