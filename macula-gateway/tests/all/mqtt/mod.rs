@@ -6,3 +6,4 @@ mod endings;
 mod probe;
 mod programs;
 mod statements;
+mod websocket;

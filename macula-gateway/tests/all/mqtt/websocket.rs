@@ -1,0 +1,32 @@
+//! MQTT over a WebSocket, as web pages speak it.
+
+use futures_util::{SinkExt as _, StreamExt as _};
+use macula::{Decode as _, Node};
+use macula_gateway::WithGateway as _;
+use tokio_tungstenite::connect_async;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
+
+#[tokio::test]
+async fn packets_may_begin_and_end_anywhere_in_the_messages_of_a_websocket() {
+    let builder = Node::builder().listen("127.0.0.1:0").set("gateway.mqtt_ws", "0");
+    let node = builder.gateway().start().await.unwrap();
+    let mut program = node.subscribe("t").await.unwrap();
+    let mut request =
+        format!("ws://{}/mqtt", node.doors().unwrap().open()[0].addr).into_client_request().unwrap();
+    request.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().unwrap());
+    let (mut socket, _) = connect_async(request).await.unwrap();
+
+    let connect = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01a";
+    let (subscribe, publish) = (b"\x82\x06\0\x01\0\x01t\0", b"\x30\x05\0\x01ton");
+    for part in [&connect[..], subscribe, publish].concat().chunks(6) {
+        socket.send(Message::binary(part.to_vec())).await.unwrap();
+    }
+    let expected = [&b"\x20\x02\0\0\x90\x03\0\x01\0"[..], publish].concat();
+    let mut answered = Vec::new();
+    while answered.len() < expected.len() {
+        answered.extend(socket.next().await.unwrap().unwrap().into_data());
+    }
+    assert_eq!(answered, expected, "CONNACK, SUBACK, and its own message");
+    assert_eq!(program.recv().await.unwrap().text().unwrap(), "on");
+}
