@@ -48,6 +48,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
             "nextest --workspace --all-features --locked --no-report --no-fail-fast --status-level slow";
         // What the others have run is worth a report all the same.
         tests = measure(&all.split(' ').collect::<Vec<_>>());
+        tests = tests.and(browser_and_clients(root));
     }
     let (lines, page) = (folder.join("lcov.info"), folder.join("uncovered.txt"));
     measure(&["report", "--lcov", "--output-path", &lines.to_string_lossy()])?;
@@ -60,6 +61,18 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
         percent if percent >= GOAL => Ok(()),
         percent => Err(format!("tests run {percent:.2} % of the lines, and the goal is {GOAL} %")),
     }
+}
+
+/// Runs the tests of the web console and of the client libraries with the program that counts its lines.
+fn browser_and_clients(root: &Path) -> Result<(), String> {
+    let built = target(root).join("llvm-cov-target");
+    let this = std::env::current_exe().map_err(|cause| format!("this program cannot be found: {cause}"))?;
+    ["web", "clients"].into_iter().try_for_each(|task| {
+        let mut command = Command::new(&this);
+        command.args([task, "--binary"]).arg(built.join("debug/macula_ctl"));
+        command.env("LLVM_PROFILE_FILE", built.join(PROFILE));
+        watch(command, |_| ())
+    })
 }
 
 /// Where the tool is. If it is missing, it is installed below `folder`.
