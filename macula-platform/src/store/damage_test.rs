@@ -114,7 +114,10 @@ async fn a_store_whose_files_are_deleted_or_replaced_takes_nothing_more() {
         let store = open(&live).unwrap();
         write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
         let backup = copy(&live, folder.path().join(format!("{number}-backup")));
-        std::fs::remove_dir_all(&live).unwrap();
+        // In one step: the store's thread may create a file while the others are deleted one by one.
+        let gone = folder.path().join(format!("{number}-gone"));
+        std::fs::rename(&live, &gone).unwrap();
+        std::fs::remove_dir_all(&gone).unwrap();
         if replaces {
             std::fs::rename(&backup, &live).unwrap();
         }
