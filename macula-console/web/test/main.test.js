@@ -97,6 +97,7 @@ test('a message is published and seen with the keyboard alone', async () => {
   const { tab, faults, close } = await openConsole();
   await reach(tab, 'Topics');
   await tab.keyboard.press('Enter');
+  await tab.locator('tbody').getByText('home.kitchen.temperature').first().waitFor();
   await reach(tab, 'home.kitchen.temperature');
   await tab.keyboard.press('Enter');
   await tab.locator('main').getByText('21.5').first().waitFor();
