@@ -241,8 +241,7 @@ fn what_the_policy_forbids_is_refused_and_counted() {
     device.0.read_exact(&mut answer).unwrap();
     assert_eq!(answer, [0x90, 3, 0, 1, 0x80]);
     assert!(user.metric("node", "macula_gateway_refused_total", "forbidden") >= 1.0);
-    let log = std::fs::read_to_string(user.log("node")).unwrap();
-    assert!(log.contains("the policy forbids something to a client"), "{log}");
+    user.wait_for_log("node", "the policy forbids something to a client");
 }
 
 #[test]
@@ -352,6 +351,5 @@ openssl x509 -in anna.pem -noout -text";
     client.wait().unwrap();
     let answer = String::from_utf8_lossy(&answer);
     assert!(answer.contains("X.509 version 1") && answer.contains("-extfile"), "{answer}");
-    let log = std::fs::read_to_string(user.log("node")).unwrap();
-    assert!(log.contains("a client's certificate does not count"), "{log}");
+    user.wait_for_log("node", "a client's certificate does not count");
 }

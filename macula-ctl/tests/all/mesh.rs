@@ -126,8 +126,10 @@ fn a_revoked_node_is_out_everywhere_and_at_any_address_until_it_is_let_in_again(
     user.wait_for(&["--node", "c", "status"], "refused", |status| {
         status["join_failure"].as_str().is_some_and(|why| why.contains("revoked"))
     });
-    let log = fs::read_to_string(user.log("node")).unwrap();
-    assert!(log.lines().any(|line| line.contains("revoked") && line.contains(&id[..10])), "{log}");
+    user.until("the refusal is logged", || {
+        let log = fs::read_to_string(user.log("node")).unwrap();
+        log.lines().any(|line| line.contains("revoked") && line.contains(&id[..10]))
+    });
     assert_eq!(alive(&user.json(&["--node", "b", "members"])).len(), 2);
 
     assert_eq!(user.ctl(&["cert", "revoke", "--undo", &id[..10]]).code(), 0);
@@ -145,7 +147,7 @@ fn a_ticket_is_good_at_a_seed_after_its_issuer_has_moved() {
     let successor = ["start", "--name", "successor", "--listen", &before, "-o", "ndjson"];
     let _successor = user.launch("successor", &successor, &[]);
     let issuer = user.start("node", &["--join", &ticket]);
-    let log = fs::read_to_string(user.log("node")).unwrap();
+    let log = user.wait_for_log("node", "node is up");
     assert!(!log.contains("could not use the ticket"), "it has looked for itself: {log}");
 
     let _b = user.start("b", &["--join", &ticket, "--join", &issuer.addr()]);

@@ -74,17 +74,17 @@ fn commands_that_ask_no_node_refuse_to_be_given_one() {
 #[test]
 fn a_first_start_has_nothing_to_warn_of_and_a_lost_key_is_a_warning() {
     let user = User::new();
-    let log = || std::fs::read_to_string(user.log("node")).unwrap();
     let node = user.start("node", &[]);
     assert_eq!(user.ctl(&["log", "append", "orders", "one chair"]).code(), 0);
     assert_eq!((user.ctl(&["stop"]).code(), node.wait()), (0, Some(0)));
     let key = user.home().join(".local/state/macula/node/node.key");
-    let first = log();
-    assert!(first.contains("created a new identity") && first.contains(key.to_str().unwrap()), "{first}");
+    let first = user.wait_for_log("node", "created a new identity");
+    assert!(first.contains(key.to_str().unwrap()), "{first}");
     assert!(!first.contains("WARN") && !first.contains("ERROR"), "{first}");
     std::fs::remove_file(&key).unwrap();
     let _node = user.start("node", &[]);
-    assert!(log().contains("WARN") && log().contains("its key file is missing"), "{}", log());
+    let second = user.wait_for_log("node", "its key file is missing");
+    assert!(second.contains("WARN"), "{second}");
 }
 
 #[test]
@@ -412,9 +412,8 @@ fn a_damaged_store_is_said_to_be_damaged_and_no_panic_is_shown() {
     pages[4_096..].fill(0);
     std::fs::write(&tables, pages).unwrap();
     let _node = user.start("node", &[]);
-    let log = || std::fs::read_to_string(user.log("node")).unwrap();
-    user.until("it is said", || log().contains("the store is damaged"));
-    assert!(!log().contains("panicked"), "{}", log());
+    let log = user.wait_for_log("node", "the store is damaged");
+    assert!(!log.contains("panicked"), "{log}");
 }
 
 #[test]
@@ -445,7 +444,7 @@ fn a_node_whose_admin_socket_is_deleted_is_found_again() {
     // As systemd does at a user's last logout.
     std::fs::remove_dir_all(user.home().join("run")).unwrap();
     user.until("it is found", || user.ctl(&["--node", "node", "status"]).code() == 0);
-    let log = std::fs::read_to_string(user.log("node")).unwrap();
+    let log = user.wait_for_log("node", "deleted the admin socket");
     assert_eq!(log.matches("deleted the admin socket").count(), 1, "{log}");
     let socket = node.socket();
     assert_eq!(user.ctl(&["stop"]).code(), 0);

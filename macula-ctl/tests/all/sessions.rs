@@ -205,7 +205,7 @@ fn a_node_without_file_descriptors_says_so_and_goes_on() {
     let subscribed = user.ctl(&["subscribe", "a.b"]);
     assert_eq!(subscribed.code(), 8);
     assert!(subscribed.stderr().contains("48 open files"), "{}", subscribed.stderr());
-    let log = std::fs::read_to_string(user.log("node")).unwrap();
+    let log = user.wait_for_log("node", "only one client at a time is served");
     assert_eq!(log.matches("only one client at a time is served").count(), 1, "{log}");
     for client in &mut clients {
         client.kill().unwrap();

@@ -143,9 +143,19 @@ impl User {
         NodeProcess { name: name.into(), child, ready, _stdout: lines }
     }
 
-    /// What a node logged.
+    /// The file of a node's log.
     pub(crate) fn log(&self, name: &str) -> PathBuf {
         self.home.path().join(format!("{name}.log"))
+    }
+
+    /// Waits until a node has logged these words, and returns its log. A node may answer before its log is written.
+    pub(crate) fn wait_for_log(&self, name: &str, words: &str) -> String {
+        let mut log = String::new();
+        self.until(&format!("{name} logs `{words}`"), || {
+            log = std::fs::read_to_string(self.log(name)).unwrap();
+            log.contains(words)
+        });
+        log
     }
 
     /// Asks until the answer is as it should be.
