@@ -21,10 +21,10 @@ use crate::{links, routes};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// Another process answers there.
+    /// Another process already serves this socket.
     #[error("{}: another node answers there", .0.display())]
     InUse(PathBuf),
-    /// The system said no.
+    /// The system could not create the socket.
     #[error("{}: {cause}", path.display())]
     Io {
         /// The socket.
@@ -32,7 +32,7 @@ pub enum AdminError {
         /// What the system said.
         cause: io::Error,
     },
-    /// Nobody can be served where `admin.http` says.
+    /// The port that `admin.http` names cannot be opened.
     #[error("`admin.http`: {addr}: {cause}")]
     Http {
         /// The address.

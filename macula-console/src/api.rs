@@ -81,7 +81,7 @@ pub struct Status {
     /// The number of such clients that are connected.
     #[serde(default)]
     pub clients: usize,
-    /// Realms.
+    /// The realms that the node is in.
     pub realms: Vec<String>,
     /// `healthy`, or what is wrong.
     pub health: String,
@@ -259,7 +259,7 @@ pub struct Bucket {
 pub struct BucketContact {
     /// Node id.
     pub id: String,
-    /// Addresses.
+    /// Its addresses, each as `host:port`.
     pub addrs: Vec<String>,
     /// Seconds since it last answered.
     pub seen_s: u64,
@@ -335,9 +335,9 @@ pub struct LookupRecord {
 pub struct Subscription {
     /// Number of the subscription in this node.
     pub id: u64,
-    /// Realm.
+    /// The realm that it is in.
     pub realm: String,
-    /// Pattern.
+    /// The topic or pattern that it subscribes to.
     pub pattern: String,
     /// Filter, if it has one.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -378,7 +378,7 @@ pub struct SetValue {
 /// Body of `POST /v1/join`, `POST /v1/seeds` and `DELETE /v1/seeds`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Address {
-    /// `host:port`.
+    /// A node's address, as `host:port`.
     pub addr: String,
 }
 

@@ -39,7 +39,8 @@ pub trait WithAdmin: Sized {
     #[must_use]
     fn admin(self) -> Self;
 
-    /// The same for a program that decides itself what `macula_ctl stop` and `macula_ctl log LEVEL` do.
+    /// As [`admin`](Self::admin), for a program that handles `macula_ctl stop` and `macula_ctl log LEVEL`
+    /// itself.
     #[must_use]
     fn admin_with(self, control: Control) -> Self;
 }

@@ -116,7 +116,7 @@ pub enum DirectoryError {
     ValueTooLarge {
         /// The value's size.
         bytes: usize,
-        /// The limit.
+        /// The limit in bytes.
         bytes_max: usize,
     },
     /// Every node that should hold the record refused it.

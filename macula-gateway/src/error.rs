@@ -11,10 +11,10 @@ use macula::authorization::Right;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GatewayError {
-    /// Nobody can be served where a key of the configuration says.
+    /// A configured port cannot be opened.
     #[error("`{key}`: {addr}: {cause}")]
     Listen {
-        /// The key.
+        /// The configuration key that names the port.
         key: &'static str,
         /// The address.
         addr: SocketAddr,
@@ -24,7 +24,7 @@ pub enum GatewayError {
     /// A port for TLS has no certificate.
     #[error("`{key}`: {cause}")]
     Certificate {
-        /// The key.
+        /// The configuration key that names the port.
         key: &'static str,
         /// What is wrong with the files.
         cause: String,
@@ -32,13 +32,13 @@ pub enum GatewayError {
     /// The node has a gateway already.
     #[error("the node has a gateway already")]
     Twice,
-    /// The system has no thread for it.
+    /// The system could not create the gateway's thread.
     #[error("the gateway could not start: {0}")]
     Thread(io::Error),
 }
 
 impl GatewayError {
-    /// What to try.
+    /// Advice on how to fix the error.
     pub fn hint(&self) -> &'static str {
         let Self::Listen { cause, .. } = self else {
             return "name a certificate and its key in PEM: `gateway.cert_file`, and `gateway.key_file` if that is another file";

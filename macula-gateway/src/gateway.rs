@@ -20,7 +20,8 @@ const GOODBYE: Duration = Duration::from_millis(1_500);
 /// How long their wills may take then.
 const WILLS: Duration = Duration::from_secs(1);
 
-/// Has a program's own node serve clients that are no nodes, where the section `[gateway]` of its configuration says:
+/// Lets a program's node serve MQTT, HTTP and WebSocket clients, on the ports that the section `[gateway]` of
+/// its configuration names.
 ///
 /// ```
 /// use macula::Node;
@@ -48,11 +49,12 @@ impl WithGateway for NodeBuilder {
     }
 }
 
-/// Opens the ports that the node's configuration names, and follows it until the node stops. Clients are served by a thread of their own,
-/// however busy the program is. [`Node::doors`] tells where they come in.
+/// Opens the ports that the node's configuration names, and follows changes of it until the node stops. The
+/// gateway runs on its own thread, however busy the program is. [`Node::doors`] lists the open ports.
 ///
 /// # Errors
-/// [`GatewayError`] with the key whose port cannot be opened. Then none is.
+/// [`GatewayError`] if a port cannot be opened or lacks its certificate, or the node already has a gateway.
+/// No port is opened then.
 pub fn open(node: &Node) -> Result<(), GatewayError> {
     let (opened, is_open) = mpsc::sync_channel(1);
     let weak = node.downgrade();

@@ -161,9 +161,9 @@ pub enum StoreError {
     /// The file cannot be opened: it is another process's, or not readable.
     #[error("{path} cannot be opened: {cause}{}", advice(.cause))]
     Open {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// Why.
+        /// Why it cannot be opened.
         cause: String,
     },
     /// Writing or reading failed.
@@ -178,7 +178,7 @@ pub enum StoreError {
          no group"
     )]
     Displaced {
-        /// Which file.
+        /// The file's path.
         path: String,
     },
     /// What is kept may be older than what was acknowledged, see [`LogStore::doubt`].

@@ -10,7 +10,7 @@ use crate::{IdError, NodeId, varint, wire};
 /// A node and the addresses at which it may be reached, best first.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Contact {
-    /// Who.
+    /// The node's id.
     pub id: NodeId,
     /// Where; at most [`CONTACT_ADDRS_MAX`].
     pub addrs: Vec<SocketAddr>,

@@ -81,7 +81,7 @@ pub struct Access<'a> {
     pub peer: NodeId,
     /// In which realm.
     pub realm: &'a Realm,
-    /// What for.
+    /// What the peer wants to do.
     pub action: Action<'a>,
 }
 

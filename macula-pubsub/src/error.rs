@@ -34,7 +34,7 @@ pub enum PayloadError {
     Frame(#[from] ProtoError),
 }
 
-/// Why nothing, or not everything, was published.
+/// Why a message was not published, or may have missed subscribers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
@@ -95,7 +95,7 @@ pub enum RetainError {
     /// It was published, but the directory could not be told. That is tried again in the background.
     #[error("it was published but is not retained yet: {error}")]
     Directory {
-        /// Why not.
+        /// Why the directory could not be told.
         error: DirectoryError,
         /// To whom the message was handed.
         published: Published,
@@ -105,7 +105,7 @@ pub enum RetainError {
     /// It would not be kept, for this reason. Nothing was published.
     #[error("the message cannot be retained, so it was not published: {0}")]
     Refused(String),
-    /// This node has retained values for as many topics as it may. Nothing was published.
+    /// This node already retains values for 1,000 topics. Nothing was published.
     #[error("this node has retained values for {RETAINED_TOPICS_MAX} topics already")]
     Full,
 }
@@ -131,7 +131,7 @@ pub enum SubscribeError {
     Closed,
 
     // Overload.
-    /// This node is in as many queue groups as it may.
+    /// This node is already in 64 queue groups.
     #[error("this node is in {GROUPS_MAX} queue groups already")]
     Groups,
     /// A queue group shares what is published; a retained value belongs to each subscriber.

@@ -57,8 +57,8 @@ pub struct Headers(
 /// Name and value.
 type Header = (Box<str>, Bytes);
 
-/// What a subscriber receives. What it has in common with its neighbours is in its [`Envelope`], whose fields read like its
-/// own: `message.topic`.
+/// A message that a subscriber receives. It dereferences to its [`Envelope`], so `message.topic` and
+/// `message.publisher` work too.
 #[derive(Clone, Debug)]
 pub struct Message {
     /// The content.
@@ -76,8 +76,8 @@ pub struct Message {
     pub(crate) receipt: Option<Receipt>,
 }
 
-/// All of a message but its content and its number: messages of one publisher, topic and subscription share it, unless their
-/// headers differ.
+/// A message's topic, publisher and other metadata. Messages of one publisher, topic and subscription share
+/// it, unless their headers differ.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Envelope {
@@ -124,7 +124,8 @@ impl Message {
         self.headers.id()
     }
 
-    /// Whether a retained value says the same, or something newer of the same publisher and topic.
+    /// Whether a retained value covers this message: it is the same message, or a newer one of the same
+    /// publisher and topic.
     pub fn is_said_by(&self, value: &Self) -> bool {
         let is_same = (1..=value.sequence).contains(&self.retained_as);
         let is_older = self.sequence <= value.sequence || is_same;

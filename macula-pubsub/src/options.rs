@@ -51,7 +51,7 @@ impl Default for SubscribeOptions {
 }
 
 impl SubscribeOptions {
-    /// Only the messages that this filter lets through.
+    /// Receives only the messages that pass this [`Filter`].
     ///
     /// # Errors
     /// [`FilterError`]: where the text is no filter, and which rule it breaks.
@@ -60,7 +60,7 @@ impl SubscribeOptions {
         Ok(self)
     }
 
-    /// Sharing the messages with the other members of this queue group.
+    /// Joins a queue group: each message goes to one of the group's subscriptions.
     ///
     /// # Errors
     /// [`GroupError`]: which rule the name breaks.

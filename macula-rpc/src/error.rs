@@ -20,7 +20,7 @@ pub enum CallError {
     UnknownProcedure {
         /// In which realm.
         realm: Realm,
-        /// Which one.
+        /// The procedure that was called.
         procedure: Name,
     },
     /// The provider's policy does not let this node call the procedure.
@@ -34,9 +34,9 @@ pub enum CallError {
     /// The request does not fit a frame.
     #[error("a request of {bytes} bytes: at most {bytes_max} are allowed")]
     PayloadTooLarge {
-        /// The request's size.
+        /// The request's size in bytes.
         bytes: usize,
-        /// The limit.
+        /// The limit in bytes.
         bytes_max: usize,
     },
     /// The request's headers or content type break a limit.
@@ -62,7 +62,7 @@ pub enum CallError {
     /// The handler's answer does not fit a frame.
     #[error("the handler's reply breaks a limit: {text}")]
     ReplyTooLarge {
-        /// Which one.
+        /// The limit that it breaks.
         text: String,
     },
 
@@ -70,7 +70,7 @@ pub enum CallError {
     /// No provider took the call, and it certainly ran nowhere unless one of the causes says so.
     #[error("no provider of `{procedure}` could be reached: {}", list(causes))]
     NoProviderReachable {
-        /// Which procedure.
+        /// The procedure that was called.
         procedure: Name,
         /// Whom it was tried with and why it failed there, in order.
         causes: Vec<Attempt>,
@@ -86,9 +86,9 @@ pub enum CallError {
     /// The provider answered with something that is no answer, or refused the request as malformed.
     #[error("node {} broke the protocol: {cause}", provider.short())]
     Protocol {
-        /// Who.
+        /// The provider's id.
         provider: NodeId,
-        /// How.
+        /// How it broke the protocol.
         cause: String,
         /// Whether the handler may have started.
         maybe_ran: bool,
@@ -96,15 +96,15 @@ pub enum CallError {
     /// Providers could not be looked up.
     #[error("providers of `{procedure}` could not be looked up: {cause}")]
     Directory {
-        /// Which procedure.
+        /// The procedure that was called.
         procedure: Name,
-        /// Why not.
+        /// Why the look-up failed.
         cause: DirectoryError,
     },
     /// The time was up.
     #[error("no result within {after:?}{}", ran(*maybe_ran))]
     Deadline {
-        /// How long it was waited.
+        /// How long the caller waited.
         after: Duration,
         /// Whether the handler may have started.
         maybe_ran: bool,
@@ -114,7 +114,7 @@ pub enum CallError {
     /// At least one provider was reached, but none has room.
     #[error("no provider of `{procedure}` has capacity: {}", list(causes))]
     Overloaded {
-        /// Which procedure.
+        /// The procedure that was called.
         procedure: Name,
         /// Whom it was tried with and why it failed there, in order.
         causes: Vec<Attempt>,
@@ -302,7 +302,7 @@ pub enum RegisterError {
     AlreadyRegistered {
         /// In which realm.
         realm: Realm,
-        /// Which one.
+        /// The procedure's name.
         procedure: Name,
     },
     /// The node's own policy does not let it offer the procedure.

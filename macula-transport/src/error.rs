@@ -29,7 +29,7 @@ pub enum TransportError {
     TooLarge {
         /// The frame's size.
         bytes: usize,
-        /// What fits.
+        /// The largest size that fits, in bytes.
         bytes_max: usize,
     },
     /// This node is shutting down.
@@ -44,13 +44,13 @@ pub enum TransportError {
         expected: NodeId,
         /// Who is there.
         found: NodeId,
-        /// Where.
+        /// The peer's address.
         addr: SocketAddr,
     },
     /// The peer, or this node about the peer, said no.
     #[error("{addr}: {refusal}")]
     Refused {
-        /// Where.
+        /// The peer's address.
         addr: SocketAddr,
         /// What was said.
         refusal: Refusal,
@@ -58,7 +58,7 @@ pub enum TransportError {
     /// The peer broke the protocol in its hello.
     #[error("{addr} sent an invalid hello: {cause}")]
     Hello {
-        /// Where.
+        /// The peer's address.
         addr: SocketAddr,
         /// What is wrong with it.
         cause: String,
@@ -70,7 +70,7 @@ pub enum TransportError {
     Unreachable {
         /// Where it was tried.
         addrs: Vec<SocketAddr>,
-        /// How long.
+        /// How long this node waited.
         waited: Duration,
     },
     /// No packet gets from this node's socket to such an address.
@@ -84,7 +84,7 @@ pub enum TransportError {
     /// The handshake failed below TLS authentication.
     #[error("{addr}: the connection failed: {cause}")]
     Connection {
-        /// Where.
+        /// The peer's address.
         addr: SocketAddr,
         /// What the network or QUIC said.
         cause: String,
@@ -92,7 +92,7 @@ pub enum TransportError {
     /// A recent dial failed; the next try is allowed after a pause.
     #[error("backing off from {}: next try in {retry_in:.1?} (last failure: {cause})", id.short())]
     BackingOff {
-        /// Whom.
+        /// The node that was to be dialled.
         id: NodeId,
         /// When the next dial will be made.
         retry_in: Duration,

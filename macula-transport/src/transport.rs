@@ -56,9 +56,9 @@ pub struct PeerInfo {
     pub rtt: Duration,
     /// Whether this side dialled.
     pub dialled: bool,
-    /// Frames sent to and received from this peer over this connection.
+    /// Frames sent to the peer over this connection.
     pub frames_sent: u64,
-    /// See `frames_sent`.
+    /// Frames received from the peer over this connection.
     pub frames_received: u64,
 }
 

@@ -12,7 +12,8 @@ use crate::{Error, Node};
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What a [`Node`] was asked for, to be awaited. Nothing happens before that; dropping it ends the work.
+/// The future that most methods of a [`Node`] return. Awaiting it gives a `Result<T, Error>`. The work begins
+/// when it is first polled, and dropping it cancels the work.
 ///
 /// ```no_run
 /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {

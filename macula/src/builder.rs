@@ -12,11 +12,30 @@ use crate::config::{Raw, RawConfig};
 use crate::thread::{self, Extras};
 use crate::{Node, StartError};
 
-/// Starts a node: `Node::builder().name("kitchen").seed("10.0.0.1:4000").start()`.
+/// Configures and starts a [`Node`]. [`Node::builder`] creates one.
 ///
-/// Without further ado the node has an identity that lives as long as it does, and listens on a free port.
-/// [`data_dir`](Self::data_dir) or [`kept`](Self::kept) make it keep its identity, and let it vote in the groups that keep elections,
-/// locks and logs.
+/// By default the node gets a new identity at each start, and listens on a free port. With
+/// [`data_dir`](Self::data_dir) or [`kept`](Self::kept) it keeps its identity, and may vote in the groups
+/// that keep elections, locks and logs.
+///
+/// The builder's methods take precedence over the [environment](Self::environment), and that over
+/// [files](Self::file), in whatever order they are called. [`start`](Self::start) reports invalid values.
+///
+/// ```no_run
+/// # async fn example() -> Result<(), macula::StartError> {
+/// let node = macula::Node::builder()
+///     .name("kitchen")
+///     .listen("0.0.0.0:4000")
+///     .seed("10.0.0.1:4000")
+///     .data_dir("/var/lib/kitchen")
+///     .set("rpc.default_timeout", "2s")
+///     .environment()
+///     .start()
+///     .await?;
+/// node.arrived().await;
+/// # Ok(())
+/// # }
+/// ```
 #[must_use = "nothing starts before `start`"]
 pub struct NodeBuilder {
     raw: RawConfig,
@@ -55,68 +74,77 @@ impl NodeBuilder {
         }
     }
 
-    /// Names the node; see `node.name`.
+    /// Sets `node.name`: 1 to 32 letters, digits, `_`, `-` and dots. Default `node`.
     pub fn name(self, name: &str) -> Self {
         self.set("node.name", name)
     }
 
-    /// Listens there, `host:port`; port 0 takes a free one. See `node.address`.
+    /// Sets `node.address`: the IP address and UDP port to listen on, as in `0.0.0.0:4000`. Port 0 picks a
+    /// free one.
     pub fn listen(self, addr: &str) -> Self {
         self.set("node.address", addr)
     }
 
-    /// Tells others this address, in place of the one it listens on; may be called several times.
+    /// Advertises this address instead of the one that the node listens on, as needed behind a NAT. Call it
+    /// once for each address, at most 8.
     pub fn advertise(mut self, addr: SocketAddr) -> Self {
         self.advertise.push(addr.to_string());
         self
     }
 
-    /// Is in this realm; may be called several times. Without it, the node is in `default`.
+    /// Puts the node in this realm. Call it once for each realm; methods that take no realm use the first.
+    /// Without it, the node is in the realm `default`.
     pub fn realm(mut self, realm: &str) -> Self {
         self.realms.push(realm.into());
         self
     }
 
-    /// Says this about itself to every member; may be called several times. See `node.tags` for what is allowed.
+    /// Adds a tag that every member sees, such as a zone or a role. A node has at most 32 tags, with
+    /// 512 bytes in all; see `node.tags`.
     pub fn tag(mut self, name: &str, value: &str) -> Self {
         self.tags.push(format!("{name}={value}"));
         self
     }
 
-    /// Several of them.
+    /// Adds several [tags](Self::tag).
     pub fn tags<N: AsRef<str>, V: AsRef<str>>(self, tags: impl IntoIterator<Item = (N, V)>) -> Self {
         tags.into_iter().fold(self, |builder, (name, value)| builder.tag(name.as_ref(), value.as_ref()))
     }
 
-    /// Joins through this node, `host:port`; may be called several times. [`start`](Self::start) does not wait for it:
-    /// [`Node::joined`] does.
+    /// Adds a node to join through, as `host:port`. Call it once for each seed. [`start`](Self::start) does
+    /// not wait for the join; [`Node::arrived`] does.
     pub fn seed(mut self, addr: &str) -> Self {
         self.seeds.push(addr.into());
         self
     }
 
-    /// Gets into a closed mesh with a ticket, which [`Mesh::invite`](crate::mesh::Mesh::invite) and `macula_ctl invite` make, and joins
-    /// through the node that made it. The node needs a [data directory](Self::data_dir) for its certificate: started again with the same
-    /// ticket, it uses that. [`start`](Self::start) fails if the ticket is no good, or after 30 s if its issuer cannot be reached.
+    /// Enters a closed mesh with a ticket from [`Mesh::invite`](crate::mesh::Mesh::invite) or
+    /// `macula_ctl invite`, and joins through the node that issued it. The node needs a [data
+    /// directory](Self::data_dir) for its certificate, which it reuses when it is restarted with the same
+    /// ticket. [`start`](Self::start) fails if the ticket is invalid, or after 30 s if its issuer is
+    /// unreachable.
     pub fn ticket(self, ticket: &str) -> Self {
         self.set("bootstrap.ticket", ticket)
     }
 
-    /// Keeps identity, peers and its part of elections, locks and logs in this directory. Only a node that has one may become a
-    /// voter, so give one to at least three nodes of a mesh that coordinates: then any one of them may be lost.
+    /// Keeps the node's identity, its peers and its copy of elections, locks and logs in this directory. Only
+    /// a node with a data directory can become a voter. Give one to at least three nodes, so that
+    /// coordination survives the loss of any one.
     pub fn data_dir(self, path: impl AsRef<Path>) -> Self {
         self.set("node.data_dir", path.as_ref().display().to_string()).kept()
     }
 
-    /// The same, in the default directory of the node's name.
+    /// As [`data_dir`](Self::data_dir), in the directory that `node.data_dir` names. Default
+    /// `$XDG_STATE_HOME/macula/NAME`, else `~/.local/state/macula/NAME`.
     pub fn kept(mut self) -> Self {
         self.kept = true;
         self
     }
 
-    /// Lives on the tokio runtime on which it is started, and not on a thread of its own. For programs that do little else on
-    /// a current-thread runtime: nothing crosses threads then, a call takes half the time, and messages cost less. But
-    /// whatever keeps that runtime busy holds up the node, which others then take for slow or dead.
+    /// Runs the node on the tokio runtime that starts it, instead of on its own thread. Use it in programs
+    /// that do little else on a current-thread runtime: nothing crosses threads, so a call takes half the
+    /// time and messages cost less. But anything that blocks that runtime also blocks the node, and other
+    /// members then consider it slow or dead.
     pub fn on_this_runtime(mut self) -> Self {
         self.here = true;
         self
@@ -140,7 +168,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Holds this node and others to this policy. It takes the place of the file that `security.policy_file` names.
+    /// Enforces this policy on this node and its peers, instead of the file that `security.policy_file`
+    /// names.
     ///
     /// ```
     /// use macula::authorization::Policy;
@@ -160,15 +189,16 @@ impl NodeBuilder {
         self
     }
 
-    /// Asks this gate about everything that peers, and this node, want to do and that the [policy](Self::policy) allows. Without both,
-    /// everything is allowed.
+    /// Adds a check of your own. The gate is asked about each action, of a peer or of this node, that the
+    /// [policy](Self::policy) allows. With neither policy nor gate, everything is allowed.
     pub fn gate(mut self, gate: Arc<dyn Gate>) -> Self {
         self.gate = gate;
         self
     }
 
-    /// Does this once the node is up, before [`start`](Self::start) returns it: for crates that give a node something of theirs, such as
-    /// its admin socket. If it fails, the node is shut down, and `start` fails.
+    /// Runs `act` once the node is up, before [`start`](Self::start) returns. Other crates use it to attach
+    /// something to a node, such as its admin socket. If `act` fails, the node is shut down and `start`
+    /// fails.
     ///
     /// ```
     /// # #[tokio::main]
@@ -186,7 +216,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Puts what a test brings in the place of the machine's own.
+    /// Replaces parts of the machine with those of a test.
     #[cfg(feature = "testing")]
     pub fn injected(mut self, injected: crate::testing::Injected) -> Self {
         self.injected = injected;
@@ -200,10 +230,11 @@ impl NodeBuilder {
         self
     }
 
-    /// Starts the node. Its procedures' handlers run on the tokio runtime that this is awaited on.
+    /// Starts the node. Procedure handlers will run on the tokio runtime that awaits this.
     ///
     /// # Errors
-    /// [`StartError`]: everything that is wrong with the configuration, or what the system refused.
+    /// [`StartError::Config`] with every invalid setting. Another [`StartError`] if the data directory, the
+    /// identity, the ticket or the port cannot be used.
     pub async fn start(mut self) -> Result<Node, StartError> {
         let lists = [
             ("bootstrap.seeds", self.seeds),

@@ -20,10 +20,34 @@ const JOINING_MAX: Duration = Duration::from_secs(10);
 
 /// Procedures and calls.
 impl Node {
-    /// Offers a procedure. It is offered until the [`Registration`] is dropped.
+    /// Offers a procedure until the [`Registration`] is dropped. [`Registration::keep`] offers it for as long
+    /// as the node runs.
+    ///
+    /// At most 64 calls of it run at once; further ones are refused. [`register_in`](Self::register_in) takes
+    /// another limit.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// use macula::{Call, Decode, HandlerError, Reply};
+    ///
+    /// async fn greet(call: Call) -> Result<Reply, HandlerError> {
+    ///     match call.text()?.as_str() {
+    ///         "" => Err(HandlerError::new("the name is missing").code(400)),
+    ///         name => macula::reply(format!("hello, {name}")),
+    ///     }
+    /// }
+    ///
+    /// node.register("door.greet", greet).await?.keep();
+    /// assert_eq!(node.call("door.greet", "Ada").await?.text()?, "hello, Ada");
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`Error::Name`] with the rule that the name breaks, or [`Error::Register`].
+    /// [`Error::Name`] if the name is invalid. [`Error::Register`] if this node already offers the procedure,
+    /// the policy forbids it, or it cannot be announced.
     pub fn register(&self, procedure: &str, handler: impl Handler) -> Answer<Registration> {
         self.register_in(self.realm(), procedure, RegisterOptions::default(), handler)
     }
@@ -31,7 +55,7 @@ impl Node {
     /// As [`register`](Self::register), in a given realm and with options.
     ///
     /// # Errors
-    /// The same.
+    /// As [`register`](Self::register); [`Error::Register`] also for a description of more than 256 bytes.
     pub fn register_in(
         &self,
         realm: Realm,
@@ -55,8 +79,8 @@ impl Node {
         })
     }
 
-    /// Takes a procedure back, and returns once the directory knows. Dropping the registration does the same in the
-    /// background.
+    /// Withdraws a procedure, and returns once the directory knows. Dropping the registration does the same
+    /// in the background.
     ///
     /// # Errors
     /// [`Error::Closed`] if the node is shut down.
@@ -67,18 +91,51 @@ impl Node {
         })
     }
 
-    /// Calls a procedure, wherever in the mesh it is offered.
+    /// Calls a procedure on any node that offers it, with a payload of at most 1 MiB. Dropping the future
+    /// cancels the call and stops its handler.
+    ///
+    /// The call has `rpc.default_timeout` (default 5 s). `rpc.routing_strategy` chooses the provider
+    /// (default: this node if it offers the procedure, else any).
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// use macula::{Decode, Json};
+    ///
+    /// let reply = node.call("math.add", Json((1, 2))).await?;
+    /// let Json(sum) = reply.decode::<Json<i64>>()?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`Error::Name`], [`Error::Codec`], [`Error::Call`] with what went wrong and whether the handler may have run, or
-    /// [`Error::NotJoined`] if joining the mesh took all the time; the call ran nowhere then.
+    /// - [`Error::Name`] if the name is invalid, [`Error::Codec`] if the payload cannot be encoded.
+    /// - [`Error::Call`] if no provider takes the call, the handler fails, or time runs out.
+    ///   [`may_have_run`](crate::CallError::may_have_run) tells whether the handler may have started.
+    /// - [`Error::NotJoined`] if joining the mesh took all the time; the call ran nowhere then.
     pub fn call(&self, procedure: &str, payload: impl IntoPayload) -> Answer<Reply> {
         let request = request(procedure, payload.into_payload());
         let node = self.clone();
         Answer::new(async move { node.call_now(request?.realm(node.realm())).await })
     }
 
-    /// As [`call`](Self::call), with everything that can be said about a call.
+    /// As [`call`](Self::call), with a timeout, a strategy, headers or a target: see [`CallRequest`]. A
+    /// request is for the realm `default` unless it names another, whatever the node's first realm is.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// use std::time::Duration;
+    /// use macula::{CallRequest, Strategy};
+    ///
+    /// let request = CallRequest::new("shop.stock".parse()?)
+    ///     .realm(node.realm())
+    ///     .payload("apples")
+    ///     .timeout(Duration::from_millis(300))
+    ///     .strategy(Strategy::Nearest)
+    ///     .idempotent(true); // if the provider is lost, another one may get the call
+    /// let reply = node.call_with(request).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Call`], or [`Error::NotJoined`] as for [`call`](Self::call).
@@ -92,7 +149,8 @@ impl Node {
         Ok(spans::call(request, |request| self.inner.core.rpc.call(request)).await?)
     }
 
-    /// A procedure to call often: what is known of it is kept at hand, so that each call costs less.
+    /// Returns a handle for calling one procedure often. It caches what the node knows of the procedure, so
+    /// each call costs less.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -111,8 +169,9 @@ impl Node {
         Ok(self.caller_with(CallRequest::new(procedure.parse()?).realm(self.realm())))
     }
 
-    /// As [`caller`](Self::caller), with everything that can be said about its calls. The payload comes with each of them; what is
-    /// not said is as the node's configuration has it now.
+    /// As [`caller`](Self::caller), with the options of a [`CallRequest`]. Each call brings its own payload.
+    /// Options that the request leaves open are taken from the node's configuration now, and do not follow
+    /// later changes.
     pub fn caller_with(&self, request: CallRequest) -> Caller {
         let request = self.with_defaults(request);
         let (presence, rpc) = (self.inner.presence.clone(), self.inner.core.rpc.clone());
@@ -120,7 +179,21 @@ impl Node {
         Caller { caller, early: Arc::new(Early { presence, rpc, request }) }
     }
 
-    /// As [`call_with`](Self::call_with), for a handler that answers in parts.
+    /// As [`call_with`](Self::call_with), for a handler that sends [progress](Call::progress) before its
+    /// reply. The timeout covers the whole stream.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// use macula::{CallRequest, Decode};
+    ///
+    /// let mut results = node.call_stream(CallRequest::new("backup.run".parse()?)).await?;
+    /// while let Some(progress) = results.next().await? {
+    ///     println!("{}", progress.text()?);
+    /// }
+    /// println!("done: {}", results.reply().await?.text()?);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Call`], or [`Error::NotJoined`] as for [`call`](Self::call).
@@ -159,10 +232,11 @@ impl Node {
         })
     }
 
-    /// Who offers a procedure, in order of node id, and how they fare as far as this node knows.
+    /// The nodes that offer a procedure, in order of node id, with their load as far as this node knows it. A
+    /// node with seeds first waits up to 10 s until it has joined.
     ///
     /// # Errors
-    /// [`Error::Name`], or [`Error::Directory`] if they could not be looked up.
+    /// [`Error::Name`] if the name is invalid, [`Error::Directory`] if the look-up fails.
     pub fn providers(&self, procedure: &str) -> Answer<Vec<ProviderInfo>> {
         self.providers_in(self.realm(), procedure)
     }
@@ -170,7 +244,7 @@ impl Node {
     /// As [`providers`](Self::providers), in a given realm.
     ///
     /// # Errors
-    /// The same.
+    /// As [`providers`](Self::providers).
     pub fn providers_in(&self, realm: Realm, procedure: &str) -> Answer<Vec<ProviderInfo>> {
         let inner = self.inner.clone();
         self.on_node_with(procedure.parse::<Name>(), |procedure| async move {
@@ -179,7 +253,7 @@ impl Node {
         })
     }
 
-    /// The procedures on offer.
+    /// The procedures that this node offers.
     pub fn registrations(&self) -> Vec<RegistrationInfo> {
         self.inner.core.rpc.registrations()
     }
@@ -187,7 +261,7 @@ impl Node {
     /// The directory key at which providers of a procedure announce themselves.
     ///
     /// # Errors
-    /// [`Error::Name`].
+    /// [`Error::Name`] if the name is invalid.
     pub fn procedure_key(&self, procedure: &str) -> Result<Key, Error> {
         let procedure: Name = procedure.parse()?;
         Ok(Key::derive("procedure", &self.realm(), procedure.as_str()))
@@ -238,7 +312,7 @@ async fn once_joined(
     Ok(request)
 }
 
-/// A procedure to call often: see [`Node::caller`]. Clones are the same.
+/// A handle for calling one procedure often: see [`Node::caller`]. Clones share its cache.
 #[derive(Clone)]
 pub struct Caller {
     caller: Arc<macula_rpc::Caller<QuicTransport, Kademlia<QuicTransport>>>,
@@ -253,11 +327,10 @@ struct Early {
 }
 
 impl Caller {
-    /// Calls the procedure, wherever in the mesh it is offered.
+    /// Calls the procedure on any node that offers it.
     ///
     /// # Errors
-    /// [`Error::Codec`], [`Error::Call`] with what went wrong and whether the handler may have run, or [`Error::NotJoined`] as for
-    /// [`Node::call`].
+    /// [`Error::Codec`], [`Error::Call`] or [`Error::NotJoined`], as for [`Node::call`].
     pub fn call(&self, payload: impl IntoPayload) -> Answer<Reply> {
         let (caller, payload) = (self.clone(), payload.into_payload());
         Answer::new(async move {

@@ -274,6 +274,9 @@ impl DataDir {
 
 /// Creates a directory, parents included, that only its owner may enter. One that exists keeps its mode, but is
 /// reported if others may enter: there may be a reason, such as a group of operators.
+///
+/// # Errors
+/// The system's error if the directory cannot be created or inspected.
 pub fn create_private(path: &Path) -> io::Result<()> {
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true);

@@ -18,12 +18,34 @@ use crate::data_dir::DataDirError;
 use crate::mesh::MeshError;
 use crate::payload::CodecError;
 
-/// Why an operation of a [`Node`](crate::Node) failed.
+/// Why an operation of a [`Node`](crate::Node) failed. Most variants wrap the error of one layer, which has
+/// the details.
+///
+/// After a shutdown, operations fail with [`Closed`](Self::Closed), or with their layer's error for it, such
+/// as [`PublishError::Closed`]. The methods do not each repeat that.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use macula::{CallError, Error};
+///
+/// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+/// assert!(matches!(node.publish("home..kitchen", "on").await, Err(Error::Name(_))));
+/// match node.call("shop.order", "three apples").await {
+///     Ok(_) => println!("ordered"),
+///     Err(Error::Call(CallError::UnknownProcedure { .. })) => println!("no shop is open"),
+///     Err(Error::Call(error)) if error.may_have_run() => println!("check before retrying: {error}"),
+///     Err(error) => println!("not ordered: {error}"),
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     // The caller's doing.
-    /// A topic or procedure name breaks a rule.
+    /// The name of a topic, procedure, election, lock, log or shared object breaks a rule of
+    /// [`Name`](crate::Name).
     #[error("{0}")]
     Name(#[from] NameError),
     /// A subscription pattern breaks a rule.
@@ -38,19 +60,19 @@ pub enum Error {
     /// A realm name breaks a rule.
     #[error("{0}")]
     Realm(#[from] RealmError),
-    /// A payload does not fit its format.
+    /// A value cannot be encoded, or a payload cannot be decoded.
     #[error("{0}")]
     Codec(#[from] CodecError),
     /// This node is not in the realm.
     #[error("this node is not in realm `{0}`")]
     NotInRealm(Realm),
 
-    /// This node has met nobody yet, so nobody else can be reached; it goes on trying.
+    /// This node has not joined a mesh in time, so it cannot reach other nodes. It keeps trying.
     #[error("this node has not joined a mesh within {waited:?}{}", because(cause.as_deref()))]
     NotJoined {
-        /// How long it was waited.
+        /// How long the operation waited.
         waited: Duration,
-        /// Why the last attempt failed, if one has come to an end.
+        /// Why the last attempt to join failed, if one has ended.
         cause: Option<Box<JoinError>>,
     },
 
@@ -61,7 +83,7 @@ pub enum Error {
     /// Publishing failed.
     #[error("{0}")]
     Publish(#[from] PublishError),
-    /// A value is not retained.
+    /// A value could not be retained.
     #[error("{0}")]
     Retain(#[from] RetainError),
     /// Subscribing failed.
@@ -76,16 +98,22 @@ pub enum Error {
     /// A directory lookup failed.
     #[error("{0}")]
     Directory(#[from] DirectoryError),
-    /// An election, a lock or a log did not do what it was asked for.
+    /// An operation on an election, a lock or a log failed.
+    ///
+    /// Any of them can fail with [`NoGroup`](CoordinationError::NoGroup) or
+    /// [`Unavailable`](CoordinationError::Unavailable) if the realm's group does not answer in time: 10 s for
+    /// most operations. It can also fail with [`Forbidden`](CoordinationError::Forbidden) if the policy
+    /// forbids it, or with [`Left`](CoordinationError::Left) after [`Node::leave`](crate::Node::leave).
     #[cfg(feature = "coordination")]
     #[error("{0}")]
     Coordination(#[from] CoordinationError),
-    /// Shared state was not changed, or is not where it should be.
+    /// Shared state could not be opened or changed, or a change is on fewer disks than requested. The
+    /// [`StateError`] says whether the change was made.
     #[cfg(feature = "coordination")]
     #[error("{0}")]
     State(#[from] StateError),
 
-    /// A node did not get into a closed mesh, or could not let others in.
+    /// A node could not enter a closed mesh, or could not admit others.
     #[error("{0}")]
     Mesh(#[from] MeshError),
 
@@ -102,36 +130,36 @@ fn because(cause: Option<&JoinError>) -> String {
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// The address is none, or its name does not resolve.
+    /// The address is malformed, or its name does not resolve.
     #[error("`{addr}` is not an address that can be joined: {cause}")]
     Address {
-        /// As given.
+        /// The address as given.
         addr: String,
-        /// Why not.
+        /// What is wrong with it.
         cause: String,
     },
-    /// Nobody could be connected to.
+    /// No connection could be made: nobody answered, or one side refused the other.
     #[error("no connection to {addr}: {}", explained(addr, cause))]
     Connect {
-        /// As given.
+        /// The address as given.
         addr: String,
         /// What the transport says.
         cause: TransportError,
     },
-    /// Somebody answered, but the list of members could not be had.
+    /// The node there answered, but the exchange of member lists failed.
     #[error("{addr} answers, but joining through it failed: {cause}")]
     Sync {
-        /// As given.
+        /// The address as given.
         addr: String,
         /// What membership says.
         cause: String,
     },
-    /// It took too long.
+    /// The attempt ran out of time.
     #[error("joining through {addr} took longer than {waited:?}")]
     Timeout {
-        /// As given.
+        /// The address as given.
         addr: String,
-        /// How long it was waited.
+        /// How long the attempt ran.
         waited: Duration,
     },
 }
@@ -154,19 +182,20 @@ fn explained(addr: &str, cause: &TransportError) -> String {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The configuration is wrong.
+    /// The configuration is invalid.
     #[error("{0}")]
     Config(#[from] ConfigErrors),
     /// The data directory cannot be used.
     #[error("{0}")]
     DataDir(#[from] DataDirError),
-    /// The identity cannot be read or made.
+    /// The identity cannot be read or created.
     #[error("{0}")]
     Identity(#[from] IdentityError),
-    /// It did not get into its mesh.
+    /// The node could not enter its closed mesh.
     #[error("{0}")]
     Mesh(#[from] MeshError),
-    /// A setting that only the node itself can judge: the id that the key should have, or the realms that its certificate names.
+    /// A setting does not match the node's identity: the id that its key should have, or the realms that its
+    /// certificate names.
     #[error("{0}")]
     Setting(#[from] ConfigError),
     /// A membership setting is out of range.
@@ -175,12 +204,12 @@ pub enum StartError {
     /// A configured file cannot be read.
     #[error("{}: {cause}", path.display())]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
         /// What the system says.
         cause: io::Error,
     },
-    /// What the node keeps of groups cannot be opened.
+    /// The store for elections, locks and logs cannot be opened.
     #[cfg(feature = "coordination")]
     #[error("{0}")]
     Store(#[from] StoreError),
@@ -195,10 +224,10 @@ pub enum StartError {
         /// Where it ended.
         last: SocketAddr,
     },
-    /// What [`NodeBuilder::on_start`](crate::NodeBuilder::on_start) was to do failed.
+    /// An action given to [`NodeBuilder::on_start`](crate::NodeBuilder::on_start) failed.
     #[error("{0}")]
     OnStart(Box<dyn std::error::Error + Send + Sync>),
-    /// The system gave no thread or event loop.
+    /// The system could not create the node's thread or event loop.
     #[error("no thread for the node: {0}")]
     Thread(io::Error),
 }

@@ -28,7 +28,8 @@ impl Drop for Life {
     }
 }
 
-/// A way to a [`Node`] that does not keep it running: for what serves a node for as long as its program uses it.
+/// A handle to a [`Node`] that does not keep it running. Use it in tasks that serve a node for as long as the
+/// program uses it.
 ///
 /// ```
 /// # #[tokio::main]
@@ -45,7 +46,8 @@ impl Drop for Life {
 pub struct WeakNode(Weak<Inner>);
 
 impl WeakNode {
-    /// The node, if there is anything left of it. It stops all the same when the last other [`Node`] is dropped.
+    /// The node, if it still exists. The result does not keep it running either: it stops when the last other
+    /// [`Node`] is dropped.
     pub fn upgrade(&self) -> Option<Node> {
         Some(Node { _life: None, inner: self.0.upgrade()? })
     }
@@ -84,7 +86,7 @@ impl AdminSocket {
 }
 
 impl Node {
-    /// A way to this node that does not keep it running.
+    /// Returns a handle that does not keep this node running.
     pub fn downgrade(&self) -> WeakNode {
         WeakNode(Arc::downgrade(&self.inner))
     }

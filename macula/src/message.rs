@@ -28,14 +28,14 @@ impl Publish {
     /// A message for a topic, in the node's first realm.
     ///
     /// # Errors
-    /// [`Error::Name`] or [`Error::Codec`].
+    /// [`Error::Name`] if the topic is invalid, [`Error::Codec`] if the payload cannot be encoded.
     pub fn new(topic: &str, payload: impl IntoPayload) -> Result<Self, Error> {
         let topic = topic.parse()?;
         let (bytes, content_type) = payload.into_payload()?;
         Ok(Self::to(topic, typed(bytes, content_type)))
     }
 
-    /// A message of bytes that somebody else made, with their content type and headers, in the node's first realm.
+    /// A message with an already encoded [`Payload`], in the node's first realm.
     ///
     /// ```
     /// use macula::{Payload, Publish};
@@ -49,24 +49,25 @@ impl Publish {
         Self { topic, realm: None, payload, options, lifetime: None, is_to_all: false }
     }
 
-    /// In this realm.
+    /// Publishes in this realm instead of the node's first one.
     #[must_use]
     pub fn realm(mut self, realm: Realm) -> Self {
         self.realm = Some(realm);
         self
     }
 
-    /// With this header.
+    /// Adds a header. A message has at most 32, with 16 KiB in all.
     #[must_use]
     pub fn header(mut self, name: &str, value: impl Into<Bytes>) -> Self {
         self.payload = self.payload.header(name, value);
         self
     }
 
-    /// With this id: however often and by whom messages of one id are published on a topic, a node's subscriptions get one. So publish a
-    /// message again if you cannot know whether it was published, from another node as well.
+    /// Sets an id for deduplication. A node delivers only one message for each topic and id, whoever
+    /// publishes it and however often. So if you do not know whether a message was published, you can publish
+    /// it again, even from another node.
     ///
-    /// Each node remembers the last 100,000 ids, for as long as it runs. An empty id is none.
+    /// Each node remembers the last 100,000 ids until it stops. An empty id counts as none.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -83,25 +84,30 @@ impl Publish {
         self
     }
 
-    /// Waiting at most so long for room: here in the queue to a busy peer, there at a subscriber that asked for
-    /// back-pressure. Without it nothing waits, and what finds no room is dropped and counted.
+    /// Lets the message wait up to `wait` for room: in the queue to a busy peer, and at a subscriber that
+    /// asked for [back-pressure](crate::LagPolicy::Wait). Default zero: a copy that finds no room is dropped
+    /// and counted.
     #[must_use]
     pub const fn wait(mut self, wait: Duration) -> Self {
         self.options.wait = wait;
         self
     }
 
-    /// If it is [retained](crate::Node::publish_retained): only for so long. Without this, it is the topic's value until it is replaced or
-    /// cleared.
+    /// Makes a [retained](crate::Node::publish_retained) message expire after `lifetime`. By default it stays
+    /// until it is replaced or cleared.
     #[must_use]
     pub const fn retain_for(mut self, lifetime: Duration) -> Self {
         self.lifetime = Some(lifetime);
         self
     }
 
-    /// If it is [acknowledged](crate::Node::publish_acknowledged): sent only once all subscribers are looked up, which may take as long as
-    /// the acknowledgements may. If [`unresolved`](crate::Acknowledged::unresolved) is not zero, nobody got it, so it can be published
-    /// again. Without this, it is sent to the subscribers that are known by then, and not to a node that has yet to acknowledge 4 MiB.
+    /// Sends an [acknowledged](crate::Node::publish_acknowledged) message only once all subscribers are
+    /// looked up, which may take the whole time allowed for acknowledgements. If
+    /// [`unresolved`](crate::Acknowledged::unresolved) is not zero, nobody got the message, and you can
+    /// publish it again.
+    ///
+    /// By default the message goes to the subscribers that are known by then, except for nodes that have
+    /// 4 MiB still to acknowledge.
     #[must_use]
     pub const fn all_or_none(mut self) -> Self {
         self.is_to_all = true;
@@ -131,16 +137,16 @@ impl Publisher {
     /// Publishes one message, as [`Node::publish`](crate::Node::publish) does.
     ///
     /// # Errors
-    /// [`Error::Codec`] or [`Error::Publish`].
+    /// [`Error::Codec`] or [`Error::Publish`], as for [`Node::publish`](crate::Node::publish).
     pub async fn publish(&self, payload: impl IntoPayload) -> Result<Published, Error> {
         let (bytes, content_type) = payload.into_payload()?;
         Ok(self.begin(typed(bytes, content_type))?.end().await?)
     }
 
-    /// Publishes messages that follow each other. Many of them share a frame, so that each costs a fraction of what it does by
-    /// itself.
+    /// Publishes several messages in order. They share frames, so each costs a fraction of a single
+    /// [`publish`](Self::publish).
     ///
-    /// Says how they fared together: the fewest to whom any of them was handed, and how many copies of all were dropped.
+    /// The result covers all of them: the smallest reach of any message, and the total of dropped copies.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node, samples: Vec<f64>) -> Result<(), macula::Error> {
@@ -154,7 +160,7 @@ impl Publisher {
     /// ```
     ///
     /// # Errors
-    /// The same, at the first message that fails; those before it are published.
+    /// As [`publish`](Self::publish), at the first message that fails. Those before it are published.
     pub async fn publish_many<I>(&self, payloads: I) -> Result<Published, Error>
     where
         I: IntoIterator<Item: IntoPayload, IntoIter: Send>,
@@ -198,7 +204,7 @@ pub(crate) fn typed(bytes: Bytes, content_type: &str) -> Payload {
     if content_type.is_empty() { payload } else { payload.content_type(content_type) }
 }
 
-/// Reads the payload of what arrived: of a message, a call, a reply, a log's entry, or what a candidate says of itself.
+/// Reads the payload of a message, a call, a reply, a log entry or a candidate's value.
 ///
 /// ```
 /// use macula::{Decode, Json, Reply};
@@ -247,10 +253,10 @@ impl Decode for Reply {
     }
 }
 
-/// A handler's answer, from a typed payload.
+/// Encodes a payload as a handler's reply.
 ///
 /// # Errors
-/// [`HandlerError`] if the payload does not fit its format.
+/// [`HandlerError`] if the payload cannot be encoded.
 pub fn reply(payload: impl IntoPayload) -> Result<Reply, HandlerError> {
     let (bytes, content_type) = payload.into_payload()?;
     Ok(Reply::new(bytes).content_type(content_type))

@@ -62,8 +62,8 @@ impl Names {
 }
 
 impl Node {
-    /// The names of members, where operators chose one (`node.name`): of those that are there, and of those that are gone for as long
-    /// as this node remembers. A name is what a member says of itself: two may have the same, and none proves anything.
+    /// The names of the members that have one (`node.name`), including gone members that this node still
+    /// remembers. Each member chooses its own name: two may have the same, and a name proves nothing.
     pub fn names(&self) -> BTreeMap<NodeId, Arc<str>> {
         let mut names = self.inner.core.names.known.lock().clone();
         // The newest word of those who are there may not have been told yet.
@@ -82,7 +82,8 @@ impl Node {
     }
 }
 
-/// A node's queue of [changes](Event) of its members. It is bounded: whoever is too slow is told how much was lost.
+/// A bounded queue of [changes](Event) of the member list, from [`Node::member_events`]. A receiver that
+/// falls behind gets [`EventError::Lagged`].
 #[derive(Debug)]
 pub struct EventReceiver {
     events: macula_membership::EventReceiver,
@@ -97,7 +98,8 @@ impl EventReceiver {
     /// Waits for the next event. Cancel-safe.
     ///
     /// # Errors
-    /// [`EventError`]; after [`EventError::Lagged`] more events may follow.
+    /// [`EventError::Lagged`] if events were lost; more may follow. [`EventError::Closed`] if the node is
+    /// down.
     pub async fn recv(&mut self) -> Result<Event, EventError> {
         let event = self.events.recv().await?;
         Ok(self.apart(event))
@@ -112,7 +114,7 @@ impl EventReceiver {
         Ok(event.map(|event| self.apart(event)))
     }
 
-    /// The [name](Node::names) that the member of the last event said it had. Whoever left says nothing any more.
+    /// The [name](Node::names) of the member in the last event. A member that left has none.
     pub fn name(&self) -> Option<Arc<str>> {
         self.name.clone()
     }

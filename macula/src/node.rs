@@ -37,17 +37,27 @@ use crate::started::Started;
 use crate::supervisor::{Supervisor, TaskStatus};
 use crate::{Answer, Error, JoinError, StartError, check, tags, thread};
 
-/// One node of a mesh. Cheap to clone; all clones are the same node, and when the last goes without
-/// [`shutdown`](Self::shutdown), the node stops without saying goodbye.
+/// One node of a mesh. Clones are cheap, and all refer to the same node. If the last clone is dropped without
+/// [`shutdown`](Self::shutdown), the node stops without telling the other members.
 ///
-/// A node runs on a thread of its own; handlers of procedures run on the tokio runtime from which it was started.
+/// A node runs on its own thread. Procedure handlers run on the tokio runtime that started it.
+///
+/// | to | begin with |
+/// |---|---|
+/// | start and stop | [`builder`](Self::builder), [`shutdown`](Self::shutdown) |
+/// | see the mesh | [`arrived`](Self::arrived), [`members`](Self::members) |
+/// | send messages | [`publish`](Self::publish), [`subscribe`](Self::subscribe) |
+/// | keep a topic's last value | [`publish_retained`](Self::publish_retained) |
+/// | call procedures | [`register`](Self::register), [`call`](Self::call) |
+/// | share values | [`state`](Self::state) |
+/// | coordinate | [`election`](Self::election), [`lock`](Self::lock), [`log`](Self::log) |
 ///
 /// # Guarantees
 /// - A peer is who its certificate says; everything that leaves the machine is encrypted.
-/// - [`subscribe`](Self::subscribe) returns once the interest is announced: what a publisher that watches the topic sends
-///   from then on arrives, per publisher and topic in order, each message at most once.
-/// - A handler is never run twice for one call, unless the call says that it is idempotent.
-/// - A task that fails restarts alone, and what the application asked for (subscriptions, registrations) stands.
+/// - [`subscribe`](Self::subscribe) returns once the subscription is announced. What a publisher that watches
+///   the topic sends from then on arrives at most once, in order per publisher and topic.
+/// - A handler never runs twice for one call, unless the call is marked idempotent.
+/// - A task that fails restarts alone. Subscriptions and registrations survive that.
 #[derive(Clone)]
 pub struct Node {
     /// `None` if this one does not keep the node running. Before `inner`, for it is dropped first, and needs that.
@@ -87,17 +97,19 @@ pub(crate) struct Inner {
     pub(crate) shutdown: tokio::sync::Mutex<()>,
 }
 
-/// Its life.
+/// Starting and stopping.
 impl Node {
-    /// Starts from defaults: an identity that is not kept, and a free port.
+    /// Returns a builder with the defaults: a temporary identity and a free port.
     pub fn builder() -> NodeBuilder {
         NodeBuilder::new()
     }
 
-    /// Starts a node with this configuration: its data directory is opened and locked, its identity read or made.
+    /// Starts a node with this configuration. Opens and locks its data directory, and reads or creates its
+    /// identity there.
     ///
     /// # Errors
-    /// [`StartError`]; nothing is left running then.
+    /// [`StartError`] if the data directory, the identity or the port cannot be used. Nothing is left
+    /// running.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         thread::start(config, thread::Extras::kept()).await
     }
@@ -107,8 +119,10 @@ impl Node {
         Self { _life: Some(Life::of(&inner)), inner }
     }
 
-    /// Shuts down in order: stop taking work, say goodbye, finish what is under way, close. Each stage has a deadline.
-    /// Returns when the node is down; calling it again waits for the same end.
+    /// Shuts the node down: it stops taking work, tells the mesh that it leaves, gives running handlers up to
+    /// 5 s to finish, and closes its connections. Each stage has a deadline.
+    ///
+    /// Returns when the node is down. A second call waits for the same shutdown.
     pub async fn shutdown(&self) {
         // The thread may already be gone, and the task with it: that is what was wanted.
         let _ = self.shutting_down().await;
@@ -120,87 +134,101 @@ impl Node {
         self.inner.runtime.spawn(async move { crate::shutdown::shutdown(&node.inner).await })
     }
 
-    /// Cancelled once the node has shut down, or its last clone was dropped.
+    /// A token that is cancelled once the node has shut down, or its last clone was dropped.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) {
+    /// let closed = node.closed();
+    /// tokio::select! {
+    ///     () = closed.cancelled() => println!("the node was stopped"),
+    ///     _ = tokio::signal::ctrl_c() => node.shutdown().await,
+    /// }
+    /// # }
+    /// ```
     pub fn closed(&self) -> CancellationToken {
         self.inner.closed.clone()
     }
 
-    /// Whether [`shutdown`](Self::shutdown) has begun, or is done. It begins with what the node leads and holds: others get that.
+    /// Whether [`shutdown`](Self::shutdown) has begun or is done. Early in a shutdown, the node hands its
+    /// elections and locks to other nodes.
     pub fn is_shutting_down(&self) -> bool {
         self.inner.closed.is_cancelled() || self.inner.shutdown.try_lock().is_err()
     }
 }
 
-/// Who it is, and how.
+/// Identity and status.
 impl Node {
-    /// Its id: the hash of its public key.
+    /// The node's id: the hash of its public key.
     pub fn node_id(&self) -> NodeId {
         self.inner.core.transport.local().id
     }
 
-    /// Its name on this machine.
+    /// The node's name, as configured in `node.name`.
     pub fn name(&self) -> String {
         self.config().node.name.clone()
     }
 
-    /// Its id and the addresses that others are told.
+    /// The node's id and the addresses that it advertises.
     pub fn contact(&self) -> Contact {
         self.inner.core.transport.local()
     }
 
-    /// The socket that it listens on.
+    /// The address of the node's UDP socket, with the port that it actually got.
     pub fn listen_addrs(&self) -> Vec<SocketAddr> {
         vec![self.inner.core.transport.local_addr()]
     }
 
-    /// The realm that operations without a realm are for: the first one configured.
+    /// The first configured realm. Methods that take no realm use this one.
     pub fn realm(&self) -> Realm {
         self.inner.realm.clone()
     }
 
-    /// The realms that it is in.
+    /// All realms that the node is in.
     pub fn realms(&self) -> Vec<Realm> {
         self.config().node.realms.clone()
     }
 
-    /// Time since the start, including that in which the machine slept.
+    /// Time since the node started, including time in which the machine was suspended.
     pub fn uptime(&self) -> Duration {
         self.inner.started.elapsed()
     }
 
-    /// Time since a moment that one of its layers recorded.
+    /// Time since a moment that this node recorded, such as [`Member::since`].
     pub fn since(&self, moment: Timestamp) -> Duration {
         self.inner.clock.now().since(moment)
     }
 
-    /// Its supervised tasks.
+    /// The status of the node's supervised tasks.
     pub fn tasks(&self) -> Vec<TaskStatus> {
         self.inner.supervisor.status()
     }
 
-    /// Makes one of its tasks fail, as if it had crashed, to see that the node survives; says whether there was one.
+    /// Makes one of the node's [tasks](Self::tasks) fail as if it had crashed, to test that the node
+    /// survives. Returns whether there was such a task.
     pub fn kill_task(&self, name: &str) -> bool {
         self.inner.supervisor.kill(name)
     }
 
-    /// Where it keeps its key and its peers, if it keeps them.
+    /// The directory with the node's key and peers; `None` if it keeps nothing on disk.
     pub fn data_dir(&self) -> Option<&Path> {
         self.inner.data.as_ref().map(DataDir::path)
     }
 }
 
-/// The mesh around it.
+/// Joining, leaving and members.
 ///
-/// A node that was given [seeds](NodeBuilder::seed) joins by itself, and goes on trying. Programs differ in what they wait for:
+/// A node with [seeds](NodeBuilder::seed) joins by itself, and retries until it succeeds. There are three
+/// ways to wait:
 ///
-/// | | returns | take it |
+/// | | returns | use it |
 /// |---|---|---|
-/// | [`arrived`](Self::arrived) | once the node has joined, or has nobody to join through | before anything that depends on who else is there; also right for the first node of a mesh |
-/// | [`joined`](Self::joined) | once another member is known; at the first node, when the second one comes | where there is nothing to do alone, as in a test of two nodes |
-/// | [`join`](Self::join) | once the node at that address has let this one in, or why not | for an address that is known only while the program runs |
+/// | [`arrived`](Self::arrived) | once the node has joined, or has nobody to join through | before anything that depends on other members; also right for the first node of a mesh |
+/// | [`joined`](Self::joined) | once another member is known; at the first node, when the second one joins | if there is nothing to do alone, as in a test of two nodes |
+/// | [`join`](Self::join) | once the node at that address has admitted this one, or with an error | for an address that is known only at run time |
 impl Node {
-    /// Joins a mesh through one of its nodes, given as `host:port`: for an address that comes up while the program runs. Seeds of the
-    /// [builder](NodeBuilder::seed) need no call, and are tried again where this fails once.
+    /// Joins a mesh through the node at `host:port`, in one attempt of at most 20 s. Use it for an address
+    /// that is known only at run time. The builder's [seeds](NodeBuilder::seed) need no such call, and are
+    /// retried.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -211,14 +239,15 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`JoinError`]: nobody there, or nobody who lets this node in.
+    /// [`Error::Join`] if the address is invalid, nobody answers there in time, or that node refuses this
+    /// one. Its [`JoinError`] says which.
     pub fn join(&self, addr: &str) -> Answer<Joined> {
         let (presence, addr) = (self.inner.presence.clone(), addr.to_owned());
         self.on_node(async move { Ok(presence.join(&addr).await?) })
     }
 
-    /// Waits until another member is known, whoever joined whom: for programs that have nothing to do alone. At the first node of a
-    /// mesh that takes until the second one comes, maybe for ever, so bound it with a timeout, or take [`arrived`](Self::arrived).
+    /// Waits until another member is known, whichever of the two joined the other. The first node of a mesh
+    /// waits for the second one, possibly for ever: add a timeout, or use [`arrived`](Self::arrived).
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -245,11 +274,12 @@ impl Node {
         Ok(())
     }
 
-    /// Waits until the node has joined a mesh, or has nobody to join through: until then it cannot know who subscribes, or who
-    /// offers a procedure. Most programs that wait at all want this one, for it also returns at the first node of a mesh. While no
-    /// seed answers it goes on waiting, and [`join_failure`](Self::join_failure) says why.
+    /// Waits until the node has joined a mesh, or has nobody to join through. Before that, it cannot know who
+    /// subscribes or who offers a procedure. Most programs want this way to wait, as it also returns at the
+    /// first node of a mesh. It keeps waiting while no seed answers; [`join_failure`](Self::join_failure)
+    /// says why.
     ///
-    /// Calls wait for it by themselves; publishing does not.
+    /// Calls wait for this by themselves; [`publish`](Self::publish) does not.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -263,17 +293,19 @@ impl Node {
         self.inner.presence.arrived().await;
     }
 
-    /// Why the last attempt to join failed, if none has succeeded since. What a [`join`](Self::join) returned is not repeated here.
+    /// Why the last attempt to join failed, if none has succeeded since. Errors that [`join`](Self::join)
+    /// returned are not repeated here.
     pub fn join_failure(&self) -> Option<JoinError> {
         self.inner.presence.failure()
     }
 
-    /// Says goodbye to the mesh and goes on alone: others neither call it nor publish to it any more. Seeds are not tried
-    /// again until the next [`join`](Self::join).
+    /// Leaves the mesh and keeps running alone: other nodes stop calling it and publishing to it. Seeds are
+    /// not tried again until the next [`join`](Self::join).
     ///
-    /// First the node gives up what it leads and the locks that it holds, and other nodes take its votes. What it has of logs stays on its
-    /// disk. Until it joins again, elections, locks and logs answer with [`CoordinationError::Left`](crate::CoordinationError::Left); but a
-    /// group of which it is the only voter, with nobody to take over, goes on here and nowhere else.
+    /// First the node gives up its elections and locks, and other nodes replace it as a voter. Its copies of
+    /// logs stay on its disk. Until it joins again, elections, locks and logs fail with
+    /// [`CoordinationError::Left`](crate::CoordinationError::Left). The exception is a group whose only voter
+    /// is this node, with nobody to take over: that group keeps working here, and nowhere else.
     ///
     /// # Errors
     /// [`Error::Closed`] if the node is shut down.
@@ -290,14 +322,25 @@ impl Node {
         self.inner.core.swim.local().state == MemberState::Left
     }
 
-    /// The members that are alive, or only suspected not to be; this node is one of them. After [`leave`](Self::leave)
-    /// it is the only one, and has left.
+    /// The members that are alive or suspect, this node included. After [`leave`](Self::leave), the list
+    /// holds only this node, in the state [`Left`](MemberState::Left).
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").tag("role", "edge").start().await?;
+    /// let members = node.members();
+    /// let edge = members.iter().find(|member| member.tags.get("role").is_some_and(|role| role == "edge"));
+    /// assert_eq!(edge.map(|member| member.id()), Some(node.node_id()));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn members(&self) -> Arc<[Member]> {
         self.inner.core.names.apart(self.inner.core.swim.members())
     }
 
-    /// The members that are known to be dead or to have left, until they are forgotten; their addresses are the last ones
-    /// known, and whoever left has no tags any more.
+    /// The members that are dead or have left, until this node forgets them. Each has its last known
+    /// addresses. A member that left has no tags.
     pub fn gone_members(&self) -> Vec<Member> {
         let mut gone = self.inner.core.swim.gone_members();
         for member in gone.iter_mut().filter(|member| member.contact.addrs.is_empty()) {
@@ -307,7 +350,24 @@ impl Node {
         gone.into_iter().map(tags::apart).collect()
     }
 
-    /// Changes of the members, from now on.
+    /// Subscribes to changes of the member list, from now on.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) {
+    /// use macula::{Event, EventError};
+    ///
+    /// let mut events = node.member_events();
+    /// loop {
+    ///     match events.recv().await {
+    ///         Ok(Event::Joined(member)) => println!("{} joined", member.id()),
+    ///         Ok(Event::Confirmed(member)) => println!("{} is dead", member.id()),
+    ///         Ok(_) => {}
+    ///         Err(EventError::Closed) => break,
+    ///         Err(_) => println!("missed events; there are {} members", node.members().len()),
+    ///     }
+    /// }
+    /// # }
+    /// ```
     pub fn member_events(&self) -> EventReceiver {
         EventReceiver::of(self.inner.core.swim.subscribe())
     }
@@ -326,7 +386,8 @@ impl Node {
         Answer::new(async move { Ok(node.inner.core.directory.routing_table().await?) })
     }
 
-    /// Looks a key up in the directory: every question on the way to the nodes closest to it, and the records there.
+    /// Looks a key up in the directory. Returns each query on the way to the nodes closest to the key, and
+    /// the records found there.
     ///
     /// # Errors
     /// [`Error::Directory`] if nobody answers.
@@ -335,8 +396,8 @@ impl Node {
         self.on_node(async move { Ok(directory.lookup_trace(key).await?) })
     }
 
-    /// Everybody through whom it may join, who named them, and what came of it: its seeds, nodes on the local network, and those peers
-    /// of its last run that it has tried.
+    /// All addresses through which the node may join, each with its origin and the result of trying it:
+    /// seeds, nodes on the local network, and the peers of its last run that it has tried.
     ///
     /// ```
     /// # #[tokio::main]
@@ -354,22 +415,22 @@ impl Node {
         self.inner.presence.targets()
     }
 
-    /// The seeds, and who named them.
+    /// The seeds, each with its origin.
     pub fn seeds(&self) -> Vec<SeedEntry> {
         self.inner.presence.seeds.lock().entries()
     }
 
-    /// Adds a seed, as `host:port`, or as a domain with SRV records: it is tried when the node is alone.
+    /// Adds a seed, as `host:port` or as a domain with SRV records. The node tries it when it is alone.
     ///
     /// # Errors
-    /// [`SeedError`] if it is none, or the list is full.
+    /// [`SeedError`] if `addr` is not a valid seed, or the list of seeds is full.
     pub fn add_seed(&self, addr: &str) -> Result<(), SeedError> {
         self.inner.presence.seeds.lock().add(addr.parse()?, SeedOrigin::Runtime)?;
         self.inner.presence.changed.notify_one();
         Ok(())
     }
 
-    /// Removes a seed; says whether it was there.
+    /// Removes a seed. Returns whether it was in the list.
     pub fn remove_seed(&self, addr: &str) -> bool {
         addr.parse().is_ok_and(|seed| self.inner.presence.seeds.lock().remove(&seed))
     }
@@ -382,19 +443,30 @@ impl Node {
         self.inner.config.load_full()
     }
 
-    /// A key's value, and who set it.
+    /// The value of a configuration key, and the source that set it.
     ///
     /// # Errors
-    /// [`ConfigError::Unknown`], with a hint.
+    /// [`ConfigError::Unknown`] if there is no such key; the error has a hint.
     pub fn get_config(&self, key: &str) -> Result<Entry, ConfigError> {
         self.inner.config.load().entry(key)
     }
 
-    /// Changes a key while the node runs, and hands the new value to whoever uses it.
+    /// Changes a configuration key while the node runs, and applies the new value.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// node.set_config("rpc.default_timeout", "2s")?;
+    /// assert_eq!(node.config().rpc.default_timeout.as_secs(), 2);
+    /// assert!(node.set_config("node.name", "kitchen").is_err(), "this key needs a restart");
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`ConfigError::Fixed`] for a key that needs a restart, [`ConfigError::Invalid`] with the rule that the value
-    /// breaks; then nothing has changed.
+    /// [`ConfigError::Unknown`] if there is no such key, [`ConfigError::Fixed`] if it needs a restart,
+    /// [`ConfigError::Invalid`] if the value breaks a rule. Nothing has changed then.
     pub fn set_config(&self, key: &str, value: impl Into<Raw>) -> Result<Entry, ConfigError> {
         self.set_raw(key, value.into())
     }
@@ -426,7 +498,7 @@ impl Node {
         self.change_config(key, |_| value)
     }
 
-    /// Every key with its value and who set it.
+    /// Every configuration key with its value and the source that set it.
     pub fn config_entries(&self) -> Vec<Entry> {
         self.inner.config.load().entries()
     }

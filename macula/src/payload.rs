@@ -17,7 +17,8 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Something that can be sent.
+/// A value that can be sent: text, bytes, or a value wrapped in [`Json`], [`MsgPack`](crate::MsgPack) or
+/// [`Protobuf`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be sent as it is",
     note = "text and bytes are taken whole: clone what is borrowed; other values go in `Json(…)`, `MsgPack(…)` or `Protobuf(…)`"
@@ -30,7 +31,7 @@ pub trait IntoPayload {
     fn into_payload(self) -> Result<(Bytes, &'static str), CodecError>;
 }
 
-/// Something that can be read from what arrived.
+/// A value that can be decoded from a payload: see [`Decode`](crate::Decode).
 pub trait FromPayload: Sized {
     /// Reads the bytes. The content type is not consulted: the caller says what it expects.
     ///
@@ -78,7 +79,7 @@ impl<T: prost::Message> IntoEntry for Protobuf<T> {
     }
 }
 
-/// A value that does not fit its format, or bytes that do not fit the value.
+/// A value cannot be encoded in its format, or bytes cannot be decoded as the requested type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{format}: {cause}")]
 pub struct CodecError {

@@ -140,13 +140,13 @@ pub struct TaskStatus {
 /// Something happened to a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskEvent {
-    /// Which task.
+    /// The task's name.
     pub task: Arc<str>,
-    /// What.
+    /// What happened to it.
     pub kind: TaskEventKind,
 }
 
-/// See [`TaskEvent`].
+/// What happened to a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TaskEventKind {

@@ -60,7 +60,7 @@ pub(crate) fn fit(tags: &[Tag]) -> bool {
 
 /// Its tags: small words such as a zone or a role, which every member sees beside its own.
 impl Node {
-    /// Its tags.
+    /// This node's tags, by name.
     pub fn tags(&self) -> Arc<Tags> {
         Arc::new(configured_tags(&self.inner.core.swim.local().tags))
     }

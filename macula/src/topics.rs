@@ -17,10 +17,31 @@ const JOINING_MAX: Duration = Duration::from_secs(10);
 
 /// Publish and subscribe.
 impl Node {
-    /// Subscribes to a topic, or to a pattern: `*` is one segment, `#` zero or more.
+    /// Subscribes to a topic or a pattern: `*` matches one segment, `#` zero or more. Dropping the
+    /// [`Subscription`] unsubscribes.
+    ///
+    /// Its queue holds 1,024 messages and 16 MiB; when it is full, the oldest messages are dropped.
+    /// [`subscribe_in`](Self::subscribe_in) takes other limits.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+    /// use macula::{Decode, Json};
+    ///
+    /// let mut rooms = node.subscribe("home.*.celsius").await?;
+    /// node.publish("home.kitchen.celsius", Json(21.5)).await?;
+    ///
+    /// let message = rooms.recv().await.expect("the node is running");
+    /// let Json(celsius) = message.decode::<Json<f64>>()?;
+    /// assert_eq!((message.topic.as_str(), celsius), ("home.kitchen.celsius", 21.5));
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`Error::Pattern`] with the rule that the pattern breaks, or [`Error::Subscribe`].
+    /// [`Error::Pattern`] if the pattern is invalid. [`Error::Subscribe`] if the policy forbids the
+    /// subscription, it cannot be announced, or the node has too many.
     pub fn subscribe(&self, pattern: &str) -> Answer<Subscription> {
         self.subscribe_in(self.realm(), pattern, SubscribeOptions::default())
     }
@@ -38,7 +59,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// The same.
+    /// As [`subscribe`](Self::subscribe); [`Error::Subscribe`] also if the node is not in the realm.
     pub fn subscribe_in(
         &self,
         realm: Realm,
@@ -51,15 +72,16 @@ impl Node {
         })
     }
 
-    /// As [`subscribe_in`](Self::subscribe_in); the first messages are the retained values
-    /// ([`Message::is_retained`](macula_pubsub::Message)): the last one of each topic that was
-    /// [published to be retained](Self::publish_retained). They take no room in the queue. Whatever is published meanwhile follows them.
+    /// As [`subscribe_in`](Self::subscribe_in), but the first messages are the
+    /// [retained](Self::publish_retained) values of the matching topics, marked with
+    /// [`Message::is_retained`]. They take no room in the queue. Messages that are published meanwhile follow
+    /// them.
     ///
-    /// A node that has seeds and has not met anybody yet joins first, for at most 10 s: it cannot know of any values. If that fails,
-    /// it subscribes all the same, and [`Subscription::retained`] counts a failed look-up.
+    /// A node with seeds first waits up to 10 s until it has joined. If it has not joined by then, it
+    /// subscribes anyway, and [`Subscription::retained`] counts a failed look-up.
     ///
     /// # Errors
-    /// The same; queue groups get no retained values.
+    /// As [`subscribe_in`](Self::subscribe_in); [`Error::Subscribe`] also if the options name a queue group.
     pub fn subscribe_with_retained(
         &self,
         realm: Realm,
@@ -73,7 +95,8 @@ impl Node {
         })
     }
 
-    /// A queue for the messages of many patterns, which [`subscribe_into`](Self::subscribe_into) adds.
+    /// Creates one queue for the messages of many patterns. Add patterns with
+    /// [`subscribe_into`](Self::subscribe_into).
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -94,8 +117,8 @@ impl Node {
         self.inner.core.pubsub.feed(options)
     }
 
-    /// Has a feed get the messages of another pattern, for as long as the interest is kept. Each message comes once, however many of its
-    /// patterns match.
+    /// Adds a pattern to a feed, until the returned [`FeedInterest`] is dropped. The feed gets each message
+    /// once, however many of its patterns match.
     ///
     /// # Errors
     /// As [`subscribe`](Self::subscribe); the feed goes on as before.
@@ -114,21 +137,36 @@ impl Node {
         self.on_node(async move { Ok(subscription.unsubscribe().await?) })
     }
 
-    /// Publishes to a topic, and says to how many nodes and subscriptions the message was handed. That they took it, only
-    /// [`publish_acknowledged`](Self::publish_acknowledged) tells: while a connection is cut, which takes up to 75 s to be noticed, messages
-    /// go on being sent over it, and are lost if it does not recover.
+    /// Publishes a payload of at most 1 MiB to a topic. Returns how many nodes and local subscriptions it was
+    /// handed to.
+    ///
+    /// That does not mean that they received it. A broken connection takes up to 75 s to be noticed, and
+    /// messages sent over it are lost unless it recovers. To know who received a message, use
+    /// [`publish_acknowledged`](Self::publish_acknowledged).
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// node.arrived().await; // until then, the node knows no remote subscribers
+    /// let published = node.publish("home.kitchen.light", "on").await?;
+    /// println!("sent to {} nodes and {} local subscriptions", published.peers, published.local);
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`Error::Name`] with the rule that the topic breaks, [`Error::Codec`], or [`Error::Publish`].
+    /// [`Error::Name`] if the topic is invalid, [`Error::Codec`] if the payload cannot be encoded.
+    /// [`Error::Publish`] if the payload is too large, the policy forbids it, or not all subscribers could be
+    /// looked up in time. A topic without subscribers is not an error.
     pub async fn publish(&self, topic: &str, payload: impl IntoPayload) -> Result<Published, Error> {
         let (bytes, content_type) = payload.into_payload()?;
         Ok(self.begin_to(topic, typed(bytes, content_type))?.end().await?)
     }
 
-    /// As [`publish`](Self::publish), with everything that can be said about a message.
+    /// As [`publish`](Self::publish), with a realm, headers, an id or a time to wait for room: see
+    /// [`Publish`].
     ///
     /// # Errors
-    /// The same.
+    /// [`Error::Publish`] as for [`publish`](Self::publish), or if the node is not in the realm.
     pub async fn publish_with(&self, message: Publish) -> Result<Published, Error> {
         Ok(self.begin(message)?.end().await?)
     }
@@ -150,8 +188,8 @@ impl Node {
         })
     }
 
-    /// Nodes that subscribe to a topic to which this node has published lately, and that have not answered for a second or more, though
-    /// their connection stands: they may miss what is published.
+    /// The nodes that subscribe to a topic and have not answered for a second or more, though they are still
+    /// connected. They may miss messages. Covers only topics that this node published to recently.
     ///
     /// # Errors
     /// [`Error::Name`] with the rule that the topic breaks.
@@ -159,7 +197,8 @@ impl Node {
         Ok(self.inner.core.pubsub.silent_subscribers(realm, &topic.parse()?))
     }
 
-    /// A topic to publish to often: what is known of it is kept at hand, so that each message costs less.
+    /// Returns a handle for publishing to one topic often. It caches what the node knows of the topic, so
+    /// each message costs less.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -177,10 +216,11 @@ impl Node {
         Ok(Publisher::new(self.inner.core.pubsub.publisher(&self.realm(), &topic.parse()?)))
     }
 
-    /// Publishes a message and waits until everybody who subscribes now took it, for at most `within`; says who did. What may
-    /// be lost with a connection is sent again. "Took it" means that the application received the message and dropped it.
+    /// Publishes a message and waits, for at most `within`, until all current subscribers have acknowledged
+    /// it. Returns who did and who did not. A subscriber acknowledges a message by dropping it, or with
+    /// [`Message::acknowledge`]. Copies that a broken connection may have lost are sent again.
     ///
-    /// A node that has seeds and has not met anybody yet joins first: it cannot know who subscribes.
+    /// A node with seeds first waits until it has joined; that time counts towards `within`.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -197,8 +237,9 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Publish`], or [`Error::NotJoined`] if joining took all the time; nothing was sent then. That somebody did not take it
-    /// is no error.
+    /// [`Error::Publish`] as for [`publish_with`](Self::publish_with). [`Error::NotJoined`] if joining took
+    /// all the time; nothing was sent then. A missing acknowledgement is not an error: check
+    /// [`Acknowledged::is_complete`].
     pub fn publish_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
         let node = self.clone();
         Answer::new(async move { node.acknowledged(message, within).await })
@@ -219,14 +260,16 @@ impl Node {
         Ok(sending.await?)
     }
 
-    /// Publishes a message and has it kept as the last value of the topic, in place of what anybody retained there before, for those who
-    /// subscribe [with retained values](Self::subscribe_with_retained) later. It has at most 64 KiB.
+    /// Publishes a message of at most 64 KiB and retains it as the topic's last value, replacing that of any
+    /// publisher. Later subscribers get it with [`subscribe_with_retained`](Self::subscribe_with_retained).
     ///
-    /// Up to five nodes keep it on their disks, and can read it, until it is replaced or [cleared](Self::clear_retained), or for
-    /// [as long as you say](Publish::retain_for). This node may be gone by then, and all others may be restarted. In programs without
-    /// `coordination`, the nodes closest to the topic's key keep values of up to 1 KiB, in memory.
+    /// Up to five nodes keep the value on their disks, and can read it. It stays until it is replaced, is
+    /// [cleared](Self::clear_retained) or [expires](Publish::retain_for), even if this node is gone and all
+    /// others restart. Without the feature `coordination`, a value has at most 1 KiB, and the nodes closest
+    /// to the topic's key keep it in memory.
     ///
-    /// A node that has seeds and has not met anybody yet joins first, so that it is later than what is there.
+    /// A node with seeds first waits until it has joined, so that the new value counts as later than an
+    /// existing one.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -241,8 +284,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Retain`]: what breaks which limit, or why the value is not kept yet. [`Error::NotJoined`] if joining took more than 10 s;
-    /// nothing was sent then.
+    /// [`Error::Retain`] if the value breaks a limit or is not stored yet; the error says whether it was
+    /// published. [`Error::NotJoined`] if joining took more than 10 s; nothing was sent then.
     pub fn publish_retained(&self, message: Publish) -> Answer<Retained> {
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let inner = self.inner.clone();
@@ -259,11 +302,11 @@ impl Node {
         })
     }
 
-    /// Does both: has a message kept as the last value of the topic, and then waits until everybody who subscribes now took it, for at most
-    /// `within`.
+    /// Retains a message as [`publish_retained`](Self::publish_retained) does, then waits, for at most
+    /// `within`, until all current subscribers have acknowledged it.
     ///
     /// # Errors
-    /// As [`publish_retained`](Self::publish_retained). That somebody did not take it is no error.
+    /// As [`publish_retained`](Self::publish_retained). A missing acknowledgement is not an error.
     pub fn publish_retained_acknowledged(&self, message: Publish, within: Duration) -> Answer<Acknowledged> {
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let inner = self.inner.clone();
@@ -279,11 +322,12 @@ impl Node {
         })
     }
 
-    /// Has the retained value of a topic kept no longer, whoever published it. Says whether there was one that this node may clear: that
-    /// of another node takes the right to publish there.
+    /// Removes the retained value of a topic, whoever published it. Returns whether there was one that this
+    /// node may clear: to clear another node's value, it needs the right to publish to the topic.
     ///
     /// # Errors
-    /// [`Error::Name`], [`Error::Directory`] if the directory could not be told yet or not be asked, or [`Error::NotJoined`] as above.
+    /// [`Error::Name`] if the topic is invalid, [`Error::Directory`] if the directory could not be read or
+    /// updated, [`Error::NotJoined`] if joining took more than 10 s.
     pub fn clear_retained(&self, realm: Realm, topic: &str) -> Answer<bool> {
         let inner = self.inner.clone();
         self.on_node_with(topic.parse::<Name>(), |topic| async move {
@@ -292,11 +336,25 @@ impl Node {
         })
     }
 
-    /// The retained values of a topic, or of all topics that a pattern matches. A node that has not met anybody yet joins first, as
-    /// [`subscribe_with_retained`](Self::subscribe_with_retained) does.
+    /// Reads the retained values of a topic, or of all topics that a pattern matches, without subscribing. A
+    /// node with seeds first waits up to 10 s until it has joined.
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// let found = node.retained(node.realm(), "home.#").await?;
+    /// for value in &found.values {
+    ///     println!("{}: {:?}", value.topic, value.payload.bytes);
+    /// }
+    /// if found.failed > 0 {
+    ///     eprintln!("some values may be missing or out of date");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`Error::Pattern`], or [`Error::Subscribe`]: it takes the same right as to subscribe.
+    /// [`Error::Pattern`] if the pattern is invalid. [`Error::Subscribe`] if the node is not in the realm, or
+    /// the policy forbids subscribing to the pattern.
     pub fn retained(&self, realm: Realm, pattern: &str) -> Answer<RetainedFound> {
         let inner = self.inner.clone();
         self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
@@ -305,11 +363,12 @@ impl Node {
         })
     }
 
-    /// The same as messages that come before those of a feed, which has the pattern already, in order of topic; and how many look-ups
-    /// failed. What comes by the feed and [is said by them](macula_pubsub::Message::is_said_by) says nothing new.
+    /// As [`retained`](Self::retained), for a feed that already has the pattern. Returns the values as
+    /// messages in order of topic, and the number of failed look-ups. Handle them before the feed's messages,
+    /// and skip those of the feed that one of them [already covers](Message::is_said_by).
     ///
     /// # Errors
-    /// The same.
+    /// As [`retained`](Self::retained).
     pub fn retained_for(
         &self,
         feed: &FeedHandle,
@@ -323,17 +382,18 @@ impl Node {
         })
     }
 
-    /// The live subscriptions.
+    /// This node's subscriptions.
     pub fn subscriptions(&self) -> Vec<SubscriptionInfo> {
         self.inner.core.pubsub.subscriptions()
     }
 
-    /// The topics that this node published to lately, and who gets them.
+    /// The topics that this node published to recently, with the nodes that subscribe to them.
     pub fn topics(&self) -> Vec<RouteInfo> {
         self.inner.core.pubsub.routes()
     }
 
-    /// The trees in which this node takes part: of subscribers to one pattern that are too many for publishers to send to each.
+    /// The fan-out trees that this node is in. The subscribers of a pattern form a tree when they are too
+    /// many for a publisher to send to each.
     pub fn trees(&self) -> Vec<TreeInfo> {
         self.inner.core.pubsub.trees()
     }
@@ -341,7 +401,7 @@ impl Node {
     /// The directory key at which subscriptions to a topic, or with a pattern such as `home.#`, are announced.
     ///
     /// # Errors
-    /// [`Error::Name`], or [`Error::Pattern`] if there is a `*` or `#` in it.
+    /// [`Error::Name`] for an invalid topic, [`Error::Pattern`] for an invalid pattern.
     pub fn topic_key(&self, topic: &str) -> Result<Key, Error> {
         let topic = match topic.contains(['*', '#']) {
             true => topic.parse::<Pattern>()?,

@@ -57,11 +57,12 @@ pub struct Visitor {
 }
 
 impl Visitor {
-    /// Opens a socket on a free port. Of the configuration count the realms, one of which the mesh must have, and the section `quic`: a
-    /// closed mesh lets in nobody without a certificate. It must be one of the visitor's own, not that of a node that runs.
+    /// Opens a socket on a free port. The mesh must have one of the configuration's realms. A closed mesh
+    /// also requires a certificate, set in the section `quic`. It must be the visitor's own, not that of a
+    /// running node.
     ///
     /// # Errors
-    /// [`StartError`].
+    /// [`StartError`] if the configured credentials cannot be read, or the socket cannot be opened.
     pub fn new(config: &Config) -> Result<Self, StartError> {
         let credentials = CredentialFiles::of(config);
         let identity = credentials.identity(None)?;

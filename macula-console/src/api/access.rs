@@ -43,7 +43,7 @@ pub struct Session {
     pub expires_ms: Option<u64>,
 }
 
-/// See [`Session::by`].
+/// How a client signed in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]

@@ -10,9 +10,9 @@ use super::{ErrorInfo, Payload};
 /// One row of `GET /v1/registrations`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Registration {
-    /// Procedure.
+    /// The procedure's name.
     pub procedure: String,
-    /// Realm.
+    /// The realm in which it is offered.
     pub realm: String,
     /// Calls that run now.
     pub in_flight: u64,
@@ -80,12 +80,12 @@ impl From<Strategy> for macula::Strategy {
 /// Body of `POST /v1/call` and `POST /v1/call-stream`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Call {
-    /// Procedure.
+    /// The procedure's name.
     pub procedure: String,
     /// Realm; the node's first one if absent.
     #[serde(default)]
     pub realm: Option<String>,
-    /// Arguments.
+    /// The request that the handler gets.
     #[serde(flatten)]
     pub payload: Payload,
     /// Deadline in milliseconds; the node's default if absent.
@@ -109,7 +109,7 @@ pub struct Call {
     /// Whether to ask a provider even if the node has a cached answer.
     #[serde(default)]
     pub fresh: bool,
-    /// Headers.
+    /// Headers for the handler, by name.
     #[serde(default)]
     pub headers: BTreeMap<String, String>,
     /// With `call-stream`: parts of the request follow, with `POST /v1/call-stream/{id}`.
@@ -162,7 +162,7 @@ pub enum ServeEvent {
     Registered {
         /// Number of this serving client: goes into `POST /v1/serve/{id}`.
         id: u64,
-        /// Procedure.
+        /// The procedure's name.
         procedure: String,
     },
     /// A call to be answered.

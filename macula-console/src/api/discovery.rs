@@ -39,7 +39,7 @@ pub struct Check {
     pub mend: Option<String>,
 }
 
-/// See [`Check`].
+/// The verdict of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CheckResult {

@@ -26,9 +26,10 @@ pub struct Group {
     pub role: String,
     /// The term, for members.
     pub term: Option<u64>,
-    /// The last command in this member's log, or in the copy on the disk of a node that takes no part.
+    /// The index of the last command in this member's log, or in the copy on the disk of a node that takes no
+    /// part.
     pub last: Option<u64>,
-    /// The last command that it has applied, or knows to be committed.
+    /// The index of the last command that it has applied, or knows to be committed.
     pub applied: Option<u64>,
     /// Another group in the same realm: one of the two must be abandoned.
     pub foreign: Option<Foreign>,
@@ -47,7 +48,7 @@ pub struct Group {
     pub has_part: Option<bool>,
 }
 
-/// See [`Group::foreign`].
+/// A second group in the same realm.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Foreign {
     /// The other group.
@@ -111,7 +112,7 @@ pub struct Recovered {
     pub group: String,
     /// Its epoch: the first number of its fencing tokens.
     pub epoch: u64,
-    /// The last command that the node had.
+    /// The index of the last command that the node had.
     pub last: u64,
     /// The number of its commands that may not have been committed, and are kept.
     pub uncertain: u64,
@@ -290,7 +291,7 @@ pub enum TailLine {
     },
     /// It failed; nothing follows.
     Failed {
-        /// Why.
+        /// Why following the log failed.
         failed: ErrorInfo,
     },
 }

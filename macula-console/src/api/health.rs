@@ -25,18 +25,18 @@ pub struct Health {
 /// `GET /health/live`, with the status 200 or 503.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Liveness {
-    /// See [`Health`].
+    /// False if the node's process must be restarted.
     pub live: bool,
 }
 
 /// `GET /health/ready`, with the status 200 or 503.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Readiness {
-    /// See [`Health`].
+    /// Whether the node can be given work.
     pub ready: bool,
 }
 
-/// See [`Health`].
+/// A node's overall health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
@@ -63,7 +63,7 @@ pub struct HealthCheck {
     pub mend: Option<String>,
 }
 
-/// See [`HealthCheck`].
+/// The verdict of one health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthCheckStatus {

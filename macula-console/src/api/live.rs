@@ -52,7 +52,7 @@ pub enum LiveEvent {
     Failed {
         /// The view.
         view: String,
-        /// Why.
+        /// Why the view cannot be shown.
         error: ErrorInfo,
     },
 }
@@ -142,7 +142,7 @@ pub struct LiveHistory {
     pub lines: Vec<LiveLine>,
 }
 
-/// See [`LiveHistory`].
+/// One series of a metric's history.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LiveLine {
     /// What tells it from the metric's other lines: labels as in `reason="full"`, with commas between them, and the quantile.

@@ -20,7 +20,7 @@ pub struct StateLine {
     pub news: StateNews,
 }
 
-/// See [`StateLine`].
+/// What changed in one place of a shared object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum StateNews {

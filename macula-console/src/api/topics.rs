@@ -10,7 +10,7 @@ use super::Payload;
 /// Body of `POST /v1/publish` and `POST /v1/publish-retained`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Publish {
-    /// Topic.
+    /// The topic to publish to.
     pub topic: String,
     /// Realm; the node's first one if absent.
     #[serde(default)]
@@ -18,7 +18,7 @@ pub struct Publish {
     /// What to publish.
     #[serde(flatten)]
     pub payload: Payload,
-    /// Headers.
+    /// The message's headers, by name.
     #[serde(default)]
     pub headers: BTreeMap<String, String>,
     /// How long it may wait for room in full queues, in milliseconds; if absent, it is dropped there.
@@ -99,7 +99,7 @@ pub struct Missed {
 /// their publishers.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Tree {
-    /// Realm.
+    /// The realm of its subscriptions.
     pub realm: String,
     /// The subscribers' pattern.
     pub pattern: String,
@@ -126,7 +126,7 @@ pub struct Sent<P> {
     pub silent: Vec<SilentNode>,
 }
 
-/// See [`Sent::silent`].
+/// A subscriber's node that is connected but does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SilentNode {
     /// Its id.
@@ -181,14 +181,14 @@ pub struct RetainedFound {
 /// A retained value.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RetainedValue {
-    /// Topic.
+    /// The topic that it was published to.
     pub topic: String,
     /// Who published it.
     pub publisher: String,
     /// What was published.
     #[serde(flatten)]
     pub payload: Payload,
-    /// Headers.
+    /// The message's headers, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub headers: BTreeMap<String, String>,
 }
@@ -206,7 +206,7 @@ pub struct RetainedCleared {
 pub enum SubscribeEvent {
     /// The subscription is announced, and receives what is published from now on.
     Subscribed {
-        /// Pattern.
+        /// The topic or pattern that it subscribes to.
         pattern: String,
         /// Nodes that hold the announcement.
         holders: usize,
@@ -232,9 +232,9 @@ pub enum SubscribeEvent {
 /// A delivered message.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Message {
-    /// Topic.
+    /// The topic that it was published to.
     pub topic: String,
-    /// Realm.
+    /// The realm that it was published in.
     pub realm: String,
     /// Who published it.
     pub publisher: String,
@@ -246,7 +246,7 @@ pub struct Message {
     /// What was published.
     #[serde(flatten)]
     pub payload: Payload,
-    /// Headers.
+    /// The message's headers, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub headers: BTreeMap<String, String>,
 }
@@ -254,7 +254,7 @@ pub struct Message {
 /// A topic in use: a row of the live view `topics REALM PATTERN`, by topic.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TopicInUse {
-    /// Topic.
+    /// The topic's name.
     pub topic: String,
     /// Messages since somebody began to look.
     pub messages: u64,
@@ -265,7 +265,7 @@ pub struct TopicInUse {
     /// Whether it is a retained value, published before somebody looked.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub retained: bool,
-    /// The size of its content.
+    /// The size of its content in bytes.
     pub bytes: usize,
     /// Its content; of more than 1,024 bytes, the beginning.
     #[serde(flatten)]

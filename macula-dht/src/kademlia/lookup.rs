@@ -112,7 +112,7 @@ pub struct LookupStep {
     pub outcome: StepOutcome,
 }
 
-/// See [`LookupStep::outcome`].
+/// How one query of a lookup ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepOutcome {
     /// The lookup ended before the answer.

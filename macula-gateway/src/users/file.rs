@@ -41,7 +41,7 @@ pub enum UsersError {
     File {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The system's error.
         cause: io::Error,
     },
     /// No user can have this name.
@@ -120,10 +120,12 @@ impl UsersFile {
         Ok(names)
     }
 
-    /// Gives a user a password; returns whether the user is new. It takes a fraction of a second. Lines of others stay as they are.
+    /// Sets a user's password, and returns whether the user is new. Blocks for a fraction of a second. The
+    /// lines of other users stay as they are.
     ///
     /// # Errors
-    /// [`UsersError`]; then nothing has changed.
+    /// [`UsersError`] if the name is invalid, the password is empty, or the file cannot be read or written.
+    /// Nothing has changed then.
     pub fn set(&self, name: &str, password: &str) -> Result<bool, UsersError> {
         if !is_name(name) {
             return Err(UsersError::Name(name.into()));

@@ -61,10 +61,10 @@ impl From<Refusal> for Answer {
     }
 }
 
-/// How a candidate, or a request for a lock, stands.
+/// The position of a candidate, or of a request for a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It has what it wants.
+    /// It leads, or holds the lock, under this fencing token.
     Granted(FencingToken),
     /// It waits in line.
     Waiting {
@@ -109,7 +109,7 @@ pub enum Refusal {
     /// One more than there may be.
     #[error("the limit of {bound} {of} is reached")]
     Full {
-        /// Of what.
+        /// Which limit it is; that also gives the unit.
         of: Bounded,
         /// How many, or how much, is allowed.
         bound: u64,
@@ -117,11 +117,11 @@ pub enum Refusal {
     /// Larger than allowed.
     #[error("{given} {of}: at most {bound} are allowed")]
     TooLarge {
-        /// Of what.
+        /// Which limit it is; that also gives the unit.
         of: Bounded,
-        /// How much it is.
+        /// The amount that was requested.
         given: u64,
-        /// How much is allowed.
+        /// The largest amount allowed.
         bound: u64,
     },
     /// An append without entries.
@@ -170,7 +170,7 @@ pub enum Refusal {
     Version {
         /// The first version that has it.
         needed: GroupVersion,
-        /// The group's.
+        /// The version that the group runs.
         present: GroupVersion,
     },
     /// The epoch does not grow.

@@ -75,9 +75,9 @@ pub struct Leader {
     pub session: SessionId,
     /// The session's node.
     pub owner: NodeId,
-    /// What it says of itself.
+    /// The value that the leader campaigns with.
     pub value: Bytes,
-    /// Where it was granted.
+    /// The fencing token of this leadership.
     pub token: FencingToken,
 }
 

@@ -204,7 +204,7 @@ pub enum Request {
 pub enum LockMode {
     /// Together with other shared holders.
     Shared,
-    /// Alone.
+    /// By one holder, with no others beside it.
     Exclusive,
 }
 
@@ -231,9 +231,9 @@ impl Request {
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Retention {
-    /// So many of the newest entries; [`u64::MAX`]: however many.
+    /// How many of the newest entries are kept. Default [`u64::MAX`]: no limit.
     pub entries: u64,
-    /// So many bytes of the newest entries; [`u64::MAX`]: however many.
+    /// How many bytes of the newest entries are kept. Default [`u64::MAX`]: no limit.
     pub bytes: u64,
     /// Entries that are younger; `None`: however old. In whole milliseconds.
     ///

@@ -21,9 +21,9 @@ use super::version::GroupVersion;
 /// A session, as others see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionInfo {
-    /// Which one.
+    /// The session's id.
     pub session: SessionId,
-    /// Whose.
+    /// The node that opened it.
     pub owner: NodeId,
     /// How long it lives without a keep-alive.
     pub ttl: Duration,
@@ -51,7 +51,7 @@ pub struct CandidateInfo {
     pub session: SessionId,
     /// The session's node.
     pub owner: NodeId,
-    /// What it says of itself.
+    /// The value that it campaigns with.
     pub value: Bytes,
 }
 
@@ -81,7 +81,7 @@ pub struct RequestInfo {
     pub request: RequestId,
     /// How it wants to hold the lock.
     pub mode: LockMode,
-    /// Where it was granted; `None` while it waits.
+    /// The fencing token of the grant; `None` while the request waits.
     pub token: Option<FencingToken>,
 }
 
@@ -90,7 +90,7 @@ pub struct RequestInfo {
 pub struct LogInfo {
     /// Its name.
     pub log: LogName,
-    /// Which of its name: the key to its entries in the store.
+    /// Tells this log from earlier logs of the same name, and keys its entries in the store.
     pub id: LogId,
     /// The oldest offset that is kept.
     pub first: LogOffset,

@@ -90,11 +90,11 @@ pub struct GroupStatus {
     pub is_changing: bool,
     /// Who votes once that is complete; the same as `voters` if nothing is changing.
     pub next_voters: BTreeSet<VoterId>,
-    /// The last entry of the log here.
+    /// The index of the last entry in this member's Raft log.
     pub last: Option<u64>,
-    /// The last entry that was applied here.
+    /// The index of the last entry that this member applied.
     pub applied: Option<u64>,
-    /// The last entry that is part of the image on the disk.
+    /// The index of the last entry in the image (the Raft snapshot) on this member's disk.
     pub image: Option<u64>,
     /// At the leader: up to which entry each of the others has the log.
     pub matched: BTreeMap<VoterId, Option<u64>>,

@@ -14,7 +14,7 @@ use crate::objects::Answer;
 pub struct VoterId {
     /// The node.
     pub node: NodeId,
-    /// Drawn when the store was made.
+    /// A random number, drawn when the store was created.
     pub storage: u64,
 }
 

@@ -113,9 +113,9 @@ pub enum EditError {
     TooLong {
         /// What has them.
         what: &'static str,
-        /// How many.
+        /// Its size in bytes.
         bytes: usize,
-        /// The limit.
+        /// The limit in bytes.
         bytes_max: usize,
     },
     /// Maps in maps in maps.
@@ -126,7 +126,7 @@ pub enum EditError {
         "the shared state of this node takes {bytes_max} bytes of memory, its limit: delete some, or raise `state.memory_max`"
     )]
     Full {
-        /// The limit.
+        /// The limit in bytes.
         bytes_max: usize,
     },
     /// Too many nodes, or too many runs of them, have changed the object in the last months.

@@ -38,9 +38,9 @@ const PAGES_MAX: usize = 1_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ObjectInfo {
-    /// Which.
+    /// The object's name and kind.
     pub id: ObjectId,
-    /// How long the value of a register is; of another object, about what it takes in memory.
+    /// In bytes: the length of a register's value, or about what another object takes in memory.
     pub bytes: usize,
     /// What is in it, if that is short enough.
     pub view: Option<View>,

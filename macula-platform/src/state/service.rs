@@ -81,7 +81,7 @@ pub enum StateError {
     /// The change is made, and other nodes get it, but it is not on this node's disk.
     #[error("the change is made, but not on this node's disk yet: {0}")]
     Unsaved(Arc<str>),
-    /// An object cannot be on so many disks. Nothing has changed.
+    /// More copies were requested than the object can have. Nothing has changed.
     #[error("nothing has changed: {wanted} other nodes were to keep a copy, and {}", too_few(*possible))]
     TooFewKeepers {
         /// How many copies there can be.

@@ -17,9 +17,9 @@ const UNKEPT_MAX: u32 = 30;
 pub struct StateStatus {
     /// Objects, those of others included that this node keeps or has open.
     pub objects: usize,
-    /// About what they take in memory.
+    /// About how many bytes they take in memory.
     pub bytes: usize,
-    /// Room for them. Once they take it, the node refuses what would add to them.
+    /// The limit for `bytes`. Once it is reached, the node refuses changes that would add to them.
     pub bytes_max: usize,
     /// How many of the 64 parts of the realm's objects this node keeps, and of how many it has everything.
     pub shards: (usize, usize),

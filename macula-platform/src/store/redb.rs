@@ -47,12 +47,12 @@ const SLOW_START: Duration = Duration::from_secs(1);
 /// How a store is opened.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
-    /// Pages of the file that are kept in memory, in bytes.
+    /// Size of the page cache, in bytes. Default 4 MiB.
     pub cache_bytes: usize,
-    /// What may wait to be written, in bytes; who brings more into a group waits.
+    /// How many bytes may wait to be written; beyond that, writers to a group block. Default 16 MiB.
     pub waiting_bytes_max: usize,
-    /// How long the journal may get, in bytes: what it takes on the disk beside the tables. A longer one is written to the tables
-    /// less often, and takes longer to read after a crash.
+    /// Maximum size of the journal on disk, in bytes. A larger one is flushed to the tables less often, and
+    /// takes longer to read after a crash. Default 8 MiB.
     pub journal_bytes_max: u64,
 }
 
@@ -203,7 +203,7 @@ impl RedbStore {
     /// [`journal_bytes_max`](StoreOptions::journal_bytes_max).
     ///
     /// # Errors
-    /// The same.
+    /// [`StoreError`] if the backend cannot be opened as a store.
     pub fn on_backend(
         backend: impl StorageBackend,
         options: StoreOptions,

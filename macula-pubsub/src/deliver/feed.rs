@@ -27,7 +27,7 @@ pub struct FeedHandle {
     lag: LagPolicy,
 }
 
-/// A pattern of which a [`Feed`] gets the messages. Dropping this ends that, and nothing else of the feed.
+/// One pattern of a [`Feed`]. Dropping it removes the pattern; the feed goes on.
 #[derive(Debug)]
 pub struct FeedInterest(Subscription);
 
@@ -61,7 +61,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 }
 
 impl Feed {
-    /// To add patterns.
+    /// The handle by which patterns are added to this feed.
     pub const fn handle(&self) -> &FeedHandle {
         &self.0
     }
@@ -90,7 +90,7 @@ impl FeedHandle {
 }
 
 impl FeedInterest {
-    /// Of which pattern.
+    /// The pattern that the feed receives.
     pub fn pattern(&self) -> &Pattern {
         self.0.pattern()
     }

@@ -34,24 +34,24 @@ pub struct Subscription {
 /// What became of the retained values for a new subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetainedReport {
-    /// So many wait to be received.
+    /// How many values wait to be received.
     pub queued: usize,
-    /// So many found no room in the queue.
+    /// How many values found no room in the queue.
     pub lost: u64,
-    /// So many look-ups failed, took too long or gave only a part: there may be more values.
+    /// How many look-ups failed, timed out or were incomplete. If any did, there may be more values.
     pub failed: usize,
 }
 
 /// One subscription, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubscriptionInfo {
-    /// Which.
+    /// The subscription's id.
     pub id: SubscriptionId,
     /// In which realm.
     pub realm: Realm,
-    /// What it wants.
+    /// The topic or pattern that it subscribes to.
     pub pattern: Pattern,
-    /// What it wants of that.
+    /// The filter that messages must pass, if any.
     pub filter: Option<Filter>,
     /// The queue group that it is in.
     pub group: Option<Group>,
@@ -119,12 +119,12 @@ impl Subscription {
         self.subscriber.id
     }
 
-    /// What it wants.
+    /// The topic or pattern that it subscribes to.
     pub fn pattern(&self) -> &Pattern {
         &self.subscriber.want.pattern
     }
 
-    /// What it wants of that; `None`: everything.
+    /// The filter that messages must pass, if any.
     pub fn filter(&self) -> Option<&Filter> {
         self.subscriber.want.filter.as_ref()
     }

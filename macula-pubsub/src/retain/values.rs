@@ -53,9 +53,9 @@ pub struct Retained {
 pub struct RetainedMessage {
     /// On which topic it was published.
     pub topic: Name,
-    /// What.
+    /// The content, with its type and headers.
     pub payload: Payload,
-    /// By whom: it is signed.
+    /// The node that published and signed it.
     pub publisher: NodeId,
 }
 
@@ -64,7 +64,7 @@ pub struct RetainedMessage {
 pub struct RetainedFound {
     /// The last one of each topic, in order of topic.
     pub values: Vec<RetainedMessage>,
-    /// So many look-ups failed, took too long or gave only a part: there may be more, or newer ones.
+    /// How many look-ups failed, timed out or were incomplete. If any did, there may be more or newer values.
     pub failed: usize,
 }
 

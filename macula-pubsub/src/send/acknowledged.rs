@@ -47,8 +47,8 @@ pub struct Acknowledged {
     pub groups: Vec<(Group, NodeId)>,
     /// Queue groups of which no member took it.
     pub unserved: Vec<Group>,
-    /// Remote nodes at most that the directory did not name, as there are too many. They are sent the message by a tree, and do not
-    /// answer.
+    /// An upper bound on the remote nodes that the directory did not list, as there are too many. They get
+    /// the message through a fan-out tree, and do not acknowledge it.
     pub unnamed: usize,
     /// Look-ups that did not succeed in time: others may have missed it.
     pub unresolved: usize,
@@ -75,9 +75,9 @@ impl Acknowledged {
 /// A node that did not take a message, as far as is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Missed {
-    /// Which.
+    /// The node's id.
     pub node: NodeId,
-    /// Why.
+    /// Why it did not take the message.
     pub reason: MissReason,
 }
 
@@ -100,7 +100,7 @@ pub enum MissReason {
     /// It did not answer within the deadline. It may have it, and may still take it.
     #[error("no answer")]
     Silent,
-    /// Too much is unacknowledged by this node; it was not sent.
+    /// That node has too much unacknowledged data, so the message was not sent to it.
     #[error("too many messages to it are unacknowledged")]
     Full,
     /// It got it and does not know any more what became of it.

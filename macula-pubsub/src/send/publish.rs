@@ -17,7 +17,8 @@ use crate::send::pause;
 use crate::send::progress::Progress;
 use crate::{Payload, PayloadError, PublishError, PublishOptions, Sending};
 
-/// To whom a message was handed. Who took it, only [`publish_acknowledged`](PubSub::publish_acknowledged) tells.
+/// How many nodes and subscriptions a message was handed to. Only
+/// [`publish_acknowledged`](PubSub::publish_acknowledged) tells who received it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Published {
     /// Remote nodes to which it was sent: their connections took it. It arrives unless the connection breaks, which can take more than
@@ -30,20 +31,20 @@ pub struct Published {
     pub dropped: usize,
     /// Remote nodes to which there was no connection in time.
     pub failed: usize,
-    /// Remote nodes that the directory knows of but did not name, so that they got nothing: its answers are samples
-    /// past a certain size. An estimate, and at most so many: some of them may not want this topic.
+    /// Remote nodes that got nothing because the directory did not list them: beyond a certain size, its
+    /// answers are samples. This is an estimate and an upper bound, as some of them may not want this topic.
     pub unnamed: usize,
-    /// Remote nodes that are to get it from others, by a tree: see [`direct_max`](crate::PubSubConfig::direct_max). Those of
-    /// them to which this node hands it are among `peers`. Of more than 1,000, an estimate.
+    /// Remote nodes that get it through a fan-out tree: see [`direct_max`](crate::PubSubConfig::direct_max).
+    /// Those that this node sends it to also count in `peers`. Above 1,000, this is an estimate.
     pub by_trees: usize,
     /// Queue groups of which a member was given it: a remote node's connection, or a subscription of this node.
     pub groups: usize,
-    /// Queue groups that nobody could be given it for: no node of theirs had a connection, or room.
+    /// Queue groups that did not get it, as none of their nodes had a connection and room.
     pub unserved: usize,
 }
 
 impl Published {
-    /// How this and further messages fared: the fewest to whom any of them was handed, and all that was lost.
+    /// Combines two results: the smaller reach, and the sum of the losses.
     #[must_use]
     pub fn and(self, others: Self) -> Self {
         Self {

@@ -79,11 +79,11 @@ pub enum FilterError {
     /// Something else should stand there.
     #[error("character {at}: expected {expected}, found `{found}`")]
     Unexpected {
-        /// Where.
+        /// The position, in characters from 1.
         at: usize,
         /// What may stand there.
         expected: &'static str,
-        /// What does.
+        /// What stands there instead.
         found: String,
     },
     /// It ends too early.
@@ -97,7 +97,7 @@ pub enum FilterError {
     /// Not a comparison.
     #[error("character {at}: `{found}` is not a comparison: use == != < <= > >= or ^=")]
     Comparison {
-        /// Where.
+        /// The position, in characters from 1.
         at: usize,
         /// What stands there.
         found: String,
@@ -105,7 +105,7 @@ pub enum FilterError {
     /// Not a field.
     #[error("character {at}: `{found}` is not a field: begin with `header.` or `json.`")]
     Field {
-        /// Where.
+        /// The position, in characters from 1.
         at: usize,
         /// What stands there.
         found: String,
@@ -119,7 +119,7 @@ pub enum FilterError {
     /// A text without end, or with an escape that is none.
     #[error("character {at}: a text ends with a quote, and knows only \\\" and \\\\ as escapes")]
     Text {
-        /// Where.
+        /// The position, in characters from 1.
         at: usize,
     },
     /// Not a number.

@@ -70,16 +70,16 @@ pub struct CallRequest {
     pub caching: Option<Caching>,
 }
 
-/// What a call has to do with the answers that its node keeps: see [`RegisterOptions::cache_for`](crate::RegisterOptions).
+/// How a call uses its node's cache of replies: see [`RegisterOptions::cache_for`](crate::RegisterOptions).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum Caching {
-    /// A kept answer will do, as long as its provider holds it for good.
+    /// A cached reply is used for as long as its provider allows.
     #[default]
     On,
-    /// A provider is asked, and its answer kept in place of an earlier one.
+    /// A provider is called, and its reply replaces the cached one.
     Refresh,
-    /// A provider is asked, and its answer not kept.
+    /// A provider is called, and its reply is not cached.
     Off,
 }
 
@@ -101,21 +101,21 @@ impl CallRequest {
         }
     }
 
-    /// In this realm.
+    /// Sets the realm. Default: the realm `default`.
     #[must_use]
     pub fn realm(mut self, realm: Realm) -> Self {
         self.realm = realm;
         self
     }
 
-    /// With this payload.
+    /// Sets the payload, of at most 1 MiB.
     #[must_use]
     pub fn payload(mut self, payload: impl Into<Bytes>) -> Self {
         self.payload = payload.into();
         self
     }
 
-    /// Encoded like this.
+    /// Says how the payload is encoded, as in `application/json`.
     #[must_use]
     pub fn content_type(mut self, content_type: impl Into<String>) -> Self {
         self.content_type = content_type.into();
@@ -129,42 +129,42 @@ impl CallRequest {
         self
     }
 
-    /// Waiting for so long.
+    /// Sets how long to wait for the last result. Default: the node's, 5 s unless configured.
     #[must_use]
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Choosing among providers like this.
+    /// Sets how a provider is chosen. Default: the node's strategy.
     #[must_use]
     pub const fn strategy(mut self, strategy: Strategy) -> Self {
         self.strategy = Some(strategy);
         self
     }
 
-    /// Whether the handler may run more than once for this call.
+    /// Allows a retry at another provider even after the handler may have run. Default `false`.
     #[must_use]
     pub const fn idempotent(mut self, idempotent: bool) -> Self {
         self.idempotent = idempotent;
         self
     }
 
-    /// At this very node: a given one, or the leader of an election.
+    /// Calls this node and no other.
     #[must_use]
     pub const fn to(mut self, node: NodeId) -> Self {
         self.target = Some(node);
         self
     }
 
-    /// With or without the answers that this node keeps.
+    /// Sets whether a cached reply may be used, and the new one cached.
     #[must_use]
     pub const fn caching(mut self, caching: Caching) -> Self {
         self.caching = Some(caching);
         self
     }
 
-    /// Until this token is cancelled.
+    /// Cancels the call when this token is cancelled.
     #[must_use]
     pub fn cancelled_by(mut self, cancel: CancellationToken) -> Self {
         self.cancel = Some(cancel);
@@ -193,7 +193,7 @@ pub struct Reply {
     pub content_type: String,
     /// Further facts for the caller.
     pub headers: Headers,
-    /// How long ago its call began, if it is an answer that this node kept; `None` straight from a handler.
+    /// For a cached reply, how long ago its call began; `None` for one straight from a handler.
     pub age: Option<Duration>,
 }
 
@@ -203,7 +203,7 @@ impl Reply {
         Self { payload: payload.into(), ..Self::default() }
     }
 
-    /// Encoded like this.
+    /// Says how the payload is encoded, as in `application/json`.
     #[must_use]
     pub fn content_type(mut self, content_type: impl Into<String>) -> Self {
         self.content_type = content_type.into();

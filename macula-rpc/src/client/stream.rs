@@ -175,9 +175,9 @@ pub enum PartError {
     /// It does not fit a frame; smaller ones can still be sent.
     #[error("a part of {bytes} bytes: at most {bytes_max} are allowed")]
     TooLarge {
-        /// The part's size.
+        /// The part's size in bytes.
         bytes: usize,
-        /// The limit.
+        /// The limit in bytes.
         bytes_max: usize,
     },
     /// The handler is done, or takes no parts any more.

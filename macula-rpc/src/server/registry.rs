@@ -29,10 +29,10 @@ pub struct RegisterOptions {
     /// Calls that run at once on this node; further ones are refused as overloaded, never queued. Zero counts as one.
     /// Default 64: enough for handlers that wait for others, few enough to stay responsive with those that compute.
     pub concurrency_max: u32,
-    /// What the procedure does, for people; at most 256 bytes. Others see it in the directory.
+    /// What the procedure does, for people; at most 256 bytes. Others see it in the directory. Default empty.
     pub description: String,
-    /// How long callers may give an answer again to the same request instead of asking; from a millisecond to
-    /// `u32::MAX` of them. Say so only of procedures that do nothing but answer. Default `None`: not at all.
+    /// How long callers may cache a reply and reuse it for the same request: 1 ms to `u32::MAX` ms. Set it
+    /// only for procedures without side effects. Default `None`: no caching.
     pub cache_for: Option<Duration>,
 }
 

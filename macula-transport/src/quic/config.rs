@@ -118,7 +118,7 @@ pub enum BindError {
     /// The system refused the socket.
     #[error("cannot listen on {addr}: {cause}")]
     Socket {
-        /// Where.
+        /// The address that was to be bound.
         addr: SocketAddr,
         /// What the system said.
         cause: io::Error,
@@ -126,7 +126,7 @@ pub enum BindError {
     /// A setting that makes no sense.
     #[error("transport setting `{setting}`: {rule}")]
     Config {
-        /// Which one.
+        /// The setting's name.
         setting: &'static str,
         /// The rule that it breaks.
         rule: &'static str,

@@ -35,13 +35,13 @@ pub struct PlanConfig {
     pub shrunk_interval: Duration,
     /// How often seeds are tried otherwise; also the longest pause for one that was never reached. Default 10 min.
     pub joined_interval: Duration,
-    /// A mesh that stays small for so long counts as normal. Default 15 min.
+    /// How long a mesh must stay small before its size counts as normal. Default 15 min.
     pub shrunk_for: Duration,
     /// Targets that are tried at once. Default 4.
     pub attempts_max: usize,
     /// An attempt that takes longer holds up the next ones no more: most addresses of the last run may be dead. Default 1 s.
     pub attempt_patience: Duration,
-    /// An attempt that nobody reported on for so long counts as failed. Default 2 min.
+    /// How long an attempt may go unreported before it counts as failed. Default 2 min.
     pub attempt_timeout: Duration,
 }
 
@@ -172,7 +172,7 @@ impl BootstrapPlan {
         self.targets.contains_key(target)
     }
 
-    /// There are so many other members alive.
+    /// Reports how many other members are alive.
     pub fn on_members(&mut self, now: Timestamp, members: usize) {
         let before = self.mood();
         self.members = members;

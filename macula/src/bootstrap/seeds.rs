@@ -195,10 +195,10 @@ impl SeedList {
         Self::default()
     }
 
-    /// Adds a seed; says whether it was new. Who named it first stays.
+    /// Adds a seed, and returns whether it was new. A known seed keeps its first origin.
     ///
     /// # Errors
-    /// [`SeedError::Full`].
+    /// [`SeedError::Full`] if the list already holds [`SEEDS_MAX`] seeds.
     pub fn add(&mut self, seed: Seed, origin: SeedOrigin) -> Result<bool, SeedError> {
         if self.seeds.contains_key(&seed) {
             return Ok(false);

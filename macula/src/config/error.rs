@@ -12,7 +12,7 @@ pub enum Origin {
     Default,
     /// A configuration file.
     File {
-        /// Which.
+        /// The file's path.
         path: Arc<PathBuf>,
         /// The line, counted from 1.
         line: usize,
@@ -47,7 +47,7 @@ pub enum ConfigError {
     /// A file cannot be read.
     #[error("{}: cannot be read: {cause}", path.display())]
     Unreadable {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
         /// What the system says.
         cause: String,
@@ -55,7 +55,7 @@ pub enum ConfigError {
     /// A file is not TOML.
     #[error("{origin}: not valid TOML: {cause}")]
     Syntax {
-        /// Where.
+        /// Where the fault is.
         origin: Origin,
         /// What is wrong.
         cause: String,
@@ -85,7 +85,7 @@ pub enum ConfigError {
     /// Something is wrong with the policy that `security.policy_file` names.
     #[error("{origin}: {fault}")]
     Policy {
-        /// Where.
+        /// Where the fault is.
         origin: Origin,
         /// The rule that is broken, and what to write instead.
         fault: String,

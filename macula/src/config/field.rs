@@ -19,7 +19,7 @@ pub(crate) trait Field: Sized {
     fn from_value(value: &Value) -> Option<Self>;
 }
 
-/// `node.id`.
+/// The value of `node.id`: the id that the node must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeIdSetting {
     /// Whatever belongs to the node's key.

@@ -6,7 +6,7 @@ use super::key::{Change, Key};
 use super::resolved::LAWS;
 use super::schema::{KEYS, SECTIONS};
 
-/// `docs/CONFIGURATION.md`.
+/// Renders the reference of all configuration keys as Markdown: the text of `docs/CONFIGURATION.md`.
 pub fn reference_page() -> String {
     let mut page = String::from(PREFACE);
     for (section, doc) in SECTIONS {

@@ -11,7 +11,13 @@ use crate::Error;
 use crate::answer::BoxFuture;
 use crate::{Answer, CodecError, IntoEntry, Node};
 
-/// An election; see [`macula_platform::Election`] for what it guarantees. Clones are the same.
+/// A leader election, from [`Node::election`]. Clones refer to the same election.
+///
+/// # Guarantees
+/// At most one node of the realm gets `true` from [`is_leader`](Self::is_leader) at a time, as long as clock
+/// drift stays within the bound that [`macula_platform::Election`] names. But a process may be paused just
+/// after it asked. So send the [`token`](Self::token) along with each write, to a resource that refuses older
+/// tokens, such as a [`FencedStore`](crate::FencedStore).
 #[derive(Clone)]
 pub struct Election {
     pub(crate) node: Node,
@@ -20,7 +26,11 @@ pub struct Election {
 }
 
 impl Election {
-    /// Becomes a candidate, or changes the value that observers see: text, bytes, or `Json(…)`, say. At most 1,024 bytes.
+    /// Becomes a candidate, or changes this candidate's value. Observers see the leader's value: text, bytes
+    /// or `Json(…)` of at most 1,024 bytes.
+    ///
+    /// Returns whether this node won or waits in line; it does not wait for its turn. The node stays a
+    /// candidate until it [resigns](Self::resign).
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -37,7 +47,9 @@ impl Election {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Codec`], [`Error::Coordination`].
+    /// [`Error::Codec`] if the value cannot be encoded. [`Error::Coordination`] if a limit or the policy
+    /// forbids the candidacy, or if the group does not answer within 10 s. In the last case the node still
+    /// becomes a candidate as soon as it can.
     pub fn campaign(&self, value: impl IntoEntry) -> Answer<Standing> {
         self.campaign_with(value.into_entry())
     }
@@ -48,27 +60,28 @@ impl Election {
         self.node.on_node_with(value, |value| async move { Ok(inner.campaign(value).await?) })
     }
 
-    /// Stands for election no more; if this node leads, the next candidate does.
+    /// Withdraws this node's candidacy. If it leads, the next candidate takes over.
     ///
     /// # Errors
-    /// [`Error::Coordination`].
+    /// [`Error::Coordination`] if the group does not answer. [`is_leader`](Self::is_leader) is false anyway,
+    /// but the node's session keeps its place in the election.
     pub fn resign(&self) -> Answer<()> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.resign().await?) })
     }
 
-    /// Returns when this node does not stand for the election any more: it resigned, whoever asked for that. A candidacy that begins
-    /// afterwards is another one.
+    /// Waits until the current candidacy ends because this node resigned, whoever asked for that. A later
+    /// candidacy does not affect this future.
     pub fn resigned(&self) -> impl Future<Output = ()> + Send + 'static {
         self.inner.resigned()
     }
 
-    /// Whether this node stands for election, or leads.
+    /// Whether this node is a candidate. The leader is one too.
     pub fn is_candidate(&self) -> bool {
         self.inner.is_candidate()
     }
 
-    /// Whether this node leads now: compares its lease with the clock, and asks nobody.
+    /// Whether this node leads now. Compares its lease with the clock, and sends no request.
     pub fn is_leader(&self) -> bool {
         self.inner.is_leader()
     }
@@ -78,20 +91,20 @@ impl Election {
         self.inner.token()
     }
 
-    /// For how long this node may rely on it that it leads if the group is not heard again; nothing if it does not lead.
+    /// How long this node's lease as leader lasts if the group does not renew it; zero if it does not lead.
     pub fn valid_for(&self) -> Duration {
         self.inner.valid_for()
     }
 
-    /// How it looks from here now.
+    /// The election as this node last heard of it. Sends no request.
     pub fn view(&self) -> ElectionView {
         self.inner.view()
     }
 
-    /// Who leads, after asking the group.
+    /// Asks the group who leads; `None` if nobody does.
     ///
     /// # Errors
-    /// [`Error::Coordination`].
+    /// [`Error::Coordination`] if the group does not answer.
     pub fn get_leader(&self) -> Answer<Option<Leader>> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.get_leader().await?) })
@@ -100,7 +113,7 @@ impl Election {
     /// All candidates, the leader first, then in the order of their turns; at most 256.
     ///
     /// # Errors
-    /// [`Error::Coordination`].
+    /// [`Error::Coordination`] if the group does not answer.
     pub fn get_members(&self) -> Answer<Vec<CandidateInfo>> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.get_members().await?) })
@@ -111,13 +124,14 @@ impl Election {
         self.register_callback(callback)
     }
 
-    /// Calls `callback` on the node's thread, at once with the present view, and then with each change: also when this node's lease
-    /// runs out before anybody else leads. It must not block.
+    /// Calls `callback` with the current view, and again after each change, also when this node's lease runs
+    /// out before another node leads. The callback runs on the node's thread, and must not block.
     ///
-    /// # A loss that is none
-    /// While the group does not answer, as when it elects its own leader, a lease may run out. This node has to stop then, since it cannot
-    /// know whether somebody else leads. If the group finds its session alive afterwards, the node goes on **under the same token**: nobody
-    /// led in between. So `is_leader` may become false and true again, and a new token, not the callback, tells that a leadership begins:
+    /// # Leadership can pause
+    /// A lease may run out while the group does not answer, for example while it elects its own leader. This
+    /// node must then stop acting as leader, since it cannot know whether another node leads. If its session
+    /// turns out to be alive, it resumes **under the same token**: nobody led in between. So `is_leader` may
+    /// turn false and true again. Only a new token marks a new leadership:
     ///
     /// ```no_run
     /// # fn example(election: macula::Election) {
@@ -134,13 +148,24 @@ impl Election {
         self.inner.register_callback(Box::new(callback))
     }
 
-    /// No more calls. Returns whether there was such a callback.
+    /// Removes a callback. Returns whether it was registered.
     pub fn unregister_callback(&self, id: CallbackId) -> bool {
         self.inner.unregister_callback(id)
     }
 
-    /// Views: the present one, then each that differs from the one before. Leadership may pause and go on under one token: see
-    /// [`register_callback`](Self::register_callback).
+    /// Follows the election: first the current view, then each change. Leadership may pause and resume under
+    /// one token: see [`register_callback`](Self::register_callback).
+    ///
+    /// ```no_run
+    /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
+    /// let election = node.election("matchmaking")?;
+    /// election.campaign("10.0.0.7:9000").await?;
+    /// let mut views = election.changes();
+    /// while !views.next().await.is_leader {} // waits for this node's turn
+    /// println!("leading with token {:?}", election.token());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn changes(&self) -> ElectionChanges {
         ElectionChanges(self.inner.changes())
     }
@@ -150,7 +175,7 @@ impl Election {
 pub struct ElectionChanges(node::ElectionChanges);
 
 impl ElectionChanges {
-    /// The next view; the first time the present one.
+    /// Waits for the next change. The first call returns the current view at once.
     pub async fn next(&mut self) -> ElectionView {
         self.upcoming().await
     }

@@ -10,8 +10,9 @@ use crate::calls::request;
 use crate::{Answer, Election, Error, IntoPayload};
 
 impl Election {
-    /// Calls a procedure at the node that leads this election, which has to offer it. The handler should look at
-    /// [`is_leader`](Self::is_leader) itself before it does what only a leader may do, for it may have been deposed meanwhile.
+    /// Calls a procedure on the leader of this election, which must offer it. The leader may change during
+    /// the call, so the handler should check [`is_leader`](Self::is_leader) before it does what only a leader
+    /// may do.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -21,23 +22,22 @@ impl Election {
     /// ```
     ///
     /// # Errors
-    /// [`CoordinationError::NoLeader`] if nobody leads, [`Error::Name`], [`Error::Codec`], or [`Error::Call`] with what went wrong and
-    /// whether the handler may have run.
+    /// [`CoordinationError::NoLeader`] if nobody leads. Otherwise as [`Node::call`](crate::Node::call).
     pub fn call(&self, procedure: &str, payload: impl IntoPayload) -> Answer<Reply> {
         let request = request(procedure, payload.into_payload());
         let election = self.clone();
         Answer::new(async move { election.call_leader(request?).await })
     }
 
-    /// As [`call`](Self::call), with everything that can be said about a call but where it goes: realm and node are the election's
-    /// and its leader's. An answer that this node keeps will not do.
+    /// As [`call`](Self::call), with the options of a [`CallRequest`]. Its realm and target are replaced with
+    /// the election's realm and leader, and cached replies are not used.
     ///
-    /// A leader that cannot be reached is waited out: as long as the call has certainly run nowhere, and the time is not over,
-    /// it goes to the next one. Once it may have run, the failure is reported, unless the request is idempotent: then the next
-    /// leader gets it as well.
+    /// If the leader is unreachable and the call has certainly not run, the call waits for the next leader
+    /// until its timeout. A call that may have run fails instead, unless it is idempotent: then the next
+    /// leader gets it too.
     ///
     /// # Errors
-    /// The same.
+    /// As [`call`](Self::call).
     pub fn call_with(&self, request: CallRequest) -> Answer<Reply> {
         let election = self.clone();
         Answer::new(async move { election.call_leader(request).await })

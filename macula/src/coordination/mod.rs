@@ -28,10 +28,10 @@ pub use macula_platform::{CoordinationError, LogPage};
 pub const FOUNDING_ADVICE: &str = "if all nodes were started with `--join`, none of them founds a group: restart one without `--join`, \
      or restart them with `platform.founders_expected` set to their number";
 
-/// Elections, locks and logs of the node's realms, kept by a group of nodes in each (see [`RealmStatus`]). A group is founded when
-/// one is first needed, by a node that was started without seeds; all others find it.
+/// Elections, locks and logs. In each realm, a Raft group of nodes keeps them (see [`RealmStatus`]). A node
+/// that was started without seeds founds the group when it is first needed; all others find it.
 impl Node {
-    /// An election of the node's first realm. Any node may campaign, or just observe.
+    /// Returns a handle to an election in the node's first realm. Any node may campaign, or just observe.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -46,22 +46,23 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Name`].
+    /// [`Error::Name`] if the name is invalid.
     pub fn election(&self, name: &str) -> Result<Election, Error> {
         self.election_in(self.realm(), name)
     }
 
-    /// The same, of another realm.
+    /// As [`election`](Self::election), in a given realm.
     ///
     /// # Errors
-    /// [`Error::Name`], [`CoordinationError::NotInRealm`].
+    /// [`Error::Name`] for an invalid name, [`CoordinationError::NotInRealm`] for a realm that the node is
+    /// not in.
     pub fn election_in(&self, realm: Realm, name: &str) -> Result<Election, Error> {
         let name = ElectionName::from(name.parse::<Name>()?);
         let inner = self.inner.groups.layer.election(&realm, name)?;
         Ok(Election { node: self.clone(), realm, inner })
     }
 
-    /// A lock of the node's first realm.
+    /// Returns a handle to a lock in the node's first realm, without acquiring it.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -75,21 +76,22 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Name`].
+    /// [`Error::Name`] if the name is invalid.
     pub fn lock(&self, name: &str) -> Result<Lock, Error> {
         self.lock_in(self.realm(), name)
     }
 
-    /// The same, of another realm.
+    /// As [`lock`](Self::lock), in a given realm.
     ///
     /// # Errors
-    /// [`Error::Name`], [`CoordinationError::NotInRealm`].
+    /// [`Error::Name`] for an invalid name, [`CoordinationError::NotInRealm`] for a realm that the node is
+    /// not in.
     pub fn lock_in(&self, realm: Realm, name: &str) -> Result<Lock, Error> {
         let name = LockName::from(name.parse::<Name>()?);
         Ok(Lock { node: self.clone(), inner: self.inner.groups.layer.lock(&realm, name)? })
     }
 
-    /// A log of the node's first realm.
+    /// Returns a handle to a replicated log in the node's first realm. The first append creates the log.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -106,72 +108,74 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Name`].
+    /// [`Error::Name`] if the name is invalid.
     pub fn log(&self, name: &str) -> Result<Log, Error> {
         self.log_in(self.realm(), name)
     }
 
-    /// The same, of another realm.
+    /// As [`log`](Self::log), in a given realm.
     ///
     /// # Errors
-    /// [`Error::Name`], [`CoordinationError::NotInRealm`].
+    /// [`Error::Name`] for an invalid name, [`CoordinationError::NotInRealm`] for a realm that the node is
+    /// not in.
     pub fn log_in(&self, realm: Realm, name: &str) -> Result<Log, Error> {
         let name = LogName::from(name.parse::<Name>()?);
         Ok(Log { node: self.clone(), inner: self.inner.groups.layer.log(&realm, name)? })
     }
 
-    /// What this node has to do with the groups of its realms.
+    /// The group of each of the node's realms, as this node last heard of it.
     pub fn groups(&self) -> Vec<RealmStatus> {
         self.inner.groups.layer.status()
     }
 
-    /// The same, after asking those who lead the groups which of the voters answer them: else this node heard of that some seconds ago.
+    /// As [`groups`](Self::groups), which may be seconds old, but first asks each leader which voters answer.
     ///
     /// # Errors
-    /// [`Error::Closed`].
+    /// [`Error::Closed`] if the node is shut down.
     pub fn groups_asked(&self) -> Answer<Vec<RealmStatus>> {
         self.coordinate(|layer| async move { Ok(layer.status_asked().await) })
     }
 
-    /// Whether this node has a part of a realm's group on its disk, also while it cannot use it: what [`recover_group`](Self::recover_group) could
-    /// go on with.
+    /// Whether this node has a copy of a realm's group on its disk, usable or not.
+    /// [`recover_group`](Self::recover_group) starts from that copy.
     pub fn has_group_part(&self, realm: &Realm) -> bool {
         self.inner.groups.layer.has_part(realm)
     }
 
-    /// What this node has of a realm's group on its disk while it takes no part in it, and can read it.
+    /// The status of this node's copy of a realm's group, if it is readable and the node takes no part.
     pub fn group_part_at_rest(&self, realm: &Realm) -> Option<GroupStatus> {
         self.inner.groups.layer.part_at_rest(realm)
     }
 
-    /// Has the members of a realm's group changed.
+    /// Asks the leader of a realm's group to change its members.
     ///
     /// # Errors
-    /// [`CoordinationError::Unwilling`] with the leader's reason.
+    /// [`CoordinationError::Unwilling`] with the reason if the leader refuses.
     pub fn manage_group(&self, realm: Realm, change: Manage) -> Answer<()> {
         self.coordinate(|layer| async move { layer.manage(&realm, change).await })
     }
 
-    /// Gives up this node's part in a realm's group, with all that is in its store; see
+    /// Leaves a realm's group and discards this node's copy of it; see
     /// [`Coordination::abandon`](macula_platform::Coordination::abandon).
     ///
     /// # Errors
-    /// [`CoordinationError::NoMember`].
+    /// [`CoordinationError::NoMember`] if this node is not a member. [`CoordinationError::Unwilling`] if it
+    /// is the only voter and knows no other group, or the other group does not answer.
     pub fn abandon_group(&self, realm: Realm) -> Answer<GroupId> {
         self.coordinate(|layer| async move { layer.abandon(&realm).await })
     }
 
-    /// Makes a new group of what this node has of a realm's group, after a majority of the voters was lost for good; see
-    /// [`Coordination::recover`](macula_platform::Coordination::recover) for what is kept and what may be lost. With `force` also
-    /// where the group seems to be well.
+    /// Creates a new group from this node's copy, after a majority of the voters is lost for good.
+    /// [`Coordination::recover`](macula_platform::Coordination::recover) says what may be lost.
     ///
     /// # Errors
-    /// [`CoordinationError::NoMember`]; [`CoordinationError::Unwilling`] where the group is not lost.
+    /// [`CoordinationError::NoMember`] if this node is not a member. [`CoordinationError::Unwilling`] if the
+    /// group has a leader or a running majority, unless `force` is set.
     pub fn recover_group(&self, realm: Realm, force: bool) -> Answer<Recovered> {
         self.coordinate(|layer| async move { layer.recover(&realm, force).await })
     }
 
-    /// Elections that somebody leads, by name, after `after`: at most 256.
+    /// A page of at most 256 elections that have a leader, by name, starting after `after`.
     ///
     /// # Errors
     /// [`CoordinationError`] if the group does not answer.
@@ -179,7 +183,7 @@ impl Node {
         self.coordinate(|layer| async move { layer.elections(&realm, after).await })
     }
 
-    /// Locks that somebody holds, by name, after `after`: at most 256.
+    /// A page of at most 256 locks that are held, by name, starting after `after`.
     ///
     /// # Errors
     /// [`CoordinationError`] if the group does not answer.
@@ -187,7 +191,7 @@ impl Node {
         self.coordinate(|layer| async move { layer.locks(&realm, after).await })
     }
 
-    /// Logs, by name, after `after`: at most 256.
+    /// A page of at most 256 logs, by name, starting after `after`.
     ///
     /// # Errors
     /// [`CoordinationError`] if the group does not answer.
@@ -195,7 +199,7 @@ impl Node {
         self.coordinate(|layer| async move { layer.logs(&realm, after).await })
     }
 
-    /// Sessions, by age, after `after`: at most 256.
+    /// A page of at most 256 sessions, by age, starting after `after`.
     ///
     /// # Errors
     /// [`CoordinationError`] if the group does not answer.
@@ -213,7 +217,8 @@ impl Node {
     }
 }
 
-/// A lock; see [`macula_platform::Lock`]. Clones are the same.
+/// A distributed lock, from [`Node::lock`]. Clones refer to the same lock. Waiters are served in order;
+/// shared holders enter together, but never ahead of a waiting exclusive request.
 #[derive(Clone)]
 pub struct Lock {
     node: Node,
@@ -221,40 +226,42 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Waits for the lock, alone, for at most `timeout`.
+    /// Waits at most `timeout` for the lock, and holds it exclusively.
     ///
     /// # Errors
-    /// [`CoordinationError::Timeout`], [`Error::Coordination`].
+    /// [`CoordinationError::Timeout`] if the lock was not granted in time; the request is withdrawn. Another
+    /// [`Error::Coordination`] if the group does not answer.
     pub fn acquire(&self, timeout: Duration) -> Answer<LockGuard> {
         self.node.note_coordination();
         let lock = self.clone();
         self.node.on_node(async move { Ok(lock.guard(lock.inner.acquire(timeout).await?)) })
     }
 
-    /// The same, together with others who share it.
+    /// Waits at most `timeout` for the lock, and holds it together with other shared holders.
     ///
     /// # Errors
-    /// The same.
+    /// As [`acquire`](Self::acquire).
     pub fn acquire_shared(&self, timeout: Duration) -> Answer<LockGuard> {
         self.node.note_coordination();
         let lock = self.clone();
         self.node.on_node(async move { Ok(lock.guard(lock.inner.acquire_shared(timeout).await?)) })
     }
 
-    /// Takes the lock if it is free.
+    /// Takes the lock if it is available in this mode, without waiting for its holders.
     ///
     /// # Errors
-    /// [`CoordinationError::Busy`], [`Error::Coordination`].
+    /// [`CoordinationError::Busy`] if it is not. Another [`Error::Coordination`] if the group does not
+    /// answer.
     pub fn try_lock(&self, mode: LockMode) -> Answer<LockGuard> {
         self.node.note_coordination();
         let lock = self.clone();
         self.node.on_node(async move { Ok(lock.guard(lock.inner.try_lock(mode).await?)) })
     }
 
-    /// Who holds it and who waits, in order; at most 256.
+    /// The holders, then the waiters in order; at most 256.
     ///
     /// # Errors
-    /// [`Error::Coordination`].
+    /// [`Error::Coordination`] if the group does not answer.
     pub fn requests(&self) -> Answer<Vec<RequestInfo>> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.requests().await?) })
@@ -265,7 +272,21 @@ impl Lock {
     }
 }
 
-/// A lock that is held; see [`macula_platform::LockGuard`]. Dropping it gives it back soon.
+/// A held lock. Dropping the guard releases the lock in the background.
+///
+/// While a lock is held exclusively, at most one node gets `true` from [`is_held`](Self::is_held). But a
+/// process may be paused just after it asked, so send the [`token`](Self::token) along with each write.
+///
+/// ```no_run
+/// # async fn count_stock(_: macula::FencingToken) {}
+/// # async fn example(guard: macula::LockGuard) -> Result<(), macula::Error> {
+/// tokio::select! {
+///     () = count_stock(guard.token()) => {}
+///     () = guard.lost() => eprintln!("lost the lock; stopped counting"),
+/// }
+/// guard.release().await
+/// # }
+/// ```
 pub struct LockGuard {
     node: Node,
     /// `None` once given back. Only this type's own `drop` drops it: what the compiler would add for a field is compiled in every
@@ -283,18 +304,19 @@ impl LockGuard {
         self.held().token()
     }
 
-    /// Whether the lock is held now: compares the lease with the clock, and asks nobody.
+    /// Whether the lock is held now. Compares the lease with the clock, and sends no request.
     pub fn is_held(&self) -> bool {
         self.held().is_held()
     }
 
-    /// For how long the lock may be relied on if the group is not heard again; nothing once it is lost.
+    /// How long the lease lasts if the group does not renew it; zero once the lock is lost.
     pub fn valid_for(&self) -> Duration {
         self.held().valid_for()
     }
 
-    /// Returns when the lock is lost: this node's session ended, or its lease ran out. After the latter [`is_held`](Self::is_held) may
-    /// become true again, when the group answers and the session still lives: nobody else had the lock in between.
+    /// Waits until the lock is lost: this node's session ended, or its lease ran out. If only the lease ran
+    /// out, [`is_held`](Self::is_held) may become true again when the group answers. Nobody else held the
+    /// lock in between.
     pub async fn lost(&self) {
         self.losing().await;
     }
@@ -304,10 +326,11 @@ impl LockGuard {
         self.held().lost()
     }
 
-    /// Gives the lock back, and returns when the group knows.
+    /// Releases the lock, and returns once the group has recorded that.
     ///
     /// # Errors
-    /// [`Error::Coordination`]; then the lock is free when this node's session ends.
+    /// [`Error::Coordination`] if the group does not answer; the lock is then free when this node's session
+    /// ends.
     pub fn release(mut self) -> Answer<()> {
         let node = self.node.clone();
         // The guard goes along: should nobody await this, dropping it gives the lock back.
@@ -328,7 +351,8 @@ impl Drop for LockGuard {
     }
 }
 
-/// A log; see [`macula_platform::Log`]. Clones share one writer.
+/// A replicated log, from [`Node::log`]: entries in one order, each appended once. Clones share one writer,
+/// so their appends run one after the other.
 #[derive(Clone)]
 pub struct Log {
     node: Node,
@@ -336,7 +360,8 @@ pub struct Log {
 }
 
 impl Log {
-    /// Appends one entry, once, and returns its offset: text, bytes, or `Json(…)`, say. The log is created if it is not there.
+    /// Appends one entry of at most 960 KiB and returns its offset. The entry may be text, bytes or
+    /// `Json(…)`. Creates the log if needed. Internal retries never append twice.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -353,12 +378,13 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Codec`]. [`CoordinationError::Unavailable`]: it may have been appended. [`Error::Coordination`].
+    /// [`Error::Codec`] if the entry cannot be encoded, [`CoordinationError::Refused`] if it breaks a limit.
+    /// [`CoordinationError::Unavailable`] if the group does not answer: the entry may have been appended.
     pub fn append(&self, entry: impl IntoEntry) -> Answer<LogOffset> {
         self.append_read(None, entry.into_entry().map(|entry| vec![entry]))
     }
 
-    /// As [`append_all`](Self::append_all), with everything that [`append`](Self::append) takes.
+    /// As [`append_all`](Self::append_all), for any entries that [`append`](Self::append) takes.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node, samples: Vec<f64>) -> Result<(), macula::Error> {
@@ -370,15 +396,16 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// The same.
+    /// As [`append`](Self::append).
     pub fn append_many(&self, entries: impl IntoIterator<Item: IntoEntry>) -> Answer<LogOffset> {
         self.append_read(None, entries.into_iter().map(IntoEntry::into_entry).collect())
     }
 
-    /// Appends entries one behind the other, all or none, once, and returns the offset of the first.
+    /// Appends consecutive entries, all or none, and returns the offset of the first. One call takes at most
+    /// 1,024 entries, with 960 KiB in all.
     ///
     /// # Errors
-    /// The same.
+    /// As [`append`](Self::append).
     pub fn append_all(&self, entries: Vec<Bytes>) -> Answer<LogOffset> {
         self.append_read(None, Ok(entries))
     }
@@ -398,8 +425,8 @@ impl Log {
         })
     }
 
-    /// Appends one entry, once, as the leader of an election or the holder of a lock, whose fencing token this is. The log refuses it
-    /// if an entry came with a newer token: so once the next leader has appended, nothing comes from the one before.
+    /// Appends one entry under the fencing token of a leader or a lock holder. The log refuses it if an
+    /// earlier entry came with a newer token. So once a new leader has appended, the old one cannot.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -415,56 +442,64 @@ impl Log {
     ///
     /// # Errors
     /// [`Refusal::Fenced`](crate::Refusal::Fenced) if an entry came with a newer token,
-    /// [`Refusal::Version`](crate::Refusal::Version) while some member of the group runs a release that does not know fencing; nothing
-    /// was appended then. Else as [`append`](Self::append).
+    /// [`Refusal::Version`](crate::Refusal::Version) while a member of the group runs a release without
+    /// fencing; nothing was appended then. Otherwise as [`append`](Self::append).
     pub fn append_fenced(&self, token: FencingToken, entry: impl IntoEntry) -> Answer<LogOffset> {
         self.append_read(Some(token), entry.into_entry().map(|entry| vec![entry]))
     }
 
-    /// Appends entries so, one behind the other, all or none, and returns the offset of the first.
+    /// As [`append_all`](Self::append_all), under a fencing token.
     ///
     /// # Errors
-    /// The same.
+    /// As [`append_fenced`](Self::append_fenced).
     pub fn append_all_fenced(&self, token: FencingToken, entries: Vec<Bytes>) -> Answer<LogOffset> {
         self.append_read(Some(token), Ok(entries))
     }
 
-    /// Entries from an offset on, or from the oldest that is kept: one page, empty at the end.
+    /// Reads one page of entries, starting at `from` or at the oldest entry that is kept. A page holds at
+    /// most 256 entries, and is empty at the end of the log.
     ///
     /// # Errors
-    /// [`Error::Coordination`].
+    /// [`Error::Coordination`] if the group does not answer.
     pub fn read(&self, from: LogOffset) -> Answer<LogPage> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.read(from).await?) })
     }
 
-    /// Entries from an offset on, one after the other, also those that will be appended.
+    /// Follows the log from an offset: first the existing entries, then new ones as they are appended.
     pub fn tail(&self, from: LogOffset) -> LogTail {
         LogTail { log: self.clone(), inner: None, position: from }
     }
 
-    /// The log's bounds and settings; `None` if there is none of that name.
+    /// The log's offsets, size and retention; `None` if the log does not exist.
     ///
     /// # Errors
-    /// [`Error::Coordination`].
+    /// [`Error::Coordination`] if the group does not answer.
     pub fn info(&self) -> Answer<Option<LogInfo>> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.info().await?) })
     }
 
-    /// Says how much of the log is kept. A log that nobody limits keeps everything.
+    /// Sets how much of the log is kept. By default a log keeps everything.
+    ///
+    /// ```no_run
+    /// # async fn example(log: macula::Log) -> Result<(), macula::Error> {
+    /// log.retain(macula::Retention { entries: 10_000, ..Default::default() }).await
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`Error::Coordination`].
+    /// [`CoordinationError::Refused`] if the log does not exist, or the retention keeps nothing or breaks a
+    /// limit. Another [`Error::Coordination`] if the group does not answer.
     pub fn retain(&self, retention: Retention) -> Answer<()> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.retain(retention).await?) })
     }
 
-    /// Deletes the log with all its entries.
+    /// Deletes the log with all its entries. A later append creates a new log, with offsets from 0.
     ///
     /// # Errors
-    /// [`Error::Coordination`].
+    /// [`Error::Coordination`] if the group does not answer.
     pub fn delete(&self) -> Answer<()> {
         let inner = self.inner.clone();
         self.node.on_node(async move { Ok(inner.delete().await?) })
@@ -480,15 +515,18 @@ pub struct LogTail {
 }
 
 impl LogTail {
-    /// The offset of the next entry: keep it to go on after a crash.
+    /// The offset of the next entry. Save it to resume after a crash.
     pub const fn position(&self) -> LogOffset {
         self.position
     }
 
-    /// Waits for the next entry. Entries that retention removed before they were read are passed over: offsets tell.
+    /// Waits for the next entry. Entries that retention has removed are skipped, which shows as a gap in the
+    /// offsets.
     ///
     /// # Errors
-    /// [`Error::Coordination`] if the group does not answer for ten seconds; the tail goes on where it was.
+    /// [`CoordinationError::LogRewound`] if entries that this tail has returned are gone, after a recovery or
+    /// because the log was replaced; the next call resumes at the first offset that may differ. Another
+    /// [`Error::Coordination`] if the group does not answer for 10 s; the tail keeps its position.
     pub async fn next(&mut self) -> Result<LogEntry, Error> {
         let (inner, entry) = self.upcoming().await?;
         self.position = inner.position();

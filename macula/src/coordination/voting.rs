@@ -23,9 +23,9 @@ impl Node {
         self.data_dir().is_some() && self.config().platform.eligible
     }
 
-    /// Why this node does not keep a realm's group, one of [`groups`](Self::groups), as it should, and what to do about it: it has left the mesh, it
-    /// cannot use what is in its data directory, or it has none, and the group may be lost with a single process. `None` if all is well, or
-    /// if others vote in sufficient numbers.
+    /// Explains why this node does not replicate one of its [`groups`](Self::groups) as it should, and what
+    /// to do. It may have left the mesh, be unable to use its data directory, or have none while the group is
+    /// short of voters. `None` if all is well, or if there are enough other voters.
     pub fn unkept_group(&self, group: &RealmStatus) -> Option<String> {
         if self.inner.groups.layer.has_left(&group.realm) {
             return Some(format!("{}; {REJOIN_ADVICE}", CoordinationError::Left(group.realm.clone())));

@@ -29,15 +29,15 @@ pub(crate) use feed::Feed;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Layer {
-    /// Connections.
+    /// Connections to other nodes.
     Transport,
     /// Who is alive.
     Membership,
     /// The distributed hash table.
     Directory,
-    /// Subscriptions.
+    /// Topics and subscriptions.
     PubSub,
-    /// Procedures.
+    /// Procedures and calls.
     Rpc,
     /// Elections, locks and logs.
     Coordination,
@@ -106,9 +106,9 @@ impl FromStr for Layer {
 pub struct NodeEvent {
     /// Its number among the node's events since the start. Whoever misses one misses an event.
     pub number: u64,
-    /// When.
+    /// When it happened, by this node's wall clock.
     pub at: UnixMillis,
-    /// Where.
+    /// The part of the node that reported it.
     pub layer: Layer,
     /// How much it matters.
     pub severity: Severity,

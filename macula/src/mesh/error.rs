@@ -104,9 +104,9 @@ pub enum MeshError {
     /// The node that issues certificates could not be asked.
     #[error("cannot ask node {} for a certificate: {cause}", issuer.short())]
     Unreachable {
-        /// Whom.
+        /// The node that was to issue the certificate.
         issuer: NodeId,
-        /// Why not.
+        /// Why it could not be reached.
         cause: Box<TransportError>,
     },
     /// Nobody is known who could be asked.
@@ -125,7 +125,7 @@ pub enum MeshError {
     /// A file cannot be read or written.
     #[error("{}: {cause}", path.display())]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
         /// What the system says.
         cause: Arc<io::Error>,
@@ -133,7 +133,7 @@ pub enum MeshError {
     /// A file holds something else than it should.
     #[error("{}: {cause}", path.display())]
     Content {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
         /// What is wrong with it.
         cause: String,

@@ -53,7 +53,7 @@ pub struct Use {
     pub node: NodeId,
     /// What it called itself.
     pub name: String,
-    /// When.
+    /// When it used the ticket.
     pub at: UnixMillis,
 }
 

@@ -20,8 +20,8 @@ use crate::{Answer, Error, Node};
 /// So long after its start, a node waits for others before it opens an object.
 const ARRIVAL_MAX: Duration = Duration::from_secs(2);
 
-/// Shared state: values that every node may change at any moment, also while it reaches nobody. Replicas that have heard of the same
-/// changes are equal.
+/// Shared state: values that every node may change at any time, even while it is cut off. Replicas that have
+/// received the same changes are equal.
 impl Node {
     /// The shared state of the node's first realm.
     ///
@@ -57,13 +57,14 @@ impl Node {
         self.state_in(self.realm())
     }
 
-    /// The same, of another realm.
+    /// As [`state`](Self::state), in a given realm.
     pub fn state_in(&self, realm: Realm) -> State {
         State { node: self.clone(), realm }
     }
 }
 
-/// The shared state of a realm. Five nodes keep each object, and so does whoever has it open.
+/// The shared state of a realm, from [`Node::state`]. Five nodes store each object: its *keepers*. Every node
+/// that has the object open holds a replica too.
 #[derive(Clone)]
 pub struct State {
     node: Node,
@@ -71,18 +72,19 @@ pub struct State {
 }
 
 impl State {
-    /// Opens a register of which the last write wins.
+    /// Opens a last-write-wins register. All kinds of objects are opened as [`open`](Self::open) describes.
     ///
     /// # Errors
-    /// [`Error::Name`], [`Error::State`].
+    /// [`Error::Name`] if the name is invalid. [`Error::State`] if the node is not in the realm, or the
+    /// policy forbids it.
     pub fn lww(&self, name: &str) -> Answer<Register> {
         self.open_as(Kind::Lww, name, Register::of)
     }
 
-    /// Opens a register that keeps all values which were written at the same time.
+    /// Opens a multi-value register, which keeps all values that were written concurrently.
     ///
     /// # Errors
-    /// The same.
+    /// As [`lww`](Self::lww).
     pub fn mv(&self, name: &str) -> Answer<Values> {
         self.open_as(Kind::Mv, name, Values::of)
     }
@@ -90,23 +92,23 @@ impl State {
     /// Opens a counter that goes up and down.
     ///
     /// # Errors
-    /// The same.
+    /// As [`lww`](Self::lww).
     pub fn counter(&self, name: &str) -> Answer<Counter> {
         self.open_as(Kind::Counter, name, Counter::of)
     }
 
-    /// Opens a set. What is added while it is removed elsewhere stays.
+    /// Opens a set. If an element is added and removed concurrently, it stays.
     ///
     /// # Errors
-    /// The same.
+    /// As [`lww`](Self::lww).
     pub fn set(&self, name: &str) -> Answer<Set> {
         self.open_as(Kind::Set, name, Set::of)
     }
 
-    /// Opens a map of named values of these kinds, and of further maps.
+    /// Opens a map, whose fields hold registers, counters, sets and further maps.
     ///
     /// # Errors
-    /// The same.
+    /// As [`lww`](Self::lww).
     pub fn map(&self, name: &str) -> Answer<Map> {
         self.open_as(Kind::Map, name, Map::of)
     }
@@ -117,13 +119,15 @@ impl State {
         self.node.on_node_with(id, move |id| async move { Ok(of(state.open_here(id).await?)) })
     }
 
-    /// Opens an object of any kind. There need not be one: then it is empty. Its changes come here for as long as one of its clones is held.
+    /// Opens an object of any kind. One that does not exist yet is empty. This node receives the object's
+    /// changes until the last clone of the handle is dropped.
     ///
-    /// Returns once this node has what the keepers know of the object, and after two seconds with what there is here, if they cannot be
-    /// reached.
+    /// Returns once this node has the keepers' state of the object. If they do not answer within 2 s, it
+    /// returns with the local state.
     ///
     /// # Errors
-    /// [`Error::State`].
+    /// [`Error::State`] if the node is not in the realm, the policy forbids it, or the kind is
+    /// [`Kind::Sealed`].
     pub fn open(&self, id: ObjectId) -> Answer<Shared> {
         let state = self.clone();
         self.node.on_node(async move { state.open_here(id).await })
@@ -136,20 +140,21 @@ impl State {
         Ok(Shared { node: self.node, inner, copies: 0 })
     }
 
-    /// The objects of which the names begin so, by name. What is in them comes along where it takes at most so many bytes of memory; 0: nowhere.
+    /// Lists the objects whose names begin with `prefix`, by name. An object's content is included if it
+    /// takes at most `content_max` bytes of memory; with 0, none is.
     ///
     /// # Errors
-    /// [`Error::State`].
+    /// [`Error::State`] if the node is not in the realm.
     pub fn objects(&self, prefix: &str, content_max: usize) -> Answer<Vec<ObjectInfo>> {
         let (Self { node, realm }, prefix) = (self.clone(), prefix.to_owned());
         let layer = node.inner.groups.state.clone();
         node.on_node(async move { Ok(layer.objects(&realm, &prefix, content_max).await?) })
     }
 
-    /// What this node holds of it.
+    /// How much of the realm's shared state this node holds.
     ///
     /// # Errors
-    /// [`Error::State`].
+    /// [`Error::State`] if the node is not in the realm.
     pub fn status(&self) -> Result<StateStatus, Error> {
         Ok(self.node.inner.groups.state.status(&self.realm)?)
     }
@@ -169,51 +174,56 @@ impl Shared {
         self.inner.id()
     }
 
-    /// The same object, of which each change returns only when it is on the disks of so many other keepers as well; at most four.
+    /// Makes each change through this handle wait until it is also on the disks of `copies` other keepers. At
+    /// most 4; default 0.
     #[must_use]
     pub fn on_keepers(self, copies: usize) -> Self {
         Self { copies, ..self }
     }
 
-    /// Changes it. Returns when the change is on this node's disk.
+    /// Changes the object. Returns once the change is on this node's disk, if it has a data directory.
     ///
     /// # Errors
-    /// [`Error::State`].
+    /// [`Error::State`]. Nothing has changed if the policy forbids the change, it breaks a limit, or there
+    /// are [too few keepers](crate::StateError::TooFewKeepers). After [`Unsaved`](crate::StateError::Unsaved)
+    /// or [`Copies`](crate::StateError::Copies) the change is made, but is on fewer disks than requested.
     pub fn edit(&self, edit: Edit) -> Answer<()> {
         let (inner, copies) = (self.inner.clone(), self.copies);
         self.node.on_node(async move { Ok(inner.edit(edit, copies).await?) })
     }
 
-    /// Deletes it, for all nodes. What others change without knowing of that is deleted, too.
+    /// Deletes the object on all nodes, along with concurrent changes of others. It can be used again, and is
+    /// empty then.
     ///
     /// # Errors
-    /// [`Error::State`].
+    /// As [`edit`](Self::edit).
     pub fn delete(&self) -> Answer<()> {
         let (inner, copies) = (self.inner.clone(), self.copies);
         self.node.on_node(async move { Ok(inner.delete(copies).await?) })
     }
 
-    /// What is in it, as this node knows it.
+    /// The object's content, as this node knows it.
     pub fn view(&self) -> View {
         self.inner.view(&[])
     }
 
-    /// What is in a field of a map. `fields` lead there, each with the kind of what is in it.
+    /// The content of a field of a map. `fields` is the path to it: each field's name and kind.
     pub fn view_in(&self, fields: &[(String, Kind)]) -> View {
         self.inner.view(fields)
     }
 
-    /// Whether there is anything in it, or, with `fields`, in a field of a map.
+    /// Whether the object has any content; with `fields`, whether that field of a map has.
     pub fn exists(&self, fields: &[(String, Kind)]) -> bool {
         self.inner.exists(fields)
     }
 
-    /// Whether a set has an element: the object, or, with `fields`, the one in a field of a map.
+    /// Whether the set has an element. With `fields`, it looks at the set in that field of a map.
     pub fn contains(&self, fields: &[(String, Kind)], element: impl AsRef<[u8]>) -> bool {
         self.inner.contains(fields, element.as_ref())
     }
 
-    /// What is in it now, then again after each change, here or elsewhere. Changes that follow each other quickly may come as one.
+    /// Follows the object: first its current content, then its content after each local or remote change.
+    /// Changes in quick succession may be reported as one.
     pub fn changes(&self) -> Changes<View> {
         let shared = self.clone();
         self.watch(move || shared.view())

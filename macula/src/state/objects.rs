@@ -21,7 +21,20 @@ const REST_MAX: Duration = Duration::from_secs(2);
 /// What takes no longer than this to read holds up nobody.
 const SHORT: Duration = Duration::from_millis(1);
 
-/// What is in an object, again after each change; see [`Shared::changes`].
+/// The content of an object after each change; see [`Shared::changes`].
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
+/// let visits = node.state().counter("visits").await?;
+/// let mut changes = visits.changes();
+/// assert_eq!(changes.next().await, Some(0));
+/// visits.add(3).await?;
+/// assert_eq!(changes.next().await, Some(3));
+/// # Ok(())
+/// # }
+/// ```
 pub struct Changes<T> {
     changed: watch::Receiver<()>,
     closed: CancellationToken,
@@ -35,9 +48,11 @@ impl<T> Changes<T> {
         Self { changed, closed: node.closed(), read, node, not_before: Instant::now() }
     }
 
-    /// What is in it after the next change; the first time what is in it now. `None` once the node is shut down.
+    /// Waits for a change and returns the new content. The first call returns the current content at once.
+    /// `None` once the node is shut down.
     ///
-    /// Of an object that takes long to read, the next one comes after a pause, with all that has changed in it.
+    /// If the object takes more than 1 ms to read, the next call first pauses for up to 2 s, and reports all
+    /// changes of that time as one.
     pub async fn next(&mut self) -> Option<T> {
         let rest = self.not_before.saturating_duration_since(Instant::now());
         if !rest.is_zero() {
@@ -122,12 +137,13 @@ macro_rules! objects {
                 Self(Place::whole(shared))
             }
 
-            /// The object that it is, or is in.
+            /// The underlying object; for a field, the outermost map.
             pub const fn shared(&self) -> &Shared {
                 &self.0.shared
             }
 
-            /// The same, of which each change returns only when it is on the disks of so many other keepers as well; at most four.
+            /// Makes each change through this handle wait until it is also on the disks of `copies` other
+            /// keepers. At most 4; default 0.
             #[must_use]
             pub fn on_keepers(mut self, copies: usize) -> Self {
                 self.0.shared.copies = copies;
@@ -138,39 +154,41 @@ macro_rules! objects {
 }
 
 objects! {
-    /// A register of which the last write wins. Of two at the same time, the same one wins everywhere.
+    /// A last-write-wins register. Of two concurrent writes, the same one wins on all nodes.
     Register;
-    /// A register that keeps all values which were written at the same time, until somebody who has seen them writes again.
+    /// A multi-value register. It keeps all concurrently written values, until a node that has seen them
+    /// writes again.
     Values;
-    /// A counter. Whatever happens to the network, each count counts once.
+    /// A counter. Each change counts exactly once, whatever happens to the network.
     Counter;
-    /// A set of texts or other values. What is added while it is removed elsewhere stays.
+    /// A set of texts or other values. If an element is added and removed concurrently, it stays.
     Set;
-    /// Named values of all kinds. Fields that are changed while they are removed elsewhere stay.
+    /// A map of named fields of any kind. If a field is changed and removed concurrently, it stays.
     Map;
 }
 
 impl Register {
-    /// Writes it: text, bytes, or `Json(…)`, say. At most 64 KiB.
+    /// Writes a value of at most 64 KiB: text, bytes or `Json(…)`.
     ///
     /// # Errors
-    /// [`Error::Codec`](crate::Error::Codec), [`Error::State`](crate::Error::State).
+    /// [`Error::Codec`](crate::Error::Codec) if the value cannot be encoded. Otherwise as [`Shared::edit`].
     pub fn set(&self, value: impl IntoEntry) -> Answer<()> {
         self.0.edit_with(value.into_entry(), Edit::Write)
     }
 
-    /// The same for a while: then it has no value, unless it was written again. Not in a map.
+    /// Writes a value that expires after `lifetime`, unless it is overwritten. A register in a map cannot
+    /// expire.
     ///
     /// # Errors
-    /// The same.
+    /// As [`set`](Self::set).
     pub fn set_for(&self, value: impl IntoEntry, lifetime: Duration) -> Answer<()> {
         self.0.edit_with(value.into_entry(), |value| Edit::WriteFor(value, lifetime))
     }
 
-    /// Leaves it without a value.
+    /// Removes the value.
     ///
     /// # Errors
-    /// [`Error::State`](crate::Error::State).
+    /// As [`Shared::edit`].
     pub fn clear(&self) -> Answer<()> {
         self.0.edit(Edit::Clear)
     }
@@ -191,10 +209,10 @@ impl Register {
 }
 
 impl Values {
-    /// Writes it, in the place of all values that this node knows. At most 64 KiB.
+    /// Writes a value of at most 64 KiB, which replaces all values that this node knows.
     ///
     /// # Errors
-    /// [`Error::Codec`](crate::Error::Codec), [`Error::State`](crate::Error::State).
+    /// [`Error::Codec`](crate::Error::Codec) if the value cannot be encoded. Otherwise as [`Shared::edit`].
     pub fn set(&self, value: impl IntoEntry) -> Answer<()> {
         self.0.edit_with(value.into_entry(), Edit::Write)
     }
@@ -202,7 +220,7 @@ impl Values {
     /// Removes all values that this node knows.
     ///
     /// # Errors
-    /// [`Error::State`](crate::Error::State).
+    /// As [`Shared::edit`].
     pub fn clear(&self) -> Answer<()> {
         self.0.edit(Edit::Clear)
     }
@@ -223,10 +241,10 @@ impl Values {
 }
 
 impl Counter {
-    /// Counts up, or down.
+    /// Adds `by`, which may be negative.
     ///
     /// # Errors
-    /// [`Error::State`](crate::Error::State): it would leave the range of an `i64`, for instance.
+    /// As [`Shared::edit`]; for instance, if the value would leave the range of an `i64`.
     pub fn add(&self, by: i64) -> Answer<()> {
         self.0.edit(Edit::Count(by))
     }
@@ -250,7 +268,7 @@ impl Set {
     /// Adds an element of at most 4 KiB.
     ///
     /// # Errors
-    /// [`Error::Codec`](crate::Error::Codec), [`Error::State`](crate::Error::State).
+    /// [`Error::Codec`](crate::Error::Codec) if the element cannot be encoded. Otherwise as [`Shared::edit`].
     pub fn add(&self, element: impl IntoEntry) -> Answer<()> {
         self.0.edit_with(element.into_entry(), |element| Edit::Insert(vec![element]))
     }
@@ -258,7 +276,7 @@ impl Set {
     /// Adds elements in one go: all of them, or none if one is too long.
     ///
     /// # Errors
-    /// The same.
+    /// As [`add`](Self::add).
     pub fn add_all(&self, elements: impl IntoIterator<Item: IntoEntry>) -> Answer<()> {
         match elements.into_iter().map(IntoEntry::into_entry).collect() {
             Ok(elements) => self.0.edit(Edit::Insert(elements)),
@@ -269,7 +287,7 @@ impl Set {
     /// Removes an element, if it is there.
     ///
     /// # Errors
-    /// The same.
+    /// As [`add`](Self::add).
     pub fn remove(&self, element: impl IntoEntry) -> Answer<()> {
         self.0.edit_with(element.into_entry(), |element| Edit::Remove(vec![element]))
     }
@@ -302,7 +320,7 @@ impl Map {
         Register(self.0.field(field, Kind::Lww))
     }
 
-    /// The register with all values of the same time in a field.
+    /// The multi-value register in a field.
     #[must_use]
     pub fn mv(&self, field: &str) -> Values {
         Values(self.0.field(field, Kind::Mv))
@@ -329,12 +347,12 @@ impl Map {
     /// Removes a field with all that is in it, of whatever kind.
     ///
     /// # Errors
-    /// [`Error::State`](crate::Error::State).
+    /// As [`Shared::edit`].
     pub fn remove(&self, field: &str) -> Answer<()> {
         self.0.edit(Edit::RemoveFields(vec![field.to_owned()]))
     }
 
-    /// What is in the fields. One has several kinds if these were put there at the same time.
+    /// The content of all fields. A name occurs with several kinds if nodes wrote those concurrently.
     pub fn fields(&self) -> BTreeMap<(String, Kind), View> {
         Self::read(self.0.view())
     }

@@ -51,7 +51,7 @@ impl TraceOptions {
         self
     }
 
-    /// Waits for so long until subscribers have taken a message.
+    /// Sets how long the trace waits for subscribers to take a message.
     #[must_use]
     pub const fn within(mut self, within: Duration) -> Self {
         self.within = within;
@@ -148,7 +148,7 @@ pub enum TraceCause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TraceStep {
-    /// What.
+    /// The stage that this step belongs to.
     pub stage: TraceStage,
     /// When it began, since the trace did.
     pub at: Duration,
