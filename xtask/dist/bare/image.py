@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from . import mesh
-from .commands import eventually, expect, run
+from .commands import eventually, expect, run, typed
 
 # When SIGTERM comes, counted from the end of `podman start`.
 MOMENTS_MS = [0, 0, 0, 1, 2, 3, 5, 7, 10, 15, 20, 30, 50, 70, 100, 200, 500, 1000]
@@ -34,7 +34,8 @@ class Podman:
     def create(self, name: str, *command: str, network: str = "none") -> None:
         # Podman's own limits are higher than some machines allow.
         limits = ["--ulimit=nofile=1024:1024", "--ulimit=nproc=4096:4096"]
-        image = self("images", "--quiet")
+        # By the name that readers type.
+        image = next(line for line in typed("Image").splitlines() if line.startswith("podman run")).split()[-1]
         self("create", f"--name={name}", f"--network={network}", "--pull=never", *limits, image, *command)
 
     def ctl(self, name: str) -> mesh.Ctl:

@@ -1,10 +1,10 @@
 """Packs what people install, from programs that are built already.
 
 ```text
-  release ──► licences ─┬► archive        for anywhere
-                        ├► debian         with a service, a user, man pages
-                        ├► image, chart   for containers
-                        └► wheel, npm     `pip install`, `npx`
+  programs, libc, licences ──► release ─┬► archive        for anywhere
+                                        ├► debian         with a service, a user, man pages
+                                        ├► image, chart   for containers
+                                        └► wheel, npm     `pip install`, `npx`
 ```
 
 The same commit and programs make the same bytes.

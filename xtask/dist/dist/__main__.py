@@ -3,11 +3,12 @@
 import argparse
 import hashlib
 import os
+import re
 import subprocess
 import tomllib
 from pathlib import Path
 
-from . import archive, chart, debian, image, licences, npm, wheel
+from . import archive, chart, debian, image, libc, licences, npm, programs, wheel
 from .release import MACHINES, Release
 
 
@@ -18,15 +19,18 @@ def main() -> None:
     parser.add_argument("--out", type=Path, required=True)
     options = parser.parse_args()
     root = Path(__file__).resolve().parents[3]
-    manifest = tomllib.loads((root / "Cargo.toml").read_text())
+    machine = MACHINES[options.machine]
+    linked = libc.find(machine)
     release = Release(
-        version=manifest["workspace"]["package"]["version"],
-        machine=MACHINES[options.machine],
+        version=version_of(root),
+        machine=machine,
         time=changed_at(root),
         programs=options.programs,
         root=root,
-        licences=licences.collect(root, options.machine),
+        licences=licences.collect(root, options.machine, linked.licence),
+        libc=linked.version,
     )
+    programs.check(release)
     options.out.mkdir(parents=True, exist_ok=True)
     for kind in (archive, debian, image, chart, wheel, npm):
         name, content = kind.build(release)
@@ -35,6 +39,14 @@ def main() -> None:
     files = sorted(file for file in options.out.iterdir() if file.is_file() and file.name != "SHA256SUMS")
     sums = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in files]
     (options.out / "SHA256SUMS").write_text("".join(sums))
+
+
+def version_of(root: Path) -> str:
+    version: str = tomllib.loads((root / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    # With `-rc.1`, pip would refuse the wheel's name, and apt would take the package for newer than the release.
+    if not re.fullmatch(r"\d+\.\d+\.\d+", version):
+        raise SystemExit(f"error: the version of a release is three numbers, and not {version}")
+    return version
 
 
 def changed_at(root: Path) -> int:

@@ -1,8 +1,9 @@
 """A Debian package: the program, a service with a user of its own, completions and man pages."""
 
 import hashlib
+import os
 import textwrap
-from email.utils import formatdate
+from email.utils import formatdate, parseaddr
 
 from .files import File, compressed, program, tar
 from .release import DESCRIPTION, SUMMARY, Release
@@ -14,7 +15,6 @@ COMPLETIONS = {
     "zsh": "usr/share/zsh/vendor-completions/_macula_ctl",
 }
 SCRIPTS = ["postinst", "prerm", "postrm"]
-MAINTAINER = "Macula maintainers <maintainers@macula.invalid>"
 
 
 def build(release: Release) -> tuple[str, bytes]:
@@ -52,11 +52,12 @@ def fields(release: Release, size: int) -> str:
 Package: macula
 Version: {release.version}
 Architecture: {release.machine.debian}
-Maintainer: {MAINTAINER}
+Maintainer: {maintainer()}
 Section: net
 Priority: optional
 Installed-Size: {-(-size // 1024)}
 Depends: passwd
+Built-Using: glibc (= {release.libc})
 Description: {SUMMARY}
 {description}
 """
@@ -68,8 +69,15 @@ macula ({release.version}) stable; urgency=medium
 
   * See NEWS.gz.
 
- -- {MAINTAINER}  {formatdate(release.time).replace("-0000", "+0000")}
+ -- {maintainer()}  {formatdate(release.time).replace("-0000", "+0000")}
 """
+
+
+def maintainer() -> str:
+    """Whoever makes the release, named as for Debian's own tools. The field needs an address: nobody can own this."""
+    name, address = parseaddr(os.environ.get("DEBEMAIL", ""))
+    name = os.environ.get("DEBFULLNAME") or name or "The Macula authors"
+    return f"{name} <{address or 'nobody@macula.invalid'}>"
 
 
 def checksum(file: File) -> str:

@@ -11,18 +11,11 @@ NAMES = ("license", "licence", "copying", "copyright", "notice", "unlicense")
 # What the compiler links into a static program, and cargo does not list.
 TOOLCHAIN = """\
 The standard library of Rust (MIT OR Apache-2.0)
-The runtime library of GCC (GPL-3.0-or-later WITH GCC-exception-3.1)
-The GNU C Library (LGPL-2.1-or-later)
-
-The source code of the GNU C Library is at https://www.gnu.org/software/libc/. To link Macula with another
-version of it, build Macula from its source code. The library's licence follows.
-
-"""
-LGPL = Path("/usr/share/common-licenses/LGPL-2.1")
+The runtime library of GCC (GPL-3.0-or-later WITH GCC-exception-3.1)"""
 
 
-def collect(root: Path, machine: str) -> bytes:
-    """All texts, each once, with the packages that it holds for."""
+def collect(root: Path, machine: str, libc: str) -> bytes:
+    """All texts, each once, with the packages that it holds for. `libc` is the text for the C library."""
     platform = f"{machine}-unknown-linux-gnu"
     command = ["cargo", "metadata", "--format-version", "1", "--locked", "--filter-platform", platform]
     metadata = json.loads(subprocess.run(command, cwd=root, check=True, capture_output=True).stdout)
@@ -31,8 +24,7 @@ def collect(root: Path, machine: str) -> bytes:
         compiled_in(metadata, "macula-ctl"), key=lambda package: (package["name"], package["version"])
     ):
         name = f"{package['name']} {package['version']} ({package['license'] or 'see its file'})"
-        folder = Path(package["manifest_path"]).parent
-        files = sorted(file for file in folder.iterdir() if file.is_file() and file.name.lower().startswith(NAMES))
+        files = files_in(Path(package["manifest_path"]).parent)
         if not files and not package["license"]:
             raise SystemExit(f"error: {name} does not say what its licence is")
         for text in [file.read_text(errors="replace").strip() for file in files] or [
@@ -40,12 +32,16 @@ def collect(root: Path, machine: str) -> bytes:
         ]:
             texts.setdefault(text, []).append(name)
     parts = ["\n".join(names) + "\n\n" + text for text, names in texts.items()]
-    if not LGPL.is_file():
-        raise SystemExit(f"error: {LGPL} is missing: make releases on Debian or Ubuntu")
-    parts.append(TOOLCHAIN + LGPL.read_text().strip())
+    parts += [TOOLCHAIN, libc]
     return ("\n\n" + "=" * 80 + "\n\n").join(
         ["Programs and libraries that are part of Macula", *parts]
     ).encode() + b"\n"
+
+
+def files_in(package: Path) -> list[Path]:
+    """Those in its folders too: code that a package has taken from elsewhere has its licence beside it."""
+    named = (file for file in package.rglob("*") if file.name.lower().startswith(NAMES))
+    return sorted(file for file in named if file.is_file() and file.suffix != ".rs")
 
 
 def compiled_in(metadata: dict[str, Any], program: str) -> list[dict[str, Any]]:

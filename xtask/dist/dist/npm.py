@@ -17,7 +17,7 @@ def build(release: Release) -> tuple[str, bytes]:
         "os": ["linux"],
         "cpu": [release.machine.node],
     }
-    readme = f"# macula-ctl\n\n{DESCRIPTION}\n\n`npx macula-ctl start` runs a node.\n"
+    readme = f"# macula-ctl\n\n{DESCRIPTION}\n\n`macula_ctl start` runs a node.\n"
     files = [
         File("package.json", json.dumps(manifest, indent=2).encode()),
         File("README.md", readme.encode()),

@@ -11,11 +11,12 @@ class Machine:
     rust: str
     debian: str
     node: str
+    elf: int
 
 
 MACHINES = {
-    "x86_64": Machine("x86_64", "amd64", "x64"),
-    "aarch64": Machine("aarch64", "arm64", "arm64"),
+    "x86_64": Machine("x86_64", "amd64", "x64", 62),
+    "aarch64": Machine("aarch64", "arm64", "arm64", 183),
 }
 
 SUMMARY = "Runs a node of a Macula mesh, and talks to running ones"
@@ -37,6 +38,8 @@ class Release:
     root: Path
     # The licences of all that is compiled in.
     licences: bytes
+    # The version of the source package `glibc` that is compiled in. Only the Debian package needs it.
+    libc: str = ""
 
     def program(self, name: str) -> bytes:
         return (self.programs / name).read_bytes()

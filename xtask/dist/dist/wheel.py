@@ -9,20 +9,21 @@ import zipfile
 from .files import File, program
 from .release import DESCRIPTION, SUMMARY, Release
 
+# The program needs no library of the system, so it runs with glibc and with musl. A wheel's name has these sorted.
+SYSTEMS = ["manylinux2014", "manylinux_2_17", "musllinux_1_1"]
+
 
 def build(release: Release) -> tuple[str, bytes]:
     name = f"macula_ctl-{release.version}"
-    # The program needs no library of the system, so it runs on any Linux of this processor.
-    tag = f"py3-none-manylinux_2_17_{release.machine.rust}"
-    tags = f"{tag}.manylinux2014_{release.machine.rust}"
+    platforms = [f"{system}_{release.machine.rust}" for system in SYSTEMS]
     info = f"{name}.dist-info"
     metadata = (
         f"Metadata-Version: 2.4\nName: macula-ctl\nVersion: {release.version}\nSummary: {SUMMARY}\n"
         f"License-Expression: Apache-2.0\nLicense-File: LICENSE\nLicense-File: LICENCES.txt\n"
         f"Description-Content-Type: text/markdown\n\n{DESCRIPTION}\n\n`macula_ctl start` runs a node.\n"
     )
-    kind = f"Wheel-Version: 1.0\nGenerator: macula-dist\nRoot-Is-Purelib: false\nTag: {tag}\n"
-    kind += f"Tag: py3-none-manylinux2014_{release.machine.rust}\n"
+    kind = "Wheel-Version: 1.0\nGenerator: macula-dist\nRoot-Is-Purelib: false\n"
+    kind += "".join(f"Tag: py3-none-{platform}\n" for platform in platforms)
     files = [
         program(f"{name}.data/scripts/macula_ctl", release.program("macula_ctl")),
         File(f"{info}/METADATA", metadata.encode()),
@@ -39,7 +40,7 @@ def build(release: Release) -> tuple[str, bytes]:
             entry.compress_type = zipfile.ZIP_DEFLATED
             entry.external_attr = (0o100000 | file.mode) << 16
             archive.writestr(entry, file.content)
-    return f"{name}-{tags}.whl", buffer.getvalue()
+    return f"{name}-py3-none-{'.'.join(platforms)}.whl", buffer.getvalue()
 
 
 def checksum(content: bytes) -> str:

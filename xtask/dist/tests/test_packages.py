@@ -3,20 +3,25 @@
 import hashlib
 import io
 import json
+import platform
+import shutil
 import subprocess
 import sys
 import tarfile
 import tomllib
 import zipfile
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from dist import archive, chart, debian, image, npm, wheel
+from dist import archive, chart, debian, image, libc, licences, npm, programs, wheel
+from dist.__main__ import version_of
 from dist.release import MACHINES, Release
 
 ROOT = Path(__file__).resolve().parents[3]
 SCRIPT = b"#!/bin/sh\necho it runs\n"
+HERE = MACHINES[platform.machine()]
 
 
 @pytest.fixture
@@ -27,7 +32,7 @@ def release(tmp_path: Path) -> Release:
             (tmp_path / kind / file).write_text(f"{kind} {file}")
     for program in ["macula_ctl", "cargo-macula"]:
         (tmp_path / program).write_bytes(SCRIPT)
-    return Release("1.2.3", MACHINES["x86_64"], 1_700_000_000, tmp_path, ROOT, "licences: ©".encode())
+    return Release("1.2.3", MACHINES["x86_64"], 1_700_000_000, tmp_path, ROOT, "licences: ©".encode(), "2.36-9")
 
 
 def names(packed: bytes) -> dict[str, int]:
@@ -81,6 +86,23 @@ def test_the_debian_package_has_a_service_and_keeps_what_operators_change(releas
     }
 
 
+@pytest.mark.parametrize(
+    ("name", "address", "maintainer"),
+    [
+        ("", "", "The Macula authors <nobody@macula.invalid>"),
+        ("Ada", "ada@example.org", "Ada <ada@example.org>"),
+        ("", "Ada <ada@example.org>", "Ada <ada@example.org>"),
+    ],
+)
+def test_the_debian_package_names_its_maintainer_and_its_c_library(
+    release: Release, monkeypatch: pytest.MonkeyPatch, name: str, address: str, maintainer: str
+) -> None:
+    monkeypatch.setenv("DEBFULLNAME", name)
+    monkeypatch.setenv("DEBEMAIL", address)
+    assert {f"Maintainer: {maintainer}", "Built-Using: glibc (= 2.36-9)"} <= set(debian.fields(release, 1).split("\n"))
+    assert f" -- {maintainer}  " in debian.changelog(release)
+
+
 def test_the_image_is_what_its_digests_say(release: Release) -> None:
     _, content = image.build(release)
     with tarfile.open(fileobj=io.BytesIO(content)) as opened:
@@ -94,8 +116,11 @@ def test_the_image_is_what_its_digests_say(release: Release) -> None:
     assert names(blobs[manifest["Layers"][0]])["macula_ctl"] == 0o755
 
 
-def test_pip_installs_the_program(release: Release, tmp_path: Path) -> None:
+@pytest.mark.parametrize("system", ["manylinux2014", "musllinux_1_1"])
+def test_pip_installs_the_program(release: Release, tmp_path: Path, system: str) -> None:
     name, content = wheel.build(release)
+    platforms = name.removesuffix(".whl").split("-")[-1].split(".")
+    assert platforms == sorted(platforms)
     (tmp_path / name).write_bytes(content)
     assert zipfile.ZipFile(tmp_path / name).testzip() is None
     pip = [
@@ -106,7 +131,8 @@ def test_pip_installs_the_program(release: Release, tmp_path: Path) -> None:
         "--quiet",
         "--no-index",
         "--no-deps",
-        "--prefix",
+        f"--platform={system}_x86_64",
+        "--target",
         str(tmp_path / "there"),
     ]
     subprocess.run([*pip, str(tmp_path / name)], check=True)
@@ -129,6 +155,49 @@ def test_the_chart_is_of_the_program_s_version() -> None:
     described = (ROOT / "xtask/dist/chart/Chart.yaml").read_text()
     assert f"\nversion: {version}\n" in described and f'\nappVersion: "{version}"\n' in described
     assert f"MACULA_VERSION:-{version}}}" in (ROOT / "xtask/dist/compose.yaml").read_text()
+    assert f" macula/macula:{version}\n" in (ROOT / "docs/INSTALL.md").read_text()
+
+
+def test_a_version_that_pip_and_apt_would_misread_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "Cargo.toml").write_text('workspace.package.version = "1.2.3"')
+    assert version_of(tmp_path) == "1.2.3"
+    (tmp_path / "Cargo.toml").write_text('workspace.package.version = "1.2.3-rc.1"')
+    with pytest.raises(SystemExit, match="three numbers"):
+        version_of(tmp_path)
+
+
+def test_only_static_programs_for_the_processor_are_packed(release: Release) -> None:
+    def compile_with(name: str, *options: str) -> None:
+        command = ["cc", *options, "-x", "c", "-", "-o", str(release.programs / name)]
+        subprocess.run(command, input=b"int main(void) { return 0; }", check=True)
+
+    release = replace(release, machine=HERE)
+    with pytest.raises(SystemExit, match="macula_ctl is not a program"):
+        programs.check(release)
+    compile_with("macula_ctl", "-static")
+    compile_with("cargo-macula")
+    with pytest.raises(SystemExit, match="cargo-macula needs shared libraries"):
+        programs.check(release)
+    compile_with("cargo-macula", "-static-pie", "-fPIE")
+    programs.check(release)
+    other = next(machine for machine in MACHINES.values() if machine != HERE)
+    with pytest.raises(SystemExit, match=f"not a program for Linux on {other.rust}"):
+        programs.check(replace(release, machine=other))
+
+
+def test_licences_are_found_beside_code_from_elsewhere(tmp_path: Path) -> None:
+    (tmp_path / "src/spin").mkdir(parents=True)
+    for file in ["LICENSE-MIT", "README.md", "src/notice.rs", "src/spin/LICENSE"]:
+        (tmp_path / file).touch()
+    assert licences.files_in(tmp_path) == [tmp_path / "LICENSE-MIT", tmp_path / "src/spin/LICENSE"]
+
+
+@pytest.mark.skipif(not shutil.which("dpkg-query"), reason="releases are made on Debian or Ubuntu")
+def test_the_c_library_is_named_with_its_version_and_all_its_notices() -> None:
+    found = libc.find(HERE)
+    assert found.version.startswith(platform.libc_ver()[1] + "-")
+    for words in [f"glibc-source {found.version} ", "University of California", "GNU LESSER GENERAL PUBLIC LICENSE"]:
+        assert words in found.licence
 
 
 def test_the_same_files_make_the_same_bytes(release: Release) -> None:
