@@ -125,15 +125,26 @@ pub(crate) async fn publish(
         Quality::ExactlyOnce => payload = payload.header(QUALITY, "2"),
         Quality::AtMostOnce | Quality::AtLeastOnce => {}
     }
-    let mut publish = Publish::to(topic, payload).all_or_none();
+    let mut publish = Publish::to(topic, payload);
     if let Some(lifetime) = lifetime.filter(|_| is_kept) {
         publish = publish.retain_for(lifetime);
     }
-    Ok(match (quality, is_kept) {
-        (Quality::AtMostOnce, false) => node.publish_with(publish).await?.into(),
-        (Quality::AtMostOnce, true) => node.publish_retained(publish).await?.published.into(),
-        (_, false) => node.publish_acknowledged(publish, TAKEN_WITHIN).await?.try_into()?,
-        (_, true) => node.publish_retained_acknowledged(publish, TAKEN_WITHIN).await?.try_into()?,
+    send(node, publish, quality != Quality::AtMostOnce, is_kept).await
+}
+
+/// Hands a message of a client or a link to the mesh. One that `is_awaited` goes to all who subscribe, or to none.
+pub(crate) async fn send(
+    node: &Node,
+    publish: Publish,
+    is_awaited: bool,
+    is_retained: bool,
+) -> Result<Reached, PublishFailure> {
+    let publish = publish.all_or_none();
+    Ok(match (is_awaited, is_retained) {
+        (false, false) => node.publish_with(publish).await?.into(),
+        (false, true) => node.publish_retained(publish).await?.published.into(),
+        (true, false) => node.publish_acknowledged(publish, TAKEN_WITHIN).await?.try_into()?,
+        (true, true) => node.publish_retained_acknowledged(publish, TAKEN_WITHIN).await?.try_into()?,
     })
 }
 

@@ -4,7 +4,6 @@ use std::collections::{HashMap, HashSet};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use macula::{Error, Name, Node, Pattern, Payload, Publish, Realm};
@@ -14,9 +13,10 @@ use tokio::task::JoinSet;
 use super::frame::Passed;
 use super::path::{self, Home, Path};
 use super::status::Status;
+use crate::publish::{PublishFailure, send};
 
-/// How long a message that is awaited waits for those who subscribe.
-const TAKEN_WITHIN: Duration = Duration::from_secs(10);
+/// How often the subscribers of an awaited message are looked up, for up to 10 s each time, before it is given up.
+const ATTEMPTS_MAX: u32 = 6;
 
 /// The number of a message, and whether all who want it have it.
 pub(super) type Outcome = (u64, bool);
@@ -159,7 +159,7 @@ impl Inbox {
 }
 
 /// Returns whether all who want it have it, as far as its publisher cares.
-async fn publish(node: &Node, realm: Realm, topic: Name, passed: Passed) -> Result<bool, Error> {
+async fn publish(node: &Node, realm: Realm, topic: Name, passed: Passed) -> Result<bool, PublishFailure> {
     let Passed { payload, content_type, headers, is_awaited, is_retained, is_value, is_cleared, .. } = passed;
     // The frame that it came in may be much larger.
     let payload = Payload::new(Bytes::copy_from_slice(&payload)).content_type(&content_type);
@@ -172,13 +172,14 @@ async fn publish(node: &Node, realm: Realm, topic: Name, passed: Passed) -> Resu
         node.clear_retained(realm.clone(), topic.as_str()).await?;
     }
     let publish = Publish::to(topic, payload).realm(realm);
-    let acknowledged = match (is_awaited, is_retained) {
-        (false, false) => return node.publish_with(publish).await.map(|_| true),
-        (false, true) => return node.publish_retained(publish).await.map(|_| true),
-        (true, false) => node.publish_acknowledged(publish, TAKEN_WITHIN).await?,
-        (true, true) => node.publish_retained_acknowledged(publish, TAKEN_WITHIN).await?,
-    };
-    Ok(acknowledged.missed.is_empty() && acknowledged.unserved.is_empty() && acknowledged.unresolved == 0)
+    let mut attempts = 1;
+    loop {
+        match send(node, publish.clone(), is_awaited, is_retained).await {
+            // Nobody has got it, and the other mesh does not send it again.
+            Err(PublishFailure::Unresolved) if attempts < ATTEMPTS_MAX => attempts += 1,
+            reached => return reached.map(|reached| !is_awaited || reached.missed == 0),
+        }
+    }
 }
 
 /// Whether a value that the other mesh has is to be the topic's value here: there is none, or one that came by as many links or more.

@@ -114,6 +114,35 @@ async fn a_publisher_that_waits_hears_of_subscribers_in_the_other_mesh() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn awaited_messages_wait_for_a_node_of_the_other_mesh_that_is_4_mib_behind() {
+    const COUNT: u8 = 8;
+    let (a, b) = (Site::start().await, Site::start().await);
+    let c = b.neighbour().await;
+    let mut there = c.node.subscribe("camera").await.unwrap();
+    a.dial(&b, "send = [\"#\"]").await;
+    a.heard("link_up", 1).await;
+    b.heard("link_up", 1).await;
+    for n in 0..COUNT {
+        let (node, picture) = (a.node.clone(), Publish::new("camera", vec![n; 900_000]).unwrap());
+        tokio::spawn(async move { node.publish_acknowledged(picture, PATIENCE).await });
+    }
+    // Nothing is acknowledged until all have come over the link.
+    let mut looks = tokio::time::interval(Duration::from_millis(20));
+    let passing = async {
+        while b.node.doors().unwrap().links()[0].received < u64::from(COUNT) {
+            looks.tick().await;
+        }
+    };
+    timeout(PATIENCE, passing).await.expect("all pass the link");
+    let mut pictures = Vec::new();
+    for _ in 0..COUNT {
+        pictures.push(timeout(PATIENCE, there.recv()).await.expect("none is left out").unwrap().payload[0]);
+    }
+    pictures.sort_unstable();
+    assert_eq!(pictures, (0..COUNT).collect::<Vec<_>>());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn procedures_of_one_mesh_are_called_from_the_other() {
     let (a, b) = (Site::start().await, Site::start().await);
     let upper = |call: Call| async move { reply(call.text()?.to_uppercase()) };
