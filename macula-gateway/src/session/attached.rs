@@ -11,7 +11,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::sessions::Sessions;
-use super::state::{Attachment, Place, Session, State, Subscribed};
+use super::state::{Attachment, Session, State};
+use super::subscriptions::{Place, Subscribed};
 use super::{Begun, Delivery, Exchange, Promise, RetainedWanted, SubscribeError, Wanted};
 use crate::router::Interest;
 
@@ -38,10 +39,9 @@ impl Attached {
     /// published from then on. Retained values come as soon as they are found, before all else that matches.
     pub(crate) async fn subscribe(&self, wanted: Wanted) -> Result<(), SubscribeError> {
         let wanted = Arc::new(wanted);
-        let place = (wanted.pattern.clone(), wanted.group.clone());
-        self.may_subscribe(&place)?;
+        self.may_subscribe(&wanted.place())?;
         let interest = self.sessions.router().subscribe(&self.session, &wanted).await?;
-        if let Some(start) = self.subscribed(place, wanted, interest)? {
+        if let Some(start) = self.subscribed(wanted, interest)? {
             // It goes on if it takes longer.
             let _ = tokio::time::timeout(RETAINED_WITHIN, start).await;
         }
@@ -61,7 +61,6 @@ impl Attached {
     /// The mesh knows of a subscription. Returns the look-up of its retained values, if it has one.
     fn subscribed(
         &self,
-        place: Place,
         wanted: Arc<Wanted>,
         interest: Interest,
     ) -> Result<Option<JoinHandle<()>>, SubscribeError> {
@@ -70,9 +69,8 @@ impl Attached {
             return Err(SubscribeError::Displaced);
         };
         let subscribed = Subscribed { wanted: wanted.clone(), interest: Some(interest) };
-        let is_new = state.subscriptions.insert(place, subscribed).is_none();
-        state.has_no_local |= wanted.no_local;
-        state.changed();
+        let is_new = state.subscribe(subscribed).is_none();
+        state.tell_subscription(&wanted, false);
         let wants_retained = match wanted.retained {
             RetainedWanted::No => false,
             RetainedWanted::IfNew => is_new,
@@ -89,13 +87,12 @@ impl Attached {
     /// Ends a subscription. Returns whether there was one. The client is to hear of it once that is [remembered](Self::remembered).
     pub(crate) fn unsubscribe(&self, pattern: &Pattern, group: Option<&Arc<str>>) -> bool {
         let place = (pattern.clone(), group.cloned());
-        let removed = self.state().and_then(|mut state| state.subscriptions.remove(&place));
-        let was_there = removed.is_some();
-        if let Some(Subscribed { wanted, interest }) = removed {
-            self.sessions.router().unsubscribe(&self.session, &wanted, interest);
-            self.session.state.lock().changed();
-        }
-        was_there
+        let Some(mut state) = self.state() else { return false };
+        let Some(Subscribed { wanted, interest }) = state.unsubscribe(&place) else { return false };
+        state.tell_subscription(&wanted, true);
+        drop(state);
+        self.sessions.router().unsubscribe(&self.session, &wanted, interest);
+        true
     }
 
     /// Waits until there are deliveries, and adds them to `into`, at most `max`. Returns how many; 0: another connection has the

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use super::combine::{Combined, combine, sort};
 use super::queue::Pushed;
 use super::sessions::Sessions;
-use super::state::{Place, Session, State, Subscribed, unix_millis};
+use super::state::{Session, State, unix_millis};
+use super::subscriptions::{Changes, Subscribed};
 use super::{Delivery, Incoming, Promise, Quality, SessionName, Wanted};
 use crate::router::Interest;
 use crate::session::copies::{Note, Of, Snapshot};
@@ -46,6 +47,8 @@ pub(super) struct CopyState {
     pub(super) left_over: Option<BTreeSet<u64>>,
     /// That is on its way.
     is_fetching: bool,
+    /// The home has told of a subscription since that began.
+    wants_more: bool,
     /// That earlier run had it as a copy.
     pub(super) was_copy: bool,
     /// Other gateways have been told of it.
@@ -98,6 +101,11 @@ impl Sessions {
     pub(crate) fn hear(&self, from: NodeId, note: Note) {
         match note {
             Note::Session(record) => self.copy(from, &record),
+            Note::Subscription { of, subscription, has_ended } => {
+                if let Some((session, wanted)) = self.known(&of.name()).zip(subscription.read()) {
+                    self.copy_subscription(from, session, wanted, has_ended);
+                }
+            }
             Note::Ended { of, stamp } => {
                 let Some(session) = self.known(&of.name()) else { return };
                 let is_over = session.state.lock().forget_if_older(stamp);
@@ -155,11 +163,11 @@ impl Sessions {
         state.queue.remember();
         state.exchanges.hear_ends(&record.exchanges);
         if state.keeper.is_none() && !state.expires_after.is_zero() {
-            state.keeper = self.keeper(session.id);
+            state.keep_with(self.keeper(session.id));
         }
         let changes = state.subscribe_as(record.subscriptions());
         let has_any = record.has_messages || state.queue.len() > 0 || state.exchanges.seen().next().is_some();
-        let is_left_over = state.copy.is_partial && !state.copy.is_fetching;
+        let is_left_over = state.copy.is_partial && (has_moved || !state.copy.is_fetching);
         let may_lack_some = changes.are_new || is_left_over || ((has_moved || record.is_first) && has_any);
         state.copy.is_partial |= may_lack_some;
         state.copy.is_fetching |= may_lack_some;
@@ -171,6 +179,28 @@ impl Sessions {
         self.subscriptions_changed(&session, changes);
         if may_lack_some {
             tokio::spawn(self.clone().fetch(session, from, fetch, record.is_first));
+        }
+    }
+
+    /// Begins or ends one subscription of a copy.
+    fn copy_subscription(&self, from: NodeId, session: Arc<Session>, wanted: Wanted, has_ended: bool) {
+        let (mut state, mut changes) = (session.state.lock(), Changes::default());
+        if state.copy.home != Some(from) {
+            return;
+        }
+        match has_ended {
+            true => changes.gone.extend(state.unsubscribe(&wanted.place())),
+            false => state.subscribe_too(wanted, &mut changes),
+        }
+        // One fetch serves all subscriptions that come while it is under way.
+        let must_fetch = changes.are_new && !state.copy.is_fetching;
+        if changes.are_new {
+            (state.copy.is_partial, state.copy.is_fetching, state.copy.wants_more) = (true, true, true);
+        }
+        drop(state);
+        self.subscriptions_changed(&session, changes);
+        if must_fetch {
+            self.compare(session);
         }
     }
 
@@ -189,19 +219,29 @@ impl Sessions {
     /// Gets what the home has of a session, as soon as nothing is missed that comes later. For `has_missed_some`, see
     /// [`follow`](State::follow).
     async fn fetch(self, session: Arc<Session>, home: NodeId, fetch: u64, has_missed_some: bool) {
-        self.clone().subscribe_all(vec![session.clone()]).await;
         let is_wanted = |state: &State| state.copy.home == Some(home) && state.copy.fetches == fetch;
-        while is_wanted(&session.state.lock()) {
+        loop {
+            {
+                let mut state = session.state.lock();
+                if !is_wanted(&state) {
+                    return;
+                }
+                state.copy.wants_more = false;
+            }
+            self.clone().subscribe_all(vec![session.clone()]).await;
+            if session.state.lock().copy.wants_more {
+                continue;
+            }
             let Ok(found) = self.copies().fetch(home, &session.name).await else {
                 tokio::time::sleep(RETRY).await;
                 continue;
             };
             let has_more = {
                 let mut state = session.state.lock();
-                let found = found.filter(|_| is_wanted(&state));
-                if is_wanted(&state) {
-                    (state.copy.is_fetching, state.copy.is_partial) = (false, found.is_none());
+                if !is_wanted(&state) || state.copy.wants_more {
+                    continue;
                 }
+                (state.copy.is_fetching, state.copy.is_partial) = (false, found.is_none());
                 found.is_some_and(|found| state.follow(found, has_missed_some))
             };
             if has_more {
@@ -264,7 +304,7 @@ impl Sessions {
         }
     }
 
-    /// What this gateway has of a session.
+    /// What this gateway has of a session, without its subscriptions.
     pub(crate) fn snapshot(&self, name: &SessionName) -> Option<Snapshot> {
         Some(self.known(name)?.state.lock().snapshot())
     }
@@ -285,23 +325,6 @@ impl Sessions {
             session.state.lock().copy.is_doubtful = true;
             self.add(session)
         })
-    }
-}
-
-/// What has changed about a session's subscriptions.
-#[derive(Default)]
-pub(super) struct Changes {
-    /// There are some that the mesh does not know of.
-    pub(super) are_new: bool,
-    /// They stand, with other options.
-    other: Vec<Arc<Wanted>>,
-    gone: Vec<Subscribed>,
-}
-
-impl Wanted {
-    /// Whether it wants the same from now on.
-    fn is_like(&self, other: &Self) -> bool {
-        Self { retained: other.retained, ..self.clone() } == *other
     }
 }
 
@@ -326,43 +349,6 @@ impl State {
         is_over
     }
 
-    /// Wants these subscriptions and no others. They do not begin with retained values.
-    pub(super) fn subscribe_as(&mut self, wanted: impl Iterator<Item = Wanted>) -> Changes {
-        let mut old = std::mem::take(&mut self.subscriptions);
-        let mut changes = Changes::default();
-        for wanted in wanted {
-            let place: Place = (wanted.pattern.clone(), wanted.group.clone());
-            self.has_no_local |= wanted.no_local;
-            let subscribed = match old.remove(&place) {
-                Some(known) if known.wanted.is_like(&wanted) => known,
-                Some(Subscribed { interest: Some(interest @ Interest::Plain { .. }), .. }) => {
-                    let wanted = Arc::new(wanted);
-                    changes.other.push(wanted.clone());
-                    Subscribed { wanted, interest: Some(interest) }
-                }
-                known => {
-                    changes.gone.extend(known);
-                    Subscribed { wanted: Arc::new(wanted), interest: None }
-                }
-            };
-            changes.are_new |= subscribed.interest.is_none() && subscribed.wanted.group.is_none();
-            self.subscriptions.insert(place, subscribed);
-        }
-        changes.gone.extend(old.into_values());
-        changes
-    }
-
-    /// Whether it has shared subscriptions.
-    pub(super) fn has_groups(&self) -> bool {
-        self.subscriptions.keys().any(|(_, group)| group.is_some())
-    }
-
-    /// Only the home has a member in each group. Drop what this returns when the session is not locked.
-    fn leave_groups(&mut self) -> Vec<Interest> {
-        let groups = self.subscriptions.values_mut().filter(|subscribed| subscribed.wanted.group.is_some());
-        groups.filter_map(|subscribed| subscribed.interest.take()).collect()
-    }
-
     /// The client is done with a message, at the session's home.
     fn is_done(&mut self, message: u64) {
         self.queue.note_done(message);
@@ -376,7 +362,7 @@ impl State {
         }
     }
 
-    /// All that this gateway has of the session. Messages have the numbers under which the client may have received them.
+    /// All that this gateway has of the session but its subscriptions. Messages have the numbers under which the client may have received them.
     pub(super) fn snapshot(&self) -> Snapshot {
         let CopyState { home, is_doubtful, is_partial, numbers, received, .. } = &self.copy;
         let saved = |(delivery, is_received): (&Delivery, bool)| {
@@ -390,7 +376,7 @@ impl State {
             saved
         };
         Snapshot {
-            record: self.record(),
+            record: self.head(),
             is_doubtful: *is_doubtful,
             is_partial: *is_partial,
             queue: self.queue.to_confirm().map(saved).collect(),
@@ -460,7 +446,7 @@ impl State {
         all.push(self.snapshot());
         sort(&mut all);
         let Snapshot { record, is_doubtful, seen, .. } = &all[0];
-        let own = (self.copy.stamp, self.copy.is_doubtful, self.record().is_copy);
+        let own = (self.copy.stamp, self.copy.is_doubtful, self.head().is_copy);
         let is_known = (record.stamp, *is_doubtful, record.is_copy) == own;
         let changes = if is_known { Changes::default() } else { self.subscribe_as(record.subscriptions()) };
         if !is_known {
@@ -471,7 +457,7 @@ impl State {
         self.exchanges.restore(seen.iter().copied(), &record.exchanges);
         self.copy.stamp = record.stamp + 1;
         (self.copy.home, self.copy.was_copy, self.copy.left) = (None, false, None);
-        (self.copy.is_doubtful, self.copy.is_partial) = (false, false);
+        (self.copy.is_doubtful, self.copy.is_partial, self.copy.is_fetching) = (false, false, false);
         self.copy.left_over = None;
         self.refill(all);
         self.copy.numbers.clear();

@@ -118,7 +118,7 @@ impl Sessions {
             state.queue.detach();
             self.connection_ended(&mut state, true);
         }
-        let snapshot = state.snapshot();
+        let snapshot = Snapshot { record: state.record(), ..state.snapshot() };
         let groups = if state.copy.is_home() { state.follow_to(to) } else { Vec::new() };
         drop(state);
         drop(groups);

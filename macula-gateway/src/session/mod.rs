@@ -10,7 +10,7 @@
 //!
 //! ```text
 //!   Sessions              sessions.rs    which there are, how they begin and end, their wills
-//!     └ Session           state.rs       one of them: subscriptions, and what comes in
+//!     └ Session           state.rs       one of them, and what comes in; subscriptions.rs: what it wants
 //!         ├ Queue         queue.rs       what waits for the client, and what it has not confirmed
 //!         │   └ History   history.rs     which messages it has or had, so that none comes twice
 //!         ├ Exchanges     exchanges.rs   what the client publishes exactly once
@@ -36,6 +36,7 @@ mod restore;
 mod sessions;
 mod start;
 mod state;
+mod subscriptions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +47,7 @@ pub(crate) use attached::Attached;
 pub(crate) use exchanges::{Begun, Ends, Exchange};
 pub(crate) use sessions::{SessionInfo, Sessions};
 pub(crate) use state::Session;
+pub(crate) use subscriptions::Place;
 
 use crate::error::Forbidden;
 use crate::publish::Outgoing;

@@ -108,3 +108,51 @@ async fn a_clean_start_ends_the_connection_of_its_name_at_any_gateway() {
         until(|| earlier.displaced().is_cancelled()).await;
     }
 }
+
+#[tokio::test]
+async fn disk_and_copy_follow_each_change_of_a_subscription() {
+    let dir = tempfile::tempdir().unwrap();
+    let here = Gateway::at(dir.path()).await;
+    let there = Gateway::beside(&here).await;
+    let (anna, _) = here.attach("a", lasting()).await;
+    for n in 0..20 {
+        anna.subscribe(wanted(&format!("room.{n}"), Quality::AtLeastOnce)).await.unwrap();
+    }
+    for n in 2..20 {
+        assert!(anna.unsubscribe(&format!("room.{n}").parse().unwrap(), None));
+    }
+    anna.subscribe(wanted("room.1", Quality::ExactlyOnce)).await.unwrap();
+    let subscriptions = |gateway: &Gateway| {
+        let session = gateway.sessions.known(&SessionName { user: "anna".into(), id: "a".into() })?;
+        Some(session.state.lock().record().subscriptions)
+    };
+    let expected = subscriptions(&here);
+    assert_eq!(expected.as_ref().map(Vec::len), Some(2));
+    until(|| subscriptions(&there) == expected && there.copied("a") == Some(0)).await;
+    for topic in ["room.0", "room.1", "room.2"] {
+        here.publish(topic, topic, Quality::AtLeastOnce).await;
+    }
+    until(|| there.copied("a") == Some(2)).await;
+
+    // The connection does not end first, which would tell of the whole session.
+    std::mem::forget(anna);
+    here.sessions.close().await;
+    let next_dir = tempfile::tempdir().unwrap();
+    std::fs::copy(dir.path().join("gateway.redb"), next_dir.path().join("gateway.redb")).unwrap();
+    assert_eq!(subscriptions(&Gateway::at(next_dir.path()).await), expected);
+}
+
+#[tokio::test]
+async fn a_session_that_is_over_leaves_no_subscription_on_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let gateway = Gateway::at(dir.path()).await;
+    for id in ["a", "b"] {
+        let (anna, _) = gateway.attach(id, lasting()).await;
+        anna.subscribe(wanted(id, Quality::AtLeastOnce)).await.unwrap();
+    }
+    assert_eq!(gateway.sessions.end("anna", Some("a")), 1);
+    gateway.stop().await;
+    let (_store, loaded) = Store::open(dir.path()).unwrap();
+    let wanted = loaded.iter().flat_map(|loaded| loaded.record.subscriptions());
+    assert_eq!(wanted.map(|wanted| wanted.pattern.to_string()).collect::<Vec<_>>(), ["b"]);
+}

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::sessions::Sessions;
-use super::state::{Place, Session, Subscribed, unix_millis};
+use super::state::{Session, unix_millis};
+use super::subscriptions::Subscribed;
 use super::{Promise, SessionId, SessionName, Wanted};
 use crate::session::copies::Of;
 use crate::store::{LoadedSession, SavedWill};
@@ -61,7 +62,6 @@ impl Sessions {
         state.queue.restore_done(done);
         state.exchanges.restore(seen, &record.exchanges);
         state.promise = Promise::Written;
-        state.keeper = self.keeper(id);
         (state.copy.stamp, state.copy.was_copy) = (record.stamp, record.is_copy);
         state.copy.is_doubtful = true;
         let left_over = state.queue.to_confirm().map(|(delivery, _)| delivery.message.key()).collect();
@@ -70,10 +70,9 @@ impl Sessions {
         state.since = Instant::now().checked_sub(away).unwrap_or_else(Instant::now);
         state.will = record.will.as_ref().and_then(SavedWill::read);
         for wanted in record.subscriptions() {
-            let place = (wanted.pattern.clone(), wanted.group.clone());
-            state.has_no_local |= wanted.no_local;
-            state.subscriptions.insert(place, Subscribed { wanted: Arc::new(wanted), interest: None });
+            state.subscribe(Subscribed { wanted: Arc::new(wanted), interest: None });
         }
+        state.keeper = self.keeper(id);
         if let Some(will) = &mut state.will {
             // Another gateway may have published it: it says so first.
             will.delay = will.delay.max(away + ELSEWHERE);
@@ -192,9 +191,8 @@ impl Sessions {
                 }
             }
         };
-        let place: Place = (wanted.pattern.clone(), wanted.group.clone());
         let mut state = session.state.lock();
-        match state.subscriptions.get_mut(&place) {
+        match state.subscriptions.get_mut(&wanted.place()) {
             Some(subscribed) if Arc::ptr_eq(&subscribed.wanted, &wanted) => {
                 subscribed.interest = Some(interest);
             }

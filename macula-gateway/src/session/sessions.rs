@@ -15,13 +15,14 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use super::attached::Attached;
 use super::queue::Limits;
 use super::start::StartId;
-use super::state::{Attachment, Session, State, Subscribed, unix_millis};
-use super::{AttachError, Delivery, Promise, Resumed, SessionId, SessionName, SessionOptions, Wanted, Will};
+use super::state::{Attachment, Session, State, unix_millis};
+use super::subscriptions::{Place, Subscribed};
+use super::{AttachError, Promise, Resumed, SessionId, SessionName, SessionOptions, Wanted, Will};
 use crate::client::Client;
 use crate::publish;
 use crate::router::{Found, Router, pass_on};
 use crate::session::copies::{Copies, Note, Of};
-use crate::store::{Keeper, SavedDelivery, Store};
+use crate::store::{Keeper, Store};
 use crate::users::Rights;
 
 /// So many sessions there may be for each client that may be connected: others are away.
@@ -265,18 +266,11 @@ impl Sessions {
         }
         state.queue.remember();
         if state.keeper.is_none() {
-            state.keeper = self.keeper(session.id);
-            match &state.keeper {
-                Some(keeper) => {
-                    let saved = |(delivery, is_received): (&Delivery, bool)| {
-                        keeper.moved(SavedDelivery { delivery: delivery.clone(), is_received });
-                    };
-                    state.queue.to_confirm().for_each(saved);
-                }
-                None if !self.0.has_warned.swap(true, Relaxed) => tracing::warn!(
+            state.keep_with(self.keeper(session.id));
+            if state.keeper.is_none() && !self.0.has_warned.swap(true, Relaxed) {
+                tracing::warn!(
                     "clients want sessions that outlive this node, and it has no data directory: they will be lost when it stops"
-                ),
-                None => {}
+                );
             }
         }
         state.changed();
@@ -417,11 +411,10 @@ impl Sessions {
         for session in self.all() {
             let mut state = session.state.lock();
             let rights = state.rights.clone();
-            let is_forbidden =
-                |wanted: &Wanted| rights.check(Right::Subscribe, wanted.pattern.as_str()).is_err();
-            let forbidden =
-                state.subscriptions.extract_if(.., |_, subscribed| is_forbidden(&subscribed.wanted));
-            let forbidden: Vec<Subscribed> = forbidden.map(|(_, subscribed)| subscribed).collect();
+            let is_forbidden = |place: &&Place| rights.check(Right::Subscribe, place.0.as_str()).is_err();
+            let places: Vec<Place> = state.subscriptions.keys().filter(is_forbidden).cloned().collect();
+            let forbidden: Vec<Subscribed> =
+                places.iter().filter_map(|place| state.unsubscribe(place)).collect();
             // Other gateways may have copies that they must not have, and the other way round.
             state.changed();
             drop(state);

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use macula::{Message, Name, Pattern};
+use macula::{Message, Name};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -16,10 +16,11 @@ use super::copy::CopyState;
 use super::exchanges::{Exchange, Exchanges};
 use super::queue::{Limits, Pushed, Queue};
 use super::start::{Held, StartId, Starts};
+use super::subscriptions::{Place, Subscribed};
 use super::{Delivery, Incoming, Promise, Quality, SessionId, SessionInfo, SessionName, Wanted, Will};
-use crate::router::{Found, Interest, Taker};
+use crate::router::{Found, Taker};
 use crate::session::copies::{Copies, Note, Of};
-use crate::store::{Keeper, SavedSession, SavedWill};
+use crate::store::{Keeper, SavedDelivery, SavedSession, SavedSubscription, SavedWill};
 use crate::users::Rights;
 
 /// Most messages of a session that its own subscriptions are not to get, and that are on their way to them.
@@ -31,13 +32,10 @@ pub(crate) struct Session {
     pub(super) state: Mutex<State>,
 }
 
-/// Pattern and group of a subscription.
-pub(super) type Place = (Pattern, Option<Arc<str>>);
-
 pub(super) struct State {
     me: Weak<Session>,
-    name: SessionName,
-    copies: Copies,
+    pub(super) name: SessionName,
+    pub(super) copies: Copies,
     pub(super) copy: CopyState,
     pub(super) rights: Arc<Rights>,
     pub(super) queue: Queue,
@@ -65,12 +63,6 @@ pub(super) struct State {
     pub(super) dropped: u64,
     /// Of these, those of which the client was not told.
     pub(super) lost: u64,
-}
-
-pub(super) struct Subscribed {
-    pub(super) wanted: Arc<Wanted>,
-    /// Has the mesh send what matches; `None` until it does.
-    pub(super) interest: Option<Interest>,
 }
 
 /// What tells a connection of news.
@@ -142,10 +134,15 @@ impl Session {
         state.wake();
     }
 
-    /// As the disk has it; `None`: it need not.
+    /// All that it subscribes to.
+    pub(crate) fn subscriptions(&self) -> Vec<SavedSubscription> {
+        self.state.lock().record().subscriptions
+    }
+
+    /// Its record on the disk; `None`: it need not.
     pub(crate) fn record(&self) -> Option<SavedSession> {
         let state = self.state.lock();
-        state.keeper.as_ref().map(|_| state.record())
+        state.keeper.as_ref().map(|_| state.head())
     }
 
     /// Another gateway knows the number of a delivery that must not be given before.
@@ -234,6 +231,12 @@ impl Session {
 impl State {
     /// All but its messages.
     pub(super) fn record(&self) -> SavedSession {
+        let subscriptions = self.subscriptions.values().map(|known| (&*known.wanted).into()).collect();
+        SavedSession { subscriptions, ..self.head() }
+    }
+
+    /// All but its messages and subscriptions.
+    pub(super) fn head(&self) -> SavedSession {
         let away_since =
             self.attachment.is_none().then(|| unix_millis().saturating_sub(millis(self.since.elapsed())));
         SavedSession {
@@ -245,7 +248,7 @@ impl State {
             is_first: false,
             has_messages: self.queue.len() > 0,
             away_since,
-            subscriptions: self.subscriptions.values().map(|known| (&*known.wanted).into()).collect(),
+            subscriptions: Vec::new(),
             will: self.will.as_ref().map(SavedWill::of),
             exchanges: self.exchanges.ends().clone(),
         }
@@ -311,7 +314,17 @@ impl State {
         }
     }
 
-    /// Has the disk and other gateways know of changes of subscriptions or options.
+    /// From now on the disk has the session, if there is a disk.
+    pub(super) fn keep_with(&mut self, keeper: Option<Keeper>) {
+        self.keeper = keeper;
+        let Some((keeper, me)) = self.keeper.as_ref().zip(self.me.upgrade()) else { return };
+        keeper.changed(&me);
+        for (delivery, is_received) in self.queue.to_confirm() {
+            keeper.moved(SavedDelivery { delivery: delivery.clone(), is_received });
+        }
+    }
+
+    /// Has the disk and other gateways know of changes of options. The other gateways get all subscriptions, too.
     pub(super) fn changed(&mut self) {
         if let Some((keeper, me)) = self.keeper.as_ref().zip(self.me.upgrade()) {
             keeper.changed(&me);

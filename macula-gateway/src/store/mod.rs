@@ -18,13 +18,13 @@ use std::time::Duration;
 
 use macula::Message;
 
-pub(crate) use record::{SavedSession, SavedWill};
+pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
 pub(crate) use tables::{
     Done, LoadedSession, SavedDelivery, read_message, read_queued, write_message, write_queued,
 };
 use writer::{Queued, Shared};
 
-use crate::session::{Delivery, Session, SessionId};
+use crate::session::{Delivery, Place, Session, SessionId, Wanted};
 
 /// So many messages of each session are remembered that its client was done with.
 pub(crate) const DONE_MAX: u64 = 1_024;
@@ -86,10 +86,25 @@ impl Drop for Store {
 }
 
 impl Keeper {
-    /// Subscriptions or options of the session have changed.
+    /// Options of the session have changed.
     pub(crate) fn changed(&self, session: &Arc<Session>) {
         let session = Some(Arc::downgrade(session));
         self.shared.change(|pending| pending.sessions.insert(self.session, session));
+    }
+
+    /// A subscription has begun or changed.
+    pub(crate) fn subscribed(&self, wanted: &Arc<Wanted>) {
+        self.subscription(wanted.place(), Some(wanted.clone()));
+    }
+
+    /// A subscription has ended.
+    pub(crate) fn unsubscribed(&self, place: &Place) {
+        self.subscription(place.clone(), None);
+    }
+
+    fn subscription(&self, place: Place, wanted: Option<Arc<Wanted>>) {
+        self.shared
+            .change(|pending| pending.subscriptions.entry(self.session).or_default().insert(place, wanted));
     }
 
     /// A message waits for the client. Its publisher hears that it was taken as soon as the disk has it. `then`: so does the session.

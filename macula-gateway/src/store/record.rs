@@ -30,6 +30,7 @@ pub(crate) struct SavedSession {
     /// When its connection went, in milliseconds since 1970; `None`: it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away_since: Option<u64>,
+    /// The disk has them in a table of their own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) subscriptions: Vec<SavedSubscription>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -105,7 +106,13 @@ impl From<&Wanted> for SavedSubscription {
 }
 
 impl SavedSubscription {
-    fn read(&self) -> Option<Wanted> {
+    /// Its pattern and its group.
+    pub(super) fn place(&self) -> (&str, Option<&str>) {
+        (&self.pattern, self.group.as_deref())
+    }
+
+    /// `None`: it cannot be read.
+    pub(crate) fn read(&self) -> Option<Wanted> {
         Some(Wanted {
             pattern: self.pattern.parse::<Pattern>().ok()?,
             group: self.group.as_deref().map(Into::into),

@@ -1,15 +1,17 @@
-//! The tables of `gateway.redb`, format 1.
+//! The tables of `gateway.redb`, format 2.
 //!
 //! ```text
-//!   format     ──▶ 1
-//!   sessions   session           ──▶ JSON: see `record.rs`
-//!   queues     session, number   ──▶ flags, quality, message, identifiers
-//!   messages   message           ──▶ topic, content type, origin, headers, payload: once for all sessions
-//!   seen       session, packet   ──▶ nothing
-//!   done       session, place    ──▶ count, key of a message: a ring
+//!   format                                  ──▶ 2
+//!   sessions        session                 ──▶ JSON: see `record.rs`
+//!   subscriptions   session, pattern, group ──▶ JSON, likewise
+//!   queues          session, number         ──▶ flags, quality, message, identifiers
+//!   messages        message                 ──▶ topic, content type, origin, headers, payload: once for all sessions
+//!   seen            session, packet         ──▶ nothing
+//!   done            session, place          ──▶ count, key of a message: a ring
 //! ```
 //!
-//! Numbers are little-endian. A message stays until no queue has it.
+//! Numbers are little-endian. A message stays until no queue has it. Format 1 has the subscriptions in the record of their session:
+//! they move when it is opened.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -20,21 +22,29 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use macula::{Name, NodeId, Payload};
-use redb::{Builder, Database, Error, ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use redb::{
+    Builder, Database, Error, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition,
+    WriteTransaction,
+};
 
-use super::record::SavedSession;
+use super::record::{SavedSession, SavedSubscription};
 use crate::router::{Origin, Routed};
 use crate::session::{Delivery, Quality};
 
 pub(super) const SESSIONS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sessions");
+pub(super) const SUBSCRIPTIONS: TableDefinition<'static, SubscriptionKey, &[u8]> =
+    TableDefinition::new("subscriptions");
 pub(super) const QUEUES: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("queues");
 pub(super) const MESSAGES: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("messages");
 pub(super) const SEEN: TableDefinition<'static, (u64, u16), ()> = TableDefinition::new("seen");
 pub(super) const DONE: TableDefinition<'static, (u64, u16), (u64, u64)> = TableDefinition::new("done");
 const FORMAT: TableDefinition<'static, (), u64> = TableDefinition::new("format");
 
-/// What this version writes, and reads.
-const FORMAT_NUMBER: u64 = 1;
+/// Session, pattern and group.
+type SubscriptionKey = (u64, &'static str, Option<&'static str>);
+
+/// What this version writes, and the latest that it reads.
+const FORMAT_NUMBER: u64 = 2;
 
 /// All sessions are in memory as well.
 const CACHE_BYTES: usize = 4 << 20;
@@ -110,6 +120,7 @@ pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, Counts)
         let database = builder.create(path).map_err(Error::from)?;
         prepare(&database)?;
         let (sessions, counts) = read(&database)?;
+        sweep(&database, &sessions)?;
         Ok((database, sessions, counts))
     };
     sound(try_open).or_else(|cause| {
@@ -144,19 +155,59 @@ fn format(database: &Database) -> Result<u64, Error> {
     let transaction = database.begin_write()?;
     let found = {
         let mut format = transaction.open_table(FORMAT)?;
-        let found = format.get(())?.map(|found| found.value());
-        if found.is_none() {
+        let found = format.get(())?.map_or(0, |found| found.value());
+        if found < FORMAT_NUMBER {
             format.insert((), FORMAT_NUMBER)?;
+            move_subscriptions(&transaction)?;
         }
-        transaction.open_table(SESSIONS)?;
         transaction.open_table(QUEUES)?;
         transaction.open_table(MESSAGES)?;
         transaction.open_table(SEEN)?;
         transaction.open_table(DONE)?;
-        found.unwrap_or(FORMAT_NUMBER)
+        found
     };
     transaction.commit()?;
     Ok(found)
+}
+
+/// From the records of their sessions into their own table.
+fn move_subscriptions(transaction: &WriteTransaction) -> Result<(), Error> {
+    let (mut sessions, mut table) =
+        (transaction.open_table(SESSIONS)?, transaction.open_table(SUBSCRIPTIONS)?);
+    let mut records: Vec<(u64, SavedSession)> = Vec::new();
+    for entry in sessions.iter()? {
+        let (session, record) = entry?;
+        records.extend(serde_json::from_slice(record.value()).ok().map(|record| (session.value(), record)));
+    }
+    for (session, mut record) in records {
+        for subscription in std::mem::take(&mut record.subscriptions) {
+            put_subscription(&mut table, session, &subscription)?;
+        }
+        sessions.insert(session, serde_json::to_vec(&record).expect("it has text keys alone").as_slice())?;
+    }
+    Ok(())
+}
+
+pub(super) fn put_subscription(
+    table: &mut Table<'_, SubscriptionKey, &'static [u8]>,
+    session: u64,
+    subscription: &SavedSubscription,
+) -> Result<(), Error> {
+    let (pattern, group) = subscription.place();
+    let json = serde_json::to_vec(subscription).expect("it has text keys alone");
+    table.insert((session, pattern, group), json.as_slice())?;
+    Ok(())
+}
+
+/// Deletes what belongs to none of these sessions: a new one may get the number of one whose record is missing.
+fn sweep(database: &Database, sessions: &[LoadedSession]) -> Result<(), Error> {
+    let is_there = |session| sessions.binary_search_by_key(&session, |loaded| loaded.session).is_ok();
+    let transaction = database.begin_write()?;
+    transaction.open_table(SUBSCRIPTIONS)?.retain(|(session, ..), _| is_there(session))?;
+    transaction.open_table(QUEUES)?.retain(|(session, _), _| is_there(session))?;
+    transaction.open_table(SEEN)?.retain(|(session, _), ()| is_there(session))?;
+    transaction.open_table(DONE)?.retain(|(session, _), _| is_there(session))?;
+    Ok(transaction.commit()?)
 }
 
 fn read(database: &Database) -> Result<(Vec<LoadedSession>, Counts), Error> {
@@ -181,6 +232,12 @@ fn read(database: &Database) -> Result<(Vec<LoadedSession>, Counts), Error> {
             Err(error) => tracing::error!(session, %error, "a client's session cannot be read: dropped it"),
         }
     }
+    for entry in transaction.open_table(SUBSCRIPTIONS)?.iter()? {
+        let (place, subscription) = entry?;
+        if let Some(loaded) = sessions.get_mut(&place.value().0) {
+            loaded.record.subscriptions.extend(serde_json::from_slice(subscription.value()).ok());
+        }
+    }
     let mut counts = Counts::new();
     for entry in transaction.open_table(QUEUES)?.iter()? {
         let (place, value) = entry?;
@@ -190,8 +247,8 @@ fn read(database: &Database) -> Result<(Vec<LoadedSession>, Counts), Error> {
         else {
             continue;
         };
-        *counts.entry(message).or_default() += 1;
         if let Some(loaded) = sessions.get_mut(&session) {
+            *counts.entry(message).or_default() += 1;
             saved.delivery.repeated = true;
             loaded.queue.push(saved);
         }
@@ -302,6 +359,52 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    fn patterns(path: &Path) -> Vec<Vec<String>> {
+        let of = |loaded: LoadedSession| {
+            loaded
+                .record
+                .subscriptions()
+                .map(|wanted| format!("{} {:?}", wanted.pattern, wanted.group))
+                .collect()
+        };
+        open(path).unwrap().1.into_iter().map(of).collect()
+    }
+
+    fn put_session(path: &Path, format: u64, record: &str) {
+        let database = Database::create(path).unwrap();
+        let transaction = database.begin_write().unwrap();
+        transaction.open_table(FORMAT).unwrap().insert((), format).unwrap();
+        transaction.open_table(SESSIONS).unwrap().insert(1, record.as_bytes()).unwrap();
+        transaction.commit().unwrap();
+    }
+
+    const OF_FORMAT_1: &str = r#"{"user":"anna","id":"a","expires_after_secs":9,"subscriptions":[
+        {"pattern":"home.#","quality":1},{"pattern":"home.#","group":"g","quality":2}]}"#;
+
+    #[test]
+    fn subscriptions_of_format_1_are_kept_and_a_later_format_is_refused() {
+        let place = tempfile::tempdir().unwrap();
+        let path = place.path().join("gateway.redb");
+        put_session(&path, 1, OF_FORMAT_1);
+        for _ in 0..2 {
+            assert_eq!(patterns(&path), [["home.# None", "home.# Some(\"g\")"]]);
+        }
+        put_session(&path, FORMAT_NUMBER + 1, "");
+        assert!(matches!(open(&path), Err(OpenError::Newer(3))));
+    }
+
+    #[test]
+    fn a_new_session_inherits_nothing_of_one_that_could_not_be_read() {
+        let place = tempfile::tempdir().unwrap();
+        let path = place.path().join("gateway.redb");
+        put_session(&path, 1, OF_FORMAT_1);
+        assert_eq!(patterns(&path).len(), 1);
+        put_session(&path, FORMAT_NUMBER, "garbage");
+        assert_eq!(patterns(&path).len(), 0);
+        put_session(&path, FORMAT_NUMBER, r#"{"user":"ben","id":"b","expires_after_secs":9}"#);
+        assert_eq!(patterns(&path), [[""; 0]]);
+    }
 
     proptest! {
         #[test]

@@ -13,10 +13,10 @@ use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
 use tokio::sync::watch;
 
 use super::tables::{
-    Counts, DONE, Done, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, SEEN, SESSIONS, message_of,
-    open as open_tables, sound, write_message, write_queued,
+    Counts, DONE, Done, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, SEEN, SESSIONS, SUBSCRIPTIONS,
+    message_of, open as open_tables, put_subscription, sound, write_message, write_queued,
 };
-use crate::session::{Delivery, Session, SessionId};
+use crate::session::{self, Delivery, Session, SessionId, Wanted};
 
 /// So long more is gathered. What clients confirm meanwhile need not be written.
 const GATHERED: Duration = Duration::from_millis(2);
@@ -45,6 +45,8 @@ pub(super) struct Pending {
     number: u64,
     /// `None`: it is over.
     pub(super) sessions: BTreeMap<SessionId, Option<Weak<Session>>>,
+    /// `None`: it has ended.
+    pub(super) subscriptions: BTreeMap<SessionId, BTreeMap<session::Place, Option<Arc<Wanted>>>>,
     /// `None`: the client is done with it.
     pub(super) queues: BTreeMap<Place, Option<Queued>>,
     received: BTreeSet<Place>,
@@ -197,9 +199,10 @@ impl Queued {
 
 impl Pending {
     fn is_empty(&self) -> bool {
-        let Self { sessions, queues, received, seen, done, promised, .. } = self;
-        let has_same_queues = sessions.is_empty() && queues.is_empty() && received.is_empty();
-        has_same_queues && seen.is_empty() && done.is_empty() && promised.is_empty()
+        let Self { sessions, subscriptions, queues, received, seen, done, promised, .. } = self;
+        let has_same_sessions = sessions.is_empty() && subscriptions.is_empty();
+        let has_same_queues = queues.is_empty() && received.is_empty();
+        has_same_sessions && has_same_queues && seen.is_empty() && done.is_empty() && promised.is_empty()
     }
 
     /// Takes out the sessions that wait until the disk has a delivery of theirs, each with its number.
@@ -233,6 +236,7 @@ impl Pending {
     /// A session is over. Returns what need not be written.
     pub(super) fn end(&mut self, session: SessionId) -> Vec<Queued> {
         self.sessions.insert(session, None);
+        self.subscriptions.remove(&session);
         self.received.retain(|(of, _)| *of != session);
         self.seen.retain(|(of, _), _| *of != session);
         self.done.retain(|(of, _), _| *of != session);
@@ -244,6 +248,10 @@ impl Pending {
     fn go_behind(&mut self, earlier: Self) -> Vec<Queued> {
         for (session, saved) in earlier.sessions {
             self.sessions.entry(session).or_insert(saved);
+        }
+        for (session, mut subscriptions) in earlier.subscriptions {
+            subscriptions.extend(self.subscriptions.remove(&session).unwrap_or_default());
+            self.subscriptions.insert(session, subscriptions);
         }
         for (place, queued) in earlier.queues {
             self.queues.entry(place).or_insert(queued);
@@ -292,6 +300,7 @@ impl Writer {
             }
         };
         let transaction = database.begin_write().map_err(Error::from)?;
+        Self::write_subscriptions(&transaction, batch)?;
         self.write_sessions(&transaction, batch)?;
         self.write_queues(&transaction, batch)?;
         transaction.commit().map_err(Error::from)?;
@@ -301,6 +310,7 @@ impl Writer {
 
     fn write_sessions(&mut self, transaction: &WriteTransaction, batch: &Pending) -> Result<(), Error> {
         let mut sessions = transaction.open_table(SESSIONS)?;
+        let mut subscriptions = transaction.open_table(SUBSCRIPTIONS)?;
         let mut seen = transaction.open_table(SEEN)?;
         let mut done = transaction.open_table(DONE)?;
         let mut queues = transaction.open_table(QUEUES)?;
@@ -308,13 +318,19 @@ impl Writer {
         for (SessionId(id), session) in &batch.sessions {
             match session {
                 Some(session) => {
-                    let record = session.upgrade().and_then(|session| session.record());
-                    if let Some(record) = record.and_then(|record| serde_json::to_vec(&record).ok()) {
-                        sessions.insert(id, record.as_slice())?;
+                    let Some(session) = session.upgrade() else { continue };
+                    let Some(record) = session.record() else { continue };
+                    let record = serde_json::to_vec(&record).expect("it has text keys alone");
+                    // It is new, or the file is: the one before was damaged.
+                    if sessions.insert(id, record.as_slice())?.is_none() {
+                        for subscription in session.subscriptions() {
+                            put_subscription(&mut subscriptions, *id, &subscription)?;
+                        }
                     }
                 }
                 None => {
                     sessions.remove(id)?;
+                    subscriptions.retain_in((*id, "", None)..(id + 1, "", None), |_, _| false)?;
                     seen.retain_in((*id, 0)..=(*id, u16::MAX), |_, ()| false)?;
                     done.retain_in((*id, 0)..=(*id, u16::MAX), |_, _| false)?;
                     let numbers = queues.range((*id, 0)..=(*id, u64::MAX))?;
@@ -333,6 +349,19 @@ impl Writer {
         }
         for ((SessionId(session), place), Done { count, message }) in &batch.done {
             done.insert((*session, *place), (*count, *message))?;
+        }
+        Ok(())
+    }
+
+    fn write_subscriptions(transaction: &WriteTransaction, batch: &Pending) -> Result<(), Error> {
+        let mut table = transaction.open_table(SUBSCRIPTIONS)?;
+        for (SessionId(id), subscriptions) in &batch.subscriptions {
+            for ((pattern, group), wanted) in subscriptions {
+                match wanted {
+                    Some(wanted) => put_subscription(&mut table, *id, &(&**wanted).into())?,
+                    None => _ = table.remove((*id, pattern.as_str(), group.as_deref()))?,
+                }
+            }
         }
         Ok(())
     }
@@ -429,7 +458,7 @@ mod tests {
         shared.change(|pending| pending.seen.insert((SessionId(1), 7), true));
         tokio::time::timeout(Duration::from_secs(20), shared.written()).await.expect("the thread lives");
         shared.close().await;
-        let (database, ..) = open_tables(&path).unwrap();
+        let database = Database::open(&path).unwrap();
         let seen = database.begin_read().unwrap().open_table(SEEN).unwrap();
         assert_eq!(seen.len().unwrap(), 1);
     }
@@ -452,7 +481,7 @@ mod tests {
         }
         shared.change(|pending| pending.seen.insert((SessionId(1), 8), true));
         shared.close().await;
-        let (database, ..) = open_tables(&path).unwrap();
+        let database = Database::open(&path).unwrap();
         let seen = database.begin_read().unwrap().open_table(SEEN).unwrap();
         assert_eq!(seen.len().unwrap(), 2);
     }

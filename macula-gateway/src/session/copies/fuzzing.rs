@@ -17,6 +17,8 @@ impl Decoders {
             for note in notes {
                 if let Note::Session(record) = note {
                     restore(&record);
+                } else if let Note::Subscription { subscription, .. } = note {
+                    let _ = subscription.read();
                 }
             }
         }

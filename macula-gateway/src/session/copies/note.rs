@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::session::{Exchange, SessionName};
-use crate::store::SavedSession;
+use crate::store::{SavedSession, SavedSubscription};
 
 /// A session's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,8 @@ pub(crate) struct Of {
 pub(crate) enum Note {
     /// The session as it is, without its messages.
     Session(SavedSession),
+    /// One of its subscriptions has begun, changed or ended.
+    Subscription { of: Of, subscription: SavedSubscription, has_ended: bool },
     /// It is over. Newer ones of this name are not.
     Ended { of: Of, stamp: u64 },
     /// A message that is to be taken once has this number.

@@ -9,9 +9,8 @@ use macula::authorization::{Principal, Right};
 use macula::{Node, NodeId, SESSIONS_PROCEDURE};
 
 use super::note::{Note, Of};
-use super::snapshot::Snapshot;
-use crate::session::{SessionName, Sessions};
-use crate::store::{SavedSession, SavedWill};
+use crate::session::{Session, SessionName, Sessions, Wanted};
+use crate::store::{SavedSession, SavedSubscription, SavedWill};
 
 /// Another gateway.
 pub(super) struct Gateway {
@@ -41,12 +40,18 @@ impl Gateway {
                 && will.is_none_or(|will| self.may(Right::Publish, will.message.topic.as_str()))
     }
 
+    fn may_have_subscription(&self, subscription: &SavedSubscription) -> bool {
+        let may_have = |wanted: Wanted| self.may(Right::Subscribe, wanted.pattern.as_str());
+        self.is_trusted() || subscription.read().is_none_or(may_have)
+    }
+
     /// Whether it may have a session with its messages.
-    fn may_have_all(&self, session: &Snapshot) -> bool {
-        let topics: BTreeSet<_> = session.queue.iter().map(|saved| &saved.delivery.message.topic).collect();
-        self.may_have(&session.record)
-            && (self.is_trusted()
-                || topics.into_iter().all(|topic| self.may(Right::Subscribe, topic.as_str())))
+    fn may_have_all(&self, session: &Session) -> bool {
+        let state = session.state.lock();
+        let patterns = state.subscriptions.keys().map(|(pattern, _)| pattern.as_str());
+        let topics: BTreeSet<&str> =
+            state.queue.to_confirm().map(|(delivery, _)| delivery.message.topic.as_str()).collect();
+        self.may_have(&state.head()) && patterns.chain(topics).all(|names| self.may(Right::Subscribe, names))
     }
 
     /// Whether it may say this of a session: it is the session's home, or may have what is known of it here.
@@ -54,7 +59,8 @@ impl Gateway {
         let (name, is_fit) = match note {
             Note::Session(record) => (record.name(), self.may_have(record)),
             Note::Ended { of, .. } => (of.name(), true),
-            // They count only if they come from the home.
+            // These count only if they come from the home.
+            Note::Subscription { subscription, .. } => return self.may_have_subscription(subscription),
             Note::Numbered { .. } | Note::Received { .. } | Note::Done { .. } | Note::Seen { .. } => {
                 return true;
             }
@@ -77,7 +83,7 @@ impl Gateway {
     /// Whether it may have a session with its messages, if there is one.
     pub(super) fn may_take(&self, sessions: &Sessions, name: &SessionName) -> bool {
         let is_allowed =
-            self.is_trusted() || sessions.snapshot(name).is_none_or(|session| self.may_have_all(&session));
+            self.is_trusted() || sessions.known(name).is_none_or(|session| self.may_have_all(&session));
         if !is_allowed {
             let (gateway, user) = (self.id.short(), name.user.escape_debug());
             tracing::info!(%gateway, %user, "the policy does not let another gateway go on with a client's session: its node may not do all that the client does");
@@ -89,7 +95,7 @@ impl Gateway {
 /// Tells what a gateway may hear.
 pub(super) struct Hearing {
     gateway: Gateway,
-    /// Sessions that it must not know.
+    /// Sessions that it must not know, until it may have one whole again.
     withheld: BTreeSet<SessionName>,
 }
 
@@ -100,7 +106,6 @@ impl Hearing {
 
     /// Whether it may hear this. Ask for each note, in order.
     pub(super) fn may_hear(&mut self, note: &Note) -> bool {
-        let is_known = |of: &Of| self.withheld.is_empty() || !self.withheld.contains(&of.name());
         match note {
             Note::Session(record) if self.gateway.may_have(record) => {
                 self.withheld.remove(&record.name());
@@ -110,12 +115,22 @@ impl Hearing {
                 self.withheld.insert(record.name());
                 false
             }
+            Note::Subscription { of, subscription, has_ended } => {
+                if !has_ended && !self.gateway.may_have_subscription(subscription) {
+                    self.withheld.insert(of.name());
+                }
+                self.is_known(of)
+            }
             Note::Ended { of, .. } => !self.withheld.remove(&of.name()),
             Note::Numbered { of, .. }
             | Note::Received { of, .. }
             | Note::Done { of, .. }
-            | Note::Seen { of, .. } => is_known(of),
+            | Note::Seen { of, .. } => self.is_known(of),
         }
+    }
+
+    fn is_known(&self, of: &Of) -> bool {
+        self.withheld.is_empty() || !self.withheld.contains(&of.name())
     }
 }
 
@@ -156,6 +171,14 @@ mod tests {
             assert!(hearing(full).may_hear(&Note::Session(secret)), "the policy trusts it");
         }
         assert!(others.may_hear(&Note::Session(session("home.*", None))) && others.may_hear(&done));
+        let one_more = |pattern| {
+            let mut session = session(pattern, None);
+            let (of, subscription) = (Of::from(&session.name()), session.subscriptions.remove(0));
+            Note::Subscription { of, subscription, has_ended: false }
+        };
+        assert!(others.may_hear(&one_more("home.door")));
+        assert!(!others.may_hear(&one_more("garage.door")));
+        assert!(!others.may_hear(&one_more("home.window")) && !others.may_hear(&done));
         node.shutdown().await;
     }
 }
