@@ -194,5 +194,7 @@ fn granted_buffers(listen: SocketAddr) -> std::io::Result<usize> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, None)?;
     socket.set_recv_buffer_size(BUFFER_BYTES)?;
     socket.set_send_buffer_size(BUFFER_BYTES)?;
-    Ok(socket.recv_buffer_size()?.min(socket.send_buffer_size()?))
+    // Linux says twice what it has granted, as it counts its own bookkeeping.
+    let factor = if cfg!(target_os = "linux") { 2 } else { 1 };
+    Ok(socket.recv_buffer_size()?.min(socket.send_buffer_size()?) / factor)
 }
