@@ -6,9 +6,9 @@
 
 mod report;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, fs};
 
 use crate::command::{cargo, output, target, watch};
 use crate::web;
@@ -16,8 +16,6 @@ use report::Report;
 
 /// The share of lines that tests must run, in percent.
 const GOAL: f64 = 95.0;
-
-const TOOL: &str = "cargo-llvm-cov";
 
 /// Tests kill the nodes that they start, so counters live in a mapped file (`%c`), one for each program (`%m`), and not in memory until exit.
 const PROFILE: &str = "macula-%m%c.profraw";
@@ -33,10 +31,14 @@ pub(crate) struct Options {
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let folder = target(root).join("coverage");
     fs::create_dir_all(&folder).map_err(|cause| format!("{}: {cause}", folder.display()))?;
-    let (program, llvm) = (tool(root, &folder)?, llvm(root)?);
+    let (program, llvm) = (tool(root, &folder, "cargo-llvm-cov")?, llvm(root)?);
+    tool(root, &folder, "cargo-nextest")?;
+    let known = env::var_os("PATH").unwrap_or_default();
+    let path = env::join_paths(env::split_paths(&known).chain([folder.join("bin")]));
+    let path = path.map_err(|cause| format!("PATH: {cause}"))?;
     let measure = |arguments: &[&str]| {
         let mut command = Command::new(&program);
-        command.arg("llvm-cov").args(arguments).current_dir(root).envs(llvm.clone());
+        command.arg("llvm-cov").args(arguments).current_dir(root).envs(llvm.clone()).env("PATH", &path);
         command.env("LLVM_PROFILE_FILE_NAME", PROFILE).env("RUSTFLAGS", RELOCATED_COUNTERS);
         command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "0");
         watch(command, |_| ())
@@ -66,7 +68,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
 /// Runs the tests of the web console and of the client libraries with the program that counts its lines.
 fn browser_and_clients(root: &Path) -> Result<(), String> {
     let built = target(root).join("llvm-cov-target");
-    let this = std::env::current_exe().map_err(|cause| format!("this program cannot be found: {cause}"))?;
+    let this = env::current_exe().map_err(|cause| format!("this program cannot be found: {cause}"))?;
     ["web", "clients"].into_iter().try_for_each(|task| {
         let mut command = Command::new(&this);
         command.args([task, "--binary"]).arg(built.join("debug/macula_ctl"));
@@ -75,11 +77,11 @@ fn browser_and_clients(root: &Path) -> Result<(), String> {
     })
 }
 
-/// Where the tool is. If it is missing, it is installed below `folder`.
-fn tool(root: &Path, folder: &Path) -> Result<PathBuf, String> {
-    let program = web::find(TOOL).unwrap_or_else(|| folder.join("bin").join(TOOL));
+/// Where a tool is. If it is missing, it is installed below `folder`.
+fn tool(root: &Path, folder: &Path, name: &str) -> Result<PathBuf, String> {
+    let program = web::find(name).unwrap_or_else(|| folder.join("bin").join(name));
     if !program.exists() {
-        let mut install = cargo(root, &["install", "--locked", TOOL, "--root"]);
+        let mut install = cargo(root, &["install", "--locked", name, "--root"]);
         install.arg(folder);
         watch(install, |_| ())?;
     }
