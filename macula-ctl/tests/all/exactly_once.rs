@@ -22,6 +22,9 @@ const PUBCOMP: u8 = 0x70;
 /// In a CONNACK: the client is to try again.
 const UNAVAILABLE: u8 = 3;
 
+/// For a port that is opened again after a kill: at 127.0.0.1, another test or a client may take it meanwhile.
+const QUIET: &str = "127.0.0.2:0";
+
 /// A client of MQTT 3.1.1 that goes on with its session at the next gateway when it loses one.
 struct Client<'a> {
     user: &'a User,
@@ -148,8 +151,7 @@ fn wait_until_they_know_each_other(user: &User, gateways: &[String; 2]) {
     for (from, to) in [(0, 1), (1, 0)] {
         user.until("gateways know each other", || {
             let id = format!("probe{}", PROBES.fetch_add(1, Relaxed));
-            hello(&gateways[from], &id).unwrap();
-            hello(&gateways[to], &id).unwrap().1
+            hello(&gateways[from], &id).is_ok() && hello(&gateways[to], &id).is_ok_and(|found| found.1)
         });
     }
 }
@@ -220,7 +222,7 @@ fn a_killed_gateway_leaves_no_message_twice_and_none_out() {
 fn a_gateway_that_is_killed_with_both_clients_goes_on_where_it_was() {
     const COUNT: usize = 400;
     let user = User::new();
-    let mut node = start(&user, "a", &[]);
+    let mut node = start(&user, "a", &[("MACULA_GATEWAY_MQTT", QUIET)]);
     let gateways = [mqtt(&user, "a")];
     let mut subscriber = Client::connect(&user, "s", &gateways);
     subscriber.subscribe("t");
@@ -241,7 +243,7 @@ fn a_gateway_that_is_killed_with_both_clients_goes_on_where_it_was() {
 #[test]
 fn a_restarted_gateway_confirms_nothing_before_its_sessions_subscribe_again() {
     let user = User::new();
-    let node = start(&user, "a", &[]);
+    let node = start(&user, "a", &[("MACULA_GATEWAY_MQTT", QUIET)]);
     let gateways = [mqtt(&user, "a")];
     let mut subscriber = Client::connect(&user, "s", &gateways);
     // They are restored in the order of their names, a few at a time.
@@ -277,8 +279,8 @@ fn a_gateway_that_cannot_join_its_mesh_confirms_nothing_until_it_has() {
 #[test]
 fn a_copy_that_is_back_first_after_a_power_cut_keeps_what_it_confirms() {
     let user = User::new();
-    let a = start(&user, "a", &[]);
-    let b = start(&user, "b", &[("MACULA_SEEDS", &a.addr())]);
+    let a = start(&user, "a", &[("MACULA_GATEWAY_MQTT", QUIET)]);
+    let b = start(&user, "b", &[("MACULA_GATEWAY_MQTT", QUIET), ("MACULA_SEEDS", &a.addr())]);
     let gateways = [mqtt(&user, "a"), mqtt(&user, "b")];
     wait_until_they_know_each_other(&user, &gateways);
     Client::connect(&user, "s", &gateways[1..]).subscribe("t");

@@ -44,6 +44,7 @@ fn a_node_passes_once_its_operator_has_followed_the_advice() {
     let data = |name: &str| disk.path().join(name).display().to_string();
     let first = user.start("node", &["--data-dir", &data("node")]);
     run(&user, &["log", "append", "orders", "a chair"]);
+    user.until("the group is listed", || Report::of(&user, "node").has("voters", "failure", ""));
     let report = Report::of(&user, "node");
     assert_eq!(report.0, 1);
     report.says("access", "failure", "macula_ctl mesh create");
