@@ -13,9 +13,9 @@ use crate::output;
 /// How long a command waits without a word.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// Whether a request is answered once its group has done something.
+/// Whether a request is answered once its group has done something. A node recovers or abandons a group by itself.
 pub(crate) fn is_on_group(path: &str) -> bool {
-    ["/v1/elections", "/v1/locks", "/v1/logs", "/v1/groups/"].iter().any(|part| path.starts_with(part))
+    ["/v1/elections", "/v1/locks", "/v1/logs", "/v1/groups/manage"].iter().any(|part| path.starts_with(part))
 }
 
 /// Awaits an event that a group may hold up. After a while, this says so if that is the case, and `otherwise` if not.

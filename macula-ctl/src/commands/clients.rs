@@ -65,7 +65,11 @@ fn in_file(file: &UsersFile, command: &UserCommand) -> Result<(), CliError> {
         }
         UserCommand::Remove { name, .. } => {
             let file = file.path().display();
-            Err(CliError::new(Kind::Absent, format!("there is no user `{}` in {file}", name.escape_debug())))
+            Err(CliError::Here {
+                kind: Kind::Absent,
+                message: format!("there is no user `{}` in {file}", name.escape_debug()),
+                hint: Some(format!("`macula_ctl user list --file {file}` lists its users")),
+            })
         }
         UserCommand::List { .. } => {
             let names = file.names().map_err(failed)?;

@@ -78,7 +78,8 @@ async fn create(global: &Global, name: &str, realms: Vec<String>, place: &Stoppe
             let realms = realms.map_err(|error| {
                 CliError::usage(format!("--realm: {error}"), "a realm looks like be.cortexiq")
             })?;
-            founded(&config, name, macula::mesh::create(&config, name, &realms))
+            let made = macula::mesh::create(&config, name, &realms);
+            founded(&config, &format!("is the first member of `{name}`"), made)
         }
     }
 }
@@ -111,7 +112,7 @@ async fn import(
             names::learn(&client).await;
             output::done(&access, "this node holds the authority's key, and certifies others")
         }
-        Err(config) => founded(&config, "the mesh of that authority", macula::mesh::import(&config, &pem)),
+        Err(config) => founded(&config, "holds the authority's key", macula::mesh::import(&config, &pem)),
     }
 }
 
@@ -147,17 +148,17 @@ async fn running(global: &Global, place: &Stopped) -> Result<Result<Client, Conf
     config.build().map(Err).map_err(|errors| misconfigured(&errors))
 }
 
-/// What `mesh create` and `import` say where no node runs.
+/// What `mesh create` and `import` say where no node runs. `has_become` is what they have made of that node.
 fn founded(
     config: &Config,
-    mesh: &str,
+    has_become: &str,
     made: Result<std::path::PathBuf, StartError>,
 ) -> Result<(), CliError> {
     let directory = made.map_err(|error| CliError::start(error.to_string(), None, error.is_in_use()))?;
     let (node, directory) = (&config.node.name, directory.display().to_string());
     let start = if *node == context::DEFAULT_NAME { String::new() } else { format!(" --name {node}") };
     let text = format!(
-        "node `{node}`, which does not run, is the first member of `{mesh}`: its certificate is in {directory}\n  \
+        "node `{node}`, which does not run, {has_become}: its certificate is in {directory}\n  \
          next: `macula_ctl start{start}`, with the same options as ever, and then `macula_ctl invite`"
     );
     output::done(&json!({ "node": node, "data_dir": directory }), &text)
