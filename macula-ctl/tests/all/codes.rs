@@ -1,0 +1,131 @@
+//! What clients of the API are told about each error of the library, also about those that no test can cause at will.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::mesh::MeshError;
+use macula::{
+    CallError, CoordinationError, DirectoryError, EditError, Error, Forbidden, JoinError, NodeId,
+    PublishError, Realm, Refusal, RegisterError, RetainError, StateError, SubscribeError,
+};
+use macula_console::api::ErrorCode::{
+    Closed, Conflict, Handler, Internal, Invalid, NotFound, Overloaded, Timeout, Unreachable,
+};
+use macula_console::api::{ErrorCode, ErrorInfo};
+
+const WAITED: Duration = Duration::from_secs(3);
+
+fn node() -> NodeId {
+    "a".repeat(52).parse().unwrap()
+}
+
+fn forbidden() -> Forbidden {
+    Forbidden { peer: node(), realm: Realm::default(), action: "do that".into() }
+}
+
+/// The error has this code, keeps its words, and has a hint with these; none if they are empty.
+#[track_caller]
+fn is(error: impl Into<Error>, code: ErrorCode, hint: &str) -> ErrorInfo {
+    let error = error.into();
+    let words = error.to_string();
+    let told = ErrorInfo::from(error);
+    assert!(told.code == code && told.message.starts_with(&words), "{told:?}");
+    let has_hint = told.hint.as_ref().map_or(hint.is_empty(), |told| !hint.is_empty() && told.contains(hint));
+    assert!(has_hint, "{told:?}");
+    told
+}
+
+#[test]
+fn a_refusal_by_the_policy_leads_to_the_command_that_explains_it() {
+    let refusals: [Error; 7] = [
+        PublishError::from(forbidden()).into(),
+        RetainError::Publish(forbidden().into()).into(),
+        SubscribeError::from(forbidden()).into(),
+        RegisterError::from(forbidden()).into(),
+        StateError::from(forbidden()).into(),
+        CoordinationError::Forbidden("no".into()).into(),
+        CallError::Forbidden { provider: node(), text: "no".into() }.into(),
+    ];
+    for refusal in refusals {
+        is(refusal, ErrorCode::Forbidden, "authz explain");
+    }
+}
+
+#[test]
+fn the_callers_mistakes_are_invalid() {
+    let realm = Realm::default;
+    is(Error::NotInRealm(realm()), Invalid, "lists the node's realms");
+    is(CoordinationError::NotInRealm(realm()), Invalid, "lists the node's realms");
+    is(StateError::NotInRealm(realm()), Invalid, "lists the node's realms");
+    is("A B".parse::<Realm>().unwrap_err(), Invalid, "realms look like");
+    is(PublishError::NotInRealm(realm()), Invalid, "");
+    is(SubscribeError::RetainedInGroup, Invalid, "");
+    is(RetainError::Lifetime, Invalid, "");
+    is(RegisterError::DescriptionTooLong(9_999), Invalid, "");
+    is(DirectoryError::ValueTooLarge { bytes: 2, bytes_max: 1 }, Invalid, "");
+    is(CallError::PayloadTooLarge { bytes: 2, bytes_max: 1 }, Invalid, "");
+    is(CoordinationError::Refused(Refusal::Empty), Invalid, "");
+    is(StateError::Edit(EditError::TooDeep), Invalid, "");
+}
+
+#[test]
+fn what_may_work_later_is_no_fault_of_the_caller() {
+    is(Error::Closed, Closed, "");
+    is(PublishError::Closed, Closed, "");
+    is(SubscribeError::Closed, Closed, "");
+    is(CoordinationError::Stopped("it shuts down".into()), Closed, "");
+    is(SubscribeError::Full(1), Overloaded, "");
+    is(RetainError::Full, Overloaded, "");
+    is(DirectoryError::Refused("it is full".into()), Overloaded, "");
+    is(StateError::Edit(EditError::Full { bytes_max: 1 }), Overloaded, "");
+    is(MeshError::Unsaid("too much waits".into()), Overloaded, "");
+    is(MeshError::Full, Overloaded, "invite withdraw");
+    is(CoordinationError::Refused(Refusal::DiskFull), Overloaded, "whose disk is full");
+    is(CoordinationError::Refused(Refusal::Recovering), Timeout, "raft status");
+    is(CoordinationError::Timeout(WAITED), Timeout, "lock list");
+    is(CoordinationError::Busy, Conflict, "");
+    is(CoordinationError::SessionLost, Conflict, "");
+}
+
+#[test]
+fn other_nodes_that_are_missing_are_told_from_a_disk_that_fails() {
+    let silent = || DirectoryError::Unreachable { asked: 3, waited: WAITED };
+    is(Error::NotJoined { waited: WAITED, cause: None }, Unreachable, "seeds list");
+    is(JoinError::Timeout { addr: "there:4000".into(), waited: WAITED }, Unreachable, "firewalls");
+    is(DirectoryError::NoPeers, Unreachable, "join a mesh first");
+    is(SubscribeError::Directory(silent()), Unreachable, "do not answer");
+    is(RegisterError::Directory(silent()), Unreachable, "do not answer");
+    is(RetainError::Earlier(silent()), Unreachable, "do not answer");
+    is(CoordinationError::Unreachable("no answer".into()), Unreachable, "raft status");
+    is(StateError::TooFewKeepers { possible: 0, wanted: 1 }, Unreachable, "members");
+    is(StateError::Copies { copies: 0, wanted: 1, waited: WAITED }, Unreachable, "once they are there");
+    is(MeshError::NoIssuer, Unreachable, "holds the authority's key");
+    is(CoordinationError::NoLeader { election: "boss".parse().unwrap() }, NotFound, "election list");
+
+    is(DirectoryError::Unsaved("no space".into()), Internal, "disk");
+    is(StateError::Unsaved(Arc::from("no space")), Internal, "disk");
+    is(MeshError::Content { path: "mesh".into(), cause: "it is empty".into() }, Internal, "disk");
+    is(CoordinationError::Protocol("nonsense".into()), Internal, "");
+}
+
+#[test]
+fn a_failed_call_says_whether_its_handler_may_have_run() {
+    let procedure = || "text.upper".parse().unwrap();
+    let nonsense = |maybe_ran| CallError::Protocol { provider: node(), cause: "nonsense".into(), maybe_ran };
+    let directory = CallError::Directory { procedure: procedure(), cause: DirectoryError::NoPeers };
+    for (error, code, hint, may_have_run) in [
+        (
+            CallError::NoProviderReachable { procedure: procedure(), causes: Vec::new() },
+            Unreachable,
+            "",
+            false,
+        ),
+        (directory, Unreachable, "join a mesh", false),
+        (CallError::Cancelled { maybe_ran: true }, Unreachable, "was stopped", true),
+        (CallError::HandlerPanic { text: "oh".into() }, Handler, "", true),
+        (nonsense(true), Unreachable, "--idempotent", true),
+    ] {
+        assert_eq!(is(error, code, hint).may_have_run, Some(may_have_run), "{hint}");
+    }
+    assert!(is(nonsense(false), Unreachable, "--idempotent").message.ends_with("the handler did not run"));
+}

@@ -1,0 +1,160 @@
+//! `cargo macula` begins projects and runs them. A script stands in for cargo: `cargo xtask installed` compiles them.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::support::{User, send_signal};
+use crate::typed::prints;
+
+const EXAMPLES: [&str; 6] = ["arcade", "chat_room", "event_log", "kv_store", "service_mesh", "whiteboard"];
+
+fn checkout() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+#[track_caller]
+fn cargo_macula(user: &User, args: &str, code: i32, words: &[&str]) -> String {
+    prints(user, &format!("CARGO=$HOME/cargo cargo-macula macula {args}"), code, words)
+}
+
+/// A cargo that notes its arguments and prints this.
+fn cargo_prints(user: &User, text: &str) {
+    user.script("cargo", &format!("#!/bin/sh\necho \"$@\" > \"$HOME/asked\"\ncat <<'END'\n{text}\nEND\n"));
+}
+
+/// A cargo that finds the crate `macula` in this checkout.
+fn cargo_finds_macula(user: &User) {
+    let package =
+        |name: &str| json!({ "name": name, "manifest_path": checkout().join(name).join("Cargo.toml") });
+    cargo_prints(user, &json!({ "packages": [package("macula-proto"), package("macula")] }).to_string());
+}
+
+/// A cargo that has built a library and these programs.
+fn cargo_builds(user: &User, programs: &[&Path]) {
+    let built = programs.iter().map(|program| format!("\n{}", json!({ "executable": program })));
+    cargo_prints(user, &format!("{}{}", json!({ "executable": null }), built.collect::<String>()));
+}
+
+fn read(user: &User, file: &str) -> String {
+    fs::read_to_string(user.home().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
+}
+
+#[test]
+fn a_new_project_takes_crates_and_versions_from_the_checkout() {
+    let user = User::new();
+    cargo_macula(&user, "new work/shop", 0, &["created work/shop"]);
+    let manifest = read(&user, "work/shop/Cargo.toml");
+    assert!(manifest.starts_with("[package]\nname = \"shop\"\n") && manifest.ends_with("[workspace]\n"));
+    let paths: Vec<_> =
+        manifest.split("path = \"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();
+    assert!(paths.iter().all(|path| Path::new(path).join("Cargo.toml").is_file()), "{manifest}");
+    for words in
+        ["\nmacula = { path", "\nmacula-console = { path", "features = [\"testing\"]", "[patch.crates-io]"]
+    {
+        assert!(manifest.contains(words), "{words}: {manifest}");
+    }
+    assert_eq!(
+        read(&user, "work/shop/Cargo.lock"),
+        fs::read_to_string(checkout().join("Cargo.lock")).unwrap()
+    );
+    assert_eq!(read(&user, "work/shop/src/main.rs"), include_str!("../../template/src/main.rs"));
+    let readme = read(&user, "work/shop/README.md");
+    assert!(readme.contains("shop") && !readme.contains("{{"), "{readme}");
+
+    fs::write(user.home().join("work/shop/src/main.rs"), "mine").unwrap();
+    cargo_macula(&user, "new work/shop", 1, &["work/shop: File exists"]);
+    assert_eq!(read(&user, "work/shop/src/main.rs"), "mine");
+    cargo_macula(&user, "new Shop", 1, &["`Shop` cannot be a project's name"]);
+}
+
+#[test]
+fn another_checkout_is_named_by_its_whole_path() {
+    let user = User::new();
+    cargo_macula(&user, "new shop --source nowhere", 1, &["nowhere: No such file"]);
+    cargo_macula(&user, "new shop --source .", 1, &["has no macula/Cargo.toml"]);
+    assert!(!user.home().join("shop").exists());
+
+    prints(&user, "mkdir -p 'a\"b/macula' && touch 'a\"b/macula/Cargo.toml'", 0, &[]);
+    cargo_macula(&user, "new shop --source 'a\"b'", 0, &["created shop"]);
+    let home = user.home().canonicalize().unwrap();
+    let (manifest, line) = (read(&user, "shop/Cargo.toml"), format!("\"{}/a\\\"b/macula\"", home.display()));
+    assert!(manifest.contains(&line), "{manifest}");
+    assert!(!home.join("shop/Cargo.lock").exists(), "that checkout has none");
+}
+
+#[test]
+fn each_example_becomes_a_project_that_needs_no_other_file() {
+    let user = User::new();
+    cargo_finds_macula(&user);
+    for example in EXAMPLES {
+        cargo_macula(&user, &format!("new my_{example} --template {example}"), 0, &["created"]);
+        let main = read(&user, &format!("my_{example}/src/main.rs"));
+        assert!(main.contains("fn main(") && !main.contains("#[path"), "{example}");
+        let modules = main.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
+        modules.for_each(|module| assert_ne!(read(&user, &format!("my_{example}/src/{module}.rs")), ""));
+        let readme = read(&user, &format!("my_{example}/README.md"));
+        assert!(readme.contains("cargo run") && !readme.contains("--example") && !readme.contains("](../"));
+        assert!(read(&user, &format!("my_{example}/Cargo.toml")).contains("\nclap = "));
+    }
+    let script = read(&user, "my_arcade/run.sh");
+    assert!(script.contains("/debug/my_arcade") && !script.contains("--example"), "{script}");
+    assert_ne!(fs::metadata(user.home().join("my_arcade/run.sh")).unwrap().permissions().mode() & 0o100, 0);
+}
+
+#[test]
+fn a_project_whose_example_is_not_found_leaves_nothing_behind() {
+    let user = User::new();
+    let fails = |example: &str, words: &str| {
+        cargo_macula(&user, &format!("new shop --template {example}"), 1, &[words]);
+        assert!(!user.home().join("shop").exists(), "{words}");
+    };
+    fails("arcade", "cannot run cargo");
+    cargo_prints(&user, "");
+    fails("arcade", "cargo does not find the crate `macula`");
+    cargo_prints(&user, r#"{"packages": []}"#);
+    fails("arcade", "cargo does not know where the crate `macula` is");
+    cargo_finds_macula(&user);
+    fails("shared", "there is no example `shared`");
+    fails("arkade", &format!("there is no example `arkade`, only {}", EXAMPLES.join(", ")));
+    cargo_macula(&user, "new --help", 0, &[&EXAMPLES.join(", ")]);
+}
+
+#[test]
+fn a_program_in_the_foreground_gets_its_arguments_and_gives_its_exit_code() {
+    let user = User::new();
+    cargo_macula(&user, "console", 1, &["cannot run cargo"]);
+    let program = user.script("shop", "#!/bin/sh\necho \"got $*\"\nexit 7\n");
+    cargo_builds(&user, &[&program]);
+    cargo_macula(&user, "console -- --join there", 7, &["got --join there"]);
+    assert!(!read(&user, "asked").contains("--release"));
+    cargo_macula(&user, "console --release", 7, &["got"]);
+    assert!(read(&user, "asked").starts_with("build ") && read(&user, "asked").contains("--release"));
+
+    cargo_builds(&user, &[]);
+    cargo_macula(&user, "console", 1, &["this project has no program"]);
+    cargo_builds(&user, &[&program, &program]);
+    cargo_macula(&user, "console", 1, &["several programs"]);
+    cargo_builds(&user, &[&user.home().join("gone")]);
+    cargo_macula(&user, "console", 1, &["cannot run it"]);
+    user.script("cargo", "#!/bin/sh\necho 'error: expected `;`' >&2\nexit 101\n");
+    cargo_macula(&user, "console", 1, &["expected `;`", "the program does not compile"]);
+}
+
+#[test]
+fn a_program_in_the_background_outlives_the_command_or_is_said_to_have_ended() {
+    let user = User::new();
+    let program = user.script("shop", "#!/bin/sh\necho 'the port is taken' >&2\nexit 3\n");
+    cargo_builds(&user, &[&program]);
+    cargo_macula(&user, "start", 1, &["it ended with exit status: 3", "the port is taken"]);
+
+    user.script("shop", "#!/bin/sh\necho \"process $$ got $*\"\nexec timeout 120 tail -f /dev/null\n");
+    let said = cargo_macula(&user, "start -- --join there", 0, &["shop.log"]);
+    let pid: u32 =
+        said.split_once("It runs as process ").unwrap().1.split(';').next().unwrap().parse().unwrap();
+    user.until("its output is in the file", || read(&user, "shop.log").ends_with('\n'));
+    send_signal("TERM", pid);
+    assert_eq!(read(&user, "shop.log"), format!("process {pid} got --join there\n"));
+}

@@ -1,0 +1,101 @@
+//! What commands show to people, who ask for no JSON.
+
+use crate::support::{NodeProcess, User};
+use crate::typed::{Dialogue, prints, says, soon_says};
+
+/// `node` and `b`, and how tables call them.
+fn two(user: &User) -> ([NodeProcess; 2], [String; 2]) {
+    let node = user.start("node", &[]);
+    let b = user.start("b", &["--join", &node.addr()]);
+    ["node", "b"].iter().for_each(|name| user.wait_for_members(name, 2));
+    let called = [&node, &b].map(|node| format!("{} {}", &node.id()[..10], node.name));
+    ([node, b], called)
+}
+
+#[test]
+fn connections_subscriptions_and_providers() {
+    let user = User::new();
+    let (nodes, [_, b]) = two(&user);
+    let at = nodes[1].addr();
+    let subscribe = ["--node", "b", "subscribe", "home.temp", "--group", "all", "--filter", "json.t > 10"];
+    let _wanted = user.stream(&subscribe, "Ctrl-C");
+    let offer = ["--node", "b", "serve", "text.same", "--concurrency", "3", "--exec", "cat"];
+    let _offered = user.stream(&offer, "Ctrl-C");
+    soon_says(&user, "peers", 0, &["ID REMOTE DIR RTT", &format!("{b} {at}")]);
+    soon_says(&user, "routing-table", 0, &["SHARED BITS CONTACTS", &format!("1 0 {b} {at} seen")]);
+    says(&user, "--node b subscriptions", 0, &["default home.temp all json.t > 10 0 0 0"]);
+    soon_says(&user, "providers text.same", 0, &[&format!("{b} {at} 3 0 ready")]);
+    soon_says(&user, "--node b providers text.same", 0, &[&format!("{b} {at} 3 0 this node")]);
+    soon_says(
+        &user,
+        "lookup --procedure text.same --trace",
+        0,
+        &["ROUND AT ASKED", &format!("{b} {at}"), "1 record in"],
+    );
+    says(&user, "config list", 0, &["node.name \"node\" program restart"]);
+    says(&user, &format!("--at {at} members"), 0, &[&format!("{b} {at} alive")]);
+}
+
+#[test]
+fn elections_locks_and_the_members_of_their_group() {
+    let user = User::new();
+    let (nodes, [node, b]) = two(&user);
+    let mut candidate = user.stream(&["election", "campaign", "boss", "--value", "hello"], "");
+    while !candidate.line().starts_with("this node leads, token ") {}
+    let mut observer = user.stream(&["--node", "b", "election", "observe", "boss"], "");
+    while observer.line() != format!("{node} leads  hello") {}
+    soon_says(&user, "--node b election list", 0, &[&format!("WAITING boss {node} hello")]);
+    let listed = format!("stock exclusive {node} 1 0");
+    says(&user, "lock run stock -- macula_ctl lock list", 0, &[&listed]);
+    says(&user, "--node b election resign boss", 0, &["this node was not a candidate"]);
+    says(&user, "election resign boss", 0, &["this node resigned"]);
+    assert_eq!((candidate.wait(), observer.line()), (Some(0), "nobody leads".into()));
+
+    says(&user, "raft members --realm other", 2, &["not in realm `other`"]);
+    soon_says(&user, "raft members", 0, &["node leader", &format!("{} b learner", nodes[1].id())]);
+    soon_says(&user, "raft add b", 0, &["it has a vote once it has caught up"]);
+    soon_says(&user, "raft members", 0, &[&format!("{} b voter", nodes[1].id())]);
+    soon_says(&user, "raft abandon", 2, &["has a vote in a healthy group", "raft remove ID"]);
+    soon_says(&user, "raft transfer b", 0, &[&format!("{b} leads")]);
+}
+
+#[test]
+fn a_group_without_a_majority_says_what_its_operator_can_do() {
+    let user = User::new();
+    let ([_node, other], [node, b]) = two(&user);
+    says(&user, "log append orders first", 0, &[]);
+    soon_says(&user, "raft add b", 0, &[]);
+    soon_says(&user, "raft members", 0, &["b voter"]);
+    other.kill();
+    soon_says(&user, "raft status", 0, &["none: no majority", &b, "`macula_ctl raft recover` continues"]);
+    soon_says(&user, "raft abandon", 2, &["may be all that is left"]);
+    prints(&user, "echo no | macula_ctl raft abandon --force", 2, &["Go on? [yes/no]", "nothing was done"]);
+    let said = prints(&user, "echo yes | macula_ctl raft recover", 0, &["[yes/no]", "alone, with all up to"]);
+    assert!(!said.contains("waiting:"), "it waits for no group: {said}");
+    soon_says(&user, "raft status", 0, &["leader, recovering: grants in", &node]);
+    says(&user, "log read orders", 0, &["0 first"]);
+}
+
+#[test]
+fn users_are_kept_in_a_file_without_a_node() {
+    let user = User::new();
+    let add = |password: &str, args: &str| format!("echo {password} | macula_ctl user add {args}");
+    let file = || std::fs::read_to_string(user.home().join("users")).unwrap();
+    prints(&user, &add("first-secret", "ann --file users"), 0, &["user ann is added"]);
+    let before = file();
+    let typed =
+        Dialogue::begin(&user, "user add ann --file users").answer("Password of ann: ", "other-secret\r");
+    typed.answer("The same again: ", "other-secret\r").ends(0, "user ann has another password");
+    assert!(file() != before && !file().contains("secret"), "{}", file());
+    prints(&user, &add("x", "a:b --file users"), 2, &["`a:b` cannot be the name of a user"]);
+    prints(&user, &add("''", "bob --file users"), 2, &["the password is empty"]);
+    assert_eq!(says(&user, "user list --file users", 0, &[]), "USER ann");
+    says(&user, "user list --file .", 1, &["Is a directory"]);
+    says(&user, "user remove ann --file users", 0, &["user ann is removed"]);
+    says(
+        &user,
+        "user remove ann --file users",
+        4,
+        &["no user `ann` in users", "`macula_ctl user list --file users`"],
+    );
+}
