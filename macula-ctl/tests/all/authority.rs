@@ -201,3 +201,39 @@ fn an_authority_whose_key_got_out_is_replaced_at_once() {
     assert!(after["fingerprint"] != before["fingerprint"] && after["former_believed"] != true, "{after:#}");
     let _b = second(&user);
 }
+
+#[test]
+fn whoever_revokes_a_holder_of_the_key_is_told_that_this_is_not_enough() {
+    let user = User::new();
+    let _node = first(&user);
+    let ticket = user.json(&["invite", "--authority"]);
+    let b = user.start("b", &["--join", ticket["ticket"].as_str().unwrap()]);
+    let member = &b.id()[..10];
+    soon_says(&user, "mesh show", 0, &[&format!("key held by this node {member} b")]);
+    says(&user, "cert revoke b", 0, &["is shut out", "could let itself back in", "cert rotate --at-once"]);
+    soon_says(&user, "mesh show", 0, &["this node alone", &format!("revoked {member}")]);
+}
+
+#[test]
+fn keys_and_tickets_that_do_not_fit_a_node() {
+    let user = User::new();
+    let _nodes = ["node", "b", "c"].map(|name| user.start(name, &[]));
+    says(
+        &user,
+        "mesh create home --realm two",
+        2,
+        &["in realm `default`, and its certificate would not name it"],
+    );
+    says(&user, "mesh create home --realm default --realm two", 0, &[]);
+    says(&user, "cert export --key backup", 0, &[]);
+    says(&user, "--node b mesh create works", 0, &[]);
+    says(
+        &user,
+        "--node b mesh import backup",
+        9,
+        &["that is for mesh `home`, and this node is in mesh `works`"],
+    );
+    let join = "--node c join $(macula_ctl invite --realm two)";
+    says(&user, join, 0, &["this node is in mesh `home`", "Restart it to be in two"]);
+    says(&user, "--node later mesh create shop", 0, &["node `later`, which does not run"]);
+}

@@ -1,5 +1,10 @@
 //! What commands show to people, who ask for no JSON.
 
+use std::fs;
+use std::io::Write as _;
+use std::net::TcpStream;
+
+use crate::gateway;
 use crate::support::{NodeProcess, User};
 use crate::typed::{Dialogue, prints, says, soon_says};
 
@@ -80,7 +85,7 @@ fn a_group_without_a_majority_says_what_its_operator_can_do() {
 fn users_are_kept_in_a_file_without_a_node() {
     let user = User::new();
     let add = |password: &str, args: &str| format!("echo {password} | macula_ctl user add {args}");
-    let file = || std::fs::read_to_string(user.home().join("users")).unwrap();
+    let file = || fs::read_to_string(user.home().join("users")).unwrap();
     prints(&user, &add("first-secret", "ann --file users"), 0, &["user ann is added"]);
     let before = file();
     let typed =
@@ -98,4 +103,93 @@ fn users_are_kept_in_a_file_without_a_node() {
         4,
         &["no user `ann` in users", "`macula_ctl user list --file users`"],
     );
+}
+
+#[test]
+fn two_groups_of_one_realm() {
+    let user = User::new();
+    let [node, b] = ["node", "b"].map(|name| user.start(name, &[]));
+    says(&user, "log append orders here", 0, &[]);
+    says(&user, "--node b log append orders there", 0, &[]);
+    let other = user.json(&["--node", "b", "raft", "status"])[0]["group"].as_str().unwrap().to_owned();
+    soon_says(&user, &format!("--node b join {}", node.addr()), 0, &[]);
+    soon_says(&user, "raft status", 0, &[&format!("{other} at {} b: one must be abandoned", &b.id()[..10])]);
+}
+
+#[test]
+fn a_device_that_is_connected_and_then_away() {
+    let user = User::new();
+    let _node = gateway::start(&user, "node", &[]);
+    let mut device = TcpStream::connect(gateway::mqtt(&user, "node")).unwrap();
+    // MQTT 3.1.1: CONNECT of `lamp`, whose session outlives the connection.
+    device.write_all(b"\x10\x10\x00\x04MQTT\x04\x00\x00\x3c\x00\x04lamp").unwrap();
+    soon_says(&user, "clients", 0, &["USER CLIENT BY FROM", "anonymous lamp mqtt 127.0.0.1"]);
+    drop(device);
+    soon_says(&user, "clients", 0, &["anonymous lamp away"]);
+}
+
+#[test]
+fn a_policy_that_is_doubtful_and_then_broken() {
+    let user = User::new();
+    let _node = user.start("node", &[]);
+    let file = user.home().join("policy.toml");
+    says(&user, "authz show", 0, &["there is no policy"]);
+    fs::write(&file, "[everybody]\npublish = [\"home.#\"]\n[role.idle]\n").unwrap();
+    says(&user, "authz check - < policy.toml", 0, &["allows nothing", "stdin is valid, with 2 warnings"]);
+    says(&user, "authz explain lamp publish home.a --policy policy.toml", 2, &["is not the id of a node"]);
+    says(&user, "config set security.policy_file policy.toml", 0, &[]);
+    says(&user, "authz show", 0, &["rules 1", "shows 2 warnings"]);
+    says(&user, "authz explain node publish garden.a -o json", 6, &["\"allowed\": false"]);
+
+    prints(&user, "echo '[' > next && mv next policy.toml", 0, &[]);
+    soon_says(&user, "authz show", 0, &["rules 1", "not in force the file as it is now", "not valid TOML"]);
+    soon_says(&user, "health", 0, &["policy warning the policy changed", "try: correct the file"]);
+    let events = ["TIME LEVEL LAYER EVENT", "info node policy is in force", "warn node the policy changed"];
+    soon_says(&user, "events --level info", 0, &events);
+}
+
+#[test]
+fn top_goes_from_list_to_list_and_outlives_its_node() {
+    let user = User::new();
+    let ([node, b], _) = two(&user);
+    let _wanted = user.stream(&["subscribe", "home.temp"], "Ctrl-C");
+    let _offered = user.stream(&["serve", "text.same", "--exec", "cat"], "Ctrl-C");
+    says(&user, "top --once", 0, &["1 subscription 1 procedure"]);
+    let top = Dialogue::begin(&user, "top").answer("[1 members]", "").answer(&b.addr(), "2");
+    let top = top.answer("REMOTE", "\t").answer("home.temp", "\u{1b}[C").answer("text.same", "5");
+    let top = top.answer("none known", "6").answer("LAYER", "");
+    node.kill();
+    top.answer("lost contact", "q").ends(0, "[6 events]");
+}
+
+#[test]
+fn a_terminal_gets_values_that_fit_its_width() {
+    let user = User::new();
+    let _node = user.start("node", &[]);
+    let long = "x".repeat(200);
+    says(&user, &format!("state set note {long}"), 0, &[]);
+    says(&user, "state list", 0, &[&long]);
+    let narrow = "script --quiet --return --command 'stty cols 40 rows 20; macula_ctl state list' /dev/null";
+    let shown = prints(&user, narrow, 0, &["note lww xxx", "x…"]);
+    assert!(!shown.contains(&long[..40]), "{shown}");
+}
+
+#[test]
+fn the_console_is_opened_in_a_browser_or_its_address_is_printed() {
+    let user = User::new();
+    let _node = user.start("node", &[]);
+    let opened = user.home().join("opened");
+    user.script("browser", "#!/bin/sh\necho \"$1\" > \"$HOME/opened\"\n");
+    let said = prints(&user, "BROWSER=$HOME/browser macula_ctl console", 0, &["is open in your browser"]);
+    assert!(!said.contains("#code="), "{said}");
+    user.until("the browser has the address", || {
+        fs::read_to_string(&opened)
+            .is_ok_and(|url| url.starts_with("http://127.0.0.1:") && url.contains("#code="))
+    });
+    for before in ["BROWSER=$HOME/none", ""] {
+        prints(&user, &format!("{before} macula_ctl console"), 0, &["#code=", "open this address", "ssh -L"]);
+    }
+    says(&user, "token create ann --role viewer --expires 30m", 0, &["shown only now"]);
+    says(&user, "token create bob --role operator", 0, &[]);
+    says(&user, "token list", 0, &["ann viewer", "bob operator", "ago - -"]);
 }

@@ -44,7 +44,7 @@ pub(crate) fn soon_says(user: &User, args: &str, code: i32, words: &[&str]) -> S
     last.1
 }
 
-/// `macula_ctl` in a terminal, at which somebody answers its questions one by one.
+/// `macula_ctl` in a terminal, at which somebody reads, and then types.
 pub(crate) struct Dialogue {
     child: Child,
     screen: Vec<u8>,
@@ -52,7 +52,8 @@ pub(crate) struct Dialogue {
 
 impl Dialogue {
     pub(crate) fn begin(user: &User, args: &str) -> Self {
-        let line = format!("exec script --quiet --return --command 'macula_ctl {args}' /dev/null");
+        let line =
+            format!("exec env TERM=xterm script --quiet --return --command 'macula_ctl {args}' /dev/null");
         Self { child: user.shell(&line).stdin(Stdio::piped()).spawn().unwrap(), screen: Vec::new() }
     }
 
