@@ -32,6 +32,7 @@ certificates:
 # Who may do what, as in docs/POLICY.md. Without a policy, all is allowed. A change needs no restart.
 policy: ""
 
+# Kubernetes lets no upgrade change these: see docs/KUBERNETES.md.
 persistence:
   size: 1Gi
   # By default the cluster's own.
@@ -47,6 +48,17 @@ resources:
 # Pods that may be down at once when machines are emptied.
 disruptionBudget:
   maxUnavailable: 1
+
+# Where the cluster chooses user and group itself, as OpenShift does, set the three ids to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  # Otherwise each start would make the node's keys readable for the group.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
 
 podAnnotations: {}
 nodeSelector: {}

@@ -1,6 +1,8 @@
 """What Kubernetes gets from the chart: rendered by Helm's own engine, checked against Kubernetes' own schema."""
 
+import json
 import os
+import re
 import subprocess
 import tomllib
 from pathlib import Path
@@ -56,6 +58,17 @@ def rendered(values: dict[str, Any], name: str = "edge") -> dict[str, Any]:
     return found
 
 
+def pod_of(manifests: dict[str, Any]) -> Any:
+    return manifests["StatefulSet/edge-macula"]["spec"]["template"]["spec"]
+
+
+def variables(manifests: dict[str, Any]) -> dict[str, str]:
+    """Those that the chart spells out."""
+    listed = pod_of(manifests)["containers"][0]["env"]
+    assert len({variable["name"] for variable in listed}) == len(listed)
+    return {variable["name"]: variable["value"] for variable in listed if "value" in variable}
+
+
 @pytest.mark.parametrize(
     "values", [{}, yaml.safe_load(SPECIFIED), CLOSED, INVITED], ids=["defaults", "specified", "closed", "invited"]
 )
@@ -68,27 +81,67 @@ def test_kubernetes_and_the_program_take_what_is_rendered(values: dict[str, Any]
         "Service/edge-macula-nodes",
         "StatefulSet/edge-macula",
     }
-    files = manifests["ConfigMap/edge-macula"]["data"]
-    settings = tomllib.loads(files["edge-macula-0.toml"])
-    assert settings["bootstrap"]["seeds"] == [
-        "edge-macula-nodes.home.svc",
-        "edge-macula-0.edge-macula-nodes.home.svc:4000",
-    ]
+    assert {manifest["metadata"]["namespace"] for manifest in manifests.values()} == {"home"}
+    settings = variables(manifests)
+    seeds = "edge-macula-nodes.home.svc,edge-macula-0.edge-macula-nodes.home.svc:4000"
+    assert settings["MACULA_BOOTSTRAP_SEEDS"] == seeds
     if "config" in values:
-        assert settings["membership"]["protocol_period"] == 1000
-        assert settings["node"]["address"] == "0.0.0.0:4000"
+        assert settings["MACULA_MEMBERSHIP_PROTOCOL_PERIOD"] == "1000"
+        assert settings["MACULA_NODE_ADDRESS"] == "0.0.0.0:4000"
 
-    # The files that the configuration names are elsewhere here.
-    configuration = files["edge-macula-0.toml"].replace("/etc/macula/", f"{tmp_path}/")
-    configuration = configuration.replace('ca_file = "/certificates/ca.crt"', "")
-    for name, text in {**files, "macula.toml": configuration}.items():
+    # The files that the settings name are elsewhere here.
+    for name, text in manifests["ConfigMap/edge-macula"]["data"].items():
         (tmp_path / name).write_text(text)
-    program = os.environ.get("MACULA_CTL", "macula_ctl")
-    subprocess.run([program, "config", "check", tmp_path / "macula.toml"], check=True)
+    environment = {
+        name: value.replace("/etc/macula/", f"{tmp_path}/")
+        for name, value in settings.items()
+        if not value.startswith(("/certificates/", "$("))
+    }
+    command = [os.environ.get("MACULA_CTL", "macula_ctl"), "config", "check", str(tmp_path / "edge-macula-0.toml")]
+    checked = subprocess.run(command, env=os.environ | environment, capture_output=True, text=True)
+    assert checked.returncode == 0, checked.stderr
+    assert not [name for name in settings if name in checked.stdout + checked.stderr], "a variable is ignored"
+
+
+def test_each_kind_of_setting_is_written_as_the_program_reads_it() -> None:
+    config = {
+        "state": {"memory_max": 268435456, "keep": False},
+        "node": {"tags": ["zone=süd", "rack=a: b"], "realms": None},
+    }
+    settings = variables(rendered({"config": config}))
+    assert settings["MACULA_STATE_MEMORY_MAX"] == "268435456"
+    assert settings["MACULA_STATE_KEEP"] == "false"
+    assert settings["MACULA_NODE_TAGS"] == "zone=süd,rack=a: b"
+    assert "MACULA_NODE_REALMS" not in settings
+
+
+def test_config_has_the_keys_of_the_reference() -> None:
+    reference = (CHART.parents[2] / "docs/CONFIGURATION.md").read_text()
+    documented = set(re.findall(r"^### (\w+\.\w+)$", reference, re.MULTILINE))
+    sections = json.loads((CHART / "values.schema.json").read_text())["properties"]["config"]["properties"]
+    allowed = {f"{name}.{key}" for name, section in sections.items() for key in section["propertyNames"]["enum"]}
+    # The pod gives the one, and a secret the other.
+    assert allowed == documented - {"node.name", "bootstrap.ticket"}, "update chart/values.schema.json"
+
+
+def test_settings_do_not_change_the_files_of_pods_that_are_not_updated_yet() -> None:
+    changed = {"config": {"routing": {"k": 100}}, "certificates": {"secretName": "authority"}}
+    assert rendered(changed)["ConfigMap/edge-macula"] == rendered({})["ConfigMap/edge-macula"]
+
+
+def test_a_policy_arrives_as_it_was_written() -> None:
+    policy = '  # Indented.\n[everybody]\npublish = ["a"]'
+    assert rendered({"policy": policy})["ConfigMap/edge-macula"]["data"]["policy.toml"] == policy
+
+
+def test_the_cluster_may_choose_user_and_group() -> None:
+    ids = dict.fromkeys(["runAsUser", "runAsGroup", "fsGroup"])
+    context = pod_of(rendered({"podSecurityContext": ids}))["securityContext"]
+    assert context["runAsNonRoot"] and not context.keys() & ids.keys()
 
 
 def test_probes_ask_the_pod_s_own_node() -> None:
-    pod = rendered({})["StatefulSet/edge-macula"]["spec"]["template"]["spec"]["containers"][0]
+    pod = pod_of(rendered({}))["containers"][0]
     names = {variable["name"]: variable for variable in pod["env"]}
     assert names["MACULA_NODE"]["value"] == "$(MACULA_NODE_NAME)"
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"]:
@@ -104,8 +157,7 @@ FOUNDER, CLIENT = {"founders_expected": 3}, {"eligible": False}
         ({}, [FOUNDER] * 3),
         ({"replicaCount": 1}, [{"founders_expected": 1}]),
         ({"replicaCount": 5}, [FOUNDER] * 3 + [CLIENT] * 2),
-        ({"replicaCount": 5, "config": {"platform": {"voters": 5}}}, [{"founders_expected": 5, "voters": 5}] * 5),
-        ({"config": {"platform": {"founders_expected": 0}}}, [{"founders_expected": 0}] * 3),
+        ({"replicaCount": 5, "config": {"platform": {"voters": 5}}}, [{"founders_expected": 5}] * 5),
         (INVITED, [{"founders_expected": 0}] * 3),
     ],
 )
@@ -113,6 +165,11 @@ def test_the_first_pods_vote_and_found_the_group(values: dict[str, Any], parts: 
     files = rendered(values)["ConfigMap/edge-macula"]["data"]
     found = {name: tomllib.loads(text)["platform"] for name, text in files.items()}
     assert found == {f"edge-macula-{ordinal}.toml": part for ordinal, part in enumerate(parts)}
+
+
+def test_config_wins_over_a_pod_s_part() -> None:
+    settings = variables(rendered({"config": {"platform": {"founders_expected": 0}}}))
+    assert settings["MACULA_PLATFORM_FOUNDERS_EXPECTED"] == "0"
 
 
 def test_settings_restart_the_pods_but_their_number_and_the_policy_do_not() -> None:
@@ -124,9 +181,17 @@ def test_settings_restart_the_pods_but_their_number_and_the_policy_do_not() -> N
     assert pod(config={"routing": {"k": 12}}) != before
 
 
-def test_a_pod_s_name_is_short_enough_for_a_node() -> None:
-    [stateful_set] = [name for name in rendered({}, "a" * 27 + "-long") if name.startswith("StatefulSet/")]
-    assert stateful_set == "StatefulSet/" + "a" * 27
+def test_each_release_has_names_of_its_own_that_fit_a_node_and_a_service() -> None:
+    releases = ["a" * 40 + "-one", "a" * 40 + "-two", "a" * 20 + "-long-one", "my.mesh", "my-mesh", "1st", "12", "true"]
+    names = {name for release in releases for name in rendered({}, release) if name.startswith("StatefulSet/")}
+    assert len(names) == len(releases)
+    for name in names:
+        assert re.fullmatch("StatefulSet/[a-z][-a-z0-9]{0,26}[a-z0-9]", name)
+
+
+def test_names_that_look_like_numbers_stay_names() -> None:
+    rendered({"ticket": {"secretName": "1", "key": "2"}, "persistence": {"storageClass": "3"}})
+    rendered({"certificates": {"secretName": "1"}})
 
 
 @pytest.mark.parametrize(
@@ -134,9 +199,14 @@ def test_a_pod_s_name_is_short_enough_for_a_node() -> None:
     [
         ({"config": {"node": {"address": "0.0.0.0:5000"}}}, "service.port"),
         (CLOSED | INVITED, "one kind of certificate"),
+        ({"replicas": 5}, "replicas"),
+        ({"ticket": {"secretname": "invitation"}}, "secretname"),
+        ({"config": {"security": {"rules": "/rules"}}}, "rules"),
+        ({"image": {"tag": 20261225}}, "tag"),
+        ({"podAnnotations": {"scrape": True}}, "scrape"),
     ],
 )
-def test_values_with_which_no_mesh_could_form_are_refused(values: dict[str, Any], says: str) -> None:
+def test_values_that_cannot_work_as_meant_are_refused(values: dict[str, Any], says: str) -> None:
     with pytest.raises(helm.HelmError, match=says):
         rendered(values)
 

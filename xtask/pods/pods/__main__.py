@@ -20,6 +20,7 @@ SCENARIOS = {
     for scenario in [
         *(scenarios.start, scenarios.specified, scenarios.scale, scenarios.many, scenarios.single),
         *(scenarios.roll, scenarios.lose, scenarios.halves, scenarios.policy),
+        *(scenarios.mistake, scenarios.assigned, scenarios.blocked),
         *(closed.tickets, closed.invited, closed.certificates, compose.compose),
     ]
 }

@@ -52,18 +52,7 @@ class Cluster:
 
     def apply(self, values: Manifest, is_awaited: bool = True) -> None:
         """`helm upgrade --install --wait`."""
-        with helm.Chart.load(self._chart) as chart:
-            files = chart.render(values, name="macula", namespace=NAMESPACE)
-        texts = [text for path, text in files.items() if path.endswith(".yaml")]
-        self._manifests = [manifest for text in texts for manifest in yaml.safe_load_all(text) if manifest]
-        [self._set] = self._all("StatefulSet")
-        if self._set["spec"].get("podManagementPolicy") != "Parallel" or "updateStrategy" in self._set["spec"]:
-            raise NotImplementedError(self._set)
-        for config_map in self._all("ConfigMap"):
-            self.machine.data["ConfigMap", config_map["metadata"]["name"]] = config_map["data"]
-        self._refresh_volumes()
-        self.delete(*(ordinal for ordinal in self._pods if ordinal >= self._set["spec"]["replicas"]))
-        self.create_missing()
+        self.submit(values)
         for ordinal in sorted(self._pods, reverse=True):
             if self._pods[ordinal][1] != self._set["spec"]["template"]:
                 self.delete(ordinal)
@@ -74,6 +63,21 @@ class Cluster:
                 until(available, 120)
         if is_awaited:
             self.wait_until_ready()
+
+    def submit(self, values: Manifest) -> None:
+        """The same, but no pod is updated yet."""
+        with helm.Chart.load(self._chart) as chart:
+            files = chart.render(values, name="macula", namespace=NAMESPACE)
+        texts = [text for path, text in files.items() if path.endswith(".yaml")]
+        self._manifests = [manifest for text in texts for manifest in yaml.safe_load_all(text) if manifest]
+        [self._set] = self._all("StatefulSet")
+        if self._set["spec"].get("podManagementPolicy") != "Parallel" or "updateStrategy" in self._set["spec"]:
+            raise NotImplementedError(self._set)
+        for config_map in self._all("ConfigMap"):
+            self.machine.data["ConfigMap", config_map["metadata"]["name"]] = config_map["data"] or {}
+        self._refresh_volumes()
+        self.delete(*(ordinal for ordinal in self._pods if ordinal >= self._set["spec"]["replicas"]))
+        self.create_missing()
 
     def wait_until_ready(self) -> None:
         for pod in self.pods:

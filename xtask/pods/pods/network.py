@@ -27,6 +27,10 @@ class Sandbox:
     # Options with which `nsenter` gets in.
     namespaces: tuple[str, ...]
 
+    def isolate(self, is_isolated: bool) -> None:
+        """Isolated pods reach the DNS server, but not each other."""
+        run("bridge", "link", "set", "dev", self.link, "isolated", "on" if is_isolated else "off")
+
     def unplug(self) -> None:
         run("ip", "link", "delete", self.link)
 

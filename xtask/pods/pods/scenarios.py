@@ -10,6 +10,9 @@ from .mesh import Mesh
 from .pod import Pod
 from .system import expect, until
 
+# From the range that OpenShift gives to a namespace.
+ASSIGNED_ID = 1_000_680_000
+
 
 def start(cluster: Cluster, mesh: Mesh) -> None:
     """Three pods start at once; later all are deleted at once, and come back at other addresses."""
@@ -100,6 +103,47 @@ def roll(cluster: Cluster, mesh: Mesh) -> None:
     expect(mesh.ids() == ids, "a node has another id")
     for pod in cluster.pods:
         expect(pod not in before and "12" in pod.run("config", "get", "routing.k"), f"{pod.name} is as before")
+
+
+def mistake(cluster: Cluster, mesh: Mesh) -> None:
+    """An update with a wrong value stops at its first pod. Another pod is killed meanwhile, and starts again."""
+    cluster.apply({})
+    mesh.check("installed")
+    cluster.submit({"config": {"routing": {"k": 100}}})
+    cluster.delete(2)
+    cluster.create_missing()
+    until(lambda: expect("from 1 to 64" in cluster.pods[2].log.read_text(), "pod 2 does not say what is wrong"))
+    cluster.pods[0].crash()
+    until(partial(cluster.pods[0].run, "log", "list"))
+    cluster.apply({})
+    others = [incident for incident in cluster.machine.incidents if incident != "macula-2: ended with exit code 2"]
+    cluster.machine.incidents[:] = others
+    mesh.check("rolled back")
+
+
+def assigned(cluster: Cluster, mesh: Mesh) -> None:
+    """The pods run as a user that the image does not know. All are scaled away, and come back."""
+    values = {"podSecurityContext": dict.fromkeys(["runAsUser", "runAsGroup", "fsGroup"], ASSIGNED_ID)}
+    cluster.apply(values)
+    mesh.check("installed")
+    key = cluster.machine.claim("data-macula-0") / "node/node.key"
+    expect(key.stat().st_uid == ASSIGNED_ID, "the node runs as another user")
+    cluster.apply(values | {"replicaCount": 0})
+    cluster.apply(values)
+    mesh.check("scaled to 0 and 3")
+
+
+def blocked(cluster: Cluster, mesh: Mesh) -> None:
+    """The network lets no pod reach another one. Each gets ready alone, and they meet once it lets them."""
+    cluster.apply({}, is_awaited=False)
+    for pod in cluster.pods:
+        pod.sandbox.isolate(True)
+    cluster.wait_until_ready()
+    for pod in cluster.pods:
+        expect(len(pod.ask("members")) == 1, f"{pod.name} has met another pod")
+    for pod in cluster.pods:
+        pod.sandbox.isolate(False)
+    mesh.check("let through")
 
 
 def lose(cluster: Cluster, mesh: Mesh) -> None:

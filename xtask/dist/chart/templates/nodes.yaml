@@ -2,6 +2,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "macula.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "macula.labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.replicaCount }}
@@ -15,12 +16,9 @@ spec:
   template:
     metadata:
       labels: {{- include "macula.labels" . | nindent 8 }}
-      annotations:
-        # Changed settings restart the pods, one after the other. The policy's text and the number of pods do not.
-        checksum/configuration: {{ include "macula.settings" . | sha256sum }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
@@ -29,15 +27,7 @@ spec:
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        # Otherwise each start would make the node's keys readable for the group.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
       containers:
         - name: macula
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
@@ -56,16 +46,11 @@ spec:
             - name: MACULA_BOOTSTRAP_TICKET
               valueFrom:
                 secretKeyRef:
-                  name: {{ .secretName }}
-                  key: {{ .key }}
+                  name: {{ .secretName | quote }}
+                  key: {{ .key | quote }}
             {{- end }}
             {{- end }}
-            {{- if .Values.certificates.secretName }}
-            - name: MACULA_QUIC_CERT_FILE
-              value: /certificates/$(MACULA_NODE_NAME).crt
-            - name: MACULA_QUIC_KEY_FILE
-              value: /certificates/$(MACULA_NODE_NAME).key
-            {{- end }}
+            {{- include "macula.variables" . | trim | nindent 12 }}
           ports:
             - name: macula
               containerPort: {{ .Values.service.port }}
@@ -110,7 +95,7 @@ spec:
         {{- with .Values.certificates.secretName }}
         - name: certificates
           secret:
-            secretName: {{ . }}
+            secretName: {{ . | quote }}
             defaultMode: 0440
         {{- end }}
       {{- with .Values.nodeSelector }}
@@ -138,8 +123,8 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ . }}
+        storageClassName: {{ . | quote }}
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.persistence.size }}
+            storage: {{ .Values.persistence.size | quote }}

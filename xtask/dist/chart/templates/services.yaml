@@ -3,6 +3,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "macula.name" . }}-nodes
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "macula.labels" . | nindent 4 }}
 spec:
   clusterIP: None
@@ -17,6 +18,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "macula.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "macula.labels" . | nindent 4 }}
   {{- with .Values.service.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
