@@ -54,6 +54,7 @@ pub(crate) const TARGETS: &[Target] = &[
             &format!(r#"{{"Notes":[{{"Session":{SESSION}}}]}}"#),
             r#"{"Notes":[{"Seen":{"of":{"user":"a","id":"b"},"packet":1,"may_come_again":true}}]}"#,
             r#"{"Notes":[{"Numbered":{"of":{"user":"a","id":"b"},"message":1,"number":2}}]}"#,
+            r#"{"Notes":[{"Subscription":{"of":{"user":"a","id":"b"},"subscription":{"pattern":"c.#","quality":1},"has_ended":false}}]}"#,
             r#"{"Homes":[[{"user":"a","id":"b"},1]]}"#,
         ])
     }),

@@ -1,12 +1,12 @@
-//! Targets for what a node reads back from its data directory.
+//! Targets for what a node reads back from its data directory, and for what leaves its machine in a bundle.
 
 use macula::testing::fuzzing as node;
 use macula_platform::decoders;
 use macula_proto::{Contact, wire};
 use prost::Message as _;
 
-use crate::Target;
 use crate::inputs::{Inputs, KEY, as_text, texts, vectors};
+use crate::{Target, secrets};
 
 pub(crate) const TARGETS: &[Target] = &[
     Target::new(
@@ -17,7 +17,30 @@ pub(crate) const TARGETS: &[Target] = &[
     ),
     Target::new("state-records", decoders::state_record, empty_objects),
     Target::new("node-files", node_file, node_files),
+    Target::new(
+        "bundle-secrets",
+        |input| as_text(input, among_secrets),
+        || {
+            texts(&[
+                "-----BEGIN EC PRIVATE KEY-----\nMC4CAQ\n-----END EC PRIVATE KEY-----",
+                r#"{"key":"a.token","value":"b","c":["postgres://d:e@f/g authorization: Bearer h"]}"#,
+            ])
+        },
+    ),
 ];
+
+/// A log with this text around a key, a ticket and a password has none of them once it is cleared. Returns whether the text has secrets.
+fn among_secrets(text: &str) -> bool {
+    const SECRET: &str = "Zq7hidden";
+    if let Ok(mut document) = serde_json::from_str(text) {
+        secrets::clear(&mut document);
+    }
+    let long = SECRET.repeat(8);
+    let key = format!("-----BEGIN PRIVATE KEY-----\n{long}\n{SECRET}\n-----END PRIVATE KEY-----");
+    let log = format!("{text}\n{key}\n{text}\nmacula1{long}\n{text}\npassword={SECRET}\n{text}");
+    assert!(text.contains("Zq7") || !secrets::cleared(&log).contains(SECRET));
+    secrets::cleared(text) != text
+}
 
 /// An object of each kind, with heads of 2 to 5 zeros: one of these is the head of an empty one.
 fn empty_objects() -> Inputs {
