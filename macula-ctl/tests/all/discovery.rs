@@ -58,3 +58,36 @@ fn nodes_of_one_user_that_try_things_out_are_one_mesh_and_those_of_two_are_not()
     assert_eq!(status["mesh"], "joined");
     other.wait_for_members("dev1", 1);
 }
+
+#[test]
+fn a_node_that_is_alone_fails_the_check_if_it_expects_others() {
+    let user = User::new();
+    let start = ["start", "--listen", "127.0.0.1:0", "-o", "ndjson"];
+    let _node = user.launch("node", &start, &[("MACULA_PLATFORM_FOUNDERS_EXPECTED", "3")]);
+    user.until("it says why", || user.ctl(&["check"]).stdout().contains("`platform.founders_expected` is 3"));
+    assert!(failures(&user, &[], &[]).0.contains(&"mesh".to_owned()));
+}
+
+/// Makes sockets as a kernel does that has no IPv6.
+const WITHOUT_IPV6: &str = "#include <errno.h>
+#include <sys/socket.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int socket(int family, int type, int protocol) {
+    if (family != AF_INET6) return syscall(SYS_socket, family, type, protocol);
+    errno = EAFNOSUPPORT;
+    return -1;
+}";
+
+#[test]
+fn without_ipv6_a_node_listens_on_all_addresses_of_ipv4() {
+    let user = User::new();
+    user.script("without.c", WITHOUT_IPV6);
+    assert!(user.shell("cc -shared -fPIC without.c -o without.so").output().unwrap().status.success());
+    let library = user.home().join("without.so");
+    let start = ["start", "--name", "a", "--listen", "[::]:0", "-o", "ndjson"];
+    let a = user.launch("a", &start, &[("LD_PRELOAD", library.to_str().unwrap())]);
+    let port = a.addr().strip_prefix("0.0.0.0:").expect("it listens on IPv4").to_owned();
+    let _b = user.start("b", &["--join", &format!("127.0.0.1:{port}")]);
+    user.wait_for_members("a", 2);
+}

@@ -1,7 +1,7 @@
 //! The UDP socket and quinn's settings.
 
 use std::io;
-use std::net::{SocketAddr, SocketAddrV6, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -216,8 +216,15 @@ pub(crate) fn make_room(connection: &Connection, config: &QuicConfig) {
 }
 
 fn socket(config: &QuicConfig) -> io::Result<UdpSocket> {
-    let addr = config.listen;
-    let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
+    let open =
+        |addr| Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP)).map(|it| (it, addr));
+    let (socket, addr) = match open(config.listen) {
+        // `[::]` means every address, also to a kernel without IPv6.
+        Err(_) if config.listen.ip() == Ipv6Addr::UNSPECIFIED => {
+            open((Ipv4Addr::UNSPECIFIED, config.listen.port()).into())?
+        }
+        opened => opened?,
+    };
     if addr.is_ipv6() {
         socket.set_only_v6(!addr.ip().is_unspecified())?;
     }
