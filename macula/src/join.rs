@@ -73,8 +73,8 @@ pub(crate) struct KeptFiles {
 struct Way {
     /// It has met somebody since it started, or has nobody more to look for: whoever is not there now comes by himself.
     is_over: bool,
-    /// Why the last attempt failed, if none has succeeded since.
-    failure: Option<JoinError>,
+    /// Which attempt failed last and why, if none has succeeded since.
+    failure: Option<(BootstrapTarget, JoinError)>,
 }
 
 /// A node's place in the mesh: whom it may join through, and whether it wants to be in at all.
@@ -232,7 +232,7 @@ impl<T: Transport> Presence<T> {
 
     /// Why the last attempt to join failed, if none has succeeded since.
     pub(crate) fn failure(&self) -> Option<JoinError> {
-        self.way.borrow().failure.clone()
+        self.way.borrow().failure.as_ref().map(|(_, error)| error.clone())
     }
 
     /// Gives up what the node has in groups, says goodbye, and forgets who else takes part.
@@ -461,9 +461,13 @@ impl<T: Transport> Presence<T> {
             );
         } else if !matches!(error, JoinError::Connect { cause: TransportError::Myself, .. }) {
             report!(self.core.events, Warn, "mesh_join_failed", "could not join; retrying", error = error);
-            self.way.send_modify(|way| way.failure = Some(error.clone()));
-        } else if !self.own_seed_told.swap(true, Ordering::Relaxed) {
-            tracing::info!(through = %target, "this node is its own seed: it waits for others to join");
+            self.way.send_modify(|way| way.failure = Some((target.clone(), error.clone())));
+        } else {
+            // Its name may have been unknown at first, as that of a new pod is.
+            self.way.send_if_modified(|way| way.failure.take_if(|(failed, _)| failed == target).is_some());
+            if !self.own_seed_told.swap(true, Ordering::Relaxed) {
+                tracing::info!(through = %target, "this node is its own seed: it waits for others to join");
+            }
         }
     }
 

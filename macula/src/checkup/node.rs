@@ -117,7 +117,7 @@ impl Node {
             let mend = "`macula_ctl join ADDR` takes it back in";
             return Check::failure(Subject::Mesh, "this node was told to leave its mesh", mend);
         }
-        let members = self.members().len();
+        let (members, expected) = (self.members().len(), self.config().platform.founders_expected);
         let through = self.bootstrap_targets().into_iter().find(|target| target.has_joined);
         match (members, self.join_failure()) {
             (2.., _) => {
@@ -132,6 +132,10 @@ impl Node {
             (_, None) if !self.inner.presence.has_arrived() => {
                 let mend = "wait: it is trying its seeds. `macula_ctl check --wait 30s` does so";
                 Check::failure(Subject::Mesh, "this node has not joined yet", mend)
+            }
+            (_, None) if expected > 1 => {
+                let finding = format!("alone, though `platform.founders_expected` is {expected}");
+                Check::failure(Subject::Mesh, finding, "start the other nodes, and let UDP pass between them")
             }
             (_, None) => {
                 let mend = "fine for the first node. Else `macula_ctl join ADDR` joins a mesh, and `seeds add ADDR` keeps it in";
