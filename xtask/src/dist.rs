@@ -79,13 +79,16 @@ pub(crate) fn crates(root: &Path) -> Result<Vec<(String, PathBuf)>, String> {
     Ok(names.into_iter().map(with_file).collect())
 }
 
+/// In a static program, `getrandom` cannot look for the system call, and would need `/dev/random`.
+const STATIC: &str = "-C target-feature=+crt-static --cfg getrandom_backend=\"linux_getrandom\"";
+
 /// Builds programs that need no library of the system.
 fn programs(root: &Path, machine: &str, profile: &str) -> Result<[PathBuf; 2], String> {
     let platform = format!("{machine}-unknown-linux-gnu");
     let mut build = cargo(root, &["build", "--locked", "--package", "macula-ctl", "--bins"]);
     build.args(["--profile", profile, "--target", &platform]);
     let variable = |name: &str| format!("CARGO_{name}").to_uppercase().replace('-', "_");
-    build.env(variable(&format!("target_{platform}_rustflags")), "-C target-feature=+crt-static");
+    build.env(variable(&format!("target_{platform}_rustflags")), STATIC);
     build.env(variable(&format!("profile_{profile}_strip")), "symbols");
     if machine != ARCH {
         let linker = format!("{machine}-linux-gnu-gcc");

@@ -37,7 +37,7 @@ def tar(entries: Iterable[File | Folder], time: int, prefix: str = "") -> bytes:
 
         def add(path: str, mode: int, owner: int, content: bytes | None) -> None:
             info = tarfile.TarInfo(prefix + path)
-            info.mode, info.mtime, info.uid, info.gid = mode, time, owner, owner
+            info.mode, info.mtime, info.uid, info.gid = mode, time, owner, 0
             if content is None:
                 info.type = tarfile.DIRTYPE
                 archive.addfile(info)

@@ -16,7 +16,8 @@ def build(release: Release) -> tuple[str, bytes]:
     accounts = f"root:x:0:0:root:/:/none\nmacula:x:{USER}:{USER}:macula:/data:/none\n"
     layer = tar(
         [
-            Folder("data", 0o700, USER),
+            # OpenShift runs images as any user, in group 0.
+            Folder("data", 0o770, USER),
             File("etc/passwd", accounts.encode()),
             File("licences.txt", release.licences),
             program("macula_ctl", release.program("macula_ctl")),
@@ -35,7 +36,7 @@ def build(release: Release) -> tuple[str, bytes]:
                 "User": f"{USER}:{USER}",
                 "Env": ["PATH=/", "HOME=/data", "MACULA_NODE_DATA_DIR=/data/node"],
                 "Entrypoint": ["/macula_ctl"],
-                "Cmd": ["start", "--listen", "[::]:4000"],
+                "Cmd": ["start"],
                 "WorkingDir": "/data",
                 "ExposedPorts": {"4000/udp": {}},
                 "Volumes": {"/data": {}},
