@@ -4,6 +4,7 @@ pub(crate) mod agent;
 pub(crate) mod compare;
 pub(crate) mod copies;
 pub(crate) mod damage;
+pub(crate) mod founding;
 pub(crate) mod lookout;
 pub(crate) mod place;
 pub(crate) mod recover;

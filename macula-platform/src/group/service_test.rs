@@ -251,46 +251,6 @@ async fn whoever_offered_itself_too_late_is_served_all_the_same() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_with_one_list_found_a_group_together_within_a_second() {
-    let mut mesh = Mesh::new(2);
-    let ids: BTreeSet<_> = (1..=3u8).map(|number| mesh.network.node(number).local().id).collect();
-    let begun = Instant::now();
-    for _ in 0..3 {
-        mesh.add(CoordinationConfig {
-            founding: Founding::With(ids.clone()),
-            ..CoordinationConfig::default()
-        });
-    }
-    mesh.until(|mesh| mesh.group_leader().is_some_and(|at| mesh.places[at].voters() == 3)).await;
-    assert!(begun.elapsed() <= Duration::from_secs(1), "{:?}", begun.elapsed());
-    mesh.log(0).append("first").await.unwrap();
-}
-
-#[tokio::test(start_paused = true)]
-async fn nodes_that_expect_each_other_found_one_group_and_never_a_second() {
-    for seed in 0..10 {
-        let mut mesh = Mesh::new(seed);
-        let config = CoordinationConfig { founders_expected: 3, ..CoordinationConfig::default() };
-        mesh.add(config.clone());
-        mesh.add(config.clone());
-        let is_written = async |mesh: &Mesh, at| {
-            let log = mesh.log(at);
-            matches!(tokio::time::timeout(Duration::from_secs(5), log.append("entry")).await, Ok(Ok(_)))
-        };
-        assert!(!is_written(&mesh, 0).await, "seed {seed}: the third one may know a group");
-        mesh.add(config.clone());
-        mesh.until(|mesh| mesh.group_leader().is_some_and(|at| mesh.places[at].voters() == 3)).await;
-        assert!(is_written(&mesh, 0).await, "seed {seed}");
-
-        // One that has lost its disk, while the others are away, waits for them.
-        mesh.kill(1).await;
-        mesh.kill(2).await;
-        mesh.add(config);
-        assert!(!is_written(&mesh, 3).await, "seed {seed}: it has founded a second group");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn one_candidate_leads_and_the_next_follows_when_it_dies() {
     let mut mesh = Mesh::founded(3, 3).await;
     for at in 0..4 {
@@ -467,16 +427,6 @@ async fn two_groups_of_one_realm_are_noticed_and_one_can_be_abandoned() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_may_all_found_alone_found_one_group_if_they_see_each_other() {
-    let mut mesh = Mesh::new(11);
-    for _ in 0..3 {
-        mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
-    }
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
-    assert!(mesh.places.iter().all(|place| place.status().unwrap().foreign.is_none()));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_voter_that_lost_its_disk_comes_back_as_another() {
     let mut mesh = Mesh::founded(8, 2).await;
     mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
@@ -597,3 +547,9 @@ mod leaving;
 
 #[path = "member/recover_test.rs"]
 mod recovery;
+
+#[path = "member/founding_test.rs"]
+mod founding;
+
+#[path = "member/former_test.rs"]
+mod former;

@@ -67,7 +67,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     /// Whether somebody has needed the group for a while, and none is found.
-    pub(super) fn misses_group(&self) -> bool {
+    pub(crate) fn misses_group(&self) -> bool {
         self.group_id().is_none() && self.needed.borrow().is_some_and(|since| since.elapsed() > SEARCHED)
     }
 

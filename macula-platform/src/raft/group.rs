@@ -148,9 +148,11 @@ impl<S: LogStore> Clone for Group<S> {
     }
 }
 
-/// Who leads, as far as a member knows: not the member itself once its engine has failed.
+/// Who leads, as far as a member knows. openraft goes by the last ballot alone, which still names the member itself after its engine has
+/// failed, and after it has removed itself from the group: it hears of no later ballot then, and keeps this one over restarts.
 fn leader(metrics: &RaftMetrics<Types>) -> Option<VoterId> {
-    metrics.current_leader.filter(|leader| metrics.running_state.is_ok() || *leader != metrics.id)
+    let leads = metrics.running_state.is_ok() && metrics.state.is_leader();
+    metrics.current_leader.filter(|leader| leads || *leader != metrics.id)
 }
 
 /// Why an engine ended: where that was the store, in its words, without the types that openraft names before them.

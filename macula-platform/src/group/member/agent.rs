@@ -71,6 +71,8 @@ pub(crate) struct State<S: LogStore> {
     storage: u64,
     /// A node that knows another group, and is to be asked for it.
     pub(crate) stranger: Option<NodeId>,
+    /// While no group is known: the nodes that said at the last look that they may found one.
+    pub(crate) founders: Vec<NodeId>,
     /// Why this node can be no member at the moment, if its own store is to blame.
     pub(crate) trouble: Option<StoreError>,
     /// The leader that knows that an operator wants this node to have a vote, until it has one.
@@ -113,6 +115,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             member: None,
             storage: new_storage(&mut rng),
             stranger: None,
+            founders: Vec::new(),
             trouble: None,
             invited_by: None,
             silent: Vec::new(),

@@ -16,7 +16,7 @@ use macula_transport::Transport;
 
 use crate::LogStore;
 use crate::group::member::agent::Agent;
-use crate::group::member::run::{ASKED_AT_ONCE, Running, UNHEARD};
+use crate::group::member::run::{ASKED_AT_ONCE, Running};
 use crate::raft::GroupStatus;
 
 /// Between two looks for another group of the same realm, while nothing hints at one.
@@ -45,7 +45,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let newcomers = self.sample(&newcomers, ASKED_AT_ONCE);
         last.asked.extend(&newcomers);
         // While nobody leads, the group may be going on without this node.
-        let is_alone = !status.is_leader() && running.group.leader_heard().is_none_or(|age| age >= UNHEARD);
+        let is_alone = !running.is_in_touch(status);
         let stranger = self.state.lock().stranger.take();
         let foreign = self.foreign();
         let is_hinted = is_alone || stranger.is_some() || foreign.is_some() || !newcomers.is_empty();

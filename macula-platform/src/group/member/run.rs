@@ -18,7 +18,7 @@ use crate::group::leader::duty::Duties;
 use crate::group::member::agent::{Agent, Member};
 use crate::group::member::lookout::{FOREIGN_PAUSE, Lookout};
 use crate::group::member::recover::Kinship;
-use crate::group::member::replica::{NO_STORAGE, Replica};
+use crate::group::member::replica::Replica;
 use crate::group::session::seen::Look;
 use crate::group::wire::message::{Ask, GroupInfo, Manage, Question, Reply};
 use crate::raft::{Group, GroupStatus};
@@ -40,7 +40,7 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(2);
 const OFFER_PAUSE: Duration = Duration::from_secs(2);
 
 /// A voter that hears its leader for so long no more asks the others whether it still is one.
-pub(crate) const UNHEARD: Duration = Duration::from_secs(2);
+const UNHEARD: Duration = Duration::from_secs(2);
 
 /// A member that has just started asks more often: the group may have been recovered without it.
 const NEW: Duration = Duration::from_secs(5);
@@ -57,6 +57,16 @@ pub(crate) struct Running<S: LogStore> {
     since: Timestamp,
     duties: JoinHandle<()>,
     _stop: DropGuard,
+}
+
+impl<S: LogStore> Running<S> {
+    /// Whether this member hears its leader, or as the leader a majority. Nobody deposes a leader whose followers were all replaced.
+    pub(crate) fn is_in_touch(&self, status: &GroupStatus) -> bool {
+        match status.is_leader() {
+            true => self.group.out_of_touch() < UNHEARD,
+            false => self.group.leader_heard().is_some_and(|age| age < UNHEARD),
+        }
+    }
 }
 
 impl<S: LogStore> Drop for Running<S> {
@@ -221,9 +231,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let votes = lead.voters.contains(&status.me);
         // Who has no vote yet may have heard only of the time before it was let in.
         let is_called = was_called && votes;
-        let is_heard = !is_called && running.group.leader_heard().is_some_and(|age| age < UNHEARD);
+        let is_heard = (!is_called || status.is_leader()) && running.is_in_touch(status);
         let comes_in = status.voters.is_empty() || status.learners.contains(&status.me);
-        if comes_in || is_heard || status.is_leader() {
+        if comes_in || is_heard {
             return None;
         }
         let info = self.ask_leader_where(WHERE_MAX).await?;
@@ -284,11 +294,16 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Ok(None);
         }
         let may_found = !self.had_replica()?;
-        let replies = self.look_around(self.some_others(ASKED_AT_ONCE)).await;
+        let asked = if may_found { self.fellow_founders() } else { self.some_others(ASKED_AT_ONCE) };
+        let replies = self.look_around(asked).await;
         let Some(known) = self.known() else {
-            return match self.founders(&replies).filter(|_| may_found) {
-                Some(voters) => self.found(voters).await,
-                None => Ok(None),
+            return match may_found.then(|| self.founders(&replies)).flatten() {
+                Some(Ok(voters)) => self.found(voters).await,
+                // Nodes that start together wait for each other for a moment.
+                Some(Err(waiting)) if self.misses_group() => {
+                    Err(CoordinationError::Unwilling(waiting.to_string()))
+                }
+                Some(Err(_)) | None => Ok(None),
             };
         };
         // One of those with whom a group is founded hears so that it is.
@@ -303,31 +318,6 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             // Whoever knows no better is asked again.
             Err(cause) if known.is_wanted => Err(cause),
             Ok(_) | Err(_) => Ok(None),
-        }
-    }
-
-    /// With whom this node is to found a group, if that is up to it.
-    fn founders(&self, replies: &[(NodeId, Reply)]) -> Option<BTreeSet<VoterId>> {
-        let me = self.my_voter();
-        // They were asked just now, and so know that the group is needed.
-        let others = replies.iter().filter(|(_, reply)| reply.storage != NO_STORAGE);
-        let mut others = others.map(|(node, reply)| VoterId { node: *node, storage: reply.storage });
-        match &self.config.founding {
-            // Of several that may found one alone, the one with the lowest id does.
-            Founding::Alone => (!others.any(|other| other.node < me.node)).then(|| [me].into()),
-            // The same of those that are to do it together, once all have said that they have empty stores.
-            Founding::With(nodes) if nodes.first() == Some(&me.node) => {
-                let voters: BTreeSet<VoterId> = others.chain([me]).collect();
-                let named: BTreeSet<NodeId> = voters.iter().map(|voter| voter.node).collect();
-                (named == *nodes).then_some(voters)
-            }
-            // All whom they expect have to be there: a node that lost its disk must not take a group that it cannot reach for none.
-            Founding::Others if self.config.founders_expected > 0 => {
-                let others: Vec<_> = others.map(|other| other.node).collect();
-                let is_complete = others.len() + 1 == self.config.founders_expected;
-                (is_complete && others.iter().all(|other| self.me() < *other)).then(|| [me].into())
-            }
-            Founding::With(_) | Founding::Others => None,
         }
     }
 

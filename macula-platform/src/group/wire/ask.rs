@@ -188,9 +188,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Box::pin(self.until_told_of_another(asked)).await;
         };
         let mut roles = member.group.roles();
+        let other = || member.group.leader().map(|leader| leader.node).filter(|node| Some(*node) != asked);
+        // A leader that this member misses already is no news: others have told of the one that was asked.
+        let missed_in = other().filter(|node| self.misses_leader(node)).map(|_| member.group.lead().term);
         loop {
-            let leader = member.group.leader().map(|leader| leader.node);
-            if leader.is_some() && leader != asked {
+            if other().is_some() && missed_in != Some(member.group.lead().term) {
                 return;
             }
             if !roles.changed().await {

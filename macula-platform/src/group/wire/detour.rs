@@ -9,7 +9,7 @@
 //! The leader believes a voter who asks, and nobody else: a voter may lead, and then says so itself in each command, so it can do no more by
 //! handing on. Sessions, places in line and writers stay those of the node that asked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -195,12 +195,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Returns never, and finds out meanwhile when a node can be reached again.
+    /// Returns once a node can be reached.
     async fn look_again(&self, node: NodeId) {
         loop {
             self.env.peers.insist(&node);
             if self.look_whether_reached(node).await {
-                return std::future::pending().await;
+                return;
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -208,37 +208,51 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Voters that may reach a leader which this node does not, in no order.
     fn ways_around(&self, leader: &NodeId) -> Vec<NodeId> {
-        let me = self.me();
-        let mut voters: Vec<NodeId> = self.voters().iter().map(|voter| voter.node).collect();
-        voters.retain(|node| node != leader && *node != me && !self.env.peers.is_gone(node));
-        self.sample(&voters, voters.len())
+        // A member that was away knows only the voters of before, and others tell it of the present ones.
+        let told = self.known().map(|known| known.voters).unwrap_or_default();
+        let voters: BTreeSet<NodeId> = self.voters().iter().chain(&told).map(|voter| voter.node).collect();
+        let is_way = |node: &NodeId| node != leader && *node != self.me() && !self.env.peers.is_gone(node);
+        let ways: Vec<NodeId> = voters.into_iter().filter(is_way).collect();
+        self.sample(&ways, ways.len())
     }
 
-    /// Has other voters hand a question on until one of them brings the leader's answer, or word of another leader.
+    /// Has other voters hand a question on until one of them brings the leader's answer, or word of another leader. Once the leader is
+    /// reached, it is one of the ways itself: a former voter gets no heartbeats from a leader that it does reach.
     async fn ask_around(&self, leader: NodeId, question: Question) -> Result<Reply> {
-        let ways_max = if may_repeat(&question) { usize::MAX } else { 1 };
-        let ask = self.question(Question::HandOn(Box::new(HandOn { asker: None, question })));
+        // A question that takes one way at a time waits briefly for the straight one, as a voter of before may never answer.
+        let (ways_max, delay) = if may_repeat(&question) { (usize::MAX, Duration::ZERO) } else { (1, DOUBT) };
+        let straight = self.question(question.clone());
+        let around = self.question(Question::HandOn(Box::new(HandOn { asker: None, question })));
         let (mut asked, mut busy) = (FuturesUnordered::new(), Vec::new());
-        let mut next_way = tokio::time::interval(NEXT_WAY);
+        let (mut is_reached, mut last) = (false, None);
+        let mut next_way = tokio::time::interval_at(Instant::now() + delay, NEXT_WAY);
         let looking = self.look_again(leader);
         tokio::pin!(looking);
         loop {
             tokio::select! {
-                () = &mut looking => {}
+                () = &mut looking, if !is_reached => {
+                    is_reached = true;
+                    next_way.reset_immediately();
+                }
                 Some((way, reply)) = asked.next() => {
                     busy.retain(|node| *node != way);
                     if let Ok(reply) = reply
                         && brings_answer(&leader, &reply)
                     {
-                        *self.line.reach.around.lock() = Some((leader, Instant::now()));
+                        if way != leader {
+                            *self.line.reach.around.lock() = Some((leader, Instant::now()));
+                        }
                         return Ok(reply);
                     }
                 }
                 _ = next_way.tick(), if busy.len() < ways_max => {
-                    let way = self.ways_around(&leader).into_iter().find(|node| !busy.contains(node));
-                    if let Some(way) = way {
+                    // The leader takes turns with the others: it may lead no more, and not know who does.
+                    let first = (is_reached && last != Some(leader)).then_some(leader);
+                    let mut ways = first.into_iter().chain(self.ways_around(&leader));
+                    last = ways.find(|node| !busy.contains(node));
+                    if let Some(way) = last {
                         busy.push(way);
-                        let ask = &ask;
+                        let ask = if way == leader { &straight } else { &around };
                         asked.push(async move { (way, self.ask_node(way, ask).await) });
                     } else if busy.is_empty() {
                         return Err(CoordinationError::Unreachable("the leader does not answer".into()));
@@ -249,7 +263,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 }
 
-/// Whether a voter that was asked to hand on brings the answer of the leader, or knows of another one.
+/// Whether a reply, by whichever way, is the answer of the leader or names another one.
 fn brings_answer(leader: &NodeId, reply: &Reply) -> bool {
     match reply.outcome {
         // The question was good: it is the leader that does not take the other one for a voter.

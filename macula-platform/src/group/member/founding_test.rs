@@ -1,0 +1,123 @@
+//! Who founds a group, and what the others say while nobody does.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn nodes_with_one_list_found_a_group_together_within_a_second() {
+    let mut mesh = Mesh::new(2);
+    let ids: BTreeSet<_> = (1..=3u8).map(|number| mesh.network.node(number).local().id).collect();
+    let begun = Instant::now();
+    for _ in 0..3 {
+        mesh.add(CoordinationConfig {
+            founding: Founding::With(ids.clone()),
+            ..CoordinationConfig::default()
+        });
+    }
+    mesh.until(|mesh| mesh.group_leader().is_some_and(|at| mesh.places[at].voters() == 3)).await;
+    assert!(begun.elapsed() <= Duration::from_secs(1), "{:?}", begun.elapsed());
+    mesh.log(0).append("first").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_expect_each_other_found_one_group_and_never_a_second() {
+    for seed in 0..10 {
+        let mut mesh = Mesh::new(seed);
+        let config = CoordinationConfig { founders_expected: 3, ..CoordinationConfig::default() };
+        mesh.add(config.clone());
+        mesh.add(config.clone());
+        let is_written = async |mesh: &Mesh, at| {
+            let log = mesh.log(at);
+            matches!(tokio::time::timeout(Duration::from_secs(5), log.append("entry")).await, Ok(Ok(_)))
+        };
+        assert!(!is_written(&mesh, 0).await, "seed {seed}: the third one may know a group");
+        mesh.add(config.clone());
+        mesh.until(|mesh| mesh.group_leader().is_some_and(|at| mesh.places[at].voters() == 3)).await;
+        assert!(is_written(&mesh, 0).await, "seed {seed}");
+
+        // One that has lost its disk, while the others are away, waits for them.
+        mesh.kill(1).await;
+        mesh.kill(2).await;
+        mesh.add(config);
+        assert!(!is_written(&mesh, 3).await, "seed {seed}: it has founded a second group");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_may_all_found_alone_found_one_group_if_they_see_each_other() {
+    let mut mesh = Mesh::new(11);
+    for _ in 0..3 {
+        mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
+    }
+    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
+    assert!(mesh.places.iter().all(|place| place.status().unwrap().foreign.is_none()));
+}
+
+fn expecting(founders_expected: usize) -> CoordinationConfig {
+    CoordinationConfig { founders_expected, ..CoordinationConfig::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn three_founders_among_many_nodes_find_each_other_at_once() {
+    let mut mesh = Mesh::new(12);
+    for at in 0..33 {
+        let config =
+            if at < 30 { CoordinationConfig { eligible: false, ..expecting(0) } } else { expecting(3) };
+        mesh.add(config);
+    }
+    let begun = Instant::now();
+    mesh.until(|mesh| mesh.group_leader().is_some()).await;
+    assert!(begun.elapsed() <= Duration::from_secs(1), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_that_was_found_is_asked_again_among_thousands_of_nodes() {
+    let mut mesh = Mesh::new(14);
+    mesh.add(expecting(3));
+    mesh.add(expecting(3));
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let ids = (0..=255).flat_map(|high| (0..16).map(move |low| [[high, low]; 16]));
+    mesh.around.0.lock().0.extend(ids.map(|id| NodeId::from_bytes(id.as_flattened().try_into().unwrap())));
+    let asked = mesh.node(0).agent().fellow_founders();
+    assert!(asked.contains(&mesh.node(1).me()) && asked.len() <= 65, "{}", asked.len());
+}
+
+/// Starts nodes, the lowest id first, that found no group. Returns the warning of each.
+async fn warnings(configs: impl FnOnce(&[NodeId]) -> Vec<CoordinationConfig>) -> (Vec<NodeId>, Vec<String>) {
+    let mut mesh = Mesh::new(13);
+    let mut numbers = [1, 2, 3];
+    numbers.sort_by_key(|number| mesh.network.node(*number).local().id);
+    let ids = numbers.map(|number| mesh.network.node(number).local().id);
+    let (heard, configs) = (Arc::new(Mutex::new(Vec::new())), configs(&ids));
+    for (at, config) in configs.into_iter().enumerate() {
+        mesh.places.push(Place { number: numbers[at], config, disk: MemoryStore::default(), running: None });
+        mesh.start(at);
+        let heard = heard.clone();
+        mesh.node(at).events().listen(move |event| {
+            assert_eq!(event.name, "group_unavailable");
+            heard.lock().push((at, event.fields.last().unwrap().1.clone()));
+        });
+    }
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert!(heard.lock().is_empty(), "nodes may be starting");
+    tokio::time::sleep(PATIENCE).await;
+    let mut heard = heard.lock().clone();
+    heard.sort();
+    assert!(heard.iter().map(|(at, _)| *at).eq(0..mesh.places.len()), "each says it once: {heard:?}");
+    (ids.into(), heard.into_iter().map(|(_, cause)| cause).collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn founders_say_what_they_wait_for() {
+    let alone = CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() };
+    let (ids, said) = warnings(|_| vec![expecting(5), expecting(2), alone]).await;
+    assert!(said[0].contains("is 5, but the number of nodes that may found the group is 3"), "{said:?}");
+    assert!(said[1].contains("is 2, but the number of nodes that may found the group is 3"), "{said:?}");
+    assert!(said[2].starts_with(&format!("node {} is to found the group", ids[0].short())), "{said:?}");
+
+    let listing = |ids: &[NodeId]| CoordinationConfig {
+        founding: Founding::With(ids.iter().copied().collect()),
+        ..CoordinationConfig::default()
+    };
+    let (ids, said) = warnings(|ids| vec![listing(ids); 2]).await;
+    assert!(said.iter().all(|cause| cause.ends_with(&format!("waiting for {}", ids[2].short()))), "{said:?}");
+}
