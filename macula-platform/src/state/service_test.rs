@@ -1,5 +1,6 @@
 //! Whole nodes on the in-memory network, under paused time, with disks that fail.
 
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
@@ -82,6 +83,8 @@ struct Mesh {
 
 struct Place {
     disk: Disk,
+    /// A real file, which the node uses instead of `disk`.
+    file: Option<PathBuf>,
     running: Option<Served<Node>>,
 }
 
@@ -92,7 +95,7 @@ impl Mesh {
         let (around, door) = (Around::default(), Door::default());
         let mut mesh = Self { network, around, door, places: Vec::new(), starts: 0 };
         for at in 0..count {
-            mesh.places.push(Place { disk: Disk::default(), running: None });
+            mesh.places.push(Place { disk: Disk::default(), file: None, running: None });
             mesh.start(at);
         }
         // Until they know each other, and have compared what they have.
@@ -105,9 +108,10 @@ impl Mesh {
         let transport = self.network.node(at as u8 + 1);
         self.network.introduce_all();
         self.around.0.lock().insert(transport.local().id, self.starts);
+        let Place { disk, file, .. } = &self.places[at];
         let environment = StateEnvironment {
             transport: transport.clone(),
-            store: StateStore::on_disk(&self.places[at].disk),
+            store: file.as_deref().map_or_else(|| StateStore::on_disk(disk), StateStore::at),
             peers: Arc::new(self.around.clone()),
             clock: Arc::new(TokioClock::default()),
             gate: Arc::new(self.door.clone()),
@@ -481,3 +485,6 @@ async fn whoever_waits_for_copies_learns_soon_that_there_will_be_too_few() {
     assert!(matches!(refusal, StateError::Copies { copies: 1, wanted: 2, .. }), "{refusal:?}");
     assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
 }
+
+#[path = "saving_test.rs"]
+mod files;
