@@ -9,7 +9,7 @@ fn a_log_in_json_has_a_document_on_each_line() {
     let user = User::new();
     let node = user.start("node", &["--log-format", "json"]);
     user.wait_for_log("node", "node is up");
-    user.json(&["stop"]);
+    node.signal("TERM");
     let id = node.id();
     assert_eq!(node.wait(), Some(0));
     let log = std::fs::read_to_string(user.log("node")).unwrap();

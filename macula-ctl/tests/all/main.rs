@@ -17,6 +17,7 @@ mod certificates;
 mod churn;
 mod codes;
 mod coordination;
+mod devices;
 mod directory;
 mod discovery;
 mod docs;

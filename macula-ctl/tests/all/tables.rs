@@ -1,10 +1,7 @@
 //! What commands show to people, who ask for no JSON.
 
 use std::fs;
-use std::io::Write as _;
-use std::net::TcpStream;
 
-use crate::gateway;
 use crate::support::{NodeProcess, User};
 use crate::typed::{Dialogue, prints, says, soon_says};
 
@@ -117,18 +114,6 @@ fn two_groups_of_one_realm() {
 }
 
 #[test]
-fn a_device_that_is_connected_and_then_away() {
-    let user = User::new();
-    let _node = gateway::start(&user, "node", &[]);
-    let mut device = TcpStream::connect(gateway::mqtt(&user, "node")).unwrap();
-    // MQTT 3.1.1: CONNECT of `lamp`, whose session outlives the connection.
-    device.write_all(b"\x10\x10\x00\x04MQTT\x04\x00\x00\x3c\x00\x04lamp").unwrap();
-    soon_says(&user, "clients", 0, &["USER CLIENT BY FROM", "anonymous lamp mqtt 127.0.0.1"]);
-    drop(device);
-    soon_says(&user, "clients", 0, &["anonymous lamp away"]);
-}
-
-#[test]
 fn a_policy_that_is_doubtful_and_then_broken() {
     let user = User::new();
     let _node = user.start("node", &[]);
@@ -192,4 +177,10 @@ fn the_console_is_opened_in_a_browser_or_its_address_is_printed() {
     says(&user, "token create ann --role viewer --expires 30m", 0, &["shown only now"]);
     says(&user, "token create bob --role operator", 0, &[]);
     says(&user, "token list", 0, &["ann viewer", "bob operator", "ago - -"]);
+}
+
+#[test]
+fn the_figures_of_look_ups() {
+    let figures = ["looked up 30 keys among", "3 at a time", "failed 0", "nodes a key", "latency"];
+    says(&User::new(), "bench lookup --lookups 30 --in-flight 3 --alone", 0, &figures);
 }
