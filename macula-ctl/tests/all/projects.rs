@@ -140,7 +140,7 @@ fn a_program_in_the_foreground_gets_its_arguments_and_gives_its_exit_code() {
     cargo_builds(&user, &[&user.home().join("gone")]);
     cargo_macula(&user, "console", 1, &["cannot run it"]);
     user.script("cargo", "#!/bin/sh\necho 'error: expected `;`' >&2\nexit 101\n");
-    cargo_macula(&user, "console", 1, &["expected `;`", "the program does not compile"]);
+    cargo_macula(&user, "console", 1, &["expected `;`", "cargo could not build the program"]);
 }
 
 #[test]

@@ -11,14 +11,9 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// What was asked for; or the code that this command was built from, if it is still there.
+    /// What was asked for, or where this command's own code is from.
     pub(crate) fn find(asked: Option<PathBuf>) -> Result<Self, String> {
-        let built_from = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
-        let Some(directory) = asked else {
-            return Ok(built_from
-                .filter(|it| has_crates(it))
-                .map_or(Self::Registry, |it| Self::Directory(it.into())));
-        };
+        let Some(directory) = asked else { return Self::of(Path::new(env!("CARGO_MANIFEST_DIR"))) };
         let absolute =
             directory.canonicalize().map_err(|cause| format!("{}: {cause}", directory.display()))?;
         if !has_crates(&absolute) {
@@ -28,6 +23,18 @@ impl Source {
             ));
         }
         Ok(Self::Directory(absolute))
+    }
+
+    /// For a command that was built from this crate. A registry that it is not from may have somebody else's `macula`.
+    fn of(built_from: &Path) -> Result<Self, String> {
+        let around = built_from.parent().unwrap_or(built_from);
+        if has_crates(around) {
+            Ok(Self::Directory(around.into()))
+        } else if around.parent().is_some_and(|sources| sources.ends_with("registry/src")) {
+            Ok(Self::Registry)
+        } else {
+            Err("a project needs Macula's source code: name a checkout with `--source DIR`".to_owned())
+        }
     }
 
     /// One line of a `Cargo.toml`.
@@ -64,4 +71,17 @@ fn has_crates(directory: &Path) -> bool {
 fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_command_from_a_registry_sends_projects_there() {
+        let installed = Source::of(Path::new("/nowhere/registry/src/index-1/macula-ctl-0.1.0")).unwrap();
+        assert!(installed.dependency("macula", &[]).starts_with("macula = { version = "));
+        let packaged = Source::of(Path::new("/nowhere/macula/macula-ctl"));
+        assert!(packaged.is_err_and(|why| why.contains("--source")));
+    }
 }

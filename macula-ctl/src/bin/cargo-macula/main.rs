@@ -46,7 +46,7 @@ struct New {
     /// Begin with one of the examples instead: arcade, chat_room, event_log, kv_store, service_mesh, whiteboard
     #[arg(long, value_name = "NAME")]
     template: Option<String>,
-    /// Directory of Macula's source code [default: the one that this command was built from, or else the package registry]
+    /// Directory of Macula's source code [default: the one that this command was built from]
     #[arg(long, value_name = "DIR")]
     source: Option<PathBuf>,
 }

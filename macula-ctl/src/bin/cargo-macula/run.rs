@@ -56,7 +56,7 @@ fn build(release: bool) -> Result<PathBuf, String> {
     }
     let built = command.output().map_err(|cause| format!("cannot run cargo: {cause}"))?;
     if !built.status.success() {
-        return Err("the program does not compile".to_owned());
+        return Err("cargo could not build the program".to_owned());
     }
     let messages = built
         .stdout

@@ -14,6 +14,10 @@ const README: &str = include_str!("../../../template/README.md");
 /// The examples say where they have this module from; in a project, it is a file like any other.
 const SHARED_MODULE: &str = "#[path = \"../shared/typed.rs\"]\n";
 
+/// Libraries that each project has, and folders that cargo puts beside its program.
+const RESERVED: [&str; 10] =
+    ["test", "core", "std", "alloc", "macula", "tokio", "build", "deps", "examples", "incremental"];
+
 pub(crate) fn create(path: &Path, example: Option<&str>, source: &Source) -> Result<(), String> {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     check_name(name)?;
@@ -44,15 +48,16 @@ pub(crate) fn create(path: &Path, example: Option<&str>, source: &Source) -> Res
 
 /// Names the node and its files as well.
 fn check_name(name: &str) -> Result<(), String> {
-    let is_good = name.starts_with(|c: char| c.is_ascii_lowercase())
-        && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_'))
-        && !matches!(name, "test" | "core" | "std" | "alloc" | "macula" | "tokio");
-    match is_good {
-        true => Ok(()),
-        false => {
-            Err(format!("`{name}` cannot be a project's name: take lower-case letters, digits, `-` and `_`"))
-        }
-    }
+    let is_spelt_well = name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_'));
+    let why = if !is_spelt_well {
+        "take lower-case letters, digits, `-` and `_`"
+    } else if RESERVED.contains(&name) || name.starts_with("macula-") {
+        "Rust, cargo or a library of the project uses it"
+    } else {
+        return Ok(());
+    };
+    Err(format!("`{name}` cannot be a project's name: {why}"))
 }
 
 fn manifest(name: &str, is_example: bool, source: &Source) -> String {
@@ -75,9 +80,9 @@ fn manifest(name: &str, is_example: bool, source: &Source) -> String {
 /// The crate `macula` brings its examples along.
 fn copy_example(name: &str, project: &Path) -> Result<(), String> {
     let examples = macula_of(project)?.join("examples");
-    let from = examples.join(name);
-    if name == "shared" || !from.join("main.rs").is_file() {
-        return Err(format!("there is no example `{name}`, only {}", names(&examples)?.join(", ")));
+    let (from, known) = (examples.join(name), names(&examples)?);
+    if !known.iter().any(|known| known == name) {
+        return Err(format!("there is no example `{name}`, only {}", known.join(", ")));
     }
     for entry in fs::read_dir(&from).map_err(failed(&from))? {
         let file = entry.map_err(failed(&from))?.path();
@@ -182,6 +187,8 @@ mod tests {
             ("1a", false),
             ("My", false),
             ("macula", false),
+            ("macula-rpc", false),
+            ("build", false),
             ("ä", false),
         ] {
             assert_eq!(check_name(name).is_ok(), is_good, "{name}");
