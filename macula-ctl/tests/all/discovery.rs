@@ -91,3 +91,21 @@ fn without_ipv6_a_node_listens_on_all_addresses_of_ipv4() {
     let _b = user.start("b", &["--join", &format!("127.0.0.1:{port}")]);
     user.wait_for_members("a", 2);
 }
+
+#[test]
+fn nodes_without_an_address_take_free_ports_and_keep_them() {
+    let user = User::new();
+    let start = |name| user.launch(name, &["start", "--name", name, "-o", "ndjson"], &[]);
+    let (a, b) = (start("a"), start("b"));
+    let addrs = [a.addr(), b.addr()];
+    assert_ne!(addrs[0], addrs[1]);
+    a.kill();
+    b.kill();
+    let b = start("b");
+    assert_eq!(b.addr(), addrs[1], "though an earlier port is free");
+
+    std::fs::write(user.home().join(".local/state/macula/a/port"), "garbage").unwrap();
+    let a = start("a");
+    user.wait_for_log("a", "cannot read the port of the last run");
+    assert_ne!(a.addr(), b.addr());
+}

@@ -1,6 +1,8 @@
 //! Sessions that go from gateway to gateway.
 
 use super::*;
+use crate::router::{Origin, Routed};
+use crate::session::Incoming;
 
 impl Gateway {
     /// So many in one mesh, once all know of each other.
@@ -155,4 +157,26 @@ async fn a_session_that_is_over_leaves_no_subscription_on_the_disk() {
     let (_store, loaded) = Store::open(dir.path()).unwrap();
     let wanted = loaded.iter().flat_map(|loaded| loaded.record.subscriptions());
     assert_eq!(wanted.map(|wanted| wanted.pattern.to_string()).collect::<Vec<_>>(), ["b"]);
+}
+
+#[tokio::test]
+async fn a_message_that_only_a_copy_has_reaches_the_client() {
+    let gateways = Gateway::many(2).await;
+    let [here, there] = &gateways[..] else { unreachable!("two") };
+    let (anna, _) = here.attach("a", lasting()).await;
+    anna.subscribe(wanted("home.#", Quality::ExactlyOnce)).await.unwrap();
+    until(|| there.has_copy("a") && there.copied("a") == Some(0)).await;
+    // As if the home had been too slow for its publisher.
+    let origin = Origin { publisher: there.node.node_id(), epoch: 1, sequence: 1 };
+    let message = Arc::new(Routed::new("home.door".parse().unwrap(), Payload::new("open"), origin));
+    let copy = there.sessions.known(&SessionName { user: "anna".into(), id: "a".into() }).unwrap();
+    copy.inherit(Incoming {
+        message,
+        quality: Quality::ExactlyOnce,
+        retain: false,
+        identifiers: Arc::default(),
+    });
+    there.sessions.compare(copy);
+    until(|| anna.session.state.lock().queue.len() == 1).await;
+    assert_eq!(texts(&next(&anna, 1).await), ["open"]);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::brokers::Broker;
-use super::probe::{Probe, text};
+use super::probe::{Probe, block, text};
 
 /// Runs a scenario with both.
 pub(crate) async fn both(scenario: impl AsyncFn(u16) -> Vec<String>) {
@@ -60,6 +60,30 @@ async fn retained_messages() {
             client.publish(0b011, "shelf/a", b"", &mut seen).await;
             subscriber.packets(1, &mut seen).await;
             subscriber.subscribe("shelf/#", 0, 2, &mut seen).await;
+        }
+        seen
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_subscription_ends_and_the_others_go_on() {
+    both(async |port| {
+        let mut seen = vec![];
+        for level in LEVELS {
+            let mut subscriber = Probe::connect(port, level, "subscriber", &mut seen).await;
+            for filter in ["a", "b", "$share/group/c"] {
+                subscriber.subscribe(filter, 0, 1, &mut seen).await;
+            }
+            let filters = ["a", "unknown", "$share/group/c"].map(text).concat();
+            subscriber.send(0xA2, &[&[0, 9], &block(level, &[])[..], &filters].concat()).await;
+            subscriber.packets(1, &mut seen).await;
+            let mut publisher = Probe::connect(port, level, "publisher", &mut seen).await;
+            for topic in ["a", "c", "b"] {
+                publisher.publish(0, topic, b"x", &mut seen).await;
+            }
+            subscriber.packets(1, &mut seen).await;
+            subscriber.until_pong(&mut seen).await;
         }
         seen
     })
