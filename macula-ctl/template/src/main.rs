@@ -6,14 +6,15 @@ use macula_console::WithAdmin;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `kept` gives it a data directory, `environment` takes settings as `MACULA_BOOTSTRAP_SEEDS`, `admin` lets `macula_ctl` in.
-    let node = Node::builder().name(env!("CARGO_PKG_NAME")).kept().environment().admin().start().await?;
+    let builder = Node::builder().name(env!("CARGO_PKG_NAME")).kept().environment().admin();
+    let node = builder.start().await.map_err(|error| error.to_string())?;
     println!("listening on {}", node.listen_addrs()[0]);
     let _offer = offer_greetings(&node).await?;
     let mut news = node.subscribe("news.#").await?;
     loop {
         tokio::select! {
             message = news.recv() => match message {
-                Some(message) => println!("{}: {}", message.topic, message.text()?),
+                Some(message) => println!("{}: {}", message.topic, String::from_utf8_lossy(&message.payload)),
                 None => break, // `macula_ctl stop`
             },
             _ = tokio::signal::ctrl_c() => break,

@@ -154,7 +154,8 @@ fn a_program_in_the_background_outlives_the_command_or_is_said_to_have_ended() {
     let said = cargo_macula(&user, "start -- --join there", 0, &["shop.log"]);
     let pid: u32 =
         said.split_once("It runs as process ").unwrap().1.split(';').next().unwrap().parse().unwrap();
-    user.until("its output is in the file", || read(&user, "shop.log").ends_with('\n'));
+    user.until("its output is in the file", || read(&user, "shop.log").ends_with("there\n"));
     send_signal("TERM", pid);
-    assert_eq!(read(&user, "shop.log"), format!("process {pid} got --join there\n"));
+    assert_eq!(read(&user, "shop.log"), format!("the port is taken\nprocess {pid} got --join there\n"));
+    assert!(!said.contains("the port is taken"), "that was the run before: {said}");
 }

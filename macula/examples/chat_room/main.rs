@@ -157,8 +157,10 @@ impl Chat {
     async fn leave(&mut self, room: &str) -> Result<(), Box<dyn Error>> {
         let Some(left) = self.rooms.remove(room) else { return Ok(()) };
         self.node.unregister(left.presence).await?;
+        // This node is among those who are to take the line.
+        let said = self.say(room, What::Left).await;
         left.reader.abort();
-        self.say(room, What::Left).await?;
+        said?;
         self.current = self.rooms.keys().next().cloned();
         println!("* you left {room}");
         Ok(())

@@ -60,8 +60,10 @@ impl Node {
             worst(&of_it).cloned().unwrap_or_else(|| HealthCheck::ok(name, fine))
         };
         let known = groups.iter().filter(|status| status.group.is_some());
-        let known =
-            known.map(|status| format!("realm `{}` has {} voters", status.realm, status.voters.len()));
+        let known = known.map(|status| match status.voters.len() {
+            1 => format!("realm `{}` has 1 voter", status.realm),
+            voters => format!("realm `{}` has {voters} voters", status.realm),
+        });
         let known = known.collect::<Vec<_>>().join(", ");
         let known = if known.is_empty() { "no elections, locks or logs are in use".into() } else { known };
         let kept = if self.data_dir().is_some() { "can be read and written" } else { "only in memory" };

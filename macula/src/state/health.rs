@@ -15,7 +15,10 @@ impl Node {
         let trouble = realms.iter().find_map(|realm| trouble(realm, &of(realm)?, is_alone));
         trouble.unwrap_or_else(|| {
             let objects: usize = realms.iter().filter_map(of).map(|status| status.objects).sum();
-            HealthCheck::ok(STATE, format!("{objects} objects here"))
+            HealthCheck::ok(
+                STATE,
+                format!("{objects} {} here", if objects == 1 { "object" } else { "objects" }),
+            )
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Runs the program of the current directory.
 
 use std::fs::File;
+use std::io::{Read as _, Seek as _, SeekFrom};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -19,7 +20,10 @@ pub(crate) fn in_foreground(release: bool, arguments: &[String]) -> Result<(), S
 pub(crate) fn in_background(release: bool, arguments: &[String]) -> Result<(), String> {
     let program = build(release)?;
     let log = program.with_extension("log");
-    let output = File::create(&log).map_err(|cause| format!("{}: {cause}", log.display()))?;
+    // An earlier run may still be writing there.
+    let output = File::options().create(true).append(true).open(&log);
+    let output = output.map_err(|cause| format!("{}: {cause}", log.display()))?;
+    let earlier = output.metadata().map_or(0, |known| known.len());
     let errors = output.try_clone().map_err(|cause| format!("{}: {cause}", log.display()))?;
     let mut running = Command::new(&program)
         .args(arguments)
@@ -33,17 +37,22 @@ pub(crate) fn in_background(release: bool, arguments: &[String]) -> Result<(), S
     let started = Instant::now();
     while started.elapsed() < STARTING {
         if let Some(status) = running.try_wait().map_err(|cause| cause.to_string())? {
-            return Err(format!("it ended with {status}; its output:\n{}", read(&log)));
+            return Err(format!("it ended with {status}; its output:\n{}", read(&log, earlier)));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    print!("{}", read(&log));
+    print!("{}", read(&log, earlier));
     println!("It runs as process {}; its output goes to {}", running.id(), log.display());
     Ok(())
 }
 
-fn read(log: &Path) -> String {
-    std::fs::read(log).map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()
+/// What the log has from this byte on.
+fn read(log: &Path, from: u64) -> String {
+    let mut text = Vec::new();
+    // What cannot be read is left out: the program runs all the same.
+    let _ = File::open(log)
+        .and_then(|mut file| file.seek(SeekFrom::Start(from)).and_then(|_| file.read_to_end(&mut text)));
+    String::from_utf8_lossy(&text).into_owned()
 }
 
 /// Returns the program.
