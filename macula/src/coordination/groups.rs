@@ -149,7 +149,8 @@ impl<T: HangUp> Peers for Around<T> {
             .map(Member::id)
             .filter(|id| *id != me && self.notices.may_be_in(id, realm))
             .collect();
-        others.sort_by_key(|id| !self.transport.is_connected(id));
+        // Connections come and go meanwhile, and a sort panics if its keys change.
+        others.sort_by_cached_key(|id| !self.transport.is_connected(id));
         others
     }
 
