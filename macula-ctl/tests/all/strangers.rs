@@ -45,8 +45,7 @@ fn strangers_find_each_other_and_the_unconcerned_get_no_copy() {
         let published =
             user.json(&["--node", publisher, "publish", "factory.line1.temperature", &n.to_string()]);
         assert_eq!(published["peers"], 2, "message {n}");
-    }
-    for n in 0..MESSAGES {
+        // Each arrives before the next one is published: messages that wait together share a frame.
         assert_eq!(exact.json()["payload"], n);
         assert_eq!(pattern.json()["payload"], n);
     }
