@@ -247,7 +247,8 @@ fn apart(ms: i64) -> String {
     format!("{by:.1?} {}", if ms < 0 { "behind" } else { "ahead of" })
 }
 
-pub(super) fn count(number: impl TryInto<u64>, one: &str, several: &str) -> String {
+/// A number with its noun, as in `1 voter` and `3 voters`.
+pub(crate) fn count(number: impl TryInto<u64>, one: &str, several: &str) -> String {
     let number = number.try_into().unwrap_or(u64::MAX);
     format!("{number} {}", if number == 1 { one } else { several })
 }

@@ -10,7 +10,7 @@
 
 mod checklist;
 mod door;
-mod judge;
+pub(crate) mod judge;
 mod meet;
 mod node;
 mod setup;

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use macula_platform::{CoordinationError, RealmStatus};
 
+use crate::checkup::judge::count;
 use crate::health::{DISK, GROUP, HealthCheck, STORE, disk_of, worst};
 use crate::{FOUNDING_ADVICE, Node, REJOIN_ADVICE, Verdict};
 
@@ -60,9 +61,8 @@ impl Node {
             worst(&of_it).cloned().unwrap_or_else(|| HealthCheck::ok(name, fine))
         };
         let known = groups.iter().filter(|status| status.group.is_some());
-        let known = known.map(|status| match status.voters.len() {
-            1 => format!("realm `{}` has 1 voter", status.realm),
-            voters => format!("realm `{}` has {voters} voters", status.realm),
+        let known = known.map(|status| {
+            format!("realm `{}` has {}", status.realm, count(status.voters.len(), "voter", "voters"))
         });
         let known = known.collect::<Vec<_>>().join(", ");
         let known = if known.is_empty() { "no elections, locks or logs are in use".into() } else { known };

@@ -4,6 +4,7 @@ use macula_platform::StateStatus;
 use macula_proto::Realm;
 
 use crate::Node;
+use crate::checkup::judge::count;
 use crate::health::{HealthCheck, STATE};
 
 impl Node {
@@ -15,10 +16,7 @@ impl Node {
         let trouble = realms.iter().find_map(|realm| trouble(realm, &of(realm)?, is_alone));
         trouble.unwrap_or_else(|| {
             let objects: usize = realms.iter().filter_map(of).map(|status| status.objects).sum();
-            HealthCheck::ok(
-                STATE,
-                format!("{objects} {} here", if objects == 1 { "object" } else { "objects" }),
-            )
+            HealthCheck::ok(STATE, format!("{} here", count(objects, "object", "objects")))
         })
     }
 }
