@@ -172,12 +172,15 @@ async fn publish(node: &Node, realm: Realm, topic: Name, passed: Passed) -> Resu
         node.clear_retained(realm.clone(), topic.as_str()).await?;
     }
     let publish = Publish::to(topic, payload).realm(realm);
+    if !is_awaited {
+        return send(node, publish, is_awaited, is_retained).await.map(|_| true);
+    }
     let mut attempts = 1;
     loop {
         match send(node, publish.clone(), is_awaited, is_retained).await {
             // Nobody has got it, and the other mesh does not send it again.
             Err(PublishFailure::Unresolved) if attempts < ATTEMPTS_MAX => attempts += 1,
-            reached => return reached.map(|reached| !is_awaited || reached.missed == 0),
+            reached => return reached.map(|reached| reached.missed == 0),
         }
     }
 }
