@@ -69,8 +69,6 @@ fn a_revoked_node_is_put_out_and_says_why() {
         health.contains("peers refuse this node's certificate") && health.contains("it is revoked")
     };
     user.wait_for(&["--node", "b", "status"], "refused", refused);
-    let is_logged =
-        || fs::read_to_string(user.log("b")).unwrap().contains("peers refuse this node's certificate");
-    user.until("the log says so, too", is_logged);
+    user.wait_for_log("b", "peers refuse this node's certificate");
     user.wait_for(&["--node", "a", "members"], "alone", |members| alive(members).len() == 1);
 }
