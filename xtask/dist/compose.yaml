@@ -2,7 +2,7 @@
 name: macula
 
 x-node: &node
-  image: macula/macula:${MACULA_VERSION:-0.1.0}
+  image: macula/macula:${MACULA_VERSION:-0.2.0}
   restart: unless-stopped
   read_only: true
   stop_grace_period: 60s
