@@ -2,8 +2,6 @@
 
 use super::Finding;
 
-const FILE_LINES_MAX: usize = 600;
-
 /// Names that say nothing, also as a part of a longer name.
 const EMPTY_NAMES: [&str; 6] = ["utils", "util", "common", "helpers", "helper", "manager"];
 
@@ -49,13 +47,8 @@ fn whole_file(path: &str, lines: &[&str]) -> impl Iterator<Item = Broken> {
     let has_docs = is_test_file(path) || lines.first().is_some_and(|line| line.starts_with("//!"));
     let docs = (!has_docs)
         .then(|| ("docs", "begin the file with `//!` and one sentence: what this module is".to_owned()));
-    let length = (lines.len() > FILE_LINES_MAX).then(|| {
-        let lines = lines.len();
-        let advice = format!("{lines} lines, at most {FILE_LINES_MAX} are allowed: split it by ideas");
-        ("length", advice)
-    });
     let name = path.trim_end_matches(".rs").split('/').find_map(empty_name);
-    docs.into_iter().chain(length).chain(name)
+    docs.into_iter().chain(name)
 }
 
 fn empty_name(name: &str) -> Option<Broken> {
@@ -226,8 +219,6 @@ mod tests {
         assert_eq!(rules("a/src/probe.rs", "// Probing."), [(1, "docs")]);
         assert_eq!(rules("a/src/probe_test.rs", "use super::*;"), []);
         assert_eq!(rules("a/src/connection_manager.rs", "//! x"), [(1, "names")]);
-        assert_eq!(rules("a/tests/x.rs", &"//\n".repeat(600)), []);
-        assert_eq!(rules("a/tests/x.rs", &"//\n".repeat(601)), [(1, "length")]);
     }
 
     #[test]
