@@ -181,11 +181,10 @@ impl Planner {
         has_room && self.missing(status) > self.learning(status)
     }
 
-    /// The learner that is gone for longest, where its place is needed for somebody who is to replace a voter.
+    /// Returns the learner that has been gone the longest. It is evicted when a live node needs its slot.
     fn least_missed(&self, status: &GroupStatus) -> Option<VoterId> {
         let gone = self.gone.iter().filter(|(member, _)| status.learners.contains(member));
-        let first = gone.min_by_key(|(_, gone)| gone.since).map(|(member, _)| *member);
-        first.filter(|_| self.leaving > 0)
+        gone.min_by_key(|(_, gone)| gone.since).map(|(member, _)| *member)
     }
 
     /// How many learners may become voters soon.

@@ -275,12 +275,35 @@ fn a_learner_whose_node_is_there_and_never_answers_holds_no_place_for_long() {
 }
 
 #[test]
-fn nodes_that_come_and_go_do_not_all_become_learners() {
+fn dead_learners_are_evicted_one_by_one_while_the_group_lacks_voters() {
+    let learners: Vec<u8> = (4..=10).collect();
+    let presence = |member: &VoterId| match learners.contains(&member.node.as_bytes()[0]) {
+        true => Presence::Dead,
+        false => Presence::Here,
+    };
+    for voters in [&[1][..], &[1, 2]] {
+        let mut planner = planner(&[]);
+        let mut members = status(voters, &learners);
+        assert_eq!(planner.plan(at(1), &members, presence), None, "no node needs a slot");
+        assert!(planner.on_offer(at(1), voter(20), &members));
+        assert_eq!(planner.plan(at(1), &members, presence), Some(Step::RemoveLearners(set(&[4]))));
+        members.learners.remove(&voter(4));
+        assert_eq!(planner.plan(at(2), &members, presence), Some(Step::AddLearner(voter(20))));
+    }
+}
+
+#[test]
+fn a_full_group_keeps_its_dead_learners_until_an_operator_invites_a_node() {
     let mut planner = planner(&[20]);
-    let learners: Vec<u8> = (2..=8).collect();
-    let members = status(&[1], &learners);
-    let gone = |member: &VoterId| if member.node == node(20) { Presence::Here } else { Presence::Dead };
-    assert_eq!(planner.plan(at(1), &members, gone), None);
+    let learners: Vec<u8> = (4..=10).collect();
+    let members = status(&[1, 2, 3], &learners);
+    let presence = |member: &VoterId| match members.learners.contains(member) {
+        true => Presence::Dead,
+        false => Presence::Here,
+    };
+    assert_eq!(planner.plan(at(1), &members, presence), None);
+    planner.invite(node(20), &members, true).unwrap();
+    assert_eq!(planner.plan(at(2), &members, presence), Some(Step::RemoveLearners(set(&[4]))));
 }
 
 #[test]
