@@ -101,7 +101,13 @@ impl Admin {
         let shared = Shared::new(node, control);
         shared.door.start(&shared, node)?;
         let closing = file.0.clone();
-        node.serves_admin_at(path.to_owned(), move || closing.remove());
+        let served = Arc::downgrade(&shared);
+        node.serves_admin_at(path.to_owned(), move || {
+            closing.remove();
+            if let Some(shared) = served.upgrade() {
+                shared.door.close();
+            }
+        });
         Ok(Self { listener, file, shared, closed: node.closed(), keeps: None })
     }
 

@@ -3,7 +3,6 @@ use std::time::Duration;
 
 use macula::Node;
 use macula::authorization::Policy;
-use macula::data_dir::DataDir;
 use macula_http::ClientUser;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -226,10 +225,6 @@ async fn browsers_find_a_restarted_node_where_it_was() {
     node.shutdown().await;
     drop((node, shared));
     let host = link.split('/').nth(2).unwrap();
-    // The task of the port lets go of the node, and so of its folder, a moment later.
-    while TcpStream::connect(host).await.is_ok() || DataDir::open(place.path()).is_err() {
-        tokio::task::yield_now().await;
-    }
 
     let (node, shared) = start().await;
     assert_eq!(shared.door.url(&node), Some(format!("http://{host}")));

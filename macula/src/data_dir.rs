@@ -206,7 +206,7 @@ fn homeless() -> PathBuf {
 pub struct DataDir {
     path: PathBuf,
     /// The system releases the lock with the file, also when the process is killed.
-    _lock: File,
+    lock: File,
 }
 
 /// A file system that does not tell its size has room.
@@ -223,7 +223,14 @@ impl DataDir {
         let path = path.into();
         create_private(&path).map_err(|cause| failed(&path, cause))?;
         let lock = lock(&path)?;
-        Ok(Self { path, _lock: lock })
+        Ok(Self { path, lock })
+    }
+
+    /// Releases the lock before this is dropped. The caller must have closed all files in the directory.
+    pub(crate) fn unlock(&self) {
+        if let Err(error) = self.lock.unlock() {
+            tracing::warn!(path = %self.path.display(), %error, "failed to unlock the data directory");
+        }
     }
 
     /// The directory.

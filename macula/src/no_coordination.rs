@@ -37,6 +37,10 @@ impl Groups {
         Ok(())
     }
 
+    pub(crate) fn close_stores(&self) -> Ready<()> {
+        ready(())
+    }
+
     pub(crate) const fn platform(&self) -> Option<Platform<QuicTransport>> {
         None
     }

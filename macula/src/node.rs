@@ -122,7 +122,8 @@ impl Node {
     /// Shuts the node down: it stops taking work, tells the mesh that it leaves, gives running handlers up to
     /// 5 s to finish, and closes its connections. Each stage has a deadline.
     ///
-    /// Returns when the node is down. A second call waits for the same shutdown.
+    /// Returns when the node is down and has released its data directory and ports, so that a new node can use
+    /// them even while clones of this one exist. A second call waits for the same shutdown.
     pub async fn shutdown(&self) {
         // The thread may already be gone, and the task with it: that is what was wanted.
         let _ = self.shutting_down().await;

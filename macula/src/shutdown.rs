@@ -64,6 +64,14 @@ pub(crate) async fn shutdown(inner: &Inner) {
             }
             tasks.stop(GOODBYE).await;
         })
+        // The application may keep its `Node` for a long time, and start a new one meanwhile. If a disk hangs, the lock stays held.
+        .stage("release", CLOSE, async {
+            core.transport.release_socket();
+            inner.groups.close_stores().await;
+            if let Some(data) = &inner.data {
+                data.unlock();
+            }
+        })
         .run()
         .await;
     report!(inner.core.events, Info, "node_stopped", "shut down");

@@ -59,11 +59,15 @@ struct Open {
     wanted: Option<SocketAddr>,
     at: SocketAddr,
     stop: CancellationToken,
+    /// A second handle to the listener that the accept task owns.
+    listener: socket2::Socket,
 }
 
 impl Drop for Open {
     fn drop(&mut self) {
         self.stop.cancel();
+        // On Linux this frees the port at once. Other systems refuse it, and free the port when the accept task ends.
+        let _ = self.listener.shutdown(std::net::Shutdown::Both);
     }
 }
 
@@ -125,6 +129,11 @@ impl Door {
         }
     }
 
+    /// Closes the listener.
+    pub(crate) fn close(&self) {
+        *self.open.lock() = None;
+    }
+
     /// Waits until no client is connected.
     pub(crate) async fn until_empty(&self) {
         self.places.until_empty().await;
@@ -172,6 +181,7 @@ impl Door {
         }
         let listener = std::net::TcpListener::bind(addr).map_err(failed)?;
         listener.set_nonblocking(true).map_err(failed)?;
+        let handle = listener.try_clone().map_err(failed)?.into();
         let listener = TcpListener::from_std(listener).map_err(failed)?;
         let (at, stop) = (listener.local_addr().map_err(failed)?, node.closed().child_token());
         let router = routes::router(shared.clone()).layer(from_fn_with_state(shared.clone(), guard));
@@ -183,7 +193,7 @@ impl Door {
             port.run(listener, move |stream, line| serve_http(stream, line, router.clone(), closing.clone())),
         );
         tracing::info!(%at, "the web console and the admin API are served over HTTP");
-        Ok(Open { wanted, at, stop })
+        Ok(Open { wanted, at, stop, listener: handle })
     }
 
     /// Whose token this is.

@@ -17,7 +17,7 @@ const ACCEPTED: u8 = 0;
 const WRONG: [u8; 2] = [4, 5];
 
 /// A connection by MQTT 3.1.1, as simple devices make it.
-struct Device(TcpStream);
+pub(crate) struct Device(TcpStream);
 
 /// The first packet of a client (§3.1).
 fn hello(id: &str, login: Option<(&str, &str)>) -> Vec<u8> {
@@ -44,9 +44,14 @@ impl Device {
 
     /// Connects for a session that outlives the connection. Returns whether there was one.
     fn come_back(addr: &str, id: &str) -> (Self, bool) {
-        let mut hello = hello(id, None);
+        Self::resume(addr, id, None)
+    }
+
+    /// Like [`come_back`](Self::come_back), optionally with a user name and password.
+    pub(crate) fn resume(addr: &str, id: &str, login: Option<(&str, &str)>) -> (Self, bool) {
+        let mut hello = hello(id, login);
         // Without the flag for a clean session.
-        hello[9] = 0;
+        hello[9] &= !0b10;
         let mut stream = TcpStream::connect(addr).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.write_all(&hello).unwrap();
@@ -62,6 +67,16 @@ impl Device {
         let packet = [&[0x82, length + 5, 0, 1, 0, length][..], filter.as_bytes(), &[1]].concat();
         self.0.write_all(&packet).unwrap();
         assert_eq!(self.packet(), [0x90, 0, 1, 1]);
+    }
+
+    /// Receives and acknowledges a short QoS 1 message (§3.3). Returns its topic and payload.
+    pub(crate) fn receive(&mut self) -> (String, String) {
+        let packet = self.packet();
+        assert_eq!(packet[0] & 0xf6, 0x32, "it is a PUBLISH at QoS 1");
+        let (topic, rest) = packet[3..].split_at(usize::from(packet[2]));
+        let (packet_id, payload) = rest.split_at(2);
+        self.0.write_all(&[&[0x40, 2], packet_id].concat()).unwrap();
+        (String::from_utf8_lossy(topic).into(), String::from_utf8_lossy(payload).into())
     }
 
     /// The next packet of less than 128 bytes, without its length.

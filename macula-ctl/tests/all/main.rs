@@ -43,6 +43,7 @@ mod pubsub;
 mod quick_start;
 mod recovery;
 mod released;
+mod restart;
 mod serve;
 mod sessions;
 mod state;

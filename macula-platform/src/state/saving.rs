@@ -295,8 +295,8 @@ impl<T: Transport> SharedState<T> {
         true
     }
 
-    /// Another process may have the file.
-    pub(super) async fn close_store(&self) {
+    /// Closes the file, so that another node can open it. [`run`](Self::run) does this itself unless it is aborted or times out.
+    pub async fn close_store(&self) {
         let store = self.inner.store.clone();
         // If that fails, the next one who opens it puts it in order.
         let _ = spawn_blocking(move || store.close()).await;

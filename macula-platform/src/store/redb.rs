@@ -180,6 +180,23 @@ impl RedbStore {
         }
     }
 
+    /// Flushes pending writes and closes the files, so that another store can open them. Blocks until the data is on disk.
+    ///
+    /// Unlike after [`close`](Self::close), reads fail as well, with [`StoreError::Closed`].
+    pub fn release(&self) {
+        let mut state = self.state.lock();
+        let content = std::mem::replace(&mut state.content, Content::Closed);
+        let reopening = state.reopening.take();
+        drop(state);
+        if let Some(reopening) = reopening {
+            // The thread that reopens the files holds them until it is done.
+            drop(reopening.recv());
+        }
+        if let Content::Open(opened) = content {
+            opened.close();
+        }
+    }
+
     /// What has to be closed, while others read it.
     fn to_close(&self) -> Option<Arc<Opened>> {
         let mut state = self.state.lock();

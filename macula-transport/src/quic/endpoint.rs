@@ -34,14 +34,32 @@ const DATAGRAM_BUFFER_BYTES: usize = 256 * 1024;
 const INCOMING_MAX: usize = 1_024;
 const INCOMING_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// How quinn gets at a port.
-pub(crate) type Wrap = fn(UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>>;
+/// A node's UDP socket, which can be closed while quinn still refers to it.
+#[derive(Debug, Default)]
+pub(crate) struct NodeSocket {
+    #[cfg(unix)]
+    port: std::sync::OnceLock<Arc<super::socket::Port>>,
+}
 
-/// As nodes do it.
-#[cfg(unix)]
-pub(crate) const PORT: Wrap = super::socket::Port::open;
-#[cfg(not(unix))]
-pub(crate) const PORT: Wrap = plain_port;
+impl NodeSocket {
+    /// Wraps the bound socket for quinn.
+    pub(crate) fn wrap(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        #[cfg(unix)]
+        {
+            let port = super::socket::Port::open(socket)?;
+            Ok(self.port.get_or_init(|| port).clone())
+        }
+        #[cfg(not(unix))]
+        plain_port(socket)
+    }
+
+    pub(crate) fn close(&self) {
+        #[cfg(unix)]
+        if let Some(port) = self.port.get() {
+            port.close();
+        }
+    }
+}
 
 /// As quinn does it.
 #[cfg(any(not(unix), feature = "testing"))]
@@ -69,7 +87,7 @@ pub(crate) fn server(
 pub(crate) fn open(
     config: &QuicConfig,
     server: ServerConfig,
-    wrap: Wrap,
+    wrap: impl FnOnce(UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>>,
     runtime: Arc<dyn Runtime>,
 ) -> Result<Endpoint, BindError> {
     let socket = with_faults(config, port(config, wrap)?);
@@ -85,7 +103,10 @@ pub(crate) fn open(
 }
 
 /// The port, of the machine or of a test's own network.
-fn port(config: &QuicConfig, wrap: Wrap) -> Result<Arc<dyn AsyncUdpSocket>, BindError> {
+fn port(
+    config: &QuicConfig,
+    wrap: impl FnOnce(UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>>,
+) -> Result<Arc<dyn AsyncUdpSocket>, BindError> {
     let failed = |cause| BindError::of(config.listen, cause);
     #[cfg(feature = "testing")]
     if let Some(network) = &config.memory_udp {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::Interest;
@@ -18,18 +19,31 @@ use tokio::io::unix::AsyncFd;
 /// A port that is read by quinn.
 #[derive(Debug)]
 pub(super) struct Port {
-    /// Only its packets to read are waited for here.
-    socket: AsyncFd<UdpSocket>,
+    /// Registered for readability only. `None` after [`close`](Self::close).
+    socket: RwLock<Option<AsyncFd<UdpSocket>>>,
+    local_addr: SocketAddr,
     state: UdpSocketState,
     /// There was no room for a packet.
     is_full: AtomicBool,
 }
 
 impl Port {
-    pub(super) fn open(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    pub(super) fn open(socket: UdpSocket) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
-        let socket = watched(socket, Interest::READABLE)?;
-        Ok(Arc::new(Self { socket, state, is_full: AtomicBool::new(false) }))
+        let local_addr = socket.local_addr()?;
+        let socket = RwLock::new(Some(watched(socket, Interest::READABLE)?));
+        Ok(Arc::new(Self { socket, local_addr, state, is_full: AtomicBool::new(false) }))
+    }
+
+    /// Closes the socket now; quinn would keep it until the last handle to the endpoint or to a connection is dropped.
+    ///
+    /// Afterwards, packets are discarded and none arrive.
+    pub(super) fn close(&self) {
+        self.socket.write().take();
+    }
+
+    fn socket(&self) -> Option<MappedRwLockReadGuard<'_, AsyncFd<UdpSocket>>> {
+        RwLockReadGuard::try_map(self.socket.read(), Option::as_ref).ok()
     }
 }
 
@@ -47,7 +61,8 @@ impl AsyncUdpSocket for Port {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let sent = self.state.send(self.socket.get_ref().into(), transmit);
+        let Some(socket) = self.socket() else { return Ok(()) };
+        let sent = self.state.send(socket.get_ref().into(), transmit);
         if matches!(&sent, Err(cause) if cause.kind() == io::ErrorKind::WouldBlock) {
             self.is_full.store(true, Relaxed);
         }
@@ -60,9 +75,10 @@ impl AsyncUdpSocket for Port {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        let Some(socket) = self.socket() else { return Poll::Pending };
         loop {
-            let mut ready = ready!(self.socket.poll_read_ready(cx))?;
-            let received = self.state.recv(self.socket.get_ref().into(), buffers, metas);
+            let mut ready = ready!(socket.poll_read_ready(cx))?;
+            let received = self.state.recv(socket.get_ref().into(), buffers, metas);
             match &received {
                 // The system says when the next one comes.
                 Ok(count) if *count < buffers.len() => ready.clear_ready(),
@@ -77,7 +93,7 @@ impl AsyncUdpSocket for Port {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.get_ref().local_addr()
+        Ok(self.local_addr)
     }
 
     fn may_fragment(&self) -> bool {
@@ -105,8 +121,8 @@ impl UdpPoller for Room {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.port.is_full.load(Relaxed) {
             if self.waiting.is_none() {
-                let again = self.port.socket.get_ref().try_clone()?;
-                self.waiting = Some(watched(again, Interest::WRITABLE)?);
+                let duplicate = self.port.socket().map(|socket| socket.get_ref().try_clone()).transpose()?;
+                self.waiting = duplicate.map(|socket| watched(socket, Interest::WRITABLE)).transpose()?;
             }
             if let Some(waiting) = &self.waiting {
                 let _ = ready!(waiting.poll_write_ready(cx))?;
@@ -155,9 +171,8 @@ mod tests {
     /// Sockets of one machine always have room for each other, so that there is none is only said here.
     #[tokio::test]
     async fn who_found_no_room_is_told_that_there_is() {
-        let state = UdpSocketState::new((&socket()).into()).unwrap();
-        let socket = watched(socket(), Interest::READABLE).unwrap();
-        let port = Arc::new(Port { socket, state, is_full: AtomicBool::new(true) });
+        let port = Port::open(socket()).unwrap();
+        port.is_full.store(true, Relaxed);
         let mut room = Room { port: port.clone(), waiting: None };
         poll_fn(|cx| Pin::new(&mut room).poll_writable(cx)).await.unwrap();
         assert!(!port.is_full.load(Relaxed) && room.waiting.is_none());

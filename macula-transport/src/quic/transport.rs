@@ -25,7 +25,7 @@ use super::config::{BindError, QuicConfig};
 use super::crossing::Crossings;
 use super::dial::{Goal, Outcome, UnderWay};
 use super::duplicate::Duplicates;
-use super::endpoint::{self, NodeRuntime, canonical};
+use super::endpoint::{self, NodeRuntime, NodeSocket, canonical};
 use super::hello::{Acquaintance, Introduction};
 use super::link::{Link, NewLink};
 use super::order::Older;
@@ -65,6 +65,7 @@ pub struct QuicTransport {
 /// What all parts of one endpoint share.
 pub(crate) struct Inner {
     pub(crate) endpoint: Endpoint,
+    socket: NodeSocket,
     pub(crate) server: ServerConfig,
     pub(crate) config: QuicConfig,
     pub(crate) credentials: Arc<Credentials>,
@@ -106,14 +107,16 @@ impl QuicTransport {
         let credentials = Credentials::new(&config)?;
         let transport_config = Arc::new(endpoint::transport_for_strangers(&config)?);
         let server = endpoint::server(&config, &credentials, transport_config.clone())?;
-        let endpoint =
-            endpoint::open(&config, server.clone(), endpoint::PORT, Arc::new(NodeRuntime::default()))?;
+        let socket = NodeSocket::default();
+        let wrap = |bound| socket.wrap(bound);
+        let endpoint = endpoint::open(&config, server.clone(), wrap, Arc::new(NodeRuntime::default()))?;
         let bound =
             endpoint.local_addr().map_err(|cause| BindError::Socket { addr: config.listen, cause })?;
         let whereabouts = Whereabouts::new(&config, bound);
         let id = config.identity.id();
         let inner = Inner {
             endpoint,
+            socket,
             server,
             credentials,
             metrics: config.metrics.clone(),
@@ -145,6 +148,13 @@ impl QuicTransport {
     /// The address the socket is bound to, with the real port.
     pub fn local_addr(&self) -> SocketAddr {
         self.inner.bound
+    }
+
+    /// Closes the UDP socket, so that its port can be bound again while clones of this transport still exist.
+    ///
+    /// Call this after the transport has stopped: it sends and receives nothing afterwards, so peers are not notified.
+    pub fn release_socket(&self) {
+        self.inner.socket.close();
     }
 
     /// The counters.

@@ -29,6 +29,7 @@ use crate::{StartError, state};
 pub(crate) struct Groups {
     pub(crate) layer: Coordination,
     pub(crate) state: SharedState,
+    store: Arc<RedbStore>,
     is_durable: bool,
     /// As [`Extras::is_older`].
     is_older: bool,
@@ -48,9 +49,10 @@ impl Groups {
         seed: u64,
     ) -> Result<Self, StartError> {
         let metrics = StoreMetrics::default();
+        let store = Arc::new(store(data, extras, metrics.clone())?);
         let environment = CoordinationEnvironment {
             transport: core.transport.clone(),
-            store: Arc::new(store(data, extras, metrics.clone())?),
+            store: store.clone(),
             peers: core.around.clone(),
             clock: boot_clock(extras),
             gate: extras.gate.clone(),
@@ -67,7 +69,16 @@ impl Groups {
         let (is_durable, is_older) = (data.is_some(), extras.is_older);
         let founded_early =
             if settings.founders_expected > 0 { config.node.realms.clone() } else { Vec::new() };
-        Ok(Self { layer, state, is_durable, is_older, is_noted: Arc::default(), metrics, founded_early })
+        Ok(Self {
+            layer,
+            state,
+            store,
+            is_durable,
+            is_older,
+            is_noted: Arc::default(),
+            metrics,
+            founded_early,
+        })
     }
 
     pub(crate) fn spawn(
@@ -95,6 +106,14 @@ impl Groups {
             let state = state.clone();
             async move { state.run(stop).await }
         })
+    }
+
+    /// Closes the files of groups and shared state, even while the application still holds handles to them.
+    pub(crate) async fn close_stores(&self) {
+        self.state.close_store().await;
+        let store = self.store.clone();
+        // A panic has been logged, and has dropped the files.
+        let _ = tokio::task::spawn_blocking(move || store.release()).await;
     }
 
     /// Serves what other nodes want of groups and of shared state.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use macula::data_dir::DataDir;
 use macula::mesh::Invite;
 use macula::{Call, Config, Decode, Health, Node, NodeBuilder, Subscription};
 
@@ -205,10 +204,6 @@ async fn whoever_was_let_in_unheard_gets_in_after_the_authority_is_replaced() {
     late.joined().await.unwrap();
     late.shutdown().await;
     second.shutdown().await;
-    drop((first, second, late));
-    let is_free = |name| DataDir::open(place.path().join(name)).is_ok();
-    until("their threads let go of their folders", || ["issuer", "second", "late"].into_iter().all(is_free))
-        .await;
 
     let first = builder(place.path(), "issuer").listen(&first_at).start().await.unwrap();
     first.mesh().rotate().await.unwrap();

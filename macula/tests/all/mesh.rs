@@ -3,8 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use macula::data_dir::DataDirError;
-use macula::{Node, NodeBuilder, StartError};
+use macula::{Node, NodeBuilder};
 
 /// How long anything may take before it counts as hung.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -25,17 +24,9 @@ pub(crate) fn builder(name: &str, data: Option<&Path>, seed: Option<&Node>) -> N
     builder
 }
 
-/// Starts it, perhaps again: the thread of the one before may still hold the folder for a moment.
+/// Starts the node that [`builder`] describes.
 pub(crate) async fn node(name: &str, data: Option<&Path>, seed: Option<&Node>) -> Node {
-    let begun = Instant::now();
-    loop {
-        match builder(name, data, seed).start().await {
-            Err(StartError::DataDir(DataDirError::InUse { .. })) if begun.elapsed() < PATIENCE => {
-                tokio::time::sleep(Duration::from_millis(5)).await; // tidy: allow(sleep): a lock tells nobody that it is free
-            }
-            started => return started.unwrap(),
-        }
-    }
+    builder(name, data, seed).start().await.unwrap()
 }
 
 /// Waits until all know each other.
