@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use macula_proto::{Key, Name, Realm};
+use macula_proto::{Access, Action, Gate as _, Key, Name, Realm};
 use macula_pubsub::{
     Acknowledged, Feed, FeedHandle, FeedInterest, Message, Pattern, Payload, PublishError, PublishOptions,
     Published, Retained, RetainedFound, RouteInfo, Sending, SilentNode, SubscribeOptions, Subscription,
@@ -322,17 +322,24 @@ impl Node {
         })
     }
 
-    /// Removes the retained value of a topic, whoever published it. Returns whether there was one that this
-    /// node may clear: to clear another node's value, it needs the right to publish to the topic.
+    /// Removes the retained value of a topic, whichever node published it. Returns whether there was one.
     ///
     /// # Errors
-    /// [`Error::Name`] if the topic is invalid, [`Error::Directory`] if the directory could not be read or
-    /// updated, [`Error::NotJoined`] if joining took more than 10 s.
+    /// [`Error::Name`] if the topic is invalid, [`Error::Publish`] if the policy forbids publishing to it,
+    /// [`Error::Directory`] if the directory could not be read or updated, [`Error::NotJoined`] if joining took
+    /// more than 10 s.
     pub fn clear_retained(&self, realm: Realm, topic: &str) -> Answer<bool> {
         let inner = self.inner.clone();
-        self.on_node_with(topic.parse::<Name>(), |topic| async move {
+        let peer = self.node_id();
+        self.on_node_with(topic.parse::<Name>(), move |topic| async move {
             inner.presence.arrived_within(JOINING_MAX).await?;
-            Ok(inner.core.pubsub.clear_retained(&realm, &topic).await?)
+            let was_cleared = inner.core.pubsub.clear_retained(&realm, &topic).await?;
+            // Checked afterwards, because a node may always withdraw a value that only it holds.
+            if !was_cleared {
+                let access = Access { peer, realm: &realm, action: Action::Publish(&topic) };
+                inner.authorization.gate.check(access).map_err(PublishError::from)?;
+            }
+            Ok(was_cleared)
         })
     }
 

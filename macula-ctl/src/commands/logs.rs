@@ -35,7 +35,11 @@ pub(crate) async fn log(client: &Client, command: LogCommand) -> Result<(), CliE
         }
         LogCommand::Delete { named, yes } => {
             if !yes {
-                find(client, &named).await?.ok_or_else(|| refused(Refusal::LogUnknown))?;
+                if find(client, &named).await?.is_none() {
+                    // The list also omits logs that the policy forbids. Reading reports that as a refusal.
+                    page(client, &named, 0).await?;
+                    return Err(refused(Refusal::LogUnknown));
+                }
                 confirm(&format!("this deletes log {} for all nodes. Go on? [yes/no]", named.name))?;
             }
             let body = json!({ "name": named.name, "realm": named.place.realm });

@@ -29,7 +29,7 @@ pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<()
         let answer: RetainedCleared = client.send(Method::DELETE, &path, &Value::Null).await?;
         let done = match answer.cleared {
             true => "cleared: that topic has no retained value",
-            false => "that topic has no retained value, or this node may not clear it",
+            false => "that topic has no retained value",
         };
         return output::done(&answer, done);
     }

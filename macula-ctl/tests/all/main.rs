@@ -42,6 +42,7 @@ mod projects;
 mod pubsub;
 mod quick_start;
 mod recovery;
+mod refusals;
 mod released;
 mod restart;
 mod serve;
