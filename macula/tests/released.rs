@@ -1,13 +1,22 @@
-//! Configurations of the first release keep working: each of its keys and variables, with values from both ends of what it took.
+//! Released configurations keep working: every key and variable, with values from both ends of its range.
 
 use macula::config::{Origin, RawConfig};
 
-/// A line for each value: key, variable, value.
-const RELEASED: &str = include_str!("released/config.txt");
+/// One line per value: key, variable, value. Each release lists the keys that it added.
+const RELEASED: &str =
+    concat!(include_str!("released/config-fb0b506.txt"), include_str!("released/config-09837065.txt"));
 
-/// None of them may be set without the others.
-const FILES: [&str; 4] =
-    ["MACULA_QUIC_CERT_FILE", "MACULA_QUIC_KEY_FILE", "MACULA_QUIC_CA_FILE", "MACULA_QUIC_CRL_FILE"];
+/// Keys that are only valid together with others.
+const FILES: [&str; 8] = [
+    "MACULA_QUIC_CERT_FILE",
+    "MACULA_QUIC_KEY_FILE",
+    "MACULA_QUIC_CA_FILE",
+    "MACULA_QUIC_CRL_FILE",
+    "MACULA_ADMIN_HTTPS_CERT_FILE",
+    "MACULA_ADMIN_HTTPS_KEY_FILE",
+    "MACULA_GATEWAY_CERT_FILE",
+    "MACULA_GATEWAY_KEY_FILE",
+];
 
 #[test]
 fn every_released_key_and_variable_takes_what_it_took() {
@@ -15,7 +24,9 @@ fn every_released_key_and_variable_takes_what_it_took() {
     for line in RELEASED.lines() {
         let (key, rest) = line.split_once(' ').unwrap();
         let (variable, value) = rest.split_once(' ').unwrap();
-        let files = || RawConfig::new().env_from(FILES.map(|name| (name.into(), "/a/path".into())));
+        let (section, _) = variable["MACULA_".len()..].split_once('_').unwrap();
+        let related = || FILES.iter().filter(|name| name.starts_with(&format!("MACULA_{section}_")));
+        let files = || RawConfig::new().env_from(related().map(|name| (name.into(), "/a/path".into())));
         let from_program = files().set(key, value).build();
         let from_environment = files().env_from([(variable.into(), value.into())]).build();
         if let Err(error) = from_program.as_ref().and(from_environment.as_ref()) {

@@ -58,7 +58,7 @@ pub(crate) fn check_python(
     binary: &Path,
     on_line: impl FnMut(&str),
 ) -> Result<PathBuf, String> {
-    let tools = python(root, folder)?;
+    let tools = python(&target(root), folder)?;
     let run = |tool: &str, arguments: &[&str]| {
         let mut command = Command::new(tools.join(tool));
         command.args(arguments).current_dir(folder).env("MACULA_CTL", binary);
@@ -71,9 +71,9 @@ pub(crate) fn check_python(
     Ok(tools)
 }
 
-/// Where the tools for Python are, in an environment of their own, with what the folder's package needs.
-fn python(root: &Path, folder: &Path) -> Result<PathBuf, String> {
-    let environment = target(root).join("python");
+/// Installs the package in `folder` into a virtual environment below `target`. Returns the directory of its programs.
+pub(crate) fn python(target: &Path, folder: &Path) -> Result<PathBuf, String> {
+    let environment = target.join("python");
     let tools = environment.join("bin");
     if !tools.join("pytest").exists() {
         let mut make = Command::new("python3");

@@ -1,31 +1,46 @@
-//! `cargo xtask compat`: checks that programs, data and meshes of the first release go on working.
+//! `cargo xtask compat`: checks that the programs, data and meshes of every release keep working.
 //!
 //! ```text
-//!  surface    commands, options, configuration, admin API, data on disk: the tests called `released`
-//!  api        `cargo semver-checks` compares the libraries with that commit
-//!  upgrade    three nodes of the release are replaced one by one while an application writes, publishes, calls and locks
+//!  surface    commands, options, configuration keys, routes, metric names, data on disk: the tests called `released`
+//!  upgrade    three nodes of a release are replaced one by one while applications, MQTT clients and links use them
+//!  clients    the tests of a release's client libraries run against the current gateway and the current libraries
+//!  api        `cargo semver-checks` compares the Rust libraries with those of a release
 //! ```
 
 mod api;
+mod clients;
+mod devices;
 mod ledger;
+mod links;
+mod mqtt;
 mod upgrade;
 
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
 
-use crate::command::{cargo, git, output, watch};
+use crate::command::{cargo, git, output, target, watch};
 
-/// The commit of that release.
-const RELEASED: &str = "fb0b506";
+/// A commit that later versions must stay compatible with.
+struct Release {
+    commit: &'static str,
+    /// Whether it has the gateway, links and client libraries.
+    has_gateway: bool,
+}
+
+const RELEASES: [Release; 2] =
+    [Release { commit: "fb0b506", has_gateway: false }, Release { commit: "09837065", has_gateway: true }];
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Only this part
+    /// Run only this part
     #[arg(long, value_enum)]
     only: Option<Part>,
-    /// Use this `macula_ctl` of the release [default: build it]
-    #[arg(long, value_name = "PATH")]
+    /// Compare with this release only
+    #[arg(long, value_name = "COMMIT", value_parser = RELEASES.map(|release| release.commit))]
+    release: Option<String>,
+    /// Use this `macula_ctl` of that release [default: build it]
+    #[arg(long, value_name = "PATH", requires = "release")]
     released: Option<PathBuf>,
     /// Use this `macula_ctl` of the current source [default: build it]
     #[arg(long, value_name = "PATH")]
@@ -34,32 +49,47 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Commands, configuration, admin API, data on disk
+    /// Commands, configuration, routes, metrics, data on disk
     Surface,
-    /// The libraries' public items
-    Api,
     /// A mesh that is upgraded node by node
     Upgrade,
+    /// The JavaScript and Python clients
+    Clients,
+    /// The Rust libraries' public items
+    Api,
 }
 
-/// Runs all parts, or the one that is named; an error says what would break.
+/// Runs all parts, or the one that is named. An error says what would break.
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let wanted = |part| options.only.is_none_or(|only| only == part);
+    let is_selected = |release: &&Release| options.release.as_ref().is_none_or(|only| only == release.commit);
+    let releases: Vec<&Release> = RELEASES.iter().filter(is_selected).collect();
+    let binary = || crate::web::macula_ctl(root, options.binary.clone());
     if wanted(Part::Surface) {
         surface(root)?;
     }
-    if wanted(Part::Upgrade) {
-        let released = options.released.map_or_else(|| build(root, &released_sources(root)?), Ok)?;
-        let binary = options.binary.map_or_else(|| build(root, root), Ok)?;
-        upgrade::run(&released, &binary)?;
+    for release in &releases {
+        let in_release = |problem| format!("{}: {problem}", release.commit);
+        if wanted(Part::Upgrade) {
+            let released = match &options.released {
+                Some(path) => path.clone(),
+                None => release.build(root)?,
+            };
+            upgrade::run(release, &released, &binary()?).map_err(in_release)?;
+        }
+        if wanted(Part::Clients) && release.has_gateway {
+            clients::run(root, &release.sources(root)?, &binary()?).map_err(in_release)?;
+        }
     }
     if wanted(Part::Api) {
-        api::run(root, &released_sources(root)?)?;
+        api::run(root, &releases)?;
     }
-    println!("compat: what {RELEASED} ran on keeps working");
+    let commits: Vec<_> = releases.iter().map(|release| release.commit).collect();
+    println!("compat: passed against {}", commits.join(" and "));
     Ok(())
 }
 
+/// Runs the tests that compare with the recorded surface of all releases.
 fn surface(root: &Path) -> Result<(), String> {
     watch(cargo(root, &["test", "--locked", "--package", "macula", "--test", "released"]), |_| ())?;
     let nodes = ["test", "--locked", "--package", "macula-ctl", "--test", "all", "released::"];
@@ -68,22 +98,25 @@ fn surface(root: &Path) -> Result<(), String> {
     watch(cargo(root, &commands), |_| ())
 }
 
-/// A copy of the release's sources below `target`, built there once.
-fn released_sources(root: &Path) -> Result<PathBuf, String> {
-    let sources = root.join("target/released").join(RELEASED);
-    if !sources.join("Cargo.toml").exists() {
-        let place = sources.display().to_string();
-        output(git(root, &["clone", "--quiet", "--shared", "--no-checkout", ".", &place]))?;
-        output(git(&sources, &["checkout", "--quiet", RELEASED]))?;
+impl Release {
+    /// Returns a checkout of the release below `target`, and creates it on first use.
+    fn sources(&self, root: &Path) -> Result<PathBuf, String> {
+        let sources = target(root).join("released").join(self.commit);
+        if !sources.join("Cargo.toml").exists() {
+            let path = sources.display().to_string();
+            output(git(root, &["clone", "--quiet", "--shared", "--no-checkout", ".", &path]))?;
+            output(git(&sources, &["checkout", "--quiet", self.commit]))?;
+        }
+        Ok(sources)
     }
-    Ok(sources)
-}
 
-/// Builds `macula_ctl` with the profile that compiles fastest.
-fn build(root: &Path, sources: &Path) -> Result<PathBuf, String> {
-    let target = sources.join("target");
-    let mut build = cargo(root, &["build", "--locked", "--package", "macula-ctl"]);
-    build.current_dir(sources).env("CARGO_TARGET_DIR", &target);
-    watch(build, |_| ())?;
-    Ok(target.join("debug/macula_ctl"))
+    /// Builds the release's `macula_ctl` with the profile that compiles fastest.
+    fn build(&self, root: &Path) -> Result<PathBuf, String> {
+        let sources = self.sources(root)?;
+        let target = sources.join("target");
+        let mut build = cargo(root, &["build", "--locked", "--package", "macula-ctl"]);
+        build.current_dir(sources).env("CARGO_TARGET_DIR", &target);
+        watch(build, |_| ())?;
+        Ok(target.join("debug/macula_ctl"))
+    }
 }

@@ -6,7 +6,7 @@
 //!      ├───► installed                     programs outside of this repository
 //!      ├───► tidy ► lines, layers, …       rules that no other tool checks
 //!      ├───► chaos ──► process, admin      real nodes that are killed, paused, restarted
-//!      ├───► compat ─► process, admin      programs, data and meshes of the first release go on
+//!      ├───► compat ─► process, admin      programs, data and meshes of all releases keep working
 //!      ├───► web                           the console in a real browser
 //!      ├───► clients ► web                 the client libraries for JavaScript and Python
 //!      ├───► house ──► clients             devices and web pages while nodes are killed
@@ -86,7 +86,7 @@ enum Task {
     },
     /// Kill, pause and restart real nodes; the remaining ones must agree on who is alive
     Chaos(chaos::Options),
-    /// Check compatibility with the first release: API, commands, data, and a mesh that is upgraded node by node
+    /// Check compatibility with the releases: API, commands, data, clients, and a mesh that is upgraded node by node
     Compat(compat::Options),
     /// Kill, pause and cut off real nodes, break their disks and clocks, and check all that their elections, locks and
     /// logs did

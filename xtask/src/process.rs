@@ -50,6 +50,8 @@ pub(crate) struct NodeProcess {
     pub(crate) binary: PathBuf,
     /// Where peers reach it, if a relay stands before its port.
     pub(crate) advertise: Option<String>,
+    /// Environment variables of this node alone.
+    pub(crate) env: Vec<(&'static str, String)>,
     home: PathBuf,
     /// Its configuration, as environment variables.
     settings: Settings,
@@ -70,6 +72,7 @@ impl NodeProcess {
             heard: Arc::default(),
             binary,
             advertise: None,
+            env: Vec::new(),
             home,
             settings,
             child: None,
@@ -100,6 +103,7 @@ impl NodeProcess {
             .args(["start", "--name", &self.name, "--listen", &self.addr(), "-o", "ndjson", "--data-dir"])
             .arg(self.data_dir())
             .envs(self.settings.iter().copied())
+            .envs(self.env.iter().cloned())
             .env("HOME", &self.home)
             .env("MACULA_ADMIN_SOCKET", self.home.join(format!("{}.sock", self.name)))
             .stdin(Stdio::null())

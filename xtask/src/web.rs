@@ -117,7 +117,7 @@ pub(crate) fn lint(folder: &Path) -> Result<(), String> {
     watch(npm(folder, &["run", "--silent", "types"]), |_| ())
 }
 
-fn install(folder: &Path) -> Result<(), String> {
+pub(crate) fn install(folder: &Path) -> Result<(), String> {
     if is_installed(folder) { Ok(()) } else { watch(npm(folder, &["ci"]), |_| ()) }
 }
 

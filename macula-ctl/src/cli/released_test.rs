@@ -1,6 +1,6 @@
 //! What a released command line may say is still understood.
 //!
-//! `tests/released/commands.txt` lists all commands of the first release whose scripts keep working, with their options and places:
+//! `tests/released/commands-COMMIT.txt` lists all commands of a release, with their options and positional arguments:
 //!
 //! ```text
 //! log retain                     a command
@@ -15,7 +15,10 @@ use clap::{Arg, ArgAction, Command};
 
 use super::Cli;
 
-const RELEASED: &str = include_str!("../../tests/released/commands.txt");
+const RELEASES: [&str; 2] = [
+    include_str!("../../tests/released/commands-fb0b506.txt"),
+    include_str!("../../tests/released/commands-09837065.txt"),
+];
 
 /// All that a command understands, in every spelling.
 fn understood(path: &str, command: &Command, lines: &mut BTreeSet<String>) {
@@ -74,7 +77,8 @@ fn present() -> BTreeSet<String> {
 #[test]
 fn every_released_command_option_and_place_is_understood() {
     let present = present();
-    let missing: Vec<_> = RELEASED.lines().filter(|line| !present.contains(*line)).collect();
+    let missing: Vec<_> =
+        RELEASES.into_iter().flat_map(str::lines).filter(|line| !present.contains(*line)).collect();
     assert!(missing.is_empty(), "scripts that say this would fail:\n{}", missing.join("\n"));
 }
 
@@ -84,13 +88,15 @@ fn a_released_command_asks_for_nothing_more_than_it_did() {
     command.build();
     let mut asked = Vec::new();
     required("", &command, &mut asked);
-    let released: BTreeSet<_> = RELEASED.lines().collect();
-    let is_new = |(path, what): &(String, String)| {
-        released.contains(path.as_str())
-            && (!released.contains(what.as_str()) || released.contains(format!("{what}?").as_str()))
-    };
-    let new: Vec<_> = asked.into_iter().filter(is_new).map(|(_, what)| what).collect();
-    assert!(new.is_empty(), "scripts that leave this out would fail:\n{}", new.join("\n"));
+    for release in RELEASES {
+        let released: BTreeSet<_> = release.lines().collect();
+        let is_new = |(path, what): &&(String, String)| {
+            released.contains(path.as_str())
+                && (!released.contains(what.as_str()) || released.contains(format!("{what}?").as_str()))
+        };
+        let new: Vec<_> = asked.iter().filter(is_new).map(|(_, what)| what.as_str()).collect();
+        assert!(new.is_empty(), "scripts that leave this out would fail:\n{}", new.join("\n"));
+    }
 }
 
 /// What each command cannot do without.

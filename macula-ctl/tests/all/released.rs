@@ -1,15 +1,21 @@
-//! What the first release wrote is opened whole, and what its clients ask for is still there.
+//! Data written by a release still opens, and its routes and metrics still exist.
+//!
+//! The files in `tests/released` are named after the release's commit. `record.sh` there writes those of a new release.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{NodeProcess, User};
+use serde_json::{Value, json};
 
-/// Three voters that lost power together. Their group had acknowledged 203 entries of the log `orders` and 5,000 of `numbers`.
-const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/data-fb0b506.tar.gz");
+use crate::gateway::Device;
+use crate::support::{NodeProcess, PATIENCE, User};
 
+/// The nodes in the data of `fb0b506`: three voters that lost power together, after their group had acknowledged 203 entries of the
+/// log `orders` and 5,000 of `numbers`.
 const NODES: [(&str, &str); 3] = [
     ("a", "4wquu6kgqzwoiopet6nkzkzdwnc5i6qiubuh5gajcuodjlq4n37a"),
     ("b", "jbipxwpycz3ufindnpbksfvaj5xx5t77bx4tdglzkzwuvb5iwqjq"),
@@ -31,10 +37,11 @@ fn entries(user: &User, node: &str, log: &str) -> Vec<String> {
     }
 }
 
-fn unpacked(user: &User) -> std::path::PathBuf {
+fn unpacked(user: &User, commit: &str) -> PathBuf {
+    let archive = format!("{}/tests/released/data-{commit}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let place = user.home().join("released");
     std::fs::create_dir(&place).unwrap();
-    let status = Command::new("tar").arg("-xzf").arg(DATA).arg("-C").arg(&place).status().unwrap();
+    let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&place).status().unwrap();
     assert!(status.success());
     place
 }
@@ -49,7 +56,7 @@ fn start(user: &User, place: &Path, name: &str, seed: Option<&NodeProcess>) -> N
 #[test]
 fn three_released_voters_come_back_with_all_that_they_acknowledged() {
     let user = User::new();
-    let place = unpacked(&user);
+    let place = unpacked(&user, "fb0b506");
     let a = start(&user, &place, "a", None);
     let nodes = [start(&user, &place, "b", Some(&a)), start(&user, &place, "c", Some(&a)), a];
     for node in &nodes {
@@ -66,26 +73,136 @@ fn three_released_voters_come_back_with_all_that_they_acknowledged() {
     assert_eq!(numbers, (1..=5_000).map(|number: u32| number.to_string()).collect::<Vec<_>>());
 }
 
-/// Which methods a page of the admin API takes, and which status it has for one that no page takes.
-fn methods(socket: &Path, path: &str) -> (u16, String) {
-    let mut stream = UnixStream::connect(socket).unwrap();
-    write!(stream, "TRACE {path} HTTP/1.0\r\nHost: node\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
-    let allowed = answer.lines().find_map(|line| line.strip_prefix("allow: "));
-    (status, allowed.unwrap_or_default().to_owned())
+/// Starts the two nodes in the data of `09837065`, which `record.sh` filled and then killed. Node `a` opens all plain listeners.
+fn start_closed_mesh(user: &User) -> [NodeProcess; 2] {
+    let place = unpacked(user, "09837065");
+    let data = place.join("a").display().to_string();
+    let args = ["start", "--name", "a", "--listen", "127.0.0.1:0", "-o", "ndjson", "--data-dir", &data];
+    let env = [
+        ("MACULA_GATEWAY_MQTT", "0"),
+        ("MACULA_GATEWAY_HTTP", "0"),
+        ("MACULA_GATEWAY_SESSION_EXPIRY_MAX", "3650d"),
+        ("MACULA_ADMIN_HTTP", "0"),
+    ];
+    let a = user.launch("a", &args, &env);
+    let b = start(user, &place, "b", Some(&a));
+    user.wait_for_members("a", 2);
+    [a, b]
+}
+
+/// Returns the address of one of node `a`'s gateway listeners.
+fn listener(user: &User, key: &str) -> String {
+    let status = user.json(&["--node", "a", "status"]);
+    let listener = status["doors"].as_array().unwrap().iter().find(|listener| listener["key"] == key);
+    listener.unwrap()["addr"].as_str().unwrap().to_owned()
+}
+
+/// Sends a request without a body, and returns the whole response.
+fn request(mut stream: impl Read + Write, line: &str, headers: &str) -> String {
+    stream.write_all(format!("{line} HTTP/1.0\r\nHost: localhost\r\n{headers}\r\n").as_bytes()).unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+fn status(response: &str) -> u16 {
+    response.split(' ').nth(1).unwrap().parse().unwrap()
 }
 
 #[test]
-fn every_released_page_of_the_admin_api_is_there() {
+fn a_killed_mesh_keeps_its_state_retained_values_log_and_tickets() {
     let user = User::new();
-    let node = user.start("a", &[]);
-    for line in include_str!("../released/routes.txt").lines() {
+    let _nodes = start_closed_mesh(&user);
+    let text = |payload: &str| json!({ "encoding": "text", "payload": payload });
+    let retained: BTreeSet<_> = (1..=49).map(|n| (format!("room.{n}"), format!("value {n}"))).collect();
+    for node in ["a", "b"] {
+        let objects = user.json(&["--node", node, "state", "list"]);
+        let names: Vec<_> = objects.as_array().unwrap().iter().map(|object| &object["name"]).collect();
+        assert_eq!(names, ["colour", "present", "room", "visits"], "at {node}");
+        assert_eq!(objects[0]["payload"], "green");
+        assert_eq!(objects[1]["elements"], json!([text("ada"), text("eve")]));
+        assert_eq!(objects[2]["fields"][0]["payload"], "21.5");
+        assert_eq!(objects[3]["count"], 7);
+
+        let found = user.json(&["--node", node, "retained", "room.#"]);
+        let field = |value: &Value, name: &str| value[name].as_str().unwrap().to_owned();
+        let values = found["values"].as_array().unwrap().iter();
+        let values: BTreeSet<_> =
+            values.map(|value| (field(value, "topic"), field(value, "payload"))).collect();
+        assert_eq!(values, retained, "at {node}");
+    }
+    user.wait_for(&["--node", "a", "raft", "status"], "led", |groups| groups[0]["leader"].is_string());
+    assert_eq!(entries(&user, "b", "orders"), ["one", "two", "three"]);
+    assert_eq!(user.json(&["--node", "a", "mesh", "show"])["closed"], true);
+    assert_eq!(user.json(&["--node", "b", "cert", "show"])["roles"], json!(["sensor"]));
+    let tickets = user.json(&["--node", "a", "invite", "list"]);
+    assert!(tickets.as_array().unwrap().iter().any(|ticket| ticket["count"] == 3), "{tickets}");
+}
+
+#[test]
+fn a_killed_gateway_keeps_its_users_tokens_and_queued_messages() {
+    let user = User::new();
+    let _nodes = start_closed_mesh(&user);
+    let mqtt = listener(&user, "gateway.mqtt");
+    for client_id in ["away", "stalled"] {
+        let (mut device, is_session_present) =
+            Device::resume(&mqtt, client_id, Some(("anna", "a long secret")));
+        assert!(is_session_present, "{client_id}");
+        for n in 1..=100 {
+            let (topic, payload) = device.receive();
+            assert_eq!((topic.as_str(), payload), ("queued/reading", n.to_string()), "{client_id}");
+        }
+    }
+
+    let console = user.json(&["--node", "a", "console", "--print"]);
+    let addr = console["url"].as_str().unwrap().split('/').nth(2).unwrap().to_owned();
+    let token = std::fs::read_to_string(user.home().join("released/token")).unwrap();
+    let get = |token: &str| {
+        let stream = TcpStream::connect(&addr).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        status(&request(stream, "GET /v1/status", &format!("Authorization: Bearer {token}\r\n")))
+    };
+    assert_eq!(get(token.trim()), 200);
+    assert_eq!(get("another"), 401);
+}
+
+/// Checks that each line of `routes` names a route. `connect` opens a connection to the API.
+fn assert_routes<S: Read + Write>(routes: &str, connect: impl Fn() -> S) {
+    for line in routes.lines() {
         let (method, path) = line.split_once(' ').unwrap();
-        let (status, allowed) = methods(&node.socket(), path);
-        assert_eq!(status, 405, "{path}");
+        // No route takes this method, so the response lists those that the path takes.
+        let response = request(connect(), &format!("TRACE {}", path.replace(['{', '}'], "")), "");
+        assert_eq!(status(&response), 405, "{path}");
+        let allowed = response.lines().find_map(|line| line.strip_prefix("allow: ")).unwrap_or_default();
         assert!(allowed.split(',').any(|allowed| allowed == method), "{line}: only {allowed}");
     }
-    assert_eq!(methods(&node.socket(), "/v1/none").0, 404);
+    assert_eq!(status(&request(connect(), "TRACE /v1/none", "")), 404);
+}
+
+#[test]
+fn every_released_route_and_metric_exists() {
+    let user = User::new();
+    let [a, _b] = start_closed_mesh(&user);
+    for routes in
+        [include_str!("../released/routes-fb0b506.txt"), include_str!("../released/routes-09837065.txt")]
+    {
+        assert_routes(routes, || UnixStream::connect(a.socket()).unwrap());
+    }
+    let http = listener(&user, "gateway.http");
+    assert_routes(include_str!("../released/gateway-routes-09837065.txt"), || {
+        TcpStream::connect(&http).unwrap()
+    });
+
+    // Metrics with labels appear with their first event.
+    let (mut device, _) =
+        Device::resume(&listener(&user, "gateway.mqtt"), "away", Some(("anna", "a long secret")));
+    device.receive();
+    user.wait_for(&["--node", "a", "raft", "status"], "led", |groups| groups[0]["leader"].is_string());
+    user.json(&["--node", "a", "log", "append", "orders", "four"]);
+    let _subscriber = user.stream(&["--node", "b", "subscribe", "news"], "subscribed");
+    user.json(&["--node", "a", "publish", "news", "today", "--ack"]);
+    let metrics = user.ctl(&["--node", "a", "metrics"]).stdout();
+    let names = include_str!("../released/metrics-09837065.txt").lines();
+    let missing: Vec<_> = names.filter(|name| !metrics.contains(&format!("# TYPE {name} "))).collect();
+    assert!(missing.is_empty(), "{missing:?}");
 }

@@ -1,13 +1,14 @@
-//! The libraries' public items, compared with those of the release by `cargo semver-checks`.
+//! The libraries' public items, compared with those of each release by `cargo semver-checks`.
 //!
-//! Rustdoc describes all libraries of one side at once, and both sides share a target folder: left to itself, the tool
+//! Rustdoc describes all libraries of one side at once, and all sides share a target folder: left to itself, the tool
 //! would compile the dependencies of each library anew, twice.
 
 use std::path::{Path, PathBuf};
 
+use super::Release;
 use crate::command::{cargo, output, watch};
 
-/// What others depend on.
+/// The libraries of the first release.
 const LIBRARIES: [&str; 9] = [
     "macula-proto",
     "macula-transport",
@@ -19,6 +20,9 @@ const LIBRARIES: [&str; 9] = [
     "macula",
     "macula-console",
 ];
+
+/// The libraries that came with the gateway.
+const GATEWAY_LIBRARIES: [&str; 2] = ["macula-http", "macula-gateway"];
 
 /// What `cargo semver-checks` asks of rustdoc, which writes JSON on a stable toolchain only where it is let to.
 const DESCRIBE: &str = "-Zunstable-options --document-private-items --document-hidden-items --output-format=json --cap-lints=allow";
@@ -54,33 +58,41 @@ const MOVED: [&str; 14] = [
 ];
 
 /// Compares each library; an error names what breaks programs.
-pub(super) fn run(root: &Path, released: &Path) -> Result<(), String> {
+pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
     if output(cargo(root, &["semver-checks", "--version"])).is_err() {
         println!("cargo-semver-checks is missing: installing it");
         watch(cargo(root, &["install", "--locked", "cargo-semver-checks"]), |_| ())?;
     }
-    let before = describe(root, released, "released")?;
-    let today = describe(root, root, "today")?;
+    let today = describe(root, root, "today", &libraries(true))?;
     let mut breaks = Vec::new();
-    for library in LIBRARIES {
-        let file = format!("{}.json", library.replace('-', "_"));
-        let mut compare = cargo(root, &["semver-checks", "--release-type", "minor", "--color", "never"]);
-        compare
-            .arg("--baseline-rustdoc")
-            .arg(before.join(&file))
-            .arg("--current-rustdoc")
-            .arg(today.join(&file));
-        let mut report = Report::default();
-        let outcome = watch(compare, |line| report.read(line));
-        match outcome {
-            Err(problem) if report.findings == 0 => return Err(problem),
-            _ => breaks.append(&mut report.breaks),
+    for release in releases {
+        let libraries = libraries(release.has_gateway);
+        let before = describe(root, &release.sources(root)?, release.commit, &libraries)?;
+        for library in libraries {
+            let file = format!("{}.json", library.replace('-', "_"));
+            let found = compare(root, &before.join(&file), &today.join(&file))?;
+            breaks.extend(found.iter().map(|found| format!("{}: {found}", release.commit)));
         }
     }
     if breaks.is_empty() {
         Ok(())
     } else {
-        Err(format!("programs of the release would break: {}", breaks.join("; ")))
+        Err(format!("released programs would break: {}", breaks.join("; ")))
+    }
+}
+
+fn libraries(with_gateway: bool) -> Vec<&'static str> {
+    LIBRARIES.into_iter().chain(GATEWAY_LIBRARIES.into_iter().filter(|_| with_gateway)).collect()
+}
+
+/// Returns the breaking changes between two descriptions of a library.
+fn compare(root: &Path, before: &Path, today: &Path) -> Result<Vec<String>, String> {
+    let mut compare = cargo(root, &["semver-checks", "--release-type", "minor", "--color", "never"]);
+    compare.arg("--baseline-rustdoc").arg(before).arg("--current-rustdoc").arg(today);
+    let mut report = Report::default();
+    match watch(compare, |line| report.read(line)) {
+        Err(problem) if report.findings == 0 => Err(problem),
+        _ => Ok(report.breaks),
     }
 }
 
@@ -116,10 +128,10 @@ impl Report {
 }
 
 /// Writes the public items of all libraries in `sources` as JSON; returns the folder.
-fn describe(root: &Path, sources: &Path, side: &str) -> Result<PathBuf, String> {
+fn describe(root: &Path, sources: &Path, side: &str, libraries: &[&str]) -> Result<PathBuf, String> {
     let target = root.join("target/api");
-    let packages = LIBRARIES.iter().flat_map(|library| ["--package", library]);
-    // Both sides give their libraries the same file names, and cargo would take those of the other side for fresh.
+    let packages = libraries.iter().flat_map(|library| ["--package", library]);
+    // All sides give their libraries the same file names, and cargo would take those of another side for fresh.
     let mut clean = cargo(root, &["clean", "--locked"]);
     clean.args(packages.clone()).current_dir(sources).env("CARGO_TARGET_DIR", &target);
     watch(clean, |_| ())?;

@@ -1,11 +1,14 @@
-//! A mesh of the release that is upgraded node by node under traffic: once its leader first, once its leader last.
+//! A mesh of a release that is upgraded node by node under traffic: once its leader first, once its leader last.
 
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::devices::Devices;
 use super::ledger::Ledger;
+use super::{Release, links};
 use crate::chaos::traffic::{self, Traffic};
 use crate::process::{ASK_PATIENCE, NodeProcess, Settings};
 
@@ -20,6 +23,8 @@ const LOCK: &str = "upgrade";
 /// A mesh on its way from one program to the other.
 struct Mesh {
     nodes: Vec<NodeProcess>,
+    /// The only node of a linked mesh, if the release has links.
+    remote: Option<NodeProcess>,
     traffic: Traffic,
     probes: u64,
     /// The last fencing token of [`LOCK`]: epoch, then index.
@@ -27,13 +32,13 @@ struct Mesh {
 }
 
 /// Replaces `released` by `today` in two meshes, one in each order.
-pub(super) fn run(released: &Path, today: &Path) -> Result<(), String> {
+pub(super) fn run(release: &Release, released: &Path, today: &Path) -> Result<(), String> {
     for leader_first in [true, false] {
         let order = if leader_first { "leader first" } else { "leader last" };
         let home = tempdir()?;
-        let outcome = upgrade(released, today, &home, leader_first);
+        let outcome = upgrade(release, released, today, &home, leader_first);
         let said = outcome.map_err(|problem| format!("{order}: {problem}\n  logs: {}", home.display()))?;
-        println!("upgrade, {order}: {said}");
+        println!("upgrade from {}, {order}: {said}", release.commit);
         // The logs of a good run are of no use; if they stay, they do no harm.
         let _ = std::fs::remove_dir_all(&home);
     }
@@ -46,16 +51,47 @@ fn tempdir() -> Result<std::path::PathBuf, String> {
     Ok(home)
 }
 
-fn upgrade(released: &Path, today: &Path, home: &Path, leader_first: bool) -> Result<String, String> {
+/// Gives a node a TCP listener on a port that stays the same across restarts. Returns its address.
+fn add_listener(node: &mut NodeProcess, variable: &'static str) -> Result<String, String> {
+    let probe = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+    let addr = probe.map_err(|error| format!("no free port: {error}"))?.to_string();
+    node.env.push((variable, addr.clone()));
+    Ok(addr)
+}
+
+/// Starts a second mesh of one released node. The first of `nodes` dials it, and it dials the second.
+fn link_remote(released: &Path, home: &Path, nodes: &mut [NodeProcess]) -> Result<NodeProcess, String> {
+    let mut remote = NodeProcess::new(released, home, "remote".into(), DEFAULTS)?;
+    let remote_http = add_listener(&mut remote, "MACULA_GATEWAY_HTTP")?;
+    let local_http = add_listener(&mut nodes[1], "MACULA_GATEWAY_HTTP")?;
+    links::configure(home, "outbound", &mut nodes[0], &remote_http)?;
+    links::configure(home, "inbound", &mut remote, &local_http)?;
+    remote.start(None)?;
+    traffic::offer(&remote.admin())?;
+    Ok(remote)
+}
+
+fn upgrade(
+    release: &Release,
+    released: &Path,
+    today: &Path,
+    home: &Path,
+    leader_first: bool,
+) -> Result<String, String> {
     let named = |n| NodeProcess::new(released, home, format!("n{n}"), DEFAULTS);
-    let nodes = (0..3).map(named).collect::<Result<Vec<_>, _>>()?;
-    let mut mesh = Mesh { nodes, traffic: Traffic::start(), probes: 0, token: (0, 0) };
+    let mut nodes = (0..3).map(named).collect::<Result<Vec<_>, _>>()?;
+    let gateways = nodes.iter_mut().filter(|_| release.has_gateway);
+    let mqtt =
+        gateways.map(|node| add_listener(node, "MACULA_GATEWAY_MQTT")).collect::<Result<Vec<_>, _>>()?;
+    let remote = release.has_gateway.then(|| link_remote(released, home, &mut nodes)).transpose()?;
+    let mut mesh = Mesh { nodes, remote, traffic: Traffic::start(), probes: 0, token: (0, 0) };
     for at in 0..3 {
         mesh.start(at)?;
     }
     mesh.lock(released, 0)?;
     mesh.settle("the start")?;
     let ledger = Ledger::open(mesh.nodes.iter().map(NodeProcess::admin).collect());
+    let devices = release.has_gateway.then(|| Devices::start(mqtt.clone())).transpose()?;
     let mut order = vec![0, 1, 2];
     let leader = mesh.leader()?;
     order.sort_by_key(|at| (*at == leader) != leader_first);
@@ -68,12 +104,15 @@ fn upgrade(released: &Path, today: &Path, home: &Path, leader_first: bool) -> Re
         mesh.lock(released, at)?;
         mesh.lock(today, (at + 1) % 3)?;
     }
+    mesh.upgrade_remote(today)?;
     mesh.newcomer(released, home)?;
-    let kept = ledger.close()?;
+    let mut results = vec![ledger.close()?];
+    results.extend(devices.map(|devices| devices.finish(&mqtt[2])).transpose()?);
     mesh.traffic.hush();
     let counts = &mesh.traffic.counts;
     let (called, answered) = (counts.called.load(Ordering::Relaxed), counts.answered.load(Ordering::Relaxed));
-    Ok(format!("{kept}; {answered} of {called} calls answered; {} publications reached all", mesh.probes))
+    results.push(format!("{answered} of {called} calls answered; {} publications reached all", mesh.probes));
+    Ok(results.join("; "))
 }
 
 impl Mesh {
@@ -87,7 +126,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// Waits until all nodes are members and voters, and hear each other.
+    /// Waits until all nodes are members and voters and hear each other, and both links work.
     fn settle(&mut self, after: &str) -> Result<(), String> {
         let begun = Instant::now();
         self.traffic.among(self.nodes.iter().map(NodeProcess::admin).collect());
@@ -100,7 +139,22 @@ impl Mesh {
                 std::thread::sleep(Duration::from_millis(50));
             }
         }
-        Ok(())
+        let Some(remote) = &self.remote else { return Ok(()) };
+        // The third node has neither link, so that messages and calls cross the mesh as well.
+        let local = self.nodes[2].admin();
+        links::check("outbound", &local, &remote.admin(), BOUND)
+            .and_then(|()| links::check("inbound", &remote.admin(), &local, BOUND))
+            .map_err(|problem| format!("after {after}, {problem}"))
+    }
+
+    /// Upgrades the linked mesh, if there is one.
+    fn upgrade_remote(&mut self, today: &Path) -> Result<(), String> {
+        let Some(remote) = &mut self.remote else { return Ok(()) };
+        remote.signal("TERM")?;
+        remote.binary = today.to_owned();
+        remote.start(None)?;
+        traffic::offer(&remote.admin())?;
+        self.settle("the linked mesh was upgraded")
     }
 
     /// What a node lacks.

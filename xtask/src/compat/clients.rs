@@ -1,0 +1,47 @@
+//! Runs the tests of a release's JavaScript and Python clients against the current gateway.
+//!
+//! They run twice. With the released libraries, they show that the protocol is compatible. With the current libraries in their
+//! place, they show that the libraries' API is.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::command::{git, output, watch};
+use crate::{clients, web};
+
+/// The libraries, without their tests.
+const LIBRARIES: [&str; 2] = ["clients/js/macula.js", "clients/python/macula"];
+
+pub(super) fn run(root: &Path, released: &Path, binary: &Path) -> Result<(), String> {
+    web::need(&clients::missing())?;
+    let restore = || {
+        output(git(released, &[&["checkout", "--quiet", "--"][..], &LIBRARIES].concat()))?;
+        output(git(released, &[&["clean", "--quiet", "-dfx", "--"][..], &LIBRARIES].concat()))
+    };
+    restore()?;
+    println!("clients: released libraries");
+    test(released, binary)?;
+
+    for library in LIBRARIES {
+        let destination = released.join(library);
+        let mut copy = Command::new("cp");
+        copy.arg("-R").arg(root.join(library)).args(destination.parent());
+        output(copy)?;
+    }
+    println!("clients: current libraries");
+    let outcome = test(released, binary);
+    restore()?;
+    outcome
+}
+
+fn test(sources: &Path, binary: &Path) -> Result<(), String> {
+    let js = sources.join("clients/js");
+    web::install(&js)?;
+    watch(web::tests(&js, binary, None), |_| ())?;
+
+    let python = sources.join("clients/python");
+    let tools = clients::python(&sources.join("target"), &python)?;
+    let mut pytest = Command::new(tools.join("pytest"));
+    pytest.arg("--quiet").current_dir(python).env("MACULA_CTL", binary);
+    watch(pytest, |_| ())
+}

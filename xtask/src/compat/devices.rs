@@ -1,0 +1,75 @@
+//! MQTT traffic during an upgrade: every acknowledged reading must reach a persistent session whose client is offline.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use super::mqtt::{Client, Session};
+
+/// The topic of the readings. Links forward it, too.
+const TOPIC: &str = "home/reading";
+
+const SUBSCRIBER: &str = "recorder";
+
+/// Interval between two readings.
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// A sensor that publishes numbers at each gateway in turn, and a subscriber that is offline meanwhile.
+pub(super) struct Devices {
+    stop: Arc<AtomicBool>,
+    /// Returns the numbers that were acknowledged.
+    sensor: thread::JoinHandle<BTreeSet<u64>>,
+}
+
+impl Devices {
+    /// Creates the subscriber's session at the first of these MQTT listeners, and starts the sensor.
+    pub(super) fn start(gateways: Vec<String>) -> Result<Self, String> {
+        Client::connect(&gateways[0], SUBSCRIBER, Session::Persistent)
+            .and_then(|mut subscriber| subscriber.subscribe(TOPIC))
+            .map_err(|error| format!("cannot subscribe by MQTT: {error}"))?;
+        let stop = Arc::<AtomicBool>::default();
+        let stopped = stop.clone();
+        let sensor = thread::spawn(move || {
+            let mut acknowledged = BTreeSet::new();
+            for (number, gateway) in (0..).zip(gateways.iter().cycle()) {
+                if stopped.load(Ordering::Relaxed) {
+                    break;
+                }
+                // This fails while the gateway is being replaced.
+                let published = Client::connect(gateway, &format!("sensor-{number}"), Session::Clean)
+                    .and_then(|mut sensor| sensor.publish(TOPIC, &number.to_string()));
+                if published.is_ok() {
+                    acknowledged.insert(number);
+                }
+                thread::sleep(INTERVAL);
+            }
+            acknowledged
+        });
+        Ok(Self { stop, sensor })
+    }
+
+    /// Stops the sensor, resumes the subscriber's session at `gateway`, and checks that it has every acknowledged reading.
+    pub(super) fn finish(self, gateway: &str) -> Result<String, String> {
+        self.stop.store(true, Ordering::Relaxed);
+        let mut missing = self.sensor.join().map_err(|_| "the sensor panicked")?;
+        let total = missing.len();
+        if total == 0 {
+            return Err("no MQTT reading was acknowledged".into());
+        }
+        let mut subscriber = Client::connect(gateway, SUBSCRIBER, Session::Persistent)
+            .map_err(|error| format!("cannot resume the MQTT session: {error}"))?;
+        if !subscriber.is_session_present {
+            return Err("the persistent MQTT session is lost".into());
+        }
+        while !missing.is_empty() {
+            let payload = subscriber.receive().map_err(|error| {
+                format!("of {total} acknowledged readings, {missing:?} are missing: {error}")
+            })?;
+            let number = payload.parse().map_err(|_| format!("`{payload}` was never published"))?;
+            missing.remove(&number);
+        }
+        Ok(format!("{total} MQTT readings acknowledged, all delivered"))
+    }
+}
