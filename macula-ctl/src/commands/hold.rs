@@ -1,6 +1,7 @@
 //! A program that runs while a lock is held, and no longer.
 
 use std::io::IsTerminal as _;
+use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use super::groups::warn_of_other_group;
 use super::messages::query;
 use super::program::{Processes, pid};
+use super::script;
 use crate::cli;
 use crate::client::{Client, Lines};
 use crate::error::{CliError, Kind};
@@ -39,6 +41,12 @@ pub(super) async fn run(client: &Client, args: cli::LockRun) -> Result<(), CliEr
     let wait = wait.map(|wait| format!("&wait_ms={}", wait.as_millis())).unwrap_or_default();
     let cli::LockRun { name, shared, place, .. } = &args;
     let path = format!("/v1/locks/hold?name={}&shared={shared}{}{wait}", query(name), place.query());
+    // Before waiting for the lock, which may take long.
+    if let Some(program) = args.command.first()
+        && let Some(defect) = script::defect(Path::new(program))
+    {
+        return Err(CliError::new(Kind::Usage, format!("{program}: {defect}")));
+    }
     warn_of_other_group(client, place).await?;
     let mut signals = Signals::of(SIGNALS)?;
     let mut events = client.lines(&path).await?;
@@ -64,6 +72,9 @@ pub(super) async fn run(client: &Client, args: cli::LockRun) -> Result<(), CliEr
             });
         }
     };
+    if let Some(note) = script::failure_note(Path::new(&program.name), &args.command[1..], ended) {
+        output::say(&format!("note: {note}"));
+    }
     match ended.success() {
         true => Ok(()),
         false => Err(CliError::program(&program.name, ended)),
@@ -107,7 +118,8 @@ impl Program {
             command.process_group(0);
         }
         let child = command.spawn().map_err(|error| {
-            CliError::usage(format!("{name}: {error}"), "give a program that can be run after `--`")
+            let cause = script::start_failure(Path::new(name), &error);
+            CliError::usage(format!("{name}: {cause}"), "give a program that can be run after `--`")
         })?;
         let processes = is_apart.then(|| Processes::of(&child));
         Ok(Self { name: name.clone(), child, processes })

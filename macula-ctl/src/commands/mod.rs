@@ -27,6 +27,7 @@ mod names;
 pub(crate) mod outside;
 mod program;
 pub(crate) mod retained;
+mod script;
 pub(crate) mod serve;
 pub(crate) mod start;
 pub(crate) mod state;

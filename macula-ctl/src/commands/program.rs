@@ -18,9 +18,10 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::lines::Lines;
+use super::script::{self, is_executable};
 use super::written::Written;
 use crate::client::TRACE_VARIABLES;
-use crate::error::CliError;
+use crate::error::{CliError, Kind};
 use crate::process::is_group_running;
 use crate::{cli, output};
 
@@ -52,6 +53,9 @@ impl Program {
     /// Checks at once that the program can be run, not only at the first call.
     pub(super) fn find(args: &cli::Serve) -> Result<Self, CliError> {
         let path = find(&args.exec, std::env::var_os("PATH").as_deref())?;
+        if let Some(defect) = script::defect(&path) {
+            return Err(CliError::new(Kind::Usage, format!("--exec {}: {defect}", args.exec.display())));
+        }
         Ok(Self { path, args: args.args.clone(), told_of_killed: Once::new() })
     }
 
@@ -70,8 +74,9 @@ impl Program {
         more: Option<mpsc::Receiver<Vec<u8>>>,
     ) -> Result<Vec<u8>, String> {
         let arguments = BASE64.decode(arguments.as_bytes()).map_err(|error| error.to_string())?;
-        let mut run =
-            Run::start(self, caller).map_err(|error| format!("{}: {error}", self.path.display()))?;
+        let mut run = Run::start(self, caller).map_err(|error| {
+            format!("{}: {}", self.path.display(), script::start_failure(&self.path, &error))
+        })?;
         let (status, out, err) = run.exchange(&arguments, parts, more).await?;
         if run.processes.end().await {
             self.told_of_killed.call_once(|| {
@@ -80,10 +85,12 @@ impl Program {
                 );
             });
         }
+        let note = script::failure_note(&self.path, &self.args, status);
+        let note = note.map(|note| format!(" ({note})")).unwrap_or_default();
         match String::from_utf8_lossy(&err).trim() {
             _ if status.success() => Ok(out),
-            "" => Err(status.to_string()),
-            text => Err(format!("{status}: {text}")),
+            "" => Err(format!("{status}{note}")),
+            text => Err(format!("{status}: {text}{note}")),
         }
     }
 }
@@ -277,8 +284,7 @@ fn find(given: &Path, search: Option<&OsStr>) -> Result<PathBuf, CliError> {
         let refused = || wrong(format!("--exec {shown}: not an executable file (chmod +x?)"), hint());
         return is_executable(&path).then_some(path).ok_or_else(refused);
     }
-    let directories = search.into_iter().flat_map(std::env::split_paths);
-    let found = directories.map(|directory| directory.join(name)).find(|path| is_executable(path));
+    let found = script::locate(given, search);
     // An entry of PATH may be relative to where this runs now.
     found.and_then(|path| std::path::absolute(path).ok()).ok_or_else(|| {
         let hint = match given.is_file() {
@@ -287,11 +293,6 @@ fn find(given: &Path, search: Option<&OsStr>) -> Result<PathBuf, CliError> {
         };
         wrong(format!("--exec {shown}: no such program in PATH"), hint)
     })
-}
-
-fn is_executable(path: &Path) -> bool {
-    use std::os::unix::fs::PermissionsExt;
-    path.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
 }
 
 #[cfg(test)]
