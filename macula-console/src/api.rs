@@ -375,6 +375,13 @@ pub struct SetValue {
     pub value: String,
 }
 
+/// Body of `PATCH /v1/config`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SetValues {
+    /// The new values by key, each as in the configuration file.
+    pub values: BTreeMap<String, String>,
+}
+
 /// Body of `POST /v1/join`, `POST /v1/seeds` and `DELETE /v1/seeds`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Address {

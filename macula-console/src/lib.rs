@@ -59,6 +59,7 @@ mod node;
 mod numbered;
 mod openapi;
 mod port;
+mod reconfigure;
 mod request;
 mod routes;
 mod serve;

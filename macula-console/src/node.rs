@@ -10,29 +10,21 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::answer::{Document, LINES_MAX, Stream, done, json, lines, send};
-use crate::api::{self, ErrorCode};
+use crate::api;
 use crate::clients;
 use crate::failure::Failure;
 use crate::input::{Body, Path, Query, Which};
 use crate::members::mesh;
 use crate::mesh::access;
+use crate::reconfigure;
 use crate::request::{Request, micros, millis, now_ms, texts};
 use crate::state;
-
-/// The key that changes what the process logs.
-const LOG_LEVEL: &str = "log.level";
-
-/// The key that says where this API is served over HTTP.
-const HTTP: &str = "admin.http";
 
 /// The key of a ticket, which lets others into the mesh.
 const TICKET: &str = "bootstrap.ticket";
 
 /// The key of the seeds that the node was given, to which it may add others.
 const SEEDS: &str = "bootstrap.seeds";
-
-/// The keys of the ports for clients that are no nodes.
-const GATEWAY: &str = "gateway.";
 
 pub(crate) async fn status(request: Request) -> Document<api::Status> {
     let http = request.shared.door.url(&request.node);
@@ -263,67 +255,23 @@ pub(crate) async fn config_set(
     Path(key): Path<String>,
     Body(api::SetValue { value }): Body<api::SetValue>,
 ) -> Document<api::ConfigEntry> {
-    let changed = match &*key {
-        LOG_LEVEL => set_level(&request, &value)?,
-        HTTP => set_http(&request, &value).await?,
-        key if key.starts_with(GATEWAY) => set_door(&request.node, key, &value).await?,
-        key => request.node.set_config(key, &value)?,
-    };
-    json(in_force(&request, changed))
+    let mut changed = reconfigure::set(&request, vec![(key, value)]).await?;
+    json(in_force(&request, changed.remove(0)))
 }
 
-/// The port is open, or closed, before the answer comes. If it cannot be opened, everything stays as it was.
-async fn set_http(request: &Request, value: &str) -> Result<Entry, Failure> {
-    let (node, shared) = (&request.node, &request.shared);
-    let before = node.get_config(HTTP)?.value.to_string();
-    let changed = node.set_config(HTTP, value)?;
-    if let Err(error) = shared.door.change(shared, node).await {
-        node.set_config(HTTP, before)?;
-        // If that fails as well, it is tried again.
-        let _ = shared.door.change(shared, node).await;
-        return Err(Failure::new(ErrorCode::Conflict, error).hint(Some("choose another port")));
-    }
-    Ok(changed)
-}
-
-/// The same for clients that are no nodes.
-async fn set_door(node: &Node, key: &str, value: &str) -> Result<Entry, Failure> {
-    let before = node.get_config(key)?.value.to_string();
-    let changed = node.set_config(key, value)?;
-    let Some(doors) = node.doors() else { return Ok(changed) };
-    let failed = doors.follow().await.err();
-    // If the gateway has tried by itself just before, this is not new to it.
-    let is_meant = |error: &str| failed.as_deref() == Some(error) || error.starts_with(&format!("`{key}`"));
-    let known = doors.troubles().into_iter().find(|(error, _)| is_meant(error));
-    if let Some((error, mend)) = known.or(failed.map(|error| (error, String::new()))) {
-        node.set_config(key, before)?;
-        // The same goes for this.
-        let _ = doors.follow().await;
-        return Err(
-            Failure::new(ErrorCode::Conflict, error).hint(Some(&*mend).filter(|mend| !mend.is_empty()))
-        );
-    }
-    Ok(changed)
-}
-
-/// The level stays as it was where the process cannot change it.
-fn set_level(request: &Request, level: &str) -> Result<Entry, Failure> {
-    let node = &request.node;
-    let before = node.config().log.level.clone();
-    let changed = node.set_config(LOG_LEVEL, level)?;
-    // As the configuration reads it: without quotes, in small letters.
-    if let Err(why) = (request.shared.control.set_log)(&node.config().log.level) {
-        node.set_config(LOG_LEVEL, before)?;
-        return Err(Failure::invalid(why));
-    }
-    Ok(changed)
+pub(crate) async fn config_set_all(
+    request: Request,
+    Body(api::SetValues { values }): Body<api::SetValues>,
+) -> Document<Vec<api::ConfigEntry>> {
+    let changed = reconfigure::set(&request, values.into_iter().collect()).await?;
+    json(changed.into_iter().map(|entry| in_force(&request, entry)).collect())
 }
 
 pub(crate) async fn log(
     request: Request,
     Body(api::SetValue { value }): Body<api::SetValue>,
 ) -> Document<()> {
-    set_level(&request, &value)?;
+    reconfigure::set(&request, vec![(reconfigure::LOG_LEVEL.to_owned(), value)]).await?;
     done()
 }
 

@@ -118,6 +118,12 @@ fn of_node() -> Vec<Route> {
 fn of_configuration() -> Vec<Route> {
     vec![
         get("/v1/config", VIEWER, node::config, "Lists all keys of the configuration with their values."),
+        patch(
+            "/v1/config",
+            OPERATOR,
+            node::config_set_all,
+            "Changes several keys in one step, or none of them.",
+        ),
         get("/v1/config/{key}", VIEWER, node::config_get, "Shows one key."),
         put("/v1/config/{key}", OPERATOR, node::config_set, "Changes a key until the node stops."),
     ]

@@ -166,7 +166,7 @@ pub(crate) fn save(node: &str) -> Result<(), CliError> {
     let file = file()?;
     let failed = |error| CliError::io(file.display().to_string())(error);
     fs::create_dir_all(file.parent().unwrap_or(Path::new("."))).map_err(failed)?;
-    fs::write(&file, format!("{saved}\n")).map_err(failed)
+    macula::file::replace(&file, format!("{saved}\n").as_bytes()).map_err(failed)
 }
 
 /// The path of a socket, as it is understood from any directory.

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::path::Path;
 
+use macula::config::first_line;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 
 use crate::error::{CliError, Kind};
@@ -92,13 +93,15 @@ pub(crate) fn new_password(question: &str) -> Result<String, CliError> {
 }
 
 fn in_file(file: &Path) -> Result<String, CliError> {
-    let mut text = String::new();
-    let read = match file {
-        file if file == Path::new("-") => std::io::stdin().read_to_string(&mut text),
-        file => File::open(file).and_then(|mut file| file.read_to_string(&mut text)),
+    let mut bytes = Vec::new();
+    let is_stdin = file == Path::new("-");
+    let name = if is_stdin { "stdin".into() } else { file.display().to_string() };
+    let read = match is_stdin {
+        true => std::io::stdin().read_to_end(&mut bytes),
+        false => File::open(file).and_then(|mut file| file.read_to_end(&mut bytes)),
     };
-    read.map_err(CliError::io(file.display()))?;
-    Ok(text.lines().next().unwrap_or_default().into())
+    read.map_err(CliError::io(&name))?;
+    first_line(&bytes).map_err(|error| CliError::new(Kind::Other, format!("{name}: {error}")))
 }
 
 fn typed(question: &str, is_new: bool) -> Result<String, CliError> {

@@ -21,10 +21,10 @@ pub enum GatewayError {
         /// What the system said.
         cause: io::Error,
     },
-    /// A port for TLS has no certificate.
+    /// A certificate, key or CA file cannot be used.
     #[error("`{key}`: {cause}")]
     Certificate {
-        /// The configuration key that names the port.
+        /// The configuration key that names the file, or the port that needs it.
         key: &'static str,
         /// What is wrong with the files.
         cause: String,
@@ -40,8 +40,11 @@ pub enum GatewayError {
 impl GatewayError {
     /// Advice on how to fix the error.
     pub fn hint(&self) -> &'static str {
+        if matches!(self, Self::Certificate { key: "gateway.client_ca_file", .. }) {
+            return "name a file with the certificates of the CAs that sign clients' certificates";
+        }
         let Self::Listen { cause, .. } = self else {
-            return "name a certificate and its key in PEM: `gateway.cert_file`, and `gateway.key_file` if that is another file";
+            return "name a certificate and its key, in PEM or DER: `gateway.cert_file`, and `gateway.key_file` if that is another file";
         };
         match cause.kind() {
             io::ErrorKind::AddrInUse => "choose another port, or end the program that has this one",

@@ -1,7 +1,7 @@
 //! Who this node is: a key and the certificate that shows it.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -315,29 +315,12 @@ fn key_pem(secret: &SecretKey) -> String {
     credential::pem("PRIVATE KEY", &secret.to_pkcs8())
 }
 
-/// Writes a file that did not exist, all or nothing, readable by its owner alone.
+/// Writes a key file that does not exist yet, and creates its directory.
 fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::create_dir_all(dir)?;
-    let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_string_lossy().into_owned();
-    let draft = dir.join(format!(".{name}.{:016x}", rand::random::<u64>()));
-    let written = private_file(&draft).and_then(|mut file| {
-        file.write_all(content)?;
-        file.sync_all()
-    });
-    // A link, unlike a rename, does not replace what another process put there meanwhile.
-    let linked = written.and_then(|()| fs::hard_link(&draft, path));
-    let _ = fs::remove_file(&draft);
-    linked?;
-    fs::File::open(dir)?.sync_all()
-}
-
-fn private_file(path: &Path) -> io::Result<fs::File> {
-    let mut options = fs::OpenOptions::new();
-    options.write(true).create_new(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.open(path)
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+    crate::file::create(path, content)
 }
 
 #[cfg(unix)]

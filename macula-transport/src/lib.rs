@@ -73,6 +73,7 @@ pub mod conformance;
 mod credential;
 mod durations;
 mod error;
+pub mod file;
 mod hmac;
 mod identity;
 mod lane;
@@ -82,6 +83,7 @@ mod metrics;
 mod quic;
 mod realm_key;
 mod shared_task;
+pub mod tls_files;
 mod transport;
 mod turns;
 

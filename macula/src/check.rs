@@ -4,14 +4,14 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use macula_transport::{BindError, CertificateWarning, Identity, IdentityError, TrustError};
+use macula_transport::{BindError, CertificateWarning, Identity, IdentityError, TrustError, tls_files};
 
 use crate::StartError;
 use crate::authorization::Policy;
-use crate::config::{Config, ConfigError, ConfigErrors, Entry, RawConfig};
+use crate::config::{Config, ConfigError, ConfigErrors, Entry, KEYS, RawConfig};
 use crate::credentials::CredentialFiles;
 use crate::data_dir::Places;
-use crate::mesh::{MeshError, MeshFiles};
+use crate::mesh::{MeshError, MeshFiles, read_passphrase};
 
 /// What is wrong with a configuration, and what is odd.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,6 +53,11 @@ impl RawConfig {
                 let key = named_by(&config, &["quic.ca_file", "quic.crl_file"], &error);
                 findings.broken(&config, key, &error);
             }
+        }
+        let every_key: Vec<&str> = KEYS.iter().map(|key| key.name).collect();
+        findings.errors.extend(listener_files(&config, &every_key));
+        if let Some(Err(error)) = config.security.passphrase_file.as_deref().map(read_passphrase) {
+            findings.broken(&config, "security.passphrase_file", &error);
         }
         match config.security.policy_file.as_deref().map(Policy::read).transpose() {
             Ok(policy) => findings.warnings.extend(policy.iter().flat_map(Policy::warnings).cloned()),
@@ -157,6 +162,36 @@ pub(crate) fn invalid(config: &Config, key: &str, rule: &impl ToString) -> Confi
     ConfigError::Invalid { key: key.name, value: value.to_string(), rule: rule.to_string(), origin }
 }
 
+/// Checks the TLS files of the admin port and the gateway that `keys` name.
+///
+/// A certificate and its key must match only if both are among `keys`. While no listener uses them, they may be set one after the other.
+pub(crate) fn listener_files(config: &Config, keys: &[&str]) -> Vec<ConfigError> {
+    let admin = &config.admin;
+    let gateway = &config.gateway;
+    let mut errors = Vec::new();
+    for (chain_setting, chain, key_setting, key) in [
+        ("admin.https_cert_file", &admin.https_cert_file, "admin.https_key_file", &admin.https_key_file),
+        ("gateway.cert_file", &gateway.cert_file, "gateway.key_file", &gateway.key_file),
+    ] {
+        let Some(chain) = chain else { continue };
+        let checked = match (keys.contains(&chain_setting), keys.contains(&key_setting), key) {
+            (true, true, key) => tls_files::certified_key(chain, key.as_ref().unwrap_or(chain)).map(drop),
+            (true, false, _) => tls_files::certificates(chain).map(drop),
+            (false, true, Some(key)) => tls_files::private_key(key).map(drop),
+            (false, _, _) => Ok(()),
+        };
+        if let Err(error) = checked {
+            let is_key = key.as_ref() == Some(&error.path) && keys.contains(&key_setting);
+            errors.push(invalid(config, if is_key { key_setting } else { chain_setting }, &error.cause));
+        }
+    }
+    let bundle = gateway.client_ca_file.as_deref().filter(|_| keys.contains(&"gateway.client_ca_file"));
+    if let Some(Err(error)) = bundle.map(tls_files::authorities) {
+        errors.push(invalid(config, "gateway.client_ca_file", &error.cause));
+    }
+    errors
+}
+
 /// The errors of the policy that a configuration names. If there is no such file, that is the configuration's.
 pub(crate) fn of_policy(config: &Config, errors: ConfigErrors) -> ConfigErrors {
     let blame = |error| match error {
@@ -178,18 +213,13 @@ fn named_by(config: &Config, keys: &[&'static str; 2], error: &StartError) -> &'
 }
 
 /// The files of the node's credentials, by the keys that name them.
-fn files(config: &Config) -> [(&'static str, &Option<PathBuf>); 9] {
-    let (quic, admin, gateway) = (&config.quic, &config.admin, &config.gateway);
+fn files(config: &Config) -> [(&'static str, &Option<PathBuf>); 4] {
+    let quic = &config.quic;
     [
         ("quic.key_file", &quic.key_file),
         ("quic.cert_file", &quic.cert_file),
         ("quic.ca_file", &quic.ca_file),
         ("quic.crl_file", &quic.crl_file),
-        ("admin.https_cert_file", &admin.https_cert_file),
-        ("admin.https_key_file", &admin.https_key_file),
-        ("gateway.cert_file", &gateway.cert_file),
-        ("gateway.key_file", &gateway.key_file),
-        ("gateway.client_ca_file", &gateway.client_ca_file),
     ]
 }
 
@@ -264,6 +294,54 @@ mod tests {
         // What is missing is one fault, not two.
         let (errors, _) = findings(&file, &text("ca_file = \"none.pem\"\n"));
         assert!(errors.len() == 1 && errors[0].contains("No such file"), "{errors:?}");
+    }
+
+    #[test]
+    fn security_settings_without_effect_are_reported() {
+        let place = tempfile::tempdir().unwrap();
+        let file = place.path().join("node.toml");
+        let samples =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../macula-transport/src/credential/samples");
+        let sample = |name: &str| fs::read_to_string(samples.join(name)).unwrap();
+        for name in ["server.pem", "server.key", "ec.key", "node.pem", "ed25519.key"] {
+            fs::write(place.path().join(name), sample(name)).unwrap();
+        }
+        fs::write(place.path().join("with-list.pem"), sample("authority.pem") + &sample("list.pem")).unwrap();
+        let check = |text: &str| findings(&file, &format!("[node]\ndata_dir = 'data'\n{text}\n"));
+        let certified = "[quic]\ncert_file = 'node.pem'\nkey_file = 'ed25519.key'";
+        for (text, key, cause) in [
+            (
+                "[gateway]\ncert_file = 'server.pem'\nkey_file = 'ec.key'",
+                "gateway.key_file",
+                "does not match",
+            ),
+            ("[admin]\nhttps_cert_file = 'server.pem'", "admin.https_cert_file", "no private key"),
+            ("[gateway]\nclient_ca_file = 'server.key'", "gateway.client_ca_file", "no certificate"),
+            ("[gateway]\nclient_ca_file = 'with-list.pem'", "gateway.client_ca_file", "revocation list"),
+            ("[security]\npassphrase_file = 'missing'", "security.passphrase_file", "No such file"),
+            (&format!("{certified}\nca_file = 'with-list.pem'"), "quic.ca_file", "revocation list"),
+            (
+                &format!("{certified}\n[security]\npassphrase_file = 'ec.key'"),
+                "security.passphrase_file",
+                "no effect",
+            ),
+        ] {
+            let (errors, _) = check(text);
+            assert!(
+                errors.len() == 1 && errors[0].contains(key) && errors[0].contains(cause),
+                "{text}: {errors:?}"
+            );
+        }
+        let pair = "[gateway]\ncert_file = 'server.pem'\nkey_file = 'server.key'";
+        for (listener, is_unused) in [("", true), ("mqtt_tls = '8883'", false)] {
+            let (errors, warnings) = check(&format!("{pair}\n{listener}"));
+            assert_eq!(errors, [""; 0]);
+            assert_eq!(
+                warnings.iter().any(|warning| warning.contains("has no effect")),
+                is_unused,
+                "{warnings:?}"
+            );
+        }
     }
 
     #[test]

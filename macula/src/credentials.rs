@@ -1,13 +1,11 @@
 //! The files of keys, certificates and revocation lists: read at the start, and again whenever one of them changes. The configuration
 //! names them; otherwise they are those of the mesh that the node was taken into, if there is one.
 
-use std::fs::{File, Metadata};
-use std::hash::{DefaultHasher, Hasher as _};
-use std::io::{BufRead as _, BufReader, Read as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use macula_proto::{Events, LayerEvent, Severity, report};
+use macula_transport::file::digest;
 use macula_transport::{
     BindError, CertificateWarning, Identity, QuicTransport, Refusal, Transport as _, Trust,
 };
@@ -24,9 +22,6 @@ use crate::{Health, StartError};
 /// After so many looks, certificates and lists are checked again: their dates pass while nothing changes.
 const LOOKS_A_CHECK: u64 = 10;
 
-/// Of a file that is longer, only so much is looked at: it cannot be used anyway.
-const DIGESTED_BYTES_MAX: u64 = 64 << 20;
-
 /// Where the node's credentials are.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CredentialFiles {
@@ -38,6 +33,8 @@ pub(crate) struct CredentialFiles {
     mesh: Option<MeshFiles>,
     /// What was in them when they were last read. All clones share it.
     read: Arc<Mutex<Vec<Digest>>>,
+    /// Why the current content of the files is not in use. All clones share it.
+    unusable: Arc<Mutex<Option<String>>>,
     events: Events,
 }
 
@@ -186,24 +183,54 @@ impl CredentialFiles {
     /// Reads the files and uses what they say, or says why that is not possible.
     pub(crate) async fn take_in(&self, transport: &QuicTransport, notices: &Notices) -> Result<(), String> {
         self.note_read().await;
+        let reloaded = self.reload(transport, notices).await;
+        *self.unusable.lock() = reloaded.clone().err();
+        reloaded
+    }
+
+    async fn reload(&self, transport: &QuicTransport, notices: &Notices) -> Result<(), String> {
         let files = self.clone();
+        let id = transport.local().id;
         // A revocation list may be large, and this thread carries the node's traffic.
         let read = tokio::task::spawn_blocking(move || {
-            let identity = files.identity(None)?;
-            let base = files.base(&identity)?;
-            Ok::<_, StartError>((identity, base))
+            let identity = match files.identity(None) {
+                Ok(identity) if identity.id() == id => Ok(identity),
+                Ok(_) => {
+                    let key = files.key.clone().unwrap_or_default();
+                    Err(format!(
+                        "{}: the key is another one, hence another node: restart to become it",
+                        key.display()
+                    ))
+                }
+                Err(error) => Err(error.to_string()),
+            };
+            let base = files.base(&identity.clone().unwrap_or_else(|_| Identity::generate()));
+            (identity, base.map_err(|error| error.to_string()))
         });
-        let (identity, base) =
-            read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        if identity.id() != transport.local().id {
-            return Err("the key is another one, hence another node: restart to become it".into());
+        let (identity, base) = read.await.map_err(|error| error.to_string())?;
+        let use_trust = |base: Base| {
+            // Of a mesh's own authorities, notices tell the transport: there may be more than the files name.
+            if self.configured().is_some() {
+                transport.reload_trust(&base.trust).map_err(|error| error.to_string())?;
+            }
+            notices.believe(base).map_err(|error| error.to_string())
+        };
+        match identity {
+            Ok(identity) => {
+                let base = base?;
+                transport.reload_identity(identity).map_err(|error| error.to_string())?;
+                use_trust(base)
+            }
+            Err(error) => {
+                // Revocations must not wait until this node's own certificate and key fit together again.
+                if let Ok(base) = base
+                    && self.configured().is_some()
+                {
+                    use_trust(base)?;
+                }
+                Err(error)
+            }
         }
-        transport.reload_identity(identity).map_err(|error| error.to_string())?;
-        // Of a mesh's own authorities, notices tell the transport: there may be more than the files name.
-        if self.configured().is_some() {
-            transport.reload_trust(&base.trust).map_err(|error| error.to_string())?;
-        }
-        notices.believe(base).map_err(|error| error.to_string())
     }
 
     /// Says what is wrong with the files that are in force, each thing once.
@@ -236,8 +263,13 @@ impl CredentialFiles {
         Some(if is_alone { Health::Unhealthy(refused) } else { Health::Degraded(refused) })
     }
 
-    /// How the node is as far as these warnings go.
+    /// Returns the node's health, given these warnings and the last attempt to reload the files.
     pub(crate) fn health(&self, warnings: &[CertificateWarning]) -> Health {
+        if let Some(error) = &*self.unusable.lock() {
+            return Health::Degraded(format!(
+                "the files changed, but cannot be used, so the old ones stay in force: {error}"
+            ));
+        }
         warnings.first().map_or(Health::Healthy, |warning| Health::Degraded(self.with_file(warning)))
     }
 
@@ -274,25 +306,10 @@ impl CredentialFiles {
     }
 }
 
-fn digest(file: &Path) -> Digest {
-    // A pipe can be read once, and whoever opens it again may wait for ever.
-    file.metadata().ok().filter(Metadata::is_file)?;
-    let mut content = BufReader::new(File::open(file).ok()?.take(DIGESTED_BYTES_MAX));
-    let mut hasher = DefaultHasher::new();
-    loop {
-        let read = content.fill_buf().ok()?;
-        if read.is_empty() {
-            return Some(hasher.finish());
-        }
-        hasher.write(read);
-        let bytes = read.len();
-        content.consume(bytes);
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::fs::File;
+    use std::path::Path;
 
     use macula_transport::{AddressBook, QuicConfig, TokioClock};
 
@@ -330,7 +347,13 @@ mod tests {
             let is_blamed =
                 matches!(&health, Health::Unhealthy(why) if why.contains("authorities.pem: peers refuse"));
             assert_eq!(is_blamed, warnings > 0, "{authorities}: {health:?}");
+            assert_eq!(files.health(&[]) == Health::Healthy, authorities != "request.csr");
         }
+        // A key that does not fit keeps the old pair in use, and does not hold up a change of the authorities.
+        put("ec.key", "node.key");
+        put("node.pem", "authorities.pem");
+        assert!(files.take_in(&transport, &notices).await.unwrap_err().contains("node.key"));
+        assert_eq!(transport.warnings().len(), 1);
     }
 
     #[tokio::test]
@@ -344,16 +367,5 @@ mod tests {
         std::fs::write(&path, "two").unwrap();
         File::options().write(true).open(&path).unwrap().set_modified(date).unwrap();
         assert_ne!(files.digests().await, before);
-    }
-
-    #[cfg(unix)]
-    #[test]
-    fn nobody_waits_for_a_pipe_that_held_a_key() {
-        let dir = tempfile::tempdir().unwrap();
-        let pipe = dir.path().join("node.key");
-        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-        let (told, digested) = std::sync::mpsc::sync_channel(1);
-        std::thread::spawn(move || told.send(digest(&pipe)));
-        assert_eq!(digested.recv_timeout(Duration::from_secs(10)), Ok(None));
     }
 }

@@ -33,6 +33,7 @@ use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use macula_transport::file::adopt;
 use rustix::fs::{StatVfs, statvfs};
 
 use crate::config::Config;
@@ -221,7 +222,7 @@ impl DataDir {
     /// [`DataDirError::InUse`] if another node has it, [`DataDirError::Io`] if the system refuses.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, DataDirError> {
         let path = path.into();
-        create_private(&path).map_err(|cause| failed(&path, cause))?;
+        create_adopted(&path).map_err(|cause| failed(&path, cause))?;
         let lock = lock(&path)?;
         Ok(Self { path, lock })
     }
@@ -304,10 +305,19 @@ pub fn create_private(path: &Path) -> io::Result<()> {
     builder.create(path)
 }
 
+/// Like [`create_private`]. Directories that root creates inside another user's directory belong to that user.
+pub(crate) fn create_adopted(path: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|directory| !directory.exists()).collect();
+    create_private(path)?;
+    missing.into_iter().rev().for_each(adopt);
+    Ok(())
+}
+
 fn lock(dir: &Path) -> Result<File, DataDirError> {
     let path = dir.join("lock");
     let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
     let mut file = open.map_err(|cause| failed(&path, cause))?;
+    adopt(&path);
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {

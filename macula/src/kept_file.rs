@@ -2,9 +2,11 @@
 //! without them as well.
 
 use std::fmt::Display;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::fs::{self, File};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+
+pub(crate) use macula_transport::file::replace_own as replace;
 
 /// What `read` makes of a file with this content; `None` if there is none. One that is too long, or of which `read` says what is wrong, is
 /// moved aside with a warning. Blocks for as long as the disk takes.
@@ -38,25 +40,6 @@ pub(crate) fn load<T, E: Display>(
         );
     })
     .ok()
-}
-
-/// Written beside, synced, renamed over, and the directory synced, so that the rename itself is durable.
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = beside(path, ".new");
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = options.open(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
-    match path.parent() {
-        Some(directory) if cfg!(unix) && !directory.as_os_str().is_empty() => {
-            File::open(directory)?.sync_all()
-        }
-        _ => Ok(()),
-    }
 }
 
 fn beside(path: &Path, ending: &str) -> PathBuf {

@@ -132,6 +132,7 @@ mod news;
 mod node;
 mod payload;
 mod realm_keys;
+mod reconfigure;
 mod refusals;
 mod router;
 mod shutdown;
@@ -197,7 +198,7 @@ pub use macula_rpc::{
     PartSender, ProviderInfo, RegisterError, RegisterOptions, Registration, RegistrationInfo, Reply,
     RequestParts, ResultStream, Strategy,
 };
-pub use macula_transport::{BindError, PeerInfo, TransportError};
+pub use macula_transport::{BindError, PeerInfo, TransportError, file, tls_files};
 pub use message::{Decode, Publish, Publisher, reply};
 pub use metrics::MetricsFormat;
 #[cfg(feature = "msgpack")]
@@ -205,6 +206,7 @@ pub use msgpack::MsgPack;
 pub use names::EventReceiver;
 pub use node::Node;
 pub use payload::{CodecError, FromPayload, IntoEntry, IntoPayload, Json, Protobuf};
+pub use reconfigure::ConfigChange;
 #[cfg(feature = "coordination")]
 pub use state::{Changes, Counter, Map, Register, Set, Shared, State, Values};
 pub use tags::{NAME_TAG, claimed_name, configured_tags};

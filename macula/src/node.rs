@@ -25,6 +25,7 @@ use crate::builder::NodeBuilder;
 use crate::config::{Config, ConfigError, Entry, Raw};
 use crate::coordination::Groups;
 use crate::core::Core;
+use crate::credentials::CredentialFiles;
 use crate::data_dir::DataDir;
 use crate::doors::Doors;
 use crate::health::Vitals;
@@ -35,7 +36,7 @@ use crate::mesh::{Keeper, MeshError};
 use crate::names::EventReceiver;
 use crate::started::Started;
 use crate::supervisor::{Supervisor, TaskStatus};
-use crate::{Answer, Error, JoinError, StartError, check, tags, thread};
+use crate::{Answer, Error, JoinError, StartError, tags, thread};
 
 /// One node of a mesh. Clones are cheap, and all refer to the same node. If the last clone is dropped without
 /// [`shutdown`](Self::shutdown), the node stops without telling the other members.
@@ -82,6 +83,7 @@ pub(crate) struct Inner {
     /// Those that the program added, by what they are about.
     pub(crate) added: Mutex<BTreeMap<String, Registry>>,
     pub(crate) notices: Notices,
+    pub(crate) credentials: CredentialFiles,
     /// Keeps the node in its mesh; or why it can be in none that has an authority of its own.
     pub(crate) keeper: Result<Arc<Keeper>, MeshError>,
     pub(crate) clock: Arc<dyn macula_proto::Clock>,
@@ -470,29 +472,6 @@ impl Node {
     /// [`ConfigError::Invalid`] if the value breaks a rule. Nothing has changed then.
     pub fn set_config(&self, key: &str, value: impl Into<Raw>) -> Result<Entry, ConfigError> {
         self.set_raw(key, value.into())
-    }
-
-    /// The same, with a value that follows from the configuration in force.
-    pub(crate) fn change_config(
-        &self,
-        key: &str,
-        value: impl FnOnce(&Config) -> Raw,
-    ) -> Result<Entry, ConfigError> {
-        let _one_at_a_time = self.inner.changing.lock();
-        let mut config = Config::clone(&self.inner.config.load());
-        let value = value(&config);
-        let entry = config.set(key, value)?;
-        match entry.key.name {
-            "bootstrap.seeds" => self.inner.presence.configured(&config.bootstrap.seeds),
-            "node.tags" => tags::apply(&self.inner.core, &config, self.inner.groups.keeper_tag(&config)),
-            "security.policy_file" => {
-                let used = self.inner.authorization.use_file(config.security.policy_file.as_deref());
-                used.map_err(|errors| check::invalid(&config, entry.key.name, &errors))?;
-            }
-            _ => {}
-        }
-        self.inner.config.store(Arc::new(config));
-        Ok(entry)
     }
 
     fn set_raw(&self, key: &str, value: Raw) -> Result<Entry, ConfigError> {

@@ -210,7 +210,14 @@ fn open(
     let supervision = SupervisorMetrics::default();
     let registry = registry((&core, &groups, &supervision), &authorization, keeper.as_deref().ok());
     let supervisor = Supervisor::new(restarts(&config), clock.clone(), seed.wrapping_add(3), supervision);
-    spawn(&core, &groups, &presence, (credentials, notices.clone(), &keeper), &authorization, &supervisor);
+    spawn(
+        &core,
+        &groups,
+        &presence,
+        (credentials.clone(), notices.clone(), &keeper),
+        &authorization,
+        &supervisor,
+    );
     Nearby::spawn(&config, &presence, &clock, seed.wrapping_add(6), &supervisor);
     let listen = core.transport.local_addr();
     report!(told, Info, "node_started", "node is up", id = id, name = config.node.name, listen = listen);
@@ -230,6 +237,7 @@ fn open(
         registry,
         added: Mutex::default(),
         notices,
+        credentials,
         keeper,
         clock,
         data,
@@ -376,7 +384,7 @@ fn first_free_port(
             bound => {
                 let bound = bound?;
                 if last_run != Some(port)
-                    && let Err(error) = std::fs::write(kept, format!("{port}\n"))
+                    && let Err(error) = crate::kept_file::replace(kept, format!("{port}\n").as_bytes())
                 {
                     tracing::warn!(%error, path = %kept.display(), "could not save the port; the next start may take another one");
                 }

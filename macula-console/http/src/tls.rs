@@ -6,13 +6,15 @@
 use std::fs;
 use std::io;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
+use macula::file::{digest, is_pipe, replace_own};
 use macula::mesh::version_one_key;
+use macula::tls_files::certified_key;
 use macula::{Node, WeakNode};
 use parking_lot::Mutex;
 use rcgen::{
@@ -24,15 +26,12 @@ use rustls::client::verify_server_name;
 use rustls::crypto::{
     self, CryptoProvider, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
 };
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureScheme};
-
-use crate::private_file::replace;
 
 /// How long a certificate lasts that the node makes: browsers refuse more.
 const LIFETIME: Duration = Duration::from_secs(825 * 86_400);
@@ -49,7 +48,7 @@ static MAKING: Mutex<()> = Mutex::new(());
 /// What a port shows, and asks of its clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Certificates {
-    /// The file of its certificate and those above it, in PEM; `None`: one that the node makes.
+    /// The file of its certificate and those above it; `None`: one that the node makes.
     pub certificate: Option<PathBuf>,
     /// The file of its key; `None`: that of the certificate.
     pub key: Option<PathBuf>,
@@ -78,8 +77,8 @@ struct Made {
 #[derive(PartialEq)]
 struct Parts {
     wanted: Certificates,
-    /// Length and date of both files.
-    stamps: [Option<(u64, SystemTime)>; 2],
+    /// Of the certificate file and the key file.
+    digests: [Option<u64>; 2],
     /// What the node is called in the certificate that it makes.
     names: Vec<String>,
 }
@@ -87,14 +86,10 @@ struct Parts {
 impl Parts {
     fn of(node: &Node, mut wanted: Certificates) -> Self {
         wanted.key = wanted.key.or_else(|| wanted.certificate.clone());
-        let stamp = |path: &Option<PathBuf>| {
-            let file = fs::metadata(path.as_ref()?).ok()?;
-            Some((file.len(), file.modified().ok()?))
-        };
-        let stamps = [stamp(&wanted.certificate), stamp(&wanted.key)];
+        let digests = [&wanted.certificate, &wanted.key].map(|path| path.as_deref().and_then(digest));
         let names =
             if wanted.certificate.is_none() { node.config().admin.http_names.clone() } else { Vec::new() };
-        Self { wanted, stamps, names }
+        Self { wanted, digests, names }
     }
 }
 
@@ -121,6 +116,17 @@ impl Tls {
         Ok(config)
     }
 
+    /// Loads the configured certificate now instead of at the first handshake, so that it stays in use while its files are being replaced.
+    /// Does nothing if none is configured.
+    ///
+    /// # Errors
+    /// The file that cannot be used, and why.
+    pub fn load_configured(&self) -> Result<(), String> {
+        let wanted = self.node.upgrade().map(|node| (self.wanted)(&node)).unwrap_or_default();
+        let has_pipe = wanted.certificate.iter().chain(&wanted.key).any(|path| is_pipe(path));
+        if wanted.certificate.is_some() && !has_pipe { self.config().map(drop) } else { Ok(()) }
+    }
+
     /// Logs why a client got no connection, once in a minute.
     pub(crate) fn note_failure(&self, from: IpAddr, error: &io::Error) {
         let mut told = self.told.lock();
@@ -139,7 +145,9 @@ impl Tls {
         let (Some(made), Some(node)) = (&mut *made, self.node.upgrade()) else { return Ok(()) };
         let parts = Parts::of(&node, (self.wanted)(&node));
         if parts != made.of {
-            made.config = Arc::new(configured(&node, &parts.wanted)?);
+            let config = configured(&node, &parts.wanted);
+            made.config =
+                Arc::new(config.map_err(|error| format!("{error}; the previous certificate stays in use"))?);
             made.of = parts;
         }
         Ok(())
@@ -150,7 +158,10 @@ fn configured(node: &Node, wanted: &Certificates) -> Result<ServerConfig, String
     let provider = Arc::new(crypto::aws_lc_rs::default_provider());
     let shown = shown(node, wanted, &provider)?;
     let mut authorities = RootCertStore::empty();
-    authorities.add_parsable_certificates(wanted.authorities.iter().map(|der| CertificateDer::from(&**der)));
+    for authority in &wanted.authorities {
+        let added = authorities.add(CertificateDer::from(&**authority));
+        added.map_err(|error| format!("a CA certificate for clients cannot be used: {error}"))?;
+    }
     let clients = AnyClient { provider: provider.clone(), authorities: authorities.subjects() };
     let config = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12]);
     let config = config.map_err(|error| error.to_string())?.with_client_cert_verifier(Arc::new(clients));
@@ -160,22 +171,10 @@ fn configured(node: &Node, wanted: &Certificates) -> Result<ServerConfig, String
 }
 
 fn shown(node: &Node, wanted: &Certificates, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
-    let (certificate, key) = match (&wanted.certificate, &wanted.key) {
-        (Some(certificate), Some(key)) => (certificate.clone(), key.clone()),
-        _ => return own(node, provider),
-    };
-    read(&certificate, &key, provider)
-}
-
-fn read(certificate: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
-    let blamed = |path: &Path, error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain = chain.map_err(|error| blamed(certificate, &error))?;
-    if chain.is_empty() {
-        return Err(blamed(certificate, &"there is no certificate in it (PEM)"));
+    match (&wanted.certificate, &wanted.key) {
+        (Some(certificate), Some(key)) => certified_key(certificate, key).map_err(|error| error.to_string()),
+        _ => own(node, provider),
     }
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| blamed(key, &error))?;
-    CertifiedKey::from_der(chain, secret, provider).map_err(|error| blamed(key, &error))
 }
 
 /// The certificate that the node made, or makes now.
@@ -188,14 +187,14 @@ fn own(node: &Node, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     };
     let names = names(node);
     // One that was damaged, or lacks a name, is made anew.
-    let known = kept.as_ref().filter(is_young).and_then(|path| read(path, path, provider).ok());
+    let known = kept.as_ref().filter(is_young).and_then(|path| certified_key(path, path).ok());
     if let Some(known) = known.filter(|known| is_for(known, &names)) {
         return Ok(known);
     }
     let (certificate, key) = make(node, names).map_err(|error| error.to_string())?;
     if let Some(path) = &kept {
         let text = format!("{}{}", pem("CERTIFICATE", &certificate), pem("PRIVATE KEY", key.secret_der()));
-        if let Err(error) = replace(path, text.as_bytes()) {
+        if let Err(error) = replace_own(path, text.as_bytes()) {
             tracing::warn!(%error, path = %path.display(), "could not save the certificate for browsers; they will see another one after the next start");
         }
     }

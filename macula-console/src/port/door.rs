@@ -8,6 +8,8 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use macula::Node;
+use macula::file::is_pipe;
+use macula::tls_files::certified_key;
 use macula_http::{Certificates, Guesses, Places, Plain, Port, Tls, TooMany, serve_http};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -98,6 +100,14 @@ impl Door {
             self.guesses.register(registry);
             registry.register("sign_ins", "Browsers that signed in", self.signed_in.clone());
         });
+        let config = node.config();
+        if let (None, Some(chain)) = (config.admin.http, &config.admin.https_cert_file) {
+            // No listener reads the files yet, but they are wrong all the same.
+            let key = config.admin.https_key_file.as_ref().unwrap_or(chain);
+            if !is_pipe(chain) && !is_pipe(key) {
+                certified_key(chain, key).map_err(|error| AdminError::Https(error.to_string()))?;
+            }
+        }
         let opened = match (node.config().admin.http, self.sessions.port()) {
             (Some(wanted), _) => Some(self.listen(shared, node, wanted, Some(wanted))?),
             // Somebody else may have it by now. Then `macula_ctl console` opens another one.
@@ -115,7 +125,7 @@ impl Door {
             let Some(node) = shared.node.upgrade() else { return };
             self.tokens.save_again();
             let port = self.change(shared, &node).await;
-            let now = match port.and(self.tls.follow().map_err(AdminError::Https)) {
+            let now = match port.and(self.follow_certificate()) {
                 Ok(()) => String::new(),
                 Err(error) => error.to_string(),
             };
@@ -132,6 +142,15 @@ impl Door {
     /// Closes the listener.
     pub(crate) fn close(&self) {
         *self.open.lock() = None;
+    }
+
+    /// Uses the configured certificate from now on, if it has changed.
+    pub(crate) fn follow_certificate(&self) -> Result<(), AdminError> {
+        if self.open.lock().is_some() {
+            // A certificate without its key may be the first of two changes. Health reports it.
+            let _ = self.tls.load_configured();
+        }
+        self.tls.follow().map_err(AdminError::Https)
     }
 
     /// Waits until no client is connected.
@@ -178,6 +197,8 @@ impl Door {
         if !addr.ip().is_loopback() {
             // What is wrong with its certificate is to be known now, and not at the first client.
             self.tls.config().map_err(AdminError::Https)?;
+        } else if wanted.is_some() {
+            self.tls.load_configured().map_err(AdminError::Https)?;
         }
         let listener = std::net::TcpListener::bind(addr).map_err(failed)?;
         listener.set_nonblocking(true).map_err(failed)?;

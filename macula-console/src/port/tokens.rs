@@ -156,7 +156,10 @@ pub(super) fn read<T: Default + DeserializeOwned>(file: &Path, consequence: &str
         Err(error) if error.kind() == ErrorKind::NotFound => return T::default(),
         text => text,
     };
-    let read = text.and_then(|text| serde_json::from_slice(&text).map_err(io::Error::from));
+    let read = text.and_then(|bytes| {
+        let text = macula::config::decoded(&bytes).map_err(io::Error::other)?;
+        serde_json::from_str(&text).map_err(io::Error::from)
+    });
     read.unwrap_or_else(|error| {
         let aside = file.with_extension("json.damaged");
         // If it cannot be moved, the next change replaces it.

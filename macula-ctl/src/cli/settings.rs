@@ -15,13 +15,16 @@ pub(crate) enum ConfigCommand {
         /// Key, as in membership.protocol_period
         key: String,
     },
-    /// Change one value while the node runs
+    /// Change one value while the node runs, or several in one step
     Set {
         /// Key, as in membership.protocol_period
         key: String,
         /// New value, as in the configuration file; `-` reads it from stdin. Write a time with its unit, as in 10s: a bare number is milliseconds
         #[arg(value_parser = text)]
         value: String,
+        /// More keys, each followed by its value. All keys change or none, as a certificate and its private key need
+        #[arg(value_parser = text, value_name = "KEY VALUE")]
+        more: Vec<String>,
     },
     /// Check a configuration file, the files that it names and the environment, without starting a node. Exit code 2 if anything is wrong
     Check {

@@ -6,7 +6,7 @@ use std::path::absolute;
 use hyper::Method;
 use macula::config::{self, KEYS, Raw};
 use macula::mesh::Ticket;
-use macula_console::api::{Address, ChangeTags, ConfigEntry, Joined, Seed, SetValue};
+use macula_console::api::{Address, ChangeTags, ConfigEntry, Joined, Seed, SetValue, SetValues};
 use serde_json::{Value, json};
 
 use super::messages::{query, short_input};
@@ -46,17 +46,59 @@ pub(crate) async fn config(client: &Client, command: &ConfigCommand) -> Result<(
             let entry: ConfigEntry = client.get(&format!("/v1/config/{}", query(key))).await?;
             output::one(&entry, || super::inspect::written(&entry.value))
         }
-        ConfigCommand::Set { key, value } => {
+        ConfigCommand::Set { key, value, more } if more.is_empty() => {
             let body = SetValue { value: from_here(key, short_input(value.clone())?)? };
             let entry: ConfigEntry =
                 client.send(Method::PUT, &format!("/v1/config/{}", query(key)), &body).await?;
-            output::done(&entry, &format!("{} = {}", entry.key, super::inspect::written(&entry.value)))?;
-            let key = KEYS.iter().find(|key| key.name == entry.key);
-            let doubt = key.and_then(|key| key.doubt(&Raw::from(&body.value)));
-            doubt.into_iter().for_each(|doubt| output::say(&format!("note: {doubt}")));
+            output::done(&entry, &assignment(&entry))?;
+            note_doubt(key, &body.value);
+            Ok(())
+        }
+        ConfigCommand::Set { key, value, more } => {
+            let words = [&[key.clone(), value.clone()][..], more].concat();
+            let body = SetValues { values: values_by_key(&words)? };
+            let entries: Vec<ConfigEntry> = client.send(Method::PATCH, "/v1/config", &body).await?;
+            output::done(&entries, &entries.iter().map(assignment).collect::<Vec<_>>().join("\n"))?;
+            body.values.iter().for_each(|(key, value)| note_doubt(key, value));
             Ok(())
         }
         ConfigCommand::Check { .. } => unreachable!("it needs no running node and is handled before"),
+    }
+}
+
+/// Reads keys that are each followed by their value.
+fn values_by_key(words: &[String]) -> Result<BTreeMap<String, String>, CliError> {
+    let usage = |message: String| {
+        CliError::usage(
+            message,
+            "write `config set KEY VALUE [KEY VALUE]...`, and quote a value that has spaces",
+        )
+    };
+    let (pairs, rest) = words.as_chunks::<2>();
+    if let [key] = rest {
+        return Err(usage(format!("`{key}` has no value")));
+    }
+    if pairs.iter().filter(|[_, value]| value == "-").count() > 1 {
+        return Err(usage("only one value can be read from stdin".into()));
+    }
+    let mut values = BTreeMap::new();
+    for [key, value] in pairs {
+        if values.insert(key.clone(), from_here(key, short_input(value.clone())?)?).is_some() {
+            return Err(usage(format!("`{key}` is given twice")));
+        }
+    }
+    Ok(values)
+}
+
+fn assignment(entry: &ConfigEntry) -> String {
+    format!("{} = {}", entry.key, super::inspect::written(&entry.value))
+}
+
+/// Prints a note if the value may not mean what the user intended.
+fn note_doubt(key: &str, value: &str) {
+    let known = KEYS.iter().find(|known| known.name == key);
+    if let Some(doubt) = known.and_then(|known| known.doubt(&Raw::from(value))) {
+        output::say(&format!("note: {doubt}"));
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hyper::Method;
-use macula::config::{Config, RawConfig};
+use macula::config::{Config, RawConfig, decoded};
 use macula::mesh::{decrypt_backup, encrypt_backup, is_encrypted};
 use macula::{Realm, StartError};
 use macula_console::api::{
@@ -92,7 +92,11 @@ async fn import(
 ) -> Result<(), CliError> {
     let pem = match file {
         file if file == Path::new("-") => text_of_stdin()?,
-        file => std::fs::read_to_string(file).map_err(CliError::io(file.display()))?,
+        file => {
+            let bytes = std::fs::read(file).map_err(CliError::io(file.display()))?;
+            let text = decoded(&bytes).map_err(std::io::Error::other);
+            text.map_err(CliError::io(file.display()))?.into_owned()
+        }
     };
     let pem = if is_encrypted(&pem) {
         let passphrase = passphrase::ask(passphrase, "Passphrase of the authority's key", false)?;

@@ -26,6 +26,7 @@ mod events;
 mod exactly_once;
 mod fanout;
 mod faults;
+mod files;
 mod gateway;
 mod health;
 mod input;

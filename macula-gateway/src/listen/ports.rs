@@ -5,6 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::config::GatewaySection;
+use macula::file::is_pipe;
+use macula::tls_files::{self, TlsFileError};
 use macula::{Node, OpenDoor};
 use macula_http::{Certificates, Places, Plain, Port, Tls};
 use macula_proto::report;
@@ -85,6 +88,7 @@ impl Ports {
     /// Opens all that the configuration names, or says which one cannot be opened.
     pub(crate) async fn start(&self) -> Result<(), GatewayError> {
         let config = self.hub.node.config();
+        check_files(&config.gateway)?;
         for door in Door::ALL {
             self.adjust(door, door.wanted(&config.gateway)).await?;
         }
@@ -120,6 +124,10 @@ impl Ports {
             troubles.extend(self.adjust(door, door.wanted(&config.gateway)).await.err());
         }
         for (tls, key) in [(&self.http_tls, Door::HttpTls.key()), (&self.mqtt_tls, Door::MqttTls.key())] {
+            if !self.open.lock().is_empty() {
+                // A certificate without its key may be the first of two changes. Health reports it.
+                let _ = tls.load_configured();
+            }
             troubles.extend(tls.follow().err().map(|cause| GatewayError::Certificate { key, cause }));
         }
         let now = troubles.iter().map(|error| (error.to_string(), error.hint().to_owned())).collect();
@@ -134,7 +142,7 @@ impl Ports {
             self.hub.events,
             Warn,
             "door_closed",
-            "a port for clients cannot be opened as configured; will keep trying silently",
+            "a port for clients does not work as configured; will keep trying silently",
             error = error,
             mend = mend
         );
@@ -184,6 +192,9 @@ impl Ports {
         if door.plain() == Plain::Nobody {
             // What is wrong with the certificate is to be known now, and not at the first client.
             tls.config().map_err(|cause| GatewayError::Certificate { key, cause })?;
+        } else {
+            // Plain listeners accept TLS too.
+            tls.load_configured().map_err(|cause| GatewayError::Certificate { key, cause })?;
         }
         let listener = bind(addr).map_err(|cause| GatewayError::Listen { key, addr, cause })?;
         let at = listener.local_addr().map_err(|cause| GatewayError::Listen { key, addr, cause })?;
@@ -202,6 +213,23 @@ impl Ports {
         }));
         Ok(Open { door, wanted: addr, at, stop, accepting })
     }
+}
+
+/// Checks the TLS files, whether or not a listener uses them yet.
+fn check_files(config: &GatewaySection) -> Result<(), GatewayError> {
+    let failed = |key, error: TlsFileError| GatewayError::Certificate { key, cause: error.to_string() };
+    if let Some(chain) = &config.cert_file {
+        let key = config.key_file.as_ref().unwrap_or(chain);
+        if !is_pipe(chain) && !is_pipe(key) {
+            tls_files::certified_key(chain, key).map_err(|error| {
+                failed(if error.path == *chain { "gateway.cert_file" } else { "gateway.key_file" }, error)
+            })?;
+        }
+    }
+    if let Some(bundle) = config.client_ca_file.as_deref().filter(|bundle| !is_pipe(bundle)) {
+        tls_files::authorities(bundle).map_err(|error| failed("gateway.client_ca_file", error))?;
+    }
+    Ok(())
 }
 
 fn bind(addr: SocketAddr) -> io::Result<TcpListener> {

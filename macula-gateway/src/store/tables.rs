@@ -118,6 +118,7 @@ pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, Counts)
         // All of it is read anyway, so this finds what a disk has damaged, and spares each commit a second sync.
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
         let database = builder.create(path).map_err(Error::from)?;
+        macula::file::adopt(path);
         prepare(&database)?;
         let (sessions, counts) = read(&database)?;
         sweep(&database, &sessions)?;

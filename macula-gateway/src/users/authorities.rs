@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use macula::file::digest;
 use macula::mesh::{subject_name, version_one_key};
+use macula::tls_files;
 use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error, RootCertStore};
 
-use super::Stamp;
 use crate::error::Unfit;
 
 /// How often the log tells of certificates that do not count.
@@ -30,7 +30,8 @@ pub(crate) struct Authorities {
 
 #[derive(Default)]
 struct Read {
-    stamp: Option<Stamp>,
+    /// The file, and the digest of its content.
+    source: Option<(PathBuf, Option<u64>)>,
     certificates: Arc<[Vec<u8>]>,
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     trouble: Option<String>,
@@ -39,9 +40,9 @@ struct Read {
 impl Authorities {
     /// Reads the file again if it has changed. While it cannot be used, no certificate counts.
     pub(super) fn follow(&self, file: Option<&PathBuf>) {
-        let stamp = file.map(|path| Stamp::of(path));
+        let source = file.map(|path| (path.clone(), digest(path)));
         let mut read = self.read.lock();
-        if read.stamp == stamp {
+        if read.source == source {
             return;
         }
         *read = match file.map(|path| authorities(path)) {
@@ -49,12 +50,13 @@ impl Authorities {
             Some(Ok((certificates, verifier))) => {
                 Read { certificates, verifier: Some(verifier), ..Read::default() }
             }
-            Some(Err(trouble)) => {
+            Some(Err(cause)) => {
+                let trouble = format!("`gateway.client_ca_file`: {cause}; no client certificate is accepted");
                 tracing::warn!("{trouble}");
                 Read { trouble: Some(trouble), ..Read::default() }
             }
         };
-        read.stamp = stamp;
+        read.source = source;
     }
 
     /// In DER. They are the same object until the file changes.
@@ -106,14 +108,8 @@ fn unfit(error: &Error) -> Unfit {
 type Found = (Arc<[Vec<u8>]>, Arc<dyn ClientCertVerifier>);
 
 fn authorities(path: &Path) -> Result<Found, String> {
-    let failed = |error: &dyn std::fmt::Display| {
-        format!(
-            "clients' certificates do not count, as `gateway.client_ca_file` cannot be used: {}: {error}",
-            path.display()
-        )
-    };
-    let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let found = found.map_err(|error| failed(&error))?;
+    let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
+    let found = tls_files::authorities(path).map_err(|error| error.to_string())?;
     let mut roots = RootCertStore::empty();
     for certificate in &found {
         roots.add(certificate.clone()).map_err(|error| failed(&error))?;

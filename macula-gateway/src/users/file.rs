@@ -1,13 +1,13 @@
 //! [`UsersFile`]: users and their passwords, a line each.
 
 use std::collections::HashMap;
-use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use macula::config::decoded;
+use macula::file::{lock_directory, replace};
 
 use super::password::Hashed;
 use crate::client::ANONYMOUS;
@@ -166,11 +166,8 @@ impl UsersFile {
 
     /// Puts a line in the place of those that a user has; returns whether there were some.
     fn change(&self, name: &str, line: Option<String>) -> Result<bool, UsersError> {
-        let directory =
-            self.path.parent().filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        // Another one may change it at the same time. A system that has no such locks is not worth a refusal.
-        let lock = File::open(directory).map_err(|cause| self.failed(cause))?;
-        let _ = lock.lock();
+        // Another process may change the file at the same time.
+        let _lock = lock_directory(&self.path);
         let text = self.text()?.unwrap_or_default();
         let is_other = |line: &&str| line.trim().split_once(':').is_none_or(|(found, _)| found != name);
         let others: Vec<&str> = text.lines().filter(is_other).collect();
@@ -178,31 +175,17 @@ impl UsersFile {
         if had || line.is_some() {
             let lines = others.into_iter().chain(line.as_deref());
             let text: String = lines.flat_map(|line| [line, "\n"]).collect();
-            self.replace(text.as_bytes()).map_err(|cause| self.failed(cause))?;
+            replace(&self.path, text.as_bytes()).map_err(|cause| self.failed(cause))?;
         }
         Ok(had)
-    }
-
-    /// All or nothing. A new file is for its owner alone; one that is there keeps its permissions, and its place behind a link.
-    fn replace(&self, content: &[u8]) -> io::Result<()> {
-        let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
-        let draft = path.with_extension("new");
-        match fs::remove_file(&draft) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
-        if let Ok(known) = fs::metadata(&path) {
-            file.set_permissions(Permissions::from_mode(known.permissions().mode()))?;
-        }
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&draft, path)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     const ANNA: &str = "anna:$7$101$OeSvI54RJcQo4747$nXsuZH6MCso71llqbtBrjFFH6AXhm+GmI4Xe/8mdHRVE96k3qmUvHQqIaoOqBjTED8x90GgO1zYK/mc6rYKueg==";

@@ -1,9 +1,9 @@
 //! Tokens in a file.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 
 use macula_proto::{Name, NameError};
 
@@ -101,13 +101,7 @@ impl FileFences {
             text.push_str(&format!("{} {} {name}\n", seen.exclusive, seen.any));
         }
         text.push_str(&format!("end {}\n", self.seen.len()));
-        let new = self.path.with_extension("new");
-        let mut file = File::create(&new)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&new, &self.path)?;
-        let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+        macula_transport::file::replace_own(&self.path, text.as_bytes())
     }
 }
 

@@ -408,6 +408,7 @@ fn begin(path: &Path) -> Result<Database, Error> {
         fs::remove_file(&new)?;
     }
     let database = builder().create(&new)?;
+    macula_transport::file::adopt(&new);
     write(&database, &[])?;
     Ok(database)
 }

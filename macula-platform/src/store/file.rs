@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use macula_transport::file::adopt;
 use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageError};
 
@@ -122,7 +123,11 @@ pub(super) fn open(home: &Home, options: StoreOptions) -> Result<Database, Store
 
 pub(super) fn note_made(path: &Path) -> io::Result<()> {
     let made = beside(path, MADE);
-    if fs::exists(&made)? { Ok(()) } else { fs::write(&made, MADE_TEXT) }
+    if !fs::exists(&made)? {
+        fs::write(&made, MADE_TEXT)?;
+        adopt(&made);
+    }
+    Ok(())
 }
 
 /// Where to go on with a file after a write failed.
@@ -137,6 +142,7 @@ pub(super) fn renew(home: Home, options: StoreOptions) -> Result<Home, StoreErro
     let renew = || {
         has_room_for_copy(&home).map_err(|cause| refused(path, &cause))?;
         copy(path, &new).map_err(|cause| refused(path, &cause))?;
+        adopt(&new);
         let database = builder(options).open(&new).map_err(|cause| refused(path, &cause))?;
         note_birth(&new, &database)?;
         drop(database);
@@ -214,6 +220,7 @@ pub(super) fn journal(home: &Home, is_needed: bool) -> Result<JournalFile, Store
         let why = if is_gone { NO_JOURNAL } else { "" };
         refused(&format_args!("{cause}{why}"))
     })?;
+    adopt(&journal);
     // An earlier try may have made it and come no further.
     sync_folder(&home.path).map_err(|cause| refused(&cause))?;
     let backend = FileBackend::new(file).map_err(|cause| refused(&cause))?;
@@ -233,6 +240,7 @@ pub(crate) fn beside(path: &Path, ending: &str) -> PathBuf {
 /// emptied only by who has it locked, and while there is none under the final name.
 fn emptied(new: &Path, path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(new)?;
+    adopt(new);
     file.try_lock().map_err(|cause| match cause {
         TryLockError::WouldBlock => io::Error::other("another process is making it"),
         TryLockError::Error(cause) => cause,

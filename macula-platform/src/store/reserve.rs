@@ -166,6 +166,7 @@ impl Ground for Beside {
     fn hold(&self, bytes: u64) -> io::Result<()> {
         let held = self.held();
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&self.file)?;
+        macula_transport::file::adopt(&self.file);
         if bytes <= held {
             return file.set_len(bytes);
         }

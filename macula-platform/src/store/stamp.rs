@@ -151,6 +151,7 @@ impl Stamper {
         let new = beside(&self.path, NEW);
         let written = || {
             let mut file = File::create_new(&new)?;
+            macula_transport::file::adopt(&new);
             let birth = birth(&file.metadata()?).unwrap_or(0);
             file.write_all(format!("{:x} {record:x} {birth:x}\n{TEXT}\n", self.opening).as_bytes())?;
             fs::rename(&new, &self.path)

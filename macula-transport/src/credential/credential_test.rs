@@ -73,6 +73,36 @@ fn nothing_is_lost_where_files_were_joined() {
 }
 
 #[test]
+fn pem_and_der_may_be_joined() {
+    let both = [certificates(AUTHORITY).unwrap(), certificates(NODE).unwrap()].concat();
+    assert_eq!(certificates(&[AUTHORITY, &both[1][..]].concat()).as_ref(), Ok(&both));
+    assert_eq!(certificates(&[&both[0][..], NODE].concat()).as_ref(), Ok(&both));
+    assert!(certificates(&[AUTHORITY, &both[1][..100]].concat()).is_err());
+}
+
+#[test]
+fn a_damaged_part_of_a_bundle_is_an_error() {
+    let lines: Vec<&str> = std::str::from_utf8(AUTHORITY).unwrap().split_inclusive('\n').collect();
+    for lost in 0..lines.len() {
+        let damaged = [&lines[..lost], &lines[lost + 1..]].concat().concat();
+        assert!(certificates(&[damaged.as_bytes(), NODE].concat()).is_err(), "first, without line {lost}");
+        assert!(certificates(&[NODE, damaged.as_bytes()].concat()).is_err(), "last, without line {lost}");
+    }
+    let error = certificates(&[NODE, sample!("bundle.p7b")].concat()).unwrap_err();
+    assert!(error.to_string().contains("PKCS#7"), "{error}");
+    let commented: String = lines.iter().map(|line| format!("# {line}")).collect();
+    assert_eq!(certificates(&[commented.as_bytes(), NODE].concat()), certificates(NODE));
+}
+
+#[cfg(feature = "aws-lc-rs")]
+#[test]
+fn a_key_encrypted_with_a_byte_order_mark_in_its_passphrase_still_opens() {
+    let key = private_key(KEY).unwrap();
+    let locked = encrypted::encrypt(&key, "\u{feff}secret");
+    assert_eq!(encrypted::decrypt(&locked, "secret").unwrap().node_id(), key.node_id());
+}
+
+#[test]
 fn what_cannot_be_used_is_named() {
     let key = |content| private_key(content).map(drop).unwrap_err().to_string();
     for (content, word) in [

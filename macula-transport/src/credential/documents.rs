@@ -30,12 +30,45 @@ pub(super) fn documents(content: &[u8]) -> Result<Vec<Document>, CredentialError
     if text.iter().all(u8::is_ascii_whitespace) {
         return Err(CredentialError::Empty);
     }
-    let (mut rest, mut found) = (&text[..], Vec::new());
+    if cut(&text, BEGIN).is_none() {
+        return Err(CredentialError::Format);
+    }
+    let mut found = Vec::new();
+    let mut rest = content;
+    while let Some(at) = start_of_der(rest) {
+        found.extend(sections(&rest[..at])?);
+        let (element, after) =
+            der::split(&rest[at..]).ok_or_else(|| CredentialError::CutShort("DER".into()))?;
+        let kind = Kind::of(element.whole);
+        if kind == Kind::Other {
+            return Err(CredentialError::Damaged("DER".into()));
+        }
+        found.push(Document { kind, der: element.whole.to_vec() });
+        rest = after;
+    }
+    found.extend(sections(rest)?);
+    if found.is_empty() { Err(CredentialError::Format) } else { Ok(found) }
+}
+
+/// Finds a DER file that was joined with PEM files. A SEQUENCE of 128 bytes or more begins with two bytes that are not valid UTF-8.
+fn start_of_der(content: &[u8]) -> Option<usize> {
+    let is_utf16 = content.starts_with(&[0xff, 0xfe]) || content.starts_with(&[0xfe, 0xff]);
+    content.windows(2).position(|pair| !is_utf16 && matches!(pair, [der::SEQUENCE, 0x81..=0x83]))
+}
+
+/// Decodes all PEM sections, except those that are commented out with `#`.
+fn sections(content: &[u8]) -> Result<Vec<Document>, CredentialError> {
+    let text = plain(content);
+    let lines = text.split_inclusive(|byte| matches!(byte, b'\n' | b'\r'));
+    let text: Vec<u8> =
+        lines.filter(|line| !line.trim_ascii_start().starts_with(b"#")).flatten().copied().collect();
+    let mut found = Vec::new();
+    let mut rest = &text[..];
     while let Some((document, after)) = section(rest)? {
         found.push(document);
         rest = after;
     }
-    if found.is_empty() { Err(CredentialError::Format) } else { Ok(found) }
+    Ok(found)
 }
 
 /// DER without PEM around it; several may follow each other.
@@ -76,7 +109,12 @@ fn plain(content: &[u8]) -> Vec<u8> {
 /// The next PEM section (RFC 7468), and what follows it. Whatever is between sections is for people. The next one may begin
 /// on the line on which the last one ends.
 fn section(text: &[u8]) -> Result<Option<(Document, &[u8])>, CredentialError> {
-    let Some((_, rest)) = cut(text, BEGIN) else { return Ok(None) };
+    let begun = cut(text, BEGIN);
+    // An end without a beginning: the section's first line was lost or mangled.
+    if let Some((_, label)) = cut(begun.map_or(text, |(before, _)| before), END) {
+        return Err(CredentialError::Damaged(shown(cut(label, DASHES).map_or(label, |(label, _)| label))));
+    }
+    let Some((_, rest)) = begun else { return Ok(None) };
     let (label, rest) = cut(rest, DASHES).ok_or_else(|| CredentialError::CutShort(shown(rest)))?;
     let label = shown(label);
     let complete = cut(rest, END).filter(|(body, _)| cut(body, BEGIN).is_none());
@@ -89,12 +127,18 @@ fn section(text: &[u8]) -> Result<Option<(Document, &[u8])>, CredentialError> {
         return Ok(Some((Document { kind: Kind::EncryptedKey, der: Vec::new() }, rest)));
     };
     let base64: Vec<u8> = body.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
-    let mut der = BASE64.decode(&base64).map_err(|_| CredentialError::Damaged(label))?;
+    let mut der = BASE64.decode(&base64).map_err(|_| CredentialError::Damaged(label.clone()))?;
     // A "trusted certificate" of openssl has notes of its own behind the certificate.
     if let Some((element, _)) = der::split(&der) {
         der.truncate(element.whole.len());
     }
-    Ok(Some((Document { kind: Kind::of(&der), der }, rest)))
+    let kind = Kind::of(&der);
+    // With a line missing, the rest is still base64. Skipping the section would silently drop a CA or a revocation list.
+    if kind == Kind::Other && ["CERTIFICATE", "CRL", "PRIVATE KEY"].iter().any(|known| label.ends_with(known))
+    {
+        return Err(CredentialError::Damaged(label));
+    }
+    Ok(Some((Document { kind, der }, rest)))
 }
 
 /// Keys from before PKCS#8 have headers (RFC 1421 §4.6) if they are encrypted: `None` then.

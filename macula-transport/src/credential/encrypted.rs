@@ -65,12 +65,14 @@ pub(crate) fn encrypt(secret: &SecretKey, passphrase: &str) -> Vec<u8> {
 /// Decrypts a private key.
 pub(crate) fn decrypt(der: &[u8], passphrase: &str) -> Result<SecretKey, CredentialError> {
     let (scheme, encrypted) = read(der).ok_or(CredentialError::Cipher)?;
-    let mut key = encrypted.to_vec();
-    let decrypted = scheme.key(passphrase).and_then(|cipher| {
-        let cipher = PaddedBlockDecryptingKey::cbc_pkcs7(cipher).ok()?;
+    let decrypt_with = |passphrase: &str| {
+        let mut key = encrypted.to_vec();
+        let cipher = PaddedBlockDecryptingKey::cbc_pkcs7(scheme.key(passphrase)?).ok()?;
         let begin = DecryptionContext::Iv128(FixedLength::from(&scheme.first_block));
         SecretKey::from_pkcs8(cipher.decrypt(&mut key, begin).ok()?).ok()
-    });
+    };
+    // Version 0.1, like openssl, took a passphrase file's byte order mark for a part of the passphrase.
+    let decrypted = decrypt_with(passphrase).or_else(|| decrypt_with(&format!("\u{feff}{passphrase}")));
     decrypted.ok_or(CredentialError::Passphrase)
 }
 

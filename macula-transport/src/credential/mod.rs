@@ -71,6 +71,9 @@ pub enum CredentialError {
          makes one"
     )]
     Algorithm(&'static str),
+    /// Next to usable items, the file holds a container whose items cannot be read.
+    #[error("a part of it cannot be read: it is {0}")]
+    Bundle(&'static str),
 }
 
 /// Reads a file of limited size.
@@ -130,6 +133,20 @@ pub(crate) fn private_key_with(
     }
 }
 
+/// Returns the algorithm and the DER of the first private key that is not encrypted.
+pub(crate) fn any_private_key(content: &[u8]) -> Result<(&'static str, Vec<u8>), CredentialError> {
+    let documents = documents(content)?;
+    for document in &documents {
+        if let Kind::Key(algorithm) = document.kind {
+            return Ok((algorithm, document.der.clone()));
+        }
+    }
+    if documents.iter().any(|document| document.kind == Kind::EncryptedKey) {
+        return Err(CredentialError::Encrypted);
+    }
+    Err(other_kind("private key", &documents))
+}
+
 fn all(
     content: &[u8],
     wanted: &'static str,
@@ -139,6 +156,10 @@ fn all(
         documents(content)?.into_iter().partition(|document| is_wanted(&document.kind));
     if found.is_empty() {
         return Err(other_kind(wanted, &others));
+    }
+    // These may contain more of the wanted kind, which would be left out silently.
+    if let Some(bundle) = others.iter().find(|document| matches!(document.kind, Kind::Pkcs7 | Kind::Pkcs12)) {
+        return Err(CredentialError::Bundle(bundle.kind.name()));
     }
     Ok(found.into_iter().map(|document| document.der).collect())
 }

@@ -90,8 +90,13 @@ impl Trust {
     /// [`TrustError::File`]. A file that holds none of what it should hold is an error.
     pub fn load(authorities: &Path, revoked: Option<&Path>, own: &Identity) -> Result<Self, TrustError> {
         let read = |path: &Path| credential::read(path).map_err(|cause| named(path, &cause));
-        let roots =
-            credential::certificates(&read(authorities)?).map_err(|cause| named(authorities, &cause))?;
+        let bundle = read(authorities)?;
+        let roots = credential::certificates(&bundle).map_err(|cause| named(authorities, &cause))?;
+        if revoked.is_none() && credential::revocation_lists(&bundle).is_ok() {
+            let cause =
+                "it holds a revocation list, which has no effect unless `quic.crl_file` names this file too";
+            return Err(named(authorities, &cause));
+        }
         let lists =
             |path: &Path| credential::revocation_lists(&read(path)?).map_err(|cause| named(path, &cause));
         let crls = revoked.map(lists).transpose()?.unwrap_or_default();

@@ -71,7 +71,13 @@ impl Authorization {
     ) -> Result<Arc<Self>, StartError> {
         let authorization = Self::new(standings, extras.gate.clone(), clock, events);
         match extras.policy.take() {
-            Some(policy) => authorization.set(Some(policy)),
+            Some(policy) => {
+                if let Some(file) = &config.security.policy_file {
+                    let file = file.display();
+                    tracing::warn!(%file, "`security.policy_file` has no effect: the program sets its own policy");
+                }
+                authorization.set(Some(policy));
+            }
             None => authorization
                 .use_file(config.security.policy_file.as_deref())
                 .map_err(|errors| check::of_policy(config, errors))?,

@@ -134,8 +134,10 @@ mod tests {
     fn a_save_that_fails_leaves_the_old_file() {
         let (place, file) = file();
         file.save(&table(&[contact(1)])).unwrap();
-        fs::create_dir(place.path().join("routing.table.new")).unwrap();
+        let moved = place.path().with_extension("moved");
+        fs::rename(place.path(), &moved).unwrap();
         assert!(file.save(&table(&[contact(2)])).is_err());
+        fs::rename(&moved, place.path()).unwrap();
         assert_eq!(file.load().unwrap().contacts, [contact(1)]);
     }
 }

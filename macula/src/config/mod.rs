@@ -40,7 +40,7 @@ pub use schema::{
     PubsubSection, QuicSection, RoutingSection, RpcSection, Sections, SecuritySection, SupervisionSection,
 };
 pub use tag::{Tag, TagError};
-pub use text::{TextError, decoded};
+pub use text::{TextError, decoded, first_line};
 pub use value::{Kind, Raw, Rule, Value};
 
 /// The place of a key in [`KEYS`].

@@ -102,6 +102,11 @@ pub(super) const LAWS: &[Law] = &[
         rule: "a key needs its certificate: set `gateway.cert_file` too",
     },
     Law {
+        keys: &["security.passphrase_file", "quic.cert_file"],
+        holds: |all| all.security.passphrase_file.is_none() || all.quic.cert_file.is_none(),
+        rule: "it has no effect with `quic.cert_file`: it protects the key of a mesh's own authority, and does not decrypt `quic.key_file`",
+    },
+    Law {
         keys: &["membership.suspect_timeout", "membership.protocol_period"],
         holds: |all| all.membership.suspect_timeout >= all.membership.protocol_period.saturating_mul(2),
         rule: "it must be at least twice `membership.protocol_period`, or a refutation cannot arrive in time",
@@ -151,22 +156,49 @@ impl Config {
     /// [`ConfigError::Unknown`], [`ConfigError::Fixed`] for a key that needs a restart, and
     /// [`ConfigError::Invalid`]; then nothing has changed.
     pub fn set(&mut self, key: &str, value: impl Into<Raw>) -> Result<Entry, ConfigError> {
-        let at = self.find(key)?;
-        let key = &KEYS[at];
-        if let Change::Restart(why) = key.change {
-            return Err(ConfigError::Fixed { key: key.name, why });
+        Ok(self.set_all(vec![(key.to_owned(), value.into())])?.remove(0))
+    }
+
+    /// Changes several keys, or none. Rules between keys are checked on the result only.
+    pub(crate) fn set_all(&mut self, values: Vec<(String, Raw)>) -> Result<Vec<Entry>, ConfigError> {
+        let mut settings = self.settings.clone();
+        let mut changed = Vec::new();
+        for (key, raw) in values {
+            let at = self.find(&key)?;
+            let key = &KEYS[at];
+            if let Change::Restart(why) = key.change {
+                return Err(ConfigError::Fixed { key: key.name, why });
+            }
+            if changed.contains(&at) {
+                return Err(invalid(key.name, &raw, "the key is given twice".into(), Origin::Runtime));
+            }
+            let value = read(key, &raw, &Origin::Runtime, &mut Vec::new());
+            let value = value.map_err(|rule| invalid(key.name, &raw, rule, Origin::Runtime))?;
+            settings[at] = Setting { value, origin: Origin::Runtime };
+            changed.push(at);
         }
-        let raw = value.into();
-        let value = read(key, &raw, &Origin::Runtime, &mut Vec::new());
-        let value = value.map_err(|rule| invalid(key.name, &raw, rule, Origin::Runtime))?;
-        let before = std::mem::replace(&mut self.settings[at], Setting { value, origin: Origin::Runtime });
-        let sections = sections(&self.settings);
-        if let Some(error) = broken_laws(&sections, &self.settings, &[]).into_iter().next() {
-            self.settings[at] = before;
+        self.replace_settings(settings)?;
+        Ok(changed.into_iter().map(|at| self.entry_at(at)).collect())
+    }
+
+    /// Puts back entries that this configuration had before.
+    pub(crate) fn restore(&mut self, entries: &[Entry]) -> Result<(), ConfigError> {
+        let mut settings = self.settings.clone();
+        for entry in entries {
+            settings[self.find(entry.key.name)?] =
+                Setting { value: entry.value.clone(), origin: entry.origin.clone() };
+        }
+        self.replace_settings(settings)
+    }
+
+    fn replace_settings(&mut self, settings: Vec<Setting>) -> Result<(), ConfigError> {
+        let sections = sections(&settings);
+        if let Some(error) = broken_laws(&sections, &settings, &[]).into_iter().next() {
             return Err(error);
         }
         self.sections = sections;
-        Ok(self.entry_at(at))
+        self.settings = settings;
+        Ok(())
     }
 
     /// Compares `node.id` with the id that the node's key really has.
@@ -234,6 +266,7 @@ impl Config {
         }
         let sections = sections(&settings);
         errors.extend(broken_laws(&sections, &settings, &failed));
+        warnings.extend(unused(&sections, &settings));
         (Self { sections, settings, warnings }, errors)
     }
 
@@ -282,6 +315,32 @@ fn read(key: &Key, raw: &Raw, origin: &Origin, warnings: &mut Vec<String>) -> Re
 
 fn sections(settings: &[Setting]) -> Sections {
     Sections::from_values(settings.iter().map(|setting| &setting.value))
+}
+
+/// Returns warnings about security settings that nothing uses. They are not errors: listeners can be opened while the node runs, and the
+/// lifetime of certificates protects nothing on a node that issues none.
+fn unused(all: &Sections, settings: &[Setting]) -> Vec<String> {
+    const NO_LISTENER: &str = "no listener uses it yet, such as `gateway.mqtt_tls` or `gateway.http_tls`";
+    let gateway = &all.gateway;
+    let listeners = [gateway.http, gateway.http_tls, gateway.mqtt, gateway.mqtt_tls, gateway.mqtt_ws];
+    let has_gateway = listeners.iter().any(Option::is_some);
+    let has_https = all.admin.http.is_some() || has_gateway && gateway.cert_file.is_none();
+    let rules = [
+        ("gateway.cert_file", has_gateway, NO_LISTENER),
+        ("gateway.client_ca_file", has_gateway, NO_LISTENER),
+        ("admin.https_cert_file", has_https, "no listener uses it yet, such as `admin.http`"),
+        (
+            "security.certificate_life",
+            all.quic.cert_file.is_none(),
+            "a node with `quic.cert_file` issues no certificates",
+        ),
+    ];
+    let warning = |(key, is_used, why): (&str, bool, &str)| {
+        let Setting { value, origin } = &settings[key_index(key)?];
+        let is_set = *origin != Origin::Default && !matches!(value, Value::Unset);
+        (is_set && !is_used).then(|| format!("{origin}: `{key}` has no effect: {why}"))
+    };
+    rules.into_iter().filter_map(warning).collect()
 }
 
 /// The laws that do not hold, but for those about a key that is already known to be wrong.

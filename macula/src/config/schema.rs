@@ -393,11 +393,11 @@ schema! {
         /// Requests for other names are refused: any web page can have a name of its own lead to this machine.
         http_names: Vec<String> = list(rule::HOST, 0, 16), Some(""), Change::Live;
 
-        /// The certificate chain that HTTPS shows (PEM). It is read again when it changes. Unset: the node makes one
+        /// The certificate chain that HTTPS shows (PEM or DER). It is read again when it changes. Unset: the node makes one
         /// itself, which browsers do not know, and keeps it as `https.pem` in its data directory.
         https_cert_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
-        /// The private key of that certificate (PEM). Unset: it is in the same file.
+        /// The private key of that certificate, not encrypted. Unset: it is in the same file.
         https_key_file: Option<PathBuf> = Kind::Path, None, Change::Live;
     }
     /// Doors for clients that are no nodes: devices, scripts and web pages, by MQTT, HTTP and WebSocket. docs/GATEWAY.md shows how to
@@ -432,14 +432,14 @@ schema! {
         /// docs/LINKS.md tells what may be in it.
         links_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
-        /// The certificate chain that the TLS ports show (PEM). It is read again when it changes. Unset: the one of the web console, see
+        /// The certificate chain that the TLS ports show (PEM or DER). It is read again when it changes. Unset: the one of the web console, see
         /// `admin.https_cert_file`.
         cert_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
-        /// The private key of that certificate (PEM). Unset: it is in the same file.
+        /// The private key of that certificate, not encrypted. Unset: it is in the same file.
         key_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
-        /// The authorities of clients' certificates (PEM). The common name of such a certificate is the user, who needs no password then.
+        /// The authorities of clients' certificates (PEM or DER). The common name of such a certificate is the user, who needs no password then.
         /// Unset: clients show none.
         client_ca_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 

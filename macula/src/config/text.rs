@@ -52,6 +52,19 @@ pub fn decoded(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
     }
 }
 
+/// Returns the first line of a text, such as a password or a passphrase, without its line ending. The text is read as by [`decoded`].
+///
+/// ```
+/// assert_eq!(macula::config::first_line(b"\xEF\xBB\xBF secret\r\nnote")?, " secret");
+/// # Ok::<(), macula::config::TextError>(())
+/// ```
+///
+/// # Errors
+/// As for [`decoded`].
+pub fn first_line(bytes: &[u8]) -> Result<String, TextError> {
+    Ok(decoded(bytes)?.split(['\r', '\n']).next().unwrap_or_default().to_owned())
+}
+
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
     let (pairs, []) = bytes.as_chunks::<2>() else { return Err(TextError::Utf16) };
     let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
@@ -74,6 +87,7 @@ mod tests {
             [&b"\xFE\xFF"[..], &big[..]].concat(),
         ] {
             assert_eq!(decoded(&bytes), Ok(text.into()));
+            assert_eq!(first_line(&bytes).as_deref(), Ok(text.trim_end()));
         }
         assert_eq!(decoded(&little), Err(TextError::Zero { line: 1 }));
     }

@@ -9,7 +9,6 @@ use macula_membership::{Member, MemberState, Membership as _};
 use super::pulse::{LATE, STUCK};
 use super::{Health, HealthCheck};
 use crate::core::task;
-use crate::credentials::CredentialFiles;
 use crate::data_dir::DataDir;
 use crate::supervisor::{TaskState, TaskStatus};
 use crate::{Node, REJOIN_ADVICE, descriptors};
@@ -186,7 +185,7 @@ impl Node {
     /// What peers make of this node's certificate, and whether they refuse it.
     fn certificate(&self) -> (HealthCheck, bool) {
         let transport = &self.inner.core.transport;
-        let files = CredentialFiles::of_node(&self.config(), self.inner.data.as_ref());
+        let files = &self.inner.credentials;
         let warnings = transport.certificate_warnings();
         let refused = files.refusal(&warnings, transport);
         let is_refused = refused.is_some();

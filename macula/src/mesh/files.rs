@@ -23,8 +23,8 @@ use macula_transport::{
 };
 
 use super::MeshError;
-use super::passphrase::{Passphrase, is_encrypted};
-use crate::data_dir::create_private;
+use super::passphrase::{Passphrase, in_file, is_encrypted};
+use crate::data_dir::create_adopted;
 use crate::kept_file::{load, replace};
 use crate::realm_keys::{HandedKeys, KeyRing};
 
@@ -115,7 +115,7 @@ impl MeshFiles {
 
     /// Makes the node a member. After a crash it is one, or is not.
     pub(super) fn enrol(&self, enrolled: &Enrolled, ticket: Option<NodeId>) -> Result<(), MeshError> {
-        create_private(&self.directory).map_err(MeshError::file(&self.directory))?;
+        create_adopted(&self.directory).map_err(MeshError::file(&self.directory))?;
         if let Some(authority) = &enrolled.authority {
             self.renew_authority(authority)?;
         }
@@ -191,7 +191,13 @@ impl MeshFiles {
         Ok(Some(Keys { current, former }))
     }
 
-    /// The same with a passphrase, which is the known one if it is right.
+    /// Encrypts keys that are written from now on with the passphrase in `file`, if there is one.
+    pub(super) fn use_passphrase_file(&self, file: Option<&Path>) -> Result<(), MeshError> {
+        self.passphrase.set(file.map(in_file).transpose()?.as_deref());
+        Ok(())
+    }
+
+    /// Like [`keys`](Self::keys) with a passphrase, which is the known one if it is right.
     pub(super) fn unlock(&self, passphrase: &str) -> Result<Option<Keys>, MeshError> {
         self.passphrase.set(Some(passphrase));
         self.keys().inspect_err(|_| self.passphrase.set(None))
@@ -403,7 +409,8 @@ mod tests {
         let (authority, [first, second]) =
             (Authority::generate("home"), [1, 2].map(|n| NodeId::from_bytes([n; 32])));
         files.enrol(&enrolled(&authority), Some(first)).unwrap();
-        fs::create_dir(files.directory().join("node.pem.new")).unwrap();
+        fs::remove_file(files.certificate()).unwrap();
+        fs::create_dir(files.certificate()).unwrap();
         assert!(files.enrol(&enrolled(&authority), Some(second)).is_err());
         assert_eq!(files.used_ticket(), Some(first));
     }

@@ -332,8 +332,10 @@ mod tests {
         assert!(book.change(|all| all.add(NOW, invitation(1, 1))).unwrap());
         book.change(|all| all.redeem(NOW, &id(1), newcomer(7)).unwrap()).unwrap();
         assert_eq!(InvitationBook::open(path.clone()).current(), book.current());
-        std::fs::create_dir(place.path().join("tickets.json.new")).unwrap();
+        let moved = place.path().with_extension("moved");
+        std::fs::rename(place.path(), &moved).unwrap();
         assert!(book.change(|all| all.add(NOW, invitation(2, 1))).is_err());
+        std::fs::rename(&moved, place.path()).unwrap();
         assert_eq!(book.current().all().len(), 1);
         std::fs::write(&path, "{}").unwrap();
         assert!(InvitationBook::open(path).current().all().is_empty());

@@ -125,6 +125,7 @@ impl Keeper {
             metrics,
         };
         if !keeper.files.is_member() {
+            keeper.files.use_passphrase_file(config.security.passphrase_file.as_deref())?;
             return Ok(keeper);
         }
         keeper.seal_with(Some(keeper.files.realm_keys()));
@@ -142,11 +143,15 @@ impl Keeper {
 
     /// Reads the authority's key, if it is here. `file` may hold its passphrase.
     fn read_keys(&self, file: Option<&Path>) -> Result<Option<Keys>, MeshError> {
-        let Some(file) = file.filter(|_| self.files.has_key()) else { return self.files.keys() };
+        let Some(file) = file else { return self.files.keys() };
         let unlocked = passphrase::in_file(file).and_then(|passphrase| self.files.unlock(&passphrase));
-        unlocked.or_else(|error| {
-            tracing::warn!(%error, "the configured passphrase does not help to read the authority's key");
-            self.files.keys()
+        unlocked.or_else(|error| match self.files.keys() {
+            Err(MeshError::Locked) => {
+                tracing::warn!(%error, "the configured passphrase does not help to read the authority's key");
+                Err(MeshError::Locked)
+            }
+            // Starting anyway would leave the key, or one that arrives later, on the disk unencrypted.
+            _ => Err(error),
         })
     }
 

@@ -44,6 +44,7 @@ pub use handle::{CertificateInfo, Invite, Mesh, MeshInfo};
 pub use invitations::{Invitation, USES_MAX, Use};
 pub(crate) use keeper::Keeper;
 pub use offline::{create, import};
+pub(crate) use passphrase::in_file as read_passphrase;
 pub use passphrase::{decrypt_backup, encrypt_backup, is_encrypted};
 pub use refused::Refused;
 pub use shown::CertifiedNode;

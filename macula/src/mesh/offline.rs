@@ -60,6 +60,7 @@ fn found(config: &Config, authority: &Authority, realms: &[Realm]) -> Result<Pat
         let known = files.known_authorities()?;
         return Err(MeshError::Member(known.last().map(name_of).unwrap_or_default()).into());
     }
+    files.use_passphrase_file(config.security.passphrase_file.as_deref())?;
     let own = credentials.identity(Some(&data))?;
     let is_chosen = config.entry("node.realms").is_ok_and(|entry| entry.origin != Origin::Default);
     let realms = if realms.is_empty() { config.node.realms.clone() } else { realms.to_vec() };

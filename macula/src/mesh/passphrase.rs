@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::files::authority_pem;
 use super::{Keeper, Mesh, MeshError};
 use crate::Answer;
+use crate::config::first_line;
 
 /// Puts the key in a backup of an authority, as [`Mesh::export`] wrote it, under a passphrase, as openssl reads it. That takes some
 /// tenths of a second, and so does each guess.
@@ -82,13 +83,14 @@ impl fmt::Debug for Passphrase {
     }
 }
 
-/// The first line of a file.
-pub(super) fn in_file(path: &Path) -> Result<String, MeshError> {
-    let text = fs::read_to_string(path).map_err(MeshError::file(path))?;
-    match text.lines().next() {
-        Some(passphrase) if !passphrase.is_empty() => Ok(passphrase.into()),
-        _ => Err(MeshError::content(path, &"its first line should be a passphrase, and is empty")),
+/// Reads the passphrase in the first line of a file.
+pub(crate) fn in_file(path: &Path) -> Result<String, MeshError> {
+    let bytes = fs::read(path).map_err(MeshError::file(path))?;
+    let passphrase = first_line(&bytes).map_err(|error| MeshError::content(path, &error))?;
+    if passphrase.is_empty() {
+        return Err(MeshError::content(path, &"its first line should be a passphrase, and is empty"));
     }
+    Ok(passphrase)
 }
 
 impl Keeper {

@@ -1,0 +1,105 @@
+//! Configuration changes through the admin API. A change is in effect when the response is sent, or it is undone entirely.
+
+use macula::config::Entry;
+use macula::{ConfigError, Node};
+
+use crate::AdminError;
+use crate::api::ErrorCode;
+use crate::failure::Failure;
+use crate::request::Request;
+
+pub(crate) const LOG_LEVEL: &str = "log.level";
+
+const ADMIN_HTTP: &str = "admin.http";
+const GATEWAY_PREFIX: &str = "gateway.";
+
+/// The keys that name a certificate and its private key.
+const ADMIN_PAIR: [&str; 2] = ["admin.https_cert_file", "admin.https_key_file"];
+const GATEWAY_PAIR: [&str; 2] = ["gateway.cert_file", "gateway.key_file"];
+
+/// Changes the keys, and waits until the log and the listeners use the new values.
+pub(crate) async fn set(request: &Request, values: Vec<(String, String)>) -> Result<Vec<Entry>, Failure> {
+    let node = &request.node;
+    let keys: Vec<&str> = values.iter().map(|(key, _)| key.as_str()).collect();
+    let advise = |failure: Failure| match half_of_pair(&keys) {
+        Some(advice) => failure.hint(Some(advice.as_str())),
+        None => failure,
+    };
+    let known = gateway_troubles(node);
+    let change = node.set_configs(values.clone()).map_err(|error| match error {
+        ConfigError::Invalid { key, .. } if is_of_pair(key) => advise(error.into()),
+        error => error.into(),
+    })?;
+    if let Err(failure) = apply(request, &keys, &known).await {
+        node.revert_config(change)?;
+        // If the old values fail too, the listeners keep retrying them.
+        let _ = apply(request, &keys, &known).await;
+        return Err(advise(failure));
+    }
+    Ok(change.entries().to_vec())
+}
+
+fn is_of_pair(key: &str) -> bool {
+    ADMIN_PAIR.contains(&key) || GATEWAY_PAIR.contains(&key)
+}
+
+/// Returns advice if a certificate is changed without its private key, or the reverse.
+fn half_of_pair(keys: &[&str]) -> Option<String> {
+    let mut pairs = [ADMIN_PAIR, GATEWAY_PAIR].into_iter();
+    let [chain, key] = pairs.find(|[chain, key]| keys.contains(chain) != keys.contains(key))?;
+    Some(format!(
+        "change a certificate and its key together, in one command: `macula_ctl config set {chain} FILE {key} FILE`"
+    ))
+}
+
+/// Notifies every part that the keys concern, and returns the first failure.
+async fn apply(request: &Request, keys: &[&str], known: &[(String, String)]) -> Result<(), Failure> {
+    let node = &request.node;
+    let shared = &request.shared;
+    let is_admin_certificate = keys.iter().any(|key| ADMIN_PAIR.contains(key));
+    let mut result = Ok(());
+    if keys.contains(&LOG_LEVEL) {
+        // As the configuration has parsed it: without quotes, in lower case.
+        result = (shared.control.set_log)(&node.config().log.level).map_err(Failure::invalid);
+    }
+    if keys.contains(&ADMIN_HTTP) {
+        result = result.and(shared.door.change(shared, node).await.map_err(admin_failure));
+    }
+    if is_admin_certificate {
+        result = result.and(shared.door.follow_certificate().map_err(admin_failure));
+    }
+    // The gateway uses the admin port's certificate unless it has its own.
+    if is_admin_certificate || keys.iter().any(|key| key.starts_with(GATEWAY_PREFIX)) {
+        result = result.and(apply_to_gateway(node, keys, known).await);
+    }
+    result
+}
+
+fn admin_failure(error: AdminError) -> Failure {
+    let hint = matches!(error, AdminError::Http { .. }).then_some("choose another port");
+    Failure::new(ErrorCode::Conflict, error).hint(hint)
+}
+
+fn gateway_troubles(node: &Node) -> Vec<(String, String)> {
+    node.doors().map(|doors| doors.troubles()).unwrap_or_default()
+}
+
+/// `known` lists the gateway's troubles from before the change.
+async fn apply_to_gateway(node: &Node, keys: &[&str], known: &[(String, String)]) -> Result<(), Failure> {
+    let Some(doors) = node.doors() else { return Ok(()) };
+    let failed = doors.follow().await.err();
+    // `follow` reports a trouble only once, and the gateway's own periodic check may have come first.
+    let is_caused = |trouble: &(String, String)| {
+        let (error, _) = trouble;
+        failed.as_ref() == Some(error)
+            || keys.iter().any(|key| error.starts_with(&format!("`{key}`")))
+            || error.starts_with(&format!("`{GATEWAY_PREFIX}")) && !known.contains(trouble)
+    };
+    let caused = doors.troubles().into_iter().find(is_caused);
+    match caused.or(failed.map(|error| (error, String::new()))) {
+        Some((error, fix)) => {
+            Err(Failure::new(ErrorCode::Conflict, error).hint(Some(&*fix).filter(|fix| !fix.is_empty())))
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,272 @@
+//! Writing small files safely, and noticing when a file changes.
+//!
+//! All keys, certificates, user lists and similar files are written through this module, so the same rules hold for each:
+//!
+//! - Readers see the old content or the new one, also after a power failure. [`replace`] lists the exceptions.
+//! - An existing file keeps its owner, group, mode and extended attributes (ACLs, SELinux labels).
+//! - Symbolic links are followed and stay links. No other file is touched.
+//! - A new file has mode 0600. If root creates it in another user's directory, it belongs to that user.
+
+use std::fs::{self, File, Metadata, OpenOptions};
+use std::hash::{DefaultHasher, Hasher as _};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+/// Maximum number of symbolic links in a row, as in Linux.
+const LINKS_MAX: usize = 40;
+
+/// Maximum number of bytes that [`digest`] reads. Longer files are refused by their readers anyway.
+const DIGESTED_BYTES_MAX: u64 = 64 << 20;
+
+/// Replaces the content of a file, or creates it. Blocks until the content is on disk.
+///
+/// The content goes to a temporary file, which is renamed over the old one. Where that is impossible, the file is overwritten in place,
+/// which is not atomic: it is a mount point (a single file mounted into a container), its directory is not writable, or this process may
+/// write to it but not give a new file the same owner and group.
+///
+/// ```
+/// # let directory = tempfile::tempdir()?;
+/// let path = directory.path().join("users");
+/// macula_transport::file::replace(&path, b"anna\n")?;
+/// assert_eq!(std::fs::read(&path)?, b"anna\n");
+/// # Ok::<(), std::io::Error>(())
+/// ```
+///
+/// # Errors
+/// The system's error, or [`ErrorKind::PermissionDenied`] if the only way to change the file would give it another owner.
+pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+    write(path, content, ForeignOwner::Refuse)
+}
+
+/// Like [`replace`], for a file that only this program maintains. If the file belongs to another user and is not writable, this process
+/// becomes its owner: a file that was restored with `sudo cp` must not stop a node from saving its state.
+///
+/// # Errors
+/// The system's error.
+pub fn replace_own(path: &Path, content: &[u8]) -> io::Result<()> {
+    write(path, content, ForeignOwner::TakeOver)
+}
+
+/// Creates a file atomically, unless it exists.
+///
+/// # Errors
+/// The system's error, which is [`ErrorKind::AlreadyExists`] if there is such a file.
+pub fn create(path: &Path, content: &[u8]) -> io::Result<()> {
+    let path = resolve(path)?;
+    let mut temporary = Temporary::beside(&path)?;
+    adopt(&temporary.path);
+    temporary.write(content)?;
+    // A link, unlike a rename, does not replace what another process created in the meantime.
+    fs::hard_link(&temporary.path, &path)?;
+    drop(temporary);
+    sync_directory(&path)
+}
+
+/// Gives a file or directory that root has created to the owner of the directory that contains it, so that a service can still use its
+/// data directory after a command was run with `sudo`. Does nothing for other users, and where the file system has no owners.
+pub fn adopt(path: &Path) {
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::{MetadataExt as _, lchown};
+        const STICKY: u32 = 0o1000;
+        let Ok(created) = fs::symlink_metadata(path) else { return };
+        let Ok(directory) = fs::metadata(directory_of(path)) else { return };
+        // A second name may be a link to somebody else's file, and a sticky directory is shared by all users.
+        let is_linked = created.is_symlink() || created.is_file() && created.nlink() > 1;
+        if created.uid() == 0 && directory.uid() != 0 && !is_linked && directory.mode() & STICKY == 0 {
+            let _ = lchown(path, Some(directory.uid()), Some(directory.gid()));
+        }
+    }
+    #[cfg(not(unix))]
+    let _ = path;
+}
+
+/// Locks the directory that really contains a file, until the returned handle is dropped. Processes that read, change and [`replace`] the
+/// same file take turns this way, without a lock file. Returns `None` where the directory cannot be locked.
+pub fn lock_directory(path: &Path) -> Option<File> {
+    let directory = File::open(directory_of(&resolve(path).ok()?)).ok()?;
+    directory.lock().ok()?;
+    Some(directory)
+}
+
+/// Returns a hash of a file's content, or `None` if it is not a readable regular file.
+///
+/// Size and modification time are not enough to notice a change: a copy may keep both, and so does a file that becomes readable again.
+pub fn digest(path: &Path) -> Option<u64> {
+    // A pipe can be read only once, and opening it again may block forever.
+    path.metadata().ok().filter(Metadata::is_file)?;
+    let mut content = BufReader::new(File::open(path).ok()?.take(DIGESTED_BYTES_MAX));
+    let mut hasher = DefaultHasher::new();
+    loop {
+        let read = content.fill_buf().ok()?;
+        if read.is_empty() {
+            return Some(hasher.finish());
+        }
+        hasher.write(read);
+        let bytes = read.len();
+        content.consume(bytes);
+    }
+}
+
+/// Returns whether a path names a pipe or a device, such as the result of `<(command)`. It can be read only once, so checks must leave it
+/// to the reader that needs its content.
+pub fn is_pipe(path: &Path) -> bool {
+    path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir())
+}
+
+/// How to treat a file that is not writable, and whose owner or group this process cannot give to a new file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ForeignOwner {
+    Refuse,
+    TakeOver,
+}
+
+fn write(path: &Path, content: &[u8], foreign: ForeignOwner) -> io::Result<()> {
+    let path = resolve(path)?;
+    let old = match fs::metadata(&path) {
+        Ok(old) if old.is_file() => Some(old),
+        Ok(_) => return Err(io::Error::new(ErrorKind::InvalidInput, "it is not a regular file")),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => return Err(error),
+    };
+    let is_read_only = |error: &io::Error| {
+        matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
+    };
+    let mut temporary = match Temporary::beside(&path) {
+        Err(error) if old.is_some() && is_read_only(&error) => return overwrite(&path, content),
+        created => created?,
+    };
+    match &old {
+        None => adopt(&temporary.path),
+        Some(old) => {
+            if let Err(refusal) = copy_owner(old, &temporary.file) {
+                match overwrite(&path, content) {
+                    Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+                    written => return written,
+                }
+                if foreign == ForeignOwner::Refuse {
+                    return Err(refusal);
+                }
+            } else {
+                copy_attributes(&path, &temporary.file);
+                // Some file systems (FAT) refuse to set a mode, and give all files the same one.
+                if temporary.file.metadata()?.permissions() != old.permissions() {
+                    temporary.file.set_permissions(old.permissions())?;
+                }
+            }
+        }
+    }
+    temporary.write(content)?;
+    match fs::rename(&temporary.path, &path) {
+        Err(error) if old.is_some() && error.kind() == ErrorKind::ResourceBusy => overwrite(&path, content),
+        renamed => renamed.and_then(|()| sync_directory(&path)),
+    }
+}
+
+/// Writes over the old content. The file is truncated afterwards, so that readers never find it empty.
+fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).open(path)?;
+    file.write_all(content)?;
+    file.set_len(content.len() as u64)?;
+    file.sync_all()
+}
+
+/// Follows symbolic links, also to a file that does not exist yet.
+fn resolve(path: &Path) -> io::Result<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        let Ok(target) = fs::read_link(&path) else { return Ok(path) };
+        path = directory_of(&path).join(target);
+    }
+    Err(io::Error::other("too many levels of symbolic links"))
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Makes a file's new name durable. A directory that may be written but not read cannot be synced.
+fn sync_directory(path: &Path) -> io::Result<()> {
+    match File::open(directory_of(path)) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+        directory => directory?.sync_all(),
+    }
+}
+
+#[cfg(unix)]
+fn copy_owner(old: &Metadata, new: &File) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt as _, fchown};
+    let created = new.metadata()?;
+    if created.uid() == old.uid() && created.gid() == old.gid() {
+        return Ok(());
+    }
+    fchown(new, Some(old.uid()), Some(old.gid())).map_err(|_| {
+        let cause = format!(
+            "it belongs to user {} and group {}, and user {} may not write to it: change it as its owner or as root, or make it writable",
+            old.uid(),
+            old.gid(),
+            created.uid()
+        );
+        io::Error::new(ErrorKind::PermissionDenied, cause)
+    })
+}
+
+#[cfg(not(unix))]
+fn copy_owner(_old: &Metadata, _new: &File) -> io::Result<()> {
+    Ok(())
+}
+
+/// Copies the extended attributes that this process may read and set. They include the ACL, which may be how a service reads the file.
+#[cfg(target_os = "linux")]
+fn copy_attributes(old: &Path, new: &File) {
+    use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr, listxattr};
+    /// The kernel's limit for the list of names, and for each value.
+    const BYTES_MAX: usize = 64 << 10;
+    // The new file may have inherited entries from its directory that the old one does not have.
+    let _ = fremovexattr(new, "system.posix_acl_access");
+    let mut names = vec![0_u8; BYTES_MAX];
+    let mut value = vec![0_u8; BYTES_MAX];
+    let length = listxattr(old, &mut names[..]).unwrap_or(0);
+    for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+        if let Ok(length) = getxattr(old, name, &mut value[..]) {
+            let _ = fsetxattr(new, name, &value[..length], XattrFlags::empty());
+        }
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn copy_attributes(_old: &Path, _new: &File) {}
+
+/// A new file with mode 0600 and a random name. The name is removed on drop.
+struct Temporary {
+    path: PathBuf,
+    file: File,
+}
+
+impl Temporary {
+    fn beside(target: &Path) -> io::Result<Self> {
+        let path = directory_of(target).join(format!(".macula-{:016x}.tmp", rand::random::<u64>()));
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true);
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        let file = options.open(&path)?;
+        Ok(Self { path, file })
+    }
+
+    fn write(&mut self, content: &[u8]) -> io::Result<()> {
+        self.file.write_all(content)?;
+        self.file.sync_all()
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        // After a rename, there is no such name.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+#[cfg(all(test, unix))]
+#[path = "file_test.rs"]
+mod tests;

@@ -1,0 +1,254 @@
+//! Certificates, keys and CA bundles for ordinary TLS: HTTPS, MQTT and links between meshes.
+//!
+//! The files are parsed by the same code as a node's own: PEM or DER, with byte order marks, in UTF-16, with any line endings, and joined
+//! with `cat`. Unlike a node's key, these keys may be RSA, ECDSA or Ed25519, in PKCS#8, PKCS#1 or SEC 1 form.
+
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SigningKey};
+use webpki::{EndEntityCert, anchor_from_trusted_cert};
+
+use crate::credential::{self, der};
+use crate::quic::certificate::{flaw, shown};
+use crate::quic::provider;
+
+/// A file that cannot be used, and the reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {cause}", path.display())]
+#[non_exhaustive]
+pub struct TlsFileError {
+    /// The file at fault.
+    pub path: PathBuf,
+    /// The cause, and how to fix it.
+    pub cause: String,
+}
+
+impl TlsFileError {
+    fn new(path: &Path, cause: impl Display) -> Self {
+        Self { path: path.to_owned(), cause: cause.to_string() }
+    }
+}
+
+/// Reads all certificates of a file, in order.
+///
+/// # Errors
+/// The file cannot be read, holds no certificate, or holds one that is damaged.
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
+    parse_certificates(path, &read(path)?)
+}
+
+/// Reads a bundle of CA certificates.
+///
+/// # Errors
+/// As for [`certificates`]. Nothing is skipped: a certificate that cannot be a trust anchor is an error, and so is a revocation list,
+/// which would have no effect.
+pub fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
+    let content = read(path)?;
+    let certificates = parse_certificates(path, &content)?;
+    for (index, certificate) in certificates.iter().enumerate() {
+        anchor_from_trusted_cert(certificate).map_err(|error| {
+            TlsFileError::new(path, format!("its certificate {} cannot be used: {}", index + 1, flaw(&error)))
+        })?;
+    }
+    if credential::revocation_lists(&content).is_ok() {
+        let cause = "it holds a revocation list, which has no effect in this file: remove the list";
+        return Err(TlsFileError::new(path, cause));
+    }
+    Ok(certificates)
+}
+
+/// Reads the private key of a file.
+///
+/// # Errors
+/// The file cannot be read, or its key is missing, encrypted or of an unsupported type.
+pub fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, TlsFileError> {
+    parse_key(path, &read(path)?)
+}
+
+/// Reads a server's certificate chain and its private key, which may be in the same file. The certificates may be in any order.
+///
+/// # Errors
+/// As for [`certificates`] and [`private_key`], or the key is not that of the server's certificate.
+pub fn certified_key(chain_path: &Path, key_path: &Path) -> Result<CertifiedKey, TlsFileError> {
+    let is_one_file = chain_path == key_path;
+    let chain_content = read(chain_path)?;
+    let key_content = if is_one_file { chain_content.clone() } else { read(key_path)? };
+    let are_swapped = credential::certificates(&chain_content).is_err()
+        && credential::any_private_key(&chain_content).is_ok()
+        && credential::certificates(&key_content).is_ok();
+    if are_swapped {
+        let cause = format!(
+            "it holds a private key, and {} holds the certificate: the two files are swapped",
+            key_path.display()
+        );
+        return Err(TlsFileError::new(chain_path, cause));
+    }
+    let mut chain = parse_certificates(chain_path, &chain_content)?;
+    let key = parse_key(key_path, &key_content)?;
+
+    let public_key = key.public_key().map(|spki| spki.to_vec());
+    let has_key = |certificate: &CertificateDer<'_>| {
+        Fields::of(certificate).is_some_and(|fields| Some(fields.public_key) == public_key.as_deref())
+    };
+    let own = if public_key.is_some() { chain.iter().position(has_key) } else { Some(0) };
+    let Some(own) = own else {
+        let cause = format!(
+            "its private key does not match any certificate in {}: use the key that the certificate was issued for",
+            chain_path.display()
+        );
+        return Err(TlsFileError::new(key_path, cause));
+    };
+    if own > 0 && chain.iter().any(|other| *other != chain[own] && is_issuer(&chain[own], other)) {
+        let name = Fields::of(&chain[own]).map(|fields| shown(fields.subject)).unwrap_or_default();
+        let cause = format!(
+            "its private key is that of the CA `{name}`, and does not match the server's certificate in {}",
+            chain_path.display()
+        );
+        return Err(TlsFileError::new(key_path, cause));
+    }
+    chain[..=own].rotate_right(1);
+    sort_issuers(&mut chain);
+    EndEntityCert::try_from(&chain[0]).map_err(|error| {
+        TlsFileError::new(chain_path, format!("the server's certificate cannot be used: {}", flaw(&error)))
+    })?;
+    Ok(CertifiedKey::new(chain, key))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {
+    credential::read(path).map_err(|error| TlsFileError::new(path, error))
+}
+
+fn parse_certificates(path: &Path, content: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
+    let certificates = credential::certificates(content).map_err(|error| TlsFileError::new(path, error))?;
+    match certificates.iter().position(|certificate| Fields::of(certificate).is_none()) {
+        Some(index) => Err(TlsFileError::new(path, format!("its certificate {} is damaged", index + 1))),
+        None => Ok(certificates),
+    }
+}
+
+fn parse_key(path: &Path, content: &[u8]) -> Result<Arc<dyn SigningKey>, TlsFileError> {
+    let (algorithm, der) =
+        credential::any_private_key(content).map_err(|error| TlsFileError::new(path, error))?;
+    let key = PrivateKeyDer::try_from(der).ok();
+    key.and_then(|key| provider().key_provider.load_private_key(key).ok()).ok_or_else(|| {
+        let cause = format!(
+            "its private key for {algorithm} is damaged or not supported: use RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or \
+             P-521, or Ed25519"
+        );
+        TlsFileError::new(path, cause)
+    })
+}
+
+/// Moves each certificate's issuer right behind it. TLS 1.2 demands this order (RFC 5246 §7.4.2), and small devices rely on it.
+fn sort_issuers(chain: &mut [CertificateDer<'_>]) {
+    for next in 1..chain.len() {
+        let Some(offset) = chain[next..].iter().position(|issuer| is_issuer(issuer, &chain[next - 1])) else {
+            return;
+        };
+        chain[next..=next + offset].rotate_right(1);
+    }
+}
+
+/// Compares names only.
+fn is_issuer(issuer: &[u8], certificate: &[u8]) -> bool {
+    let both = Fields::of(issuer).zip(Fields::of(certificate));
+    both.is_some_and(|(issuer, certificate)| issuer.subject == certificate.issuer)
+}
+
+/// Fields that certificates of all versions have (RFC 5280 §4.1). webpki reads version 3 only.
+struct Fields<'a> {
+    issuer: &'a [u8],
+    subject: &'a [u8],
+    /// The whole SubjectPublicKeyInfo.
+    public_key: &'a [u8],
+}
+
+impl<'a> Fields<'a> {
+    fn of(certificate: &'a [u8]) -> Option<Self> {
+        let (outer, _) = der::split(certificate)?;
+        let (signed, _) = der::split(outer.content)?;
+        // The sequences are the signature algorithm, issuer, validity, subject and public key.
+        let mut sequences = der::elements(signed.content).filter(|field| field.tag == der::SEQUENCE);
+        let issuer = sequences.nth(1)?.content;
+        let subject = sequences.nth(1)?.content;
+        Some(Self { issuer, subject, public_key: sequences.next()?.whole })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn sample(name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("src/credential/samples").join(name)
+    }
+
+    /// Writes samples into one file, each with a byte order mark and without its last line ending.
+    fn joined(directory: &Path, names: &[&str]) -> PathBuf {
+        let text = |name: &&str| format!("\u{feff}{}", fs::read_to_string(sample(name)).unwrap().trim_end());
+        let path = directory.join(names.join("+"));
+        fs::write(&path, names.iter().map(text).collect::<String>()).unwrap();
+        path
+    }
+
+    #[test]
+    fn all_usual_key_types_are_read() {
+        for name in ["server.key", "server-traditional.key", "ec.key", "ec-traditional.key", "ed25519.key"] {
+            private_key(&sample(name)).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_chain_in_any_order_is_served_leaf_first() {
+        let directory = tempfile::tempdir().unwrap();
+        let [leaf, middle, root] = ["server.pem", "server-intermediate.pem", "server-root.pem"];
+        let expected = [leaf, middle, root].map(|name| certificates(&sample(name)).unwrap().remove(0));
+        for order in [[leaf, middle, root], [root, middle, leaf], [leaf, root, middle], [middle, leaf, root]]
+        {
+            let chain = joined(directory.path(), &order);
+            assert_eq!(certified_key(&chain, &sample("server.key")).unwrap().cert, expected, "{order:?}");
+        }
+        let both = joined(directory.path(), &["server.key", leaf]);
+        assert_eq!(certified_key(&both, &both).unwrap().cert, expected[..1]);
+    }
+
+    #[test]
+    fn an_error_names_the_file_at_fault_and_the_cause() {
+        for (chain, key, blamed, cause) in [
+            ("server.pem", "encrypted.key", "encrypted.key", "is encrypted"),
+            ("server.pem", "encrypted-traditional.key", "encrypted-traditional.key", "is encrypted"),
+            ("server.pem", "rsa.key", "rsa.key", "2048 to 8192 bits"),
+            ("server.pem", "openssh.key", "openssh.key", "for OpenSSH"),
+            ("server.pem", "ec.key", "ec.key", "does not match any certificate in"),
+            ("server.pem", "server.pem", "server.pem", "no private key"),
+            ("server.pem", "missing.key", "missing.key", "No such file"),
+            ("server.key", "server.pem", "server.key", "swapped"),
+            ("request.csr", "server.key", "request.csr", "a certificate request"),
+            ("bundle.p12", "bundle.p12", "bundle.p12", "PKCS#12"),
+            ("version-1.pem", "ed25519.key", "version-1.pem", "version 1"),
+        ] {
+            let error = certified_key(&sample(chain), &sample(key)).unwrap_err();
+            assert!(error.path == sample(blamed) && error.cause.contains(cause), "{chain}, {key}: {error}");
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let chain = joined(directory.path(), &["server.pem", "server-intermediate.pem"]);
+        let error = certified_key(&chain, &sample("ec.key")).map(drop).unwrap_err();
+        assert!(error.cause.contains("does not match"), "{error}");
+        let error = certified_key(&chain, &sample("ec-traditional.key")).map(drop).unwrap_err();
+        assert!(error.cause.contains("that of the CA `Intermediate`"), "{error}");
+    }
+
+    #[test]
+    fn nothing_in_a_bundle_of_authorities_is_ignored() {
+        let directory = tempfile::tempdir().unwrap();
+        let bundle = joined(directory.path(), &["authority.pem", "server-root.pem"]);
+        assert_eq!(authorities(&bundle).unwrap().len(), 2);
+        let bundle = joined(directory.path(), &["authority.pem", "list.pem"]);
+        assert!(authorities(&bundle).unwrap_err().cause.contains("revocation list"));
+    }
+}
