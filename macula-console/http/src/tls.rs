@@ -6,7 +6,7 @@
 use std::fs;
 use std::io;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -26,6 +26,7 @@ use rustls::client::verify_server_name;
 use rustls::crypto::{
     self, CryptoProvider, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
 };
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -191,7 +192,9 @@ fn own(node: &Node, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     if let Some(known) = known.filter(|known| is_for(known, &names)) {
         return Ok(known);
     }
-    let (certificate, key) = make(node, names).map_err(|error| error.to_string())?;
+    // Links of other meshes pin the key, so a new certificate keeps it.
+    let previous_key = kept.as_deref().and_then(stored_key);
+    let (certificate, key) = make(node, names, previous_key).map_err(|error| error.to_string())?;
     if let Some(path) = &kept {
         let text = format!("{}{}", pem("CERTIFICATE", &certificate), pem("PRIVATE KEY", key.secret_der()));
         if let Err(error) = replace_own(path, text.as_bytes()) {
@@ -199,6 +202,12 @@ fn own(node: &Node, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
         }
     }
     CertifiedKey::from_der(vec![certificate], key, provider).map_err(|error| error.to_string())
+}
+
+/// Returns the key of the certificate that the node made earlier, unless it is missing or damaged.
+fn stored_key(path: &Path) -> Option<EcdsaKeyPair> {
+    let key = PrivateKeyDer::from_pem_file(path).ok()?;
+    EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, key.secret_der()).ok()
 }
 
 /// By which names and addresses browsers reach this machine.
@@ -221,10 +230,11 @@ fn is_for(certificate: &CertifiedKey, names: &[String]) -> bool {
     })
 }
 
-/// A certificate for this machine, and its key.
+/// Returns a certificate for this machine, and its key, which is generated unless one is given.
 fn make(
     node: &Node,
     names: Vec<String>,
+    key: Option<EcdsaKeyPair>,
 ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), rcgen::Error> {
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name.push(DnType::CommonName, format!("Macula node {}", node.name()));
@@ -235,8 +245,8 @@ fn make(
     let mut serial: [u8; 16] = rand::random();
     serial[0] = serial[0] & 0x7f | 0x40;
     params.serial_number = Some(SerialNumber::from(serial.to_vec()));
-    let key =
-        EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING).map_err(|_| rcgen::Error::RemoteKeyError)?;
+    let key = key.map_or_else(|| EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING), Ok);
+    let key = key.map_err(|_| rcgen::Error::RemoteKeyError)?;
     let secret = key.to_pkcs8v1().map_err(|_| rcgen::Error::RemoteKeyError)?.as_ref().to_vec();
     let certificate = params.self_signed(&BrowserKey(key))?.der().clone();
     Ok((certificate, PrivateKeyDer::Pkcs8(secret.into())))
