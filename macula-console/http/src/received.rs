@@ -1,5 +1,7 @@
 //! A request as it came, whatever it is about.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -9,17 +11,22 @@ use axum::http::StatusCode;
 use axum::http::header::{AsHeaderName, CONTENT_ENCODING};
 use axum::http::request::Parts;
 use bytes::Bytes;
-use http_body_util::Limited;
+use http_body_util::{BodyExt as _, Limited};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::failure::Failure;
 use crate::whole::with_whole_numbers;
 use crate::written::with_written_numbers;
 
-/// How long a client may take to send a request.
-const BODY_MAX: Duration = Duration::from_secs(60);
-const SLOW: &str = "the request did not come within a minute";
+/// Longest pause in the body of a request.
+const BODY_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Time that each byte of a body adds to its deadline. A client that sends less than 500 bytes a second cannot hold a connection for long.
+const TIME_PER_BYTE: Duration = Duration::from_millis(2);
+
+const SLOW: &str = "the body of the request paused for a minute, or came at less than 500 bytes a second";
 
 /// The head of a request, and all of its body.
 pub struct Received {
@@ -34,18 +41,38 @@ fn refused(status: StatusCode, why: &str) -> Failure {
     Failure::invalid(why).status(status)
 }
 
+/// Returns the deadline of a body after further bytes of it have arrived.
+fn extended(deadline: Instant, bytes: usize, now: Instant) -> Instant {
+    let earned = TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+    (deadline + earned).min(now + BODY_PAUSE_MAX)
+}
+
 impl Received {
     /// Takes all of a request. `bytes_max` counts beside the limit of the router.
     ///
     /// # Errors
-    /// The body is too long, or takes more than a minute.
+    /// The body is too long, or has stalled.
     pub async fn all(request: Request, bytes_max: Option<usize>) -> Result<Self, Failure> {
-        let (head, mut body) = request.into_parts();
+        let (head, body) = request.into_parts();
+        let deadline = Arc::new(Mutex::new(Instant::now() + BODY_PAUSE_MAX));
+        let shared = deadline.clone();
+        let mut body = Body::new(body.map_frame(move |frame| {
+            let mut deadline = shared.lock();
+            *deadline = extended(*deadline, frame.data_ref().map_or(0, Bytes::len), Instant::now());
+            frame
+        }));
         if let Some(bytes_max) = bytes_max {
             body = Body::new(Limited::new(body, bytes_max));
         }
-        let body = Bytes::from_request(Request::from_parts(head.clone(), body), &());
-        let body = timeout(BODY_MAX, body).await.map_err(|_| refused(StatusCode::REQUEST_TIMEOUT, SLOW))?;
+        let mut reading = pin!(Bytes::from_request(Request::from_parts(head.clone(), body), &()));
+        let body = loop {
+            let until = *deadline.lock();
+            match timeout_at(until, &mut reading).await {
+                Ok(body) => break body,
+                Err(_) if *deadline.lock() > until => {}
+                Err(_) => return Err(refused(StatusCode::REQUEST_TIMEOUT, SLOW)),
+            }
+        };
         let body = body.map_err(|error| refused(error.status(), &error.body_text()))?;
         Ok(Self { head, body })
     }
@@ -113,6 +140,22 @@ mod tests {
         let head = Request::delete(format!("/v1/tokens?{query}")).header(CONTENT_ENCODING, encoding);
         let (head, body) = (head.body(()).unwrap().into_parts().0, Bytes::copy_from_slice(body));
         Received { head, body }.which::<BTreeMap<String, String>>().ok()?.remove("token")
+    }
+
+    #[test]
+    fn a_body_may_take_any_time_while_it_makes_progress() {
+        let seconds_allowed = |bytes_per_second: &dyn Fn(u64) -> usize| {
+            let start = Instant::now();
+            let mut deadline = start + BODY_PAUSE_MAX;
+            (0..3_600).find(|second| {
+                let now = start + Duration::from_secs(*second);
+                deadline = extended(deadline, bytes_per_second(*second), now);
+                deadline <= now
+            })
+        };
+        assert_eq!(seconds_allowed(&|_| 1_000), None);
+        assert_eq!(seconds_allowed(&|second| if second <= 100 { 32_000 } else { 0 }), Some(160));
+        assert_eq!(seconds_allowed(&|_| 1), Some(61));
     }
 
     #[test]
