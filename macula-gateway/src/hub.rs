@@ -152,6 +152,7 @@ impl Hub {
         self.clients.allow(Rate::of(&self.node.config().gateway));
         for user in self.users.follow() {
             self.sessions.end(&user, None);
+            self.links.end(&user);
         }
         let generation = self.node.policy_generation();
         if self.policy.swap(generation, Relaxed) != generation {

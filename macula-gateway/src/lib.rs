@@ -26,6 +26,7 @@ mod listen;
 mod metrics;
 mod mqtt;
 mod offers;
+mod progress;
 mod publish;
 mod router;
 mod session;

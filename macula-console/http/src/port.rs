@@ -38,6 +38,11 @@ const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// A client that acknowledges nothing for this time is gone, and so is one that reads nothing while something waits for it.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
+/// Limit for data that the kernel holds and has not sent yet. Megabytes of it would delay pings for minutes on a slow connection, and
+/// would still reach a client that has lost the right to them.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
+
 /// Between two tries to let a client in, if the system refuses.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -158,6 +163,8 @@ impl Port {
     ) -> Option<(Box<dyn Stream>, Line)> {
         // Where the system cannot do one of these, answers come later, and dead clients keep their place longer.
         let _ = stream.set_nodelay(true);
+        #[cfg(target_os = "linux")]
+        let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE_MAX));
         #[cfg(target_os = "linux")]
         let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(SILENCE_MAX));

@@ -28,6 +28,8 @@ use crate::hub::Hub;
 use crate::listen::Connection;
 use upgraded::Upgrades;
 
+pub(crate) use socket::WebSocket;
+
 /// Serves a connection of `gateway.http` until it ends.
 pub(crate) async fn serve(hub: Arc<Hub>, connection: Connection) {
     answer(routes::router(&hub), &hub, connection).await;
@@ -41,7 +43,7 @@ pub(crate) async fn serve_mqtt(hub: Arc<Hub>, connection: Connection) {
 async fn answer(router: Router, hub: &Hub, Connection { stream, line }: Connection) {
     let upgrades = Upgrades::default();
     let _end = upgrades.ends();
-    let stream = Box::new(upgrades.limit(stream));
+    let stream = upgrades.limit(stream);
     serve_http(stream, line, router.layer(Extension(upgrades.clone())), hub.stop.clone()).await;
     upgrades.over().await;
 }

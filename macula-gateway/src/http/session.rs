@@ -39,13 +39,24 @@ pub(super) async fn resume(
     in_flight_max: u16,
 ) -> Result<Session, Failure> {
     let place = place.filter(|place| is_token(&place.token));
-    let (token, after) = place.map_or_else(|| (new_token(), 0), |place| (place.token, place.after));
-    let name = SessionName { user: client.user().clone(), id: token.as_str().into() };
-    let options =
-        SessionOptions { starts_clean: false, expires_after: STAYS, promise, in_flight_max, will: None };
-    let (attached, resumed) = hub.sessions.attach(client, name, options).await?;
-    attached.taken_up_to(after);
-    Ok(Session { token, attached: Arc::new(attached), is_resumed: resumed.was_there })
+    let attach = |token: &str| {
+        let name = SessionName { user: client.user().clone(), id: token.into() };
+        let options =
+            SessionOptions { starts_clean: false, expires_after: STAYS, promise, in_flight_max, will: None };
+        hub.sessions.attach(client, name, options)
+    };
+    if let Some(Place { token, after }) = place {
+        let (attached, resumed) = attach(&token).await?;
+        if resumed.was_there {
+            attached.taken_up_to(after);
+            return Ok(Session { token, attached: Arc::new(attached), is_resumed: true });
+        }
+        // A new session must not have the old token: a client that missed the answer would resume it and never learn of the gap.
+        attached.expire_after(Duration::ZERO);
+    }
+    let token = new_token();
+    let (attached, _) = attach(&token).await?;
+    Ok(Session { token, attached: Arc::new(attached), is_resumed: false })
 }
 
 /// Nobody guesses it.

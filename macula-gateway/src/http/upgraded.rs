@@ -1,17 +1,15 @@
 //! The WebSocket that a connection has become: it ends when whoever serves the connection stops, and strangers may send little.
 
-use std::io::{self, ErrorKind, IoSlice};
-use std::pin::Pin;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::listen::Stream;
+use crate::progress::observe;
 
 /// What a client may send on a WebSocket before anybody knows who it is, in bytes: a message is gathered in memory until it is whole.
 const STRANGERS_BYTES_MAX: usize = 64 * 1024;
@@ -35,16 +33,11 @@ pub(super) struct Upgraded {
 #[derive(Clone, Debug)]
 pub(super) struct Allowance(Arc<AtomicUsize>);
 
-/// A connection that can be read as far as its allowance goes.
-pub(super) struct Limited {
-    stream: Box<dyn Stream>,
-    allowance: Allowance,
-}
-
 impl Upgrades {
     /// Has them keep to what strangers may send.
-    pub(super) fn limit(&self, stream: Box<dyn Stream>) -> Limited {
-        Limited { stream, allowance: self.allowance.clone() }
+    pub(super) fn limit(&self, stream: Box<dyn Stream>) -> Box<dyn Stream> {
+        let allowance = self.allowance.clone();
+        observe(stream, move |bytes| allowance.use_up(bytes))
     }
 
     /// Dropped, it ends them.
@@ -97,47 +90,5 @@ impl Allowance {
         let left = left.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "too much from a stranger"))?;
         self.0.store(left, Relaxed);
         Ok(())
-    }
-}
-
-impl AsyncRead for Limited {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = into.filled().len();
-        ready!(Pin::new(&mut *self.stream).poll_read(context, into))?;
-        Poll::Ready(self.allowance.use_up(into.filled().len() - before))
-    }
-}
-
-impl AsyncWrite for Limited {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.stream).poll_write_vectored(context, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.stream).poll_shutdown(context)
     }
 }

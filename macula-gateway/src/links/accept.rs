@@ -4,20 +4,21 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::ws::{Message, WebSocket};
-use macula::authorization::{Principal, Right};
 use macula::{Name, Node, Pattern, Realm};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::calls::Procedures;
-use super::end::{End, Passing};
+use super::end::{End, Passing, SIGNED_OUT};
 use super::frame::{Frame, Hello};
+use super::permit::Permit;
 use super::status::Status;
 use super::wire::Wire;
 use crate::client::Client;
+use crate::http::WebSocket;
 use crate::hub::Hub;
+use crate::progress::Progress;
 
 /// How long the other end may take to say what it wants.
 const HELLO_MAX: Duration = Duration::from_secs(15);
@@ -57,17 +58,17 @@ struct Arrival {
 struct Wanted {
     realm: Realm,
     passing: Passing,
+    permit: Arc<Permit>,
 }
 
 /// Serves a connection of a link until it is over.
-pub(crate) async fn accept(hub: Arc<Hub>, client: Arc<Client>, socket: WebSocket) {
-    let bytes = |message: Message| if let Message::Binary(bytes) = message { Some(bytes) } else { None };
-    let mut wire = Wire::new(socket, bytes, Message::Binary);
+pub(crate) async fn accept(hub: Arc<Hub>, client: Arc<Client>, socket: WebSocket, progress: Progress) {
+    let mut wire = Wire::new(socket, progress);
     let Ok(Ok(Frame { hello: Some(hello), .. })) = timeout(HELLO_MAX, wire.reader.next()).await else {
         return;
     };
-    let wanted = Wanted::read(&hub.node, &hello);
-    let wanted = wanted.and_then(|wanted| wanted.check(&hub.node, client.user()).map(|()| wanted));
+    let wanted = Wanted::read(&hub.node, &hello, client.user());
+    let wanted = wanted.and_then(|wanted| wanted.permit.check().map(|()| wanted));
     let wanted = match wanted {
         Ok(wanted) => wanted,
         Err(why) => {
@@ -98,7 +99,7 @@ impl Accepted {
             },
         };
         let status = Arc::new(Status::new(&user, arrival.client.from.to_string()));
-        let end = End::open(hub, &wanted.realm, wanted.passing.clone(), status.clone()).await;
+        let end = End::open(hub, &wanted.realm, wanted.passing, wanted.permit, status.clone()).await;
         let end = match end {
             Ok(end) => end,
             Err(error) => return Err((arrival.wire, format!("the node there refuses: {error}"))),
@@ -112,8 +113,13 @@ impl Accepted {
             }
             all.insert((user, run), Known { arrivals, status });
         }
-        tokio::spawn(serve(hub.node.clone(), wanted, end, arrival, arriving));
+        tokio::spawn(serve(end, arrival, arriving));
         Ok(())
+    }
+
+    /// Ends the links of a user, and discards what is queued for them.
+    pub(super) fn end(&self, user: &str) {
+        self.0.lock().retain(|(owner, _), _| &**owner != user);
     }
 
     /// How those fare that are not over.
@@ -124,32 +130,26 @@ impl Accepted {
 }
 
 /// Serves a link until it has had no connection for a while.
-async fn serve(
-    node: Node,
-    wanted: Wanted,
-    mut end: End,
-    first: Arrival,
-    mut arriving: mpsc::Receiver<Arrival>,
-) {
+async fn serve(mut end: End, first: Arrival, mut arriving: mpsc::Receiver<Arrival>) {
     let mut next = Some(first);
     while let Some(Arrival { client, run, mut wire, mut over }) = next.take() {
         let hello = Hello { run: end.run, ..Hello::default() };
         let mut hello = Frame { hello: Some(hello), ..Frame::default() };
-        let may_stay = || wanted.check(&node, client.user());
         let talking = async {
             match wire.writer.write(&mut hello).await {
-                Ok(()) => end.talk(wire, run, may_stay).await,
+                Ok(()) => end.talk(wire, run, client.ended()).await,
                 Err(why) => why,
             }
         };
         let why = tokio::select! {
-            why = talking => why,
-            () = client.ended().cancelled() => "it was signed out, or the node stops".into(),
+            biased;
+            () = client.ended().cancelled() => SIGNED_OUT.into(),
             () = over.closed() => "the port was closed".into(),
             newer = arriving.recv() => {
                 next = newer;
                 "it came again".into()
             }
+            why = talking => why,
         };
         end.status.down(&why);
         drop((client, over));
@@ -160,7 +160,7 @@ async fn serve(
 }
 
 impl Wanted {
-    fn read(node: &Node, hello: &Hello) -> Result<Self, String> {
+    fn read(node: &Node, hello: &Hello, user: &str) -> Result<Self, String> {
         let realm = if hello.realm.is_empty() { Ok(node.realm()) } else { hello.realm.parse() };
         let realm = realm.map_err(|error| error.to_string())?;
         if !node.realms().contains(&realm) {
@@ -189,22 +189,7 @@ impl Wanted {
             procedures: Procedures { used, open },
             ..Passing::default()
         };
-        Ok(Self { realm, passing })
-    }
-
-    /// Whether the policy allows all of it to a user.
-    fn check(&self, node: &Node, user: &str) -> Result<(), String> {
-        let who = Principal::User(user.into());
-        let Passing { sent, received, procedures: Procedures { used, open }, .. } = &self.passing;
-        let asked = sent.iter().map(|pattern| (Right::Subscribe, pattern.as_str()));
-        let asked = asked.chain(received.iter().map(|pattern| (Right::Publish, pattern.as_str())));
-        let asked = asked.chain(used.keys().map(|procedure| (Right::Register, procedure.as_str())));
-        let mut asked = asked.chain(open.values().map(|procedure| (Right::Call, procedure.as_str())));
-        match asked.find(|(right, name)| !node.allows(&who, &self.realm, *right, name)) {
-            None => Ok(()),
-            Some((right, name)) => {
-                Err(format!("the policy there does not allow the user `{user}` to {} `{name}`", right.key()))
-            }
-        }
+        let permit = Arc::new(Permit::new(node, &realm, &passing, Some(user)));
+        Ok(Self { realm, passing, permit })
     }
 }

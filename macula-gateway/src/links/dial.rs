@@ -11,16 +11,20 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_tungstenite::client_async;
+use tokio_tungstenite::tungstenite::Error as SocketError;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::http::{HeaderValue, header::AUTHORIZATION};
-use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
+use tokio_util::sync::CancellationToken;
 
 use super::end::End;
 use super::file::Link;
 use super::frame::{Frame, Hello};
+use super::permit::Permit;
 use super::status::Status;
+use super::tls;
 use super::wire::Wire;
 use crate::hub::Hub;
+use crate::progress::Progress;
 
 /// How long a door may take until it lets a link in.
 const DIALLING_MAX: Duration = Duration::from_secs(15);
@@ -34,8 +38,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Keeps a link up until this is dropped.
 pub(super) async fn keep(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
+    let permit = Arc::new(Permit::new(&hub.node, &link.realm, &link.passing, None));
     let mut end = loop {
-        match End::open(&hub, &link.realm, link.passing.clone(), status.clone()).await {
+        match End::open(&hub, &link.realm, link.passing.clone(), permit.clone(), status.clone()).await {
             Ok(end) => break end,
             Err(error) => {
                 note(&hub, &link, &status, &format!("this node may not do what the link needs: {error}"));
@@ -48,8 +53,8 @@ pub(super) async fn keep(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
     let mut pause = PAUSE_MIN;
     loop {
         let (began, hello) = (Instant::now(), link.hello(end.run));
-        let why = match end.outbox.while_away(dial(&link, hello)).await {
-            Ok((wire, run)) => end.talk(wire, run, || Ok(())).await,
+        let why = match end.outbox.while_away(dial(&link, &permit, hello)).await {
+            Ok((wire, run)) => end.talk(wire, run, &CancellationToken::new()).await,
             Err(why) => why,
         };
         note(&hub, &link, &status, &why);
@@ -78,7 +83,8 @@ fn note(hub: &Hub, link: &Link, status: &Status, why: &str) {
 }
 
 /// Connects, and says what the link is for. Returns the other end's run.
-async fn dial(link: &Link, hello: Hello) -> Result<(Wire, u64), String> {
+async fn dial(link: &Link, permit: &Permit, hello: Hello) -> Result<(Wire, u64), String> {
+    permit.check()?;
     let dialling = async {
         let mut wire = connect(link).await?;
         wire.writer.write(&mut Frame { hello: Some(hello), ..Frame::default() }).await?;
@@ -96,12 +102,15 @@ async fn connect(link: &Link) -> Result<Wire, String> {
     let unreachable = |error: std::io::Error| format!("{host}:{port} cannot be reached: {error}");
     let stream = TcpStream::connect((host, port)).await.map_err(unreachable)?;
     stream.set_nodelay(true).map_err(unreachable)?;
+    // The kernel goes on sending its backlog after the link is removed or narrowed, so that must be small.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 * 1024);
     let stream: Box<dyn Stream> = match &link.tls {
         None => Box::new(stream),
         Some(tls) => {
             let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
             let encrypted = TlsConnector::from(tls.clone()).connect(name, stream).await;
-            Box::new(encrypted.map_err(|error| format!("no TLS connection: {error}"))?)
+            Box::new(encrypted.map_err(|error| tls::failure(&error))?)
         }
     };
     let mut request = link.url().into_client_request().map_err(|error| error.to_string())?;
@@ -110,9 +119,9 @@ async fn connect(link: &Link) -> Result<Wire, String> {
         let credentials = HeaderValue::from_str(&credentials).map_err(|error| error.to_string())?;
         request.headers_mut().insert(AUTHORIZATION, credentials);
     }
-    let (socket, _) = client_async(request, stream).await.map_err(|error| refusal(&error))?;
-    let bytes = |message: Message| if let Message::Binary(bytes) = message { Some(bytes) } else { None };
-    Ok(Wire::new(socket, bytes, Message::Binary))
+    let progress = Progress::default();
+    let (socket, _) = client_async(request, progress.watch(stream)).await.map_err(|error| refusal(&error))?;
+    Ok(Wire::new(socket, progress))
 }
 
 /// Why the door did not let the link in, in its own words if it has some.

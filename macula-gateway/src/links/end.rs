@@ -5,11 +5,13 @@ use std::sync::Arc;
 use macula::{Error, Pattern, Realm};
 use macula_proto::report;
 use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
 
 use super::calls::{Calls, Procedures};
 use super::frame::Frame;
 use super::inbox::Inbox;
 use super::outbox::Outbox;
+use super::permit::Permit;
 use super::status::Status;
 use super::wire::{HEARTBEAT, Wire};
 use crate::hub::Hub;
@@ -22,6 +24,9 @@ const CALLS_MAX: usize = 16;
 
 /// Messages that are being published here; then the next ones are read.
 const UNFINISHED_MAX: usize = 4_096;
+
+/// Why a connection ends whose client has to go.
+pub(super) const SIGNED_OUT: &str = "it was signed out, or the node stops";
 
 /// What passes over a link, seen from one end.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +51,7 @@ pub(super) struct End {
     pub(super) run: u64,
     pub(super) outbox: Outbox,
     inbox: Inbox,
+    permit: Arc<Permit>,
     pub(super) status: Arc<Status>,
 }
 
@@ -55,10 +61,11 @@ impl End {
         hub: &Arc<Hub>,
         realm: &Realm,
         passing: Passing,
+        permit: Arc<Permit>,
         status: Arc<Status>,
     ) -> Result<Self, Error> {
         let Passing { sent, received, prefix_here, prefix_there, procedures } = passing;
-        let outbox = Outbox::open(&hub.node, realm, &sent, &prefix_there, &status).await?;
+        let outbox = Outbox::open(&hub.node, realm, &sent, &prefix_there, &permit, &status).await?;
         let inbox = Inbox::new(&hub.node, realm, received, &prefix_here, &status);
         Ok(Self {
             hub: hub.clone(),
@@ -67,18 +74,20 @@ impl End {
             run: rand::random(),
             outbox,
             inbox,
+            permit,
             status,
         })
     }
 
-    /// Passes messages and calls until the connection is lost, and says why. `run` is the other end's. `may_stay` is asked every few seconds
-    /// whether there may still be a link.
+    /// Passes messages and calls until the connection is lost, a right is missing or `signed_out` is cancelled, and returns the reason.
+    /// `run` is the other end's.
     pub(super) async fn talk(
         &mut self,
         Wire { mut reader, mut writer }: Wire,
         run: u64,
-        may_stay: impl Fn() -> Result<(), String>,
+        signed_out: &CancellationToken,
     ) -> String {
+        let permit = self.permit.clone();
         let calls = Calls::open(&self.hub, &self.realm, &self.procedures, &self.status).await;
         let mut calls = match calls {
             Ok(calls) => calls,
@@ -93,24 +102,29 @@ impl End {
         let mut beats = interval(HEARTBEAT);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            // Other threads sign users out and change the policy, so both can happen between two rounds that do not wait.
+            if signed_out.is_cancelled() {
+                return SIGNED_OUT.into();
+            }
             let is_written = said.is_empty() && writer.is_flushed();
             tokio::select! {
                 heard = reader.next(), if self.inbox.len() < UNFINISHED_MAX => match heard {
                     Ok(Frame { hello: Some(hello), .. }) => return hello.refusal,
-                    Ok(heard) => self.hear(heard, &mut calls, &mut said),
+                    Ok(_) if signed_out.is_cancelled() => {}
+                    Ok(heard) => match permit.check() {
+                        Ok(()) => self.hear(heard, &mut calls, &mut said),
+                        Err(why) => return writer.refuse(why).await,
+                    },
                     Err(why) => return why,
                 },
-                written = writer.write(&mut said), if !is_written => if let Err(why) = written {
-                    return why;
+                written = permit.guard(writer.write(&mut said)), if !is_written => if let Err(why) = written {
+                    return writer.refuse(why).await;
                 },
                 messages = self.outbox.next(), if said.messages.len() < SAID_MAX => said.messages.extend(messages),
                 (number, is_taken) = self.inbox.next() => confirm(&mut said, number, is_taken),
                 further = calls.next(), if said.calls.len() + said.answers.len() < CALLS_MAX => said.add(further),
-                _ = beats.tick() => match may_stay() {
-                    // Nothing is said by this, but that this end is there.
-                    Ok(()) => said.taken.push(0),
-                    Err(why) => return writer.refuse(why).await,
-                },
+                // This confirms no message. It only shows that this end is there.
+                _ = beats.tick() => said.taken.push(0),
             }
         }
     }

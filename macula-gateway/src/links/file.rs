@@ -1,12 +1,17 @@
 //! The file that `gateway.links_file` names: a table for each link that this node dials.
+//!
+//! Errors go to the log and to viewers of the node's health, and people type passwords into the wrong places. So an error names its line,
+//! and quotes only text that cannot be a password.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use macula::config::{Kind, Raw, Rule, Value, decoded, expanded};
+use macula::tls_files::authorities;
 use macula::{Name, Pattern, Realm};
 use rustls::ClientConfig;
 use toml::Spanned;
@@ -21,7 +26,7 @@ use super::tls;
 /// Links of a file.
 const LINKS_MAX: usize = 64;
 
-/// Links, passwords and certificates that are longer are none.
+/// Maximum size of the links file and of a password file.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A link that this node dials.
@@ -66,13 +71,21 @@ fn keys() -> [(&'static str, Kind); 12] {
 
 const URL: Rule = Rule {
     expects: "the address of a port that `gateway.http` or `gateway.http_tls` opens there, as in `https://garden.example.org:8443`",
-    check: |text| place(text).map(drop).ok_or_else(|| format!("`{text}` is none")),
+    check: |text| match place(text) {
+        Some(_) => Ok(()),
+        None if text.contains('@') => Err("user and password belong in `user` and `password_file`".into()),
+        None => Err("it must have a scheme, a host and a port from 1 to 65535, and no path".into()),
+    },
 };
 
 const USER: Rule = Rule {
     expects: "the name of a user there, without a colon",
     check: |text| {
-        if text.is_empty() || text.contains(':') { Err(format!("`{text}` is none")) } else { Ok(()) }
+        if text.is_empty() || text.contains(':') {
+            Err("the password belongs in `password_file`".into())
+        } else {
+            Ok(())
+        }
     },
 };
 
@@ -109,9 +122,24 @@ fn place(url: &str) -> Option<(String, u16, bool)> {
         Some((host, port)) => (host, port.parse().ok()?),
         None => (rest, if is_encrypted { 443 } else { 80 }),
     };
-    let is_one = !host.is_empty() && !host.contains(['/', '?', '#', '@', ' ']);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    is_one.then(|| (host.into(), port, is_encrypted))
+    let is_name =
+        |name: &str| !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || ".-_".contains(c));
+    let (address, zone) = host.split_once('%').unwrap_or((host, "0"));
+    let is_host = is_name(host) || address.parse::<Ipv6Addr>().is_ok() && is_name(zone);
+    is_host.then(|| (host.into(), port, is_encrypted))
+}
+
+/// Whether a text may hold `user:password`, a URL, or further lines of the file after a missing quote.
+fn may_hold_password(text: &str) -> bool {
+    text.contains([':', '@', '=', '\n'])
+}
+
+/// Whether the value of `password_file` is evidently a path, and not the password itself.
+fn is_evidently_a_path(written: &str, path: &Path) -> bool {
+    let has_directory = written.contains('/') && path.parent().is_some_and(Path::is_dir);
+    let ending = written.rsplit(['.', '-', '_']).next().unwrap_or_default();
+    path.exists() || has_directory || ["password", "passwd", "pass", "pw", "secret", "txt"].contains(&ending)
 }
 
 /// The links of a file, or what is wrong with it, with the line.
@@ -131,11 +159,16 @@ pub(super) fn parse(text: &str, path: &Path, here: &Realm) -> Result<Vec<Link>, 
     let mut links = Vec::new();
     for (name, content) in table.get_ref() {
         let at = name.span().start;
-        let DeValue::Table(fields) = content.get_ref() else {
+        if name.get_ref().contains(':') && name.get_ref().contains('@') {
             return Err(failed(
                 at,
-                &format!("`{}` belongs below the name of a link, as in `[garden]`", name.get_ref()),
+                "a link needs a name such as `[garden]`, and its address belongs in `url`",
             ));
+        }
+        let DeValue::Table(fields) = content.get_ref() else {
+            let key = keys().into_iter().map(|(key, _)| key).find(|key| *key == &**name.get_ref());
+            let what = key.map_or_else(|| "this line".into(), |key| format!("`{key}`"));
+            return Err(failed(at, &format!("{what} belongs below the name of a link, as in `[garden]`")));
         };
         let mut values = BTreeMap::new();
         for (key, value) in fields {
@@ -162,7 +195,9 @@ fn text_of(path: &Path) -> Result<String, String> {
 fn field(key: &str, value: &Spanned<DeValue<'_>>) -> Result<(&'static str, Value), String> {
     let Some((key, kind)) = keys().into_iter().find(|(known, _)| *known == key) else {
         let known: Vec<&str> = keys().iter().map(|(key, _)| *key).collect();
-        return Err(format!("unknown key `{key}`: a link may have {}", known.join(", ")));
+        let is_word = key.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c));
+        let quoted = if is_word { format!(" `{key}`") } else { String::new() };
+        return Err(format!("unknown key{quoted}: a link may have {}", known.join(", ")));
     };
     let text = |item: &Spanned<DeValue<'_>>| item.get_ref().as_str().map(String::from);
     let raw = match value.get_ref() {
@@ -173,7 +208,15 @@ fn field(key: &str, value: &Spanned<DeValue<'_>>) -> Result<(&'static str, Value
         }),
     };
     let raw = raw.ok_or_else(|| format!("`{key}`: expected {}", kind.rule()))?;
-    kind.read(&raw).map(|value| (key, value)).map_err(|rule| format!("`{key}` is {raw}: {rule}"))
+    kind.read(&raw).map(|value| (key, value)).map_err(|rule| match (key, &raw) {
+        // Their rules quote nothing.
+        ("url" | "user" | "password_file", _) => format!("`{key}`: {rule}"),
+        (_, Raw::Text(text)) if !may_hold_password(text) => format!("`{key}` is {raw}: {rule}"),
+        (_, Raw::List(items)) if !items.iter().any(|item| may_hold_password(item)) => {
+            format!("`{key}` is {raw}: {rule}")
+        }
+        _ => format!("`{key}`: expected {}", kind.rule()),
+    })
 }
 
 struct Values(BTreeMap<&'static str, Value>);
@@ -189,13 +232,23 @@ impl Values {
         items.iter().filter_map(|item| item.parse().ok()).collect()
     }
 
-    /// What a file holds that stands beside this one, unless its path is a whole one.
-    fn file(&self, key: &str, beside: &Path) -> Result<Option<(PathBuf, String)>, String> {
+    /// Returns the file that a key names. A relative path starts at the directory of `links_file`.
+    fn path(&self, key: &str, links_file: &Path) -> Result<Option<PathBuf>, String> {
         let Some(written) = self.text(key) else { return Ok(None) };
-        let path = expanded(written)?;
-        let path = beside.parent().map(|parent| parent.join(&path)).unwrap_or(path);
-        let text = text_of(&path).map_err(|error| format!("`{key}`: {error}"))?;
-        Ok(Some((path, text)))
+        let directory = links_file.parent().unwrap_or(Path::new(""));
+        let path = expanded(written)
+            .map_err(|_| format!("`{key}`: `~` cannot be expanded: write the whole path"))?;
+        let path = directory.join(path);
+        let may_quote = match key {
+            "password_file" => is_evidently_a_path(written, &path),
+            _ => path.exists() || !may_hold_password(written),
+        };
+        if !may_quote {
+            return Err(format!(
+                "`{key}` names no file: write a path, absolute or relative to this file (the value is not shown, as it may be a password)"
+            ));
+        }
+        Ok(Some(path))
     }
 
     /// A prefix with the dot behind it.
@@ -204,23 +257,42 @@ impl Values {
     }
 }
 
+/// Returns the first line of a file.
+fn read_password(path: &Path) -> Result<String, String> {
+    let text = text_of(path)?;
+    match text.split(['\r', '\n']).next() {
+        Some(password) if !password.is_empty() => Ok(password.to_owned()),
+        _ => Err(format!("{}: its first line is empty: write the password there", path.display())),
+    }
+}
+
 impl Link {
     fn new(name: &str, values: Values, file: &Path, here: &Realm) -> Result<Self, String> {
         let url = values.text("url").ok_or("`url` is missing")?;
         let (host, port, is_encrypted) = place(url).ok_or("`url` is none")?;
-        let password = values.file("password_file", file)?;
-        let certificate = values.file("certificate_file", file)?;
-        let tls = match (&certificate, is_encrypted) {
-            (_, false) => None,
-            (Some((path, text)), true) => Some(
-                tls::config(text)
-                    .map_err(|error| format!("`certificate_file`: {}: {error}", path.display()))?,
-            ),
-            (None, true) => return Err("`certificate_file` is missing, which says whom to believe".into()),
-        };
-        let files = [&password, &certificate].into_iter().flatten().map(|(path, _)| path.clone()).collect();
-        let first_line = |(_, text): (PathBuf, String)| text.lines().next().unwrap_or_default().to_owned();
-        let password = password.map(first_line);
+        match (values.text("certificate_file"), is_encrypted) {
+            (Some(_), false) => {
+                return Err("`certificate_file` has no effect without TLS: begin `url` with https://, or remove the key".into());
+            }
+            (None, true) => {
+                return Err(
+                    "`certificate_file` is missing: an https link needs it to verify the server".into()
+                );
+            }
+            _ => {}
+        }
+        let password_file = values.path("password_file", file)?;
+        let certificate_file = values.path("certificate_file", file)?;
+        let mut certificates = Vec::new();
+        let mut tls = None;
+        if let Some(path) = &certificate_file {
+            certificates = authorities(path).map_err(|error| format!("`certificate_file`: {error}"))?;
+            let config = tls::config(&certificates);
+            tls = Some(config.map_err(|error| format!("`certificate_file`: {}: {error}", path.display()))?);
+        }
+        let password = password_file.as_deref().map(read_password).transpose();
+        let password = password.map_err(|error| format!("`password_file`: {error}"))?;
+        let files = password_file.into_iter().chain(certificate_file).collect();
         let login = match (values.text("user"), password) {
             (None, None) => None,
             (Some(user), Some(password)) => Some((user.to_owned(), password)),
@@ -235,8 +307,7 @@ impl Link {
             values.all::<Name>("offer").into_iter().map(|here| (format!("{prefix_there}{here}"), here));
         let procedures = Procedures { used: used.collect::<Result<_, _>>()?, open: offered.collect() };
         let (sent, received) = (values.all("send"), values.all("receive"));
-        let made_of =
-            vec![format!("{:?}", values.0), format!("{login:?}"), certificate.unwrap_or_default().1];
+        let made_of = vec![format!("{:?}", values.0), format!("{login:?}"), format!("{certificates:?}")];
         let passing = Passing { sent, received, prefix_here, prefix_there, procedures };
         let realm = values.text("realm").and_then(|realm| realm.parse().ok()).unwrap_or_else(|| here.clone());
         let realm_there = values.text("realm_there").unwrap_or_default().to_owned();
@@ -311,11 +382,12 @@ mod tests {
                 "links.toml:1: [a]: `user` and `password_file` belong together",
             ),
             ("\n[a]\nsend = \"a\"".into(), "links.toml:2: [a]: `url` is missing"),
-            (
-                "[a]\nurl = \"garden\"".into(),
-                "links.toml:2: `url` is \"garden\": expected the address of a port",
-            ),
+            ("[a]\nurl = \"garden\"".into(), "links.toml:2: `url`: expected the address of a port"),
             ("[a]\nurl = \"https://garden\"".into(), "links.toml:1: [a]: `certificate_file` is missing"),
+            (
+                format!("[a]\n{url}\ncertificate_file = \"password\""),
+                "links.toml:1: [a]: `certificate_file` has no effect without TLS",
+            ),
             (url.into(), "links.toml:1: `url` belongs below the name of a link"),
             ("[a".into(), "links.toml:1: "),
         ] {
@@ -323,5 +395,56 @@ mod tests {
             assert!(error.starts_with(expected), "{error}");
         }
         assert!(links("").unwrap().is_empty());
+    }
+
+    #[test]
+    fn no_error_quotes_a_password() {
+        let lines = [
+            r#"url = "http://house:meadow4711@garden:8081""#,
+            r#"url = "http://house:meadow4711:8081""#,
+            r#"url = "http://house%3Ameadow4711%40garden""#,
+            r#"url = "http://garden/?password=meadow4711""#,
+            r#"url = ["http://house:meadow4711@garden"]"#,
+            r#"url = http://house:meadow4711@garden"#,
+            r#"url = "http://house:meadow4711@garden"#,
+            r#"["http://house:meadow4711@garden"]"#,
+        ];
+        let beside_a_url = [
+            r#"user = "house:meadow4711""#,
+            r#"password = "meadow4711""#,
+            r#"password = meadow4711"#,
+            r#"password_file = "meadow4711""#,
+            r#"password_file = "~meadow4711/x""#,
+            r#"certificate_file = "https://house:meadow4711@garden/cert.pem""#,
+            r#"send = ["house:meadow4711@/+"]"#,
+            "realm = '''x\npassword = meadow4711'''",
+            "meadow4711",
+            "meadow4711 = 1",
+        ];
+        let beside_a_url = beside_a_url.map(|line| format!("url = 'https://garden'\n{line}"));
+        for line in lines.map(String::from).into_iter().chain(beside_a_url) {
+            let certificate =
+                if line.contains("password_file") { "certificate_file = 'password'" } else { "" };
+            for text in [format!("[a]\n{line}\n{certificate}"), line.clone()] {
+                let error = links(&text).err().unwrap_or_else(|| panic!("accepted: {text}"));
+                assert!(error.starts_with("links.toml:") && !error.contains("meadow"), "{text}: {error}");
+            }
+        }
+        let missing = links("[a]\nurl = 'http://garden'\nuser = 'a'\npassword_file = 'garden.password'");
+        assert!(missing.err().unwrap().contains("garden.password cannot be read"));
+    }
+
+    #[test]
+    fn a_password_file_is_read_as_editors_save_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("password");
+        let utf16: Vec<u8> = "\u{feff}Zoë 1\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for content in [&utf16[..], "\u{feff}Zoë 1\r\n".as_bytes(), "Zoë 1\r".as_bytes(), "Zoë 1".as_bytes()]
+        {
+            fs::write(&path, content).unwrap();
+            assert_eq!(read_password(&path).unwrap(), "Zoë 1");
+        }
+        fs::write(&path, "\n").unwrap();
+        assert!(read_password(&path).unwrap_err().contains("first line is empty"));
     }
 }

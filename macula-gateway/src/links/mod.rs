@@ -22,6 +22,7 @@ mod inbox;
 mod metrics;
 mod outbox;
 mod path;
+mod permit;
 mod status;
 mod tls;
 mod wire;
@@ -72,6 +73,11 @@ impl Links {
         let dialled = self.dialled.lock();
         let dialled = dialled.links.values().map(|kept| kept.status.info());
         dialled.chain(self.accepted.all().iter().map(|status| status.info())).collect()
+    }
+
+    /// Ends the links of a user that was removed.
+    pub(crate) fn end(&self, user: &str) {
+        self.accepted.end(user);
     }
 
     /// Adds their metrics.

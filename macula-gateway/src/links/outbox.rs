@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 
 use super::frame::{Header, Passed};
 use super::path::{self, Mark, Path};
+use super::permit::Permit;
 use super::status::Status;
 
 /// Messages that the other end has and has not confirmed, at most.
@@ -55,6 +56,7 @@ pub(super) struct Outbox {
     there: HashSet<Mark>,
     /// Goes in front of topics there.
     prefix: String,
+    permit: Arc<Permit>,
     status: Arc<Status>,
 }
 
@@ -65,6 +67,7 @@ impl Outbox {
         realm: &Realm,
         patterns: &[Pattern],
         prefix: &str,
+        permit: &Arc<Permit>,
         status: &Arc<Status>,
     ) -> Result<Self, Error> {
         let feed = node.feed(&room(node));
@@ -86,6 +89,7 @@ impl Outbox {
             last: 0,
             there: HashSet::new(),
             prefix: prefix.into(),
+            permit: permit.clone(),
             status: status.clone(),
         })
     }
@@ -179,7 +183,13 @@ impl Outbox {
     }
 
     fn hold(&mut self, messages: Vec<Message>) {
-        for message in messages {
+        for mut message in messages {
+            // It must not pass even if the right is granted again.
+            if !self.permit.may_queue(&message.topic) {
+                message.decline();
+                self.status.refused();
+                continue;
+            }
             self.waiting_bytes += message.payload.len();
             self.waiting.push_back(Held { is_awaited: message.is_awaited(), message });
         }

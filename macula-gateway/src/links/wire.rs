@@ -1,23 +1,25 @@
 //! [`Wire`]: frames from and to the other end, whichever of the two dialled.
 
-use std::fmt::Display;
-use std::future::{poll_fn, ready};
-use std::pin::Pin;
+use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
+use futures_util::stream::{SplitSink, SplitStream};
+use futures_util::{SinkExt as _, StreamExt as _};
 use macula_http::LAST_WORDS;
 use prost::Message as _;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
+use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::frame::Frame;
+use crate::http::WebSocket;
+use crate::progress::Progress;
 
 /// Both ends say something at least this often.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
 
-/// After this time without a word, the other end is gone.
+/// After this time without a byte, the other end is gone.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// About the size of what is written at once: a frame ends with the message that exceeds it.
@@ -30,44 +32,38 @@ pub(super) struct Wire {
 }
 
 pub(super) struct Reader {
-    frames: Pin<Box<dyn Stream<Item = Result<Bytes, String>> + Send>>,
-    heard: Instant,
+    frames: SplitStream<WebSocket>,
+    progress: Progress,
 }
 
 pub(super) struct Writer {
-    frames: Pin<Box<dyn Sink<Bytes, Error = String> + Send>>,
+    frames: SplitSink<WebSocket, Message>,
     is_flushed: bool,
 }
 
 impl Wire {
-    /// Over a WebSocket. `bytes` says what is in a message of it, if that is for the link, and `message` makes one.
-    pub(super) fn new<M, E>(
-        socket: impl Stream<Item = Result<M, E>> + Sink<M, Error = E> + Send + 'static,
-        bytes: fn(M) -> Option<Bytes>,
-        message: fn(Bytes) -> M,
-    ) -> Self
-    where
-        M: Send + 'static,
-        E: Display + Send + 'static,
-    {
+    /// Speaks over a WebSocket whose reads are recorded in `progress`.
+    pub(super) fn new(socket: WebSocket, progress: Progress) -> Self {
         let (sink, stream) = socket.split();
-        let read = move |received: Result<M, E>| {
-            ready(received.map(bytes).map_err(|error| error.to_string()).transpose())
-        };
-        let write = move |bytes| ready(Ok::<M, E>(message(bytes)));
-        let reader = Reader { frames: Box::pin(stream.filter_map(read)), heard: Instant::now() };
-        let sink = sink.with(write).sink_map_err(|error: E| error.to_string());
-        Self { reader, writer: Writer { frames: Box::pin(sink), is_flushed: true } }
+        Self {
+            reader: Reader { frames: stream, progress },
+            writer: Writer { frames: sink, is_flushed: true },
+        }
     }
 }
 
 impl Reader {
     /// What the other end says next, or why the connection is over. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Frame, String> {
-        let next = timeout_at(self.heard + SILENCE_MAX, self.frames.next()).await;
-        let bytes = next.map_err(|_| format!("the other end has been silent for {SILENCE_MAX:?}"))?;
-        let bytes = bytes.unwrap_or_else(|| Err("the other end closed the connection".into()))?;
-        self.heard = Instant::now();
+        let bytes = loop {
+            match self.progress.unless_idle(SILENCE_MAX, self.frames.next()).await {
+                Some(Some(Ok(Message::Binary(bytes)))) => break bytes,
+                Some(Some(Ok(_))) => {}
+                Some(Some(Err(error))) => return Err(error.to_string()),
+                Some(None) => return Err("the other end closed the connection".into()),
+                None => return Err(format!("the other end has been silent for {SILENCE_MAX:?}")),
+            }
+        };
         Frame::read(bytes)
             .map_err(|error| format!("the other end does not speak the link's protocol: {error}"))
     }
@@ -81,7 +77,7 @@ impl Writer {
 
     /// Writes a part of what there is to say, and returns once that has left. Cancel-safe.
     pub(super) async fn write(&mut self, said: &mut Frame) -> Result<(), String> {
-        poll_fn(|context| self.poll_write(said, context)).await
+        poll_fn(|context| self.poll_write(said, context)).await.map_err(|error| error.to_string())
     }
 
     /// Tells the other end why the connection ends, and returns that.
@@ -91,14 +87,14 @@ impl Writer {
         why
     }
 
-    fn poll_write(&mut self, said: &mut Frame, context: &mut Context<'_>) -> Poll<Result<(), String>> {
+    fn poll_write(&mut self, said: &mut Frame, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if !said.is_empty() {
-            ready!(self.frames.as_mut().poll_ready(context))?;
+            ready!(self.frames.poll_ready_unpin(context))?;
             let frame = Bytes::from(next_part(said).encode_to_vec());
-            self.frames.as_mut().start_send(frame)?;
+            self.frames.start_send_unpin(Message::Binary(frame))?;
             self.is_flushed = false;
         }
-        ready!(self.frames.as_mut().poll_flush(context))?;
+        ready!(self.frames.poll_flush_unpin(context))?;
         self.is_flushed = true;
         Poll::Ready(Ok(()))
     }
@@ -124,4 +120,36 @@ fn first<T>(all: &mut Vec<T>, room: &mut usize, bytes: fn(&T) -> usize) -> Vec<T
     }
     let further = all.split_off(count);
     std::mem::replace(all, further)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::io::{AsyncWriteExt as _, duplex};
+    use tokio_tungstenite::tungstenite::protocol::Role;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn part_of_a_frame_is_a_sign_of_life_and_silence_is_not() {
+        let (near, mut far) = duplex(1024);
+        let progress = Progress::default();
+        let socket = WebSocket::from_raw_socket(progress.watch(Box::new(near)), Role::Client, None).await;
+        let mut reader = Wire::new(socket, progress.clone()).reader;
+        let frame = Frame { taken: vec![7], ..Frame::default() };
+        let encoded = frame.encode_to_vec();
+        let message = [&[0x82, encoded.len() as u8][..], &encoded].concat();
+        let (last, others) = message.split_last().unwrap();
+        for byte in others {
+            progress.backdate(SILENCE_MAX * 2);
+            far.write_all(&[*byte]).await.unwrap();
+            assert!(reader.next().now_or_never().is_none());
+            assert!(progress.last_read().elapsed() < SILENCE_MAX);
+        }
+        far.write_all(&[*last]).await.unwrap();
+        assert_eq!(reader.next().await, Ok(frame));
+
+        progress.backdate(SILENCE_MAX);
+        assert_eq!(reader.next().await, Err("the other end has been silent for 20s".into()));
+    }
 }

@@ -29,6 +29,7 @@ use tokio::time::timeout;
 
 use crate::hub::Hub;
 use crate::listen::Connection;
+use crate::progress::Progress;
 
 /// How long a client may take until it has said who it is and is let in.
 const OPENING_MAX: Duration = Duration::from_secs(15);
@@ -70,10 +71,15 @@ impl From<Fault> for Ended {
 }
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve(hub: Arc<Hub>, connection: Connection) {
+pub(crate) fn serve(hub: Arc<Hub>, connection: Connection) -> impl Future<Output = ()> {
+    serve_with(hub, connection, Progress::default())
+}
+
+/// Serves a connection whose stream holds bytes back, as a WebSocket does, and records their arrival in `progress`.
+pub(crate) async fn serve_with(hub: Arc<Hub>, connection: Connection, progress: Progress) {
     let Connection { stream, line } = connection;
     // In a box of its own, so that a connection costs no room for it afterwards.
-    let opening = Box::pin(timeout(OPENING_MAX, open::open(&hub, Link::new(stream), &line)));
+    let opening = Box::pin(timeout(OPENING_MAX, open::open(&hub, Link::new(stream, progress), &line)));
     let ended = match opening.await {
         Ok(Ok(served)) => served.run().await,
         Ok(Err(ended)) => ended,

@@ -168,10 +168,11 @@ impl Served {
                 turned = self.link.turn(may_read) => turned?,
                 () = &mut silence, if self.machine.deadline().is_some() => {
                     let now = Instant::now();
+                    // Any byte counts, and a client that is not being read cannot be heard.
+                    let is_read = may_read && self.link.can_read();
+                    self.machine.hear(if is_read { self.link.last_read() } else { now });
                     match self.machine.deadline() {
                         Some(deadline) if deadline > now => silence.as_mut().reset(deadline.into()),
-                        // A long packet takes its time, and who is not read cannot be heard.
-                        Some(_) if !may_read || self.link.has_progressed() => self.machine.hear(now),
                         _ => return Err(Ended::Told(Reason::KeepAliveTimeout)),
                     }
                 }

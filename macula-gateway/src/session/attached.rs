@@ -176,6 +176,16 @@ impl Attached {
         self.state().map_or(0, |mut state| std::mem::take(&mut state.lost))
     }
 
+    /// Returns how many messages the session has dropped since it began.
+    pub(crate) fn dropped(&self) -> u64 {
+        self.session.state.lock().dropped
+    }
+
+    /// Returns the highest number of a delivery that counts as taken, and so cannot be sent again.
+    pub(crate) fn last_taken(&self) -> u64 {
+        self.session.state.lock().last_taken
+    }
+
     /// Is cancelled when another connection takes the session, or it ends.
     #[cfg(test)]
     pub(crate) fn displaced(&self) -> &CancellationToken {

@@ -63,6 +63,8 @@ pub(super) struct State {
     pub(super) dropped: u64,
     /// Of these, those of which the client was not told.
     pub(super) lost: u64,
+    /// Highest number of a delivery that counts as taken.
+    pub(super) last_taken: u64,
 }
 
 /// What tells a connection of news.
@@ -103,6 +105,7 @@ impl Session {
             since: Instant::now(),
             dropped: 0,
             lost: 0,
+            last_taken: 0,
         };
         Arc::new_cyclic(|me| Self { id, name, state: Mutex::new(state(me)) })
     }
@@ -413,6 +416,7 @@ impl State {
     pub(super) fn confirm(&mut self, number: u64) -> bool {
         self.promised.remove(&number);
         let Some(taken) = self.queue.taken(number) else { return false };
+        self.last_taken = self.last_taken.max(number);
         if self.promise == Promise::Written {
             let message = taken.message.key();
             let done = self.queue.note_done(message).filter(|_| taken.quality == Quality::ExactlyOnce);

@@ -43,10 +43,21 @@ impl Site {
     }
 
     async fn dial_at(&self, door: SocketAddr, what: &str) {
+        self.write_links(&format!("[other]\nurl = \"http://{door}\"\n{what}\n")).await;
+    }
+
+    async fn write_links(&self, text: &str) {
         let file = self.directory.path().join("links.toml");
-        std::fs::write(&file, format!("[other]\nurl = \"http://{door}\"\n{what}\n")).unwrap();
+        std::fs::write(&file, text).unwrap();
         self.node.set_config("gateway.links_file", file.to_str().unwrap()).unwrap();
         self.node.doors().unwrap().follow().await.unwrap();
+    }
+
+    /// Sets a policy that gives the node all rights, and `rights` to the user of links.
+    fn allow(&self, rights: &str) {
+        let all = "publish = ['#']\nsubscribe = ['#']\ncall = ['#']\nregister = ['#']";
+        let policy = format!("[node.{}]\n{all}\n[user.anonymous]\n{rights}\n", self.node.node_id());
+        self.node.set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
     }
 
     /// Waits until its links have said something so many times, and returns the last one.
@@ -272,4 +283,111 @@ async fn a_link_that_is_down_says_why() {
         links.len() == 1
             && links[0].trouble.as_ref().is_some_and(|trouble| trouble.contains("cannot be reached"))
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_passes_nothing_from_the_moment_that_it_loses_a_right() {
+    let (a, b) = (Site::start().await, Site::start().await);
+    let rights = "subscribe = ['garden.#']\npublish = ['home.#']";
+    b.allow(rights);
+    a.dial(&b, "receive = ['garden.#']\nsend = ['home.#']").await;
+    a.heard("link_up", 1).await;
+    let mut here = a.node.subscribe("garden.#").await.unwrap();
+
+    b.allow("publish = ['home.#']");
+    b.node.publish("garden.pump", "forbidden").await.unwrap();
+    let mut looks = tokio::time::interval(Duration::from_millis(20));
+    let refused = async {
+        while b.node.doors().unwrap().links()[0].refused == 0 {
+            looks.tick().await;
+        }
+    };
+    timeout(PATIENCE, refused).await.expect("the message is refused");
+    a.heard("link_down", 1).await;
+    b.allow(rights);
+    b.node.publish("garden.pump", "allowed").await.unwrap();
+    assert_eq!(next(&mut here).await, "garden.pump allowed", "nothing forbidden was queued for later");
+
+    b.allow("subscribe = ['garden.#']");
+    a.node.publish("home.door", "forbidden").await.unwrap();
+    let is_refused =
+        || a.node.doors().unwrap().links()[0].trouble.as_ref().is_some_and(|why| why.contains("publish"));
+    let refused = async {
+        while !is_refused() {
+            looks.tick().await;
+        }
+    };
+    timeout(PATIENCE, refused).await.expect("the link is refused");
+    assert_eq!(b.node.doors().unwrap().links()[0].received, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_passes_no_call_from_the_moment_that_it_loses_the_right() {
+    for (caller_dials, right, key) in [(true, "call", "call"), (false, "register", "offer")] {
+        let (a, b) = (Site::start().await, Site::start().await);
+        let (caller, provider) = if caller_dials { (&a, &b) } else { (&b, &a) };
+        let _pump = provider.node.register("pump.start", |_: Call| async { reply("started") }).await.unwrap();
+        b.allow(&format!("{right} = ['pump.start']"));
+        a.dial(&b, &format!("{key} = ['pump.start']")).await;
+        a.heard("link_up", 1).await;
+        b.heard("link_up", 1).await;
+        caller.node.call("pump.start", "").await.unwrap();
+        b.allow("publish = ['other']");
+        caller.node.call("pump.start", "").await.unwrap_err();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_queue_of_a_removed_user_does_not_wait_for_another_of_that_name() {
+    let (a, b) = (Site::start().await, Site::start().await);
+    let doors = b.node.doors().unwrap();
+    doors.set_user("house", Some("secret")).unwrap();
+    std::fs::write(a.directory.path().join("password"), "secret\n").unwrap();
+    a.dial(&b, "user = 'house'\npassword_file = 'password'\nreceive = ['garden.#']").await;
+    a.heard("link_up", 1).await;
+    let mut here = a.node.subscribe("garden.#").await.unwrap();
+    doors.set_user("house", None).unwrap();
+    b.node.publish("garden.pump", "forbidden").await.unwrap();
+    doors.set_user("house", Some("secret")).unwrap();
+    a.heard("link_up", 2).await;
+    b.node.publish("garden.pump", "allowed").await.unwrap();
+    assert_eq!(next(&mut here).await, "garden.pump allowed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pinned_link_accepts_a_renewed_certificate_and_no_other_key() {
+    let start = async |data_dir: &TempDir| {
+        let builder = Node::builder().listen("127.0.0.1:0").set("gateway.http_tls", "0");
+        builder.data_dir(data_dir.path()).gateway().start().await.unwrap()
+    };
+    let certificate = |data_dir: &TempDir| {
+        let both = std::fs::read_to_string(data_dir.path().join("https.pem")).unwrap();
+        both.split("-----BEGIN PRIVATE").next().unwrap().to_owned()
+    };
+    let garden_dir = tempfile::tempdir().unwrap();
+    let garden = start(&garden_dir).await;
+    let pinned = certificate(&garden_dir);
+    garden.set_config("admin.http_names", "garden.example.org").unwrap();
+    garden.doors().unwrap().follow().await.unwrap();
+    assert_ne!(certificate(&garden_dir), pinned);
+
+    let house = Site::start().await;
+    let saved_on_windows = format!("\u{feff}{}", pinned.replace('\n', "\r\n"));
+    std::fs::write(house.directory.path().join("garden.pem"), saved_on_windows).unwrap();
+    let dial = async |node: &Node| {
+        let addr = node.doors().unwrap().open()[0].addr;
+        house
+            .write_links(&format!("[garden]\nurl = 'https://{addr}'\ncertificate_file = 'garden.pem'\n"))
+            .await;
+    };
+    dial(&garden).await;
+    house.heard("link_up", 1).await;
+
+    let other_dir = tempfile::tempdir().unwrap();
+    let other = start(&other_dir).await;
+    dial(&other).await;
+    let down = house.heard("link_down", 1).await;
+    assert!(down.fields.iter().any(|field| field.1.contains("neither a key nor an issuer")), "{down:?}");
+    garden.shutdown().await;
+    other.shutdown().await;
 }

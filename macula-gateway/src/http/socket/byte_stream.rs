@@ -5,9 +5,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use axum::body::Bytes;
-use axum::extract::ws::{Message, WebSocket};
 use futures_util::{Sink, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_tungstenite::tungstenite::Message;
+
+use super::WebSocket;
+use crate::progress::Progress;
 
 /// Longest message that is written.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
@@ -16,11 +19,20 @@ pub(super) struct ByteStream {
     socket: WebSocket,
     /// What is left of the last message.
     unread: Bytes,
+    /// Progress of all bytes on the connection.
+    socket_progress: Progress,
+    /// Progress of incomplete messages. Pings and pongs do not count: they are no sign of life of the protocol inside.
+    data_progress: Progress,
 }
 
 impl ByteStream {
-    pub(super) fn new(socket: WebSocket) -> Self {
-        Self { socket, unread: Bytes::new() }
+    pub(super) fn new(socket: WebSocket, socket_progress: Progress) -> Self {
+        Self { socket, unread: Bytes::new(), socket_progress, data_progress: Progress::default() }
+    }
+
+    /// Returns the progress of bytes that cannot be read yet, because their message is incomplete.
+    pub(super) fn progress(&self) -> Progress {
+        self.data_progress.clone()
     }
 
     fn sink(self: Pin<&mut Self>) -> Pin<&mut WebSocket> {
@@ -35,9 +47,16 @@ impl AsyncRead for ByteStream {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         while self.unread.is_empty() {
-            match ready!(self.as_mut().sink().poll_next(context)) {
+            let last_read = self.socket_progress.last_read();
+            let Poll::Ready(message) = self.as_mut().sink().poll_next(context) else {
+                if self.socket_progress.last_read() != last_read {
+                    self.data_progress.record();
+                }
+                return Poll::Pending;
+            };
+            match message {
                 Some(Ok(Message::Binary(bytes))) => self.unread = bytes,
-                Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
+                Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
                 Some(Ok(Message::Text(_))) => {
                     return Poll::Ready(Err(io::Error::new(ErrorKind::InvalidData, "the message is text")));
                 }
@@ -70,5 +89,34 @@ impl AsyncWrite for ByteStream {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.sink().poll_close(context).map_err(io::Error::other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+    use tokio_tungstenite::tungstenite::protocol::Role;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn part_of_a_message_is_progress_and_a_ping_is_not() {
+        const IDLE: Duration = Duration::from_secs(60);
+        let (near, mut client) = duplex(1024);
+        let reads = Progress::default();
+        let socket = WebSocket::from_raw_socket(reads.watch(Box::new(near)), Role::Server, None).await;
+        let mut stream = ByteStream::new(socket, reads.clone());
+        let ping = &b"\x89\x80\0\0\0\0"[..];
+        let incomplete = &b"\x82\x85\0\0\0\0ab"[..];
+        for (bytes, is_progress) in [(ping, false), (incomplete, true)] {
+            reads.backdate(IDLE);
+            stream.progress().backdate(IDLE);
+            client.write_all(bytes).await.unwrap();
+            assert!(stream.read_u8().now_or_never().is_none());
+            assert_eq!(stream.progress().last_read().elapsed() < IDLE, is_progress);
+        }
     }
 }

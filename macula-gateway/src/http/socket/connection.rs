@@ -3,19 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::ws::{CloseFrame, Message, Utf8Bytes, WebSocket};
 use axum::http::HeaderMap;
 use futures_util::stream::SplitStream;
 use futures_util::{SinkExt as _, StreamExt as _};
 use macula_http::{ErrorCode, Failure, LAST_WORDS, Line, whole};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
+use tokio_tungstenite::tungstenite::protocol::CloseFrame;
+use tokio_tungstenite::tungstenite::{Error as SocketError, Message, Utf8Bytes};
 
+use super::WebSocket;
 use super::command::Command;
+use super::output::{Framing, Output, Sink};
 use super::requests::Requests;
-use super::writer::{Answers, Sink, answer, write};
+use super::writer::{Answers, answer, write};
 use crate::client::Client;
 use crate::http::request::{Credentials, sign_in};
 use crate::http::session::{self, Place, STAYS, Session};
@@ -23,13 +27,14 @@ use crate::http::upgraded::Allowance;
 use crate::hub::Hub;
 use crate::metrics::Protocol;
 use crate::offers::Asked;
+use crate::progress::Progress;
 use crate::session::Promise;
 use crate::throttle::Throttle;
 
 /// How long a client may take to say `hello`.
 const HELLO_MAX: Duration = Duration::from_secs(15);
 
-/// A client that says nothing for this time is gone: it is asked to every 20 s.
+/// A client that sends no byte for this time is gone. Pings make it send some, see [`Output`].
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Most messages that a client has and has not confirmed.
@@ -101,6 +106,10 @@ struct Welcome {
     session: String,
     resumed: bool,
     stays_ms: u64,
+    /// The timeout of calls that have none.
+    call_timeout_ms: u64,
+    /// Messages that the session has dropped so far. A notice of them may have been lost with the previous connection.
+    lost_total: u64,
 }
 
 /// A client that was let in.
@@ -108,6 +117,8 @@ struct Guest {
     client: Arc<Client>,
     session: Session,
     confirms: bool,
+    /// Messages that were sent on an earlier connection, did not arrive, and cannot be sent again.
+    missed: u64,
 }
 
 pub(super) async fn serve(
@@ -116,23 +127,25 @@ pub(super) async fn serve(
     headers: HeaderMap,
     stranger: Allowance,
     socket: WebSocket,
+    progress: Progress,
+    framing: Framing,
 ) {
     let (mut sink, stream) = socket.split();
-    let mut reader = Reader { stream, heard: Instant::now() };
+    let mut reader = Reader { stream, progress };
     let end = match let_in(&hub, &line, &headers, &mut sink, &mut reader).await {
         Ok(guest) => {
             stranger.lift();
-            talk(&hub, guest, &mut sink, &mut reader).await
+            talk(&hub, guest, Output::new(&mut sink, framing), &mut reader).await
         }
         Err(end) => end,
     };
     let Some((code, reason)) = end.told() else { return };
     let farewell = async {
-        let frame = CloseFrame { code, reason: reason.into() };
+        let frame = CloseFrame { code: code.into(), reason: reason.into() };
         sink.send(Message::Close(Some(frame))).await?;
         // Closed with something unread, the connection would be reset, and the client not learn why.
         while reader.stream.next().await.transpose()?.is_some() {}
-        Ok::<(), axum::Error>(())
+        Ok::<(), SocketError>(())
     };
     let _ = timeout(LAST_WORDS, farewell).await;
 }
@@ -179,6 +192,7 @@ async fn hello(
         None => Credentials::of(headers)?,
     };
     let client = sign_in(hub, line, headers, &given, Protocol::WebSocket).await?;
+    let after = resume.as_ref().map_or(0, |resume| resume.after);
     let place = resume.map(|resume| Place { token: resume.session, after: resume.after });
     // Whoever does not confirm must not hold up publishers that wait for it.
     let promise = if confirm { Promise::Confirmed } else { Promise::Queued };
@@ -188,19 +202,25 @@ async fn hello(
         session: session.token.clone(),
         resumed: session.is_resumed,
         stays_ms: u64::try_from(STAYS.as_millis()).unwrap_or(u64::MAX),
+        call_timeout_ms: u64::try_from(hub.node.config().rpc.default_timeout.as_millis()).unwrap_or(u64::MAX),
+        lost_total: session.attached.dropped(),
     };
-    Ok((welcome, Guest { client, session, confirms: confirm }))
+    let missed = session.attached.last_taken().saturating_sub(after);
+    Ok((welcome, Guest { client, session, confirms: confirm, missed }))
 }
 
 /// Does what the client asks for, and tells it what comes.
-async fn talk(hub: &Arc<Hub>, guest: Guest, sink: &mut Sink, reader: &mut Reader) -> End {
-    let Guest { client, session: Session { attached, .. }, confirms } = guest;
+async fn talk(hub: &Arc<Hub>, guest: Guest, mut output: Output<'_>, reader: &mut Reader) -> End {
+    let Guest { client, session: Session { attached, .. }, confirms, missed } = guest;
+    if missed > 0 && output.send([json!({ "lost": missed }).to_string()]).await.is_err() {
+        return End::Gone;
+    }
     let (answers, waiting) = Answers::new();
     let (calls, called) = mpsc::channel(CALLS_MAX);
     let requests = Requests::new(hub.clone(), client.clone(), attached.clone(), answers, calls);
     tokio::select! {
         end = listen(&client, reader, requests, called) => end,
-        end = write(sink, &client, &attached, waiting, confirms) => end,
+        end = write(output, &client, &attached, waiting, confirms) => end,
         () = client.ended().cancelled() => if hub.stop.is_cancelled() { End::Closing } else { End::SignedOut },
     }
 }
@@ -232,23 +252,21 @@ async fn listen(
 /// What a client sends.
 struct Reader {
     stream: SplitStream<WebSocket>,
-    heard: Instant,
+    progress: Progress,
 }
 
 impl Reader {
     /// The next text. Cancel-safe.
     async fn next(&mut self) -> Result<Utf8Bytes, End> {
         loop {
-            let message = timeout_at(self.heard + SILENCE_MAX, self.stream.next()).await;
-            self.heard = Instant::now();
-            match message {
-                Ok(Some(Ok(Message::Text(text)))) => return Ok(text),
-                Ok(Some(Ok(Message::Binary(_)))) => return Err(End::NoText),
+            match self.progress.unless_idle(SILENCE_MAX, self.stream.next()).await.flatten() {
+                Some(Ok(Message::Text(text))) => return Ok(text),
+                Some(Ok(Message::Binary(_))) => return Err(End::NoText),
                 // Reading on answers them. After a farewell, nothing follows.
-                Ok(Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Close(_)))) => {}
+                Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Close(_) | Message::Frame(_))) => {}
                 // Or it broke the protocol, or the connection is broken: then nobody hears it.
-                Ok(Some(Err(_))) => return Err(End::TooLong),
-                Ok(None) | Err(_) => return Err(End::Gone),
+                Some(Err(_)) => return Err(End::TooLong),
+                None => return Err(End::Gone),
             }
         }
     }

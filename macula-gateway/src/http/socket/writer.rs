@@ -1,12 +1,7 @@
 //! What a client is sent: answers, and the messages of its session.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::body::Bytes;
-use axum::extract::ws::{Message, WebSocket};
-use futures_util::SinkExt as _;
-use futures_util::stream::SplitSink;
 use macula_http::{ErrorCode, ErrorInfo, Failure};
 use serde::Serialize;
 use serde_json::json;
@@ -14,6 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::connection::End;
+use super::output::Output;
 use crate::client::Client;
 use crate::http::message::on_socket;
 use crate::session::Attached;
@@ -26,11 +22,6 @@ const ANSWERS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Messages that are written together.
 const BATCH_MAX: usize = 64;
-
-/// How often a client has to say that it is there, which browsers and libraries do by themselves.
-const PING: Duration = Duration::from_secs(20);
-
-pub(super) type Sink = SplitSink<WebSocket, Message>;
 
 /// Where answers go. Whoever has one waits while the client does not read.
 #[derive(Clone, Debug)]
@@ -113,52 +104,42 @@ fn unread() -> ErrorInfo {
 
 /// Writes answers and messages until the client is gone, or another connection has its session.
 pub(super) async fn write(
-    sink: &mut Sink,
+    mut output: Output<'_>,
     client: &Client,
     session: &Attached,
     mut answers: mpsc::Receiver<Waiting>,
     confirms: bool,
 ) -> End {
-    let mut pings = interval_at(Instant::now() + PING, PING);
+    let mut pings = interval_at(Instant::now() + output.heartbeat_interval(), output.heartbeat_interval());
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut deliveries = Vec::new();
     loop {
-        let written = tokio::select! {
+        let lost = session.lost();
+        if lost > 0 {
+            let notice = written(&json!({ "lost": lost, "total": session.dropped() }));
+            if output.send([notice]).await.is_err() {
+                return End::Gone;
+            }
+        }
+        let sent = tokio::select! {
             // Its room is free once it is written.
-            Some(Waiting { text, _room }) = answers.recv() => sink.send(Message::text(text)).await,
-            _ = pings.tick() => sink.send(Message::Ping(Bytes::new())).await,
+            Some(Waiting { text, _room }) = answers.recv() => output.send([text]).await,
+            _ = pings.tick() => output.heartbeat().await,
             count = session.next(&mut deliveries, BATCH_MAX) => {
                 if count == 0 {
                     return End::Displaced;
                 }
                 deliveries.iter().for_each(|delivery| client.count_out(delivery.message.payload.bytes.len()));
                 let last = deliveries.iter().map(|delivery| delivery.number).max().unwrap_or_default();
-                let written = write_all(sink, deliveries.drain(..).map(|delivery| on_socket(&delivery))).await;
-                if written.is_ok() && !confirms {
+                let sent = output.send(deliveries.drain(..).map(|delivery| on_socket(&delivery))).await;
+                if sent.is_ok() && !confirms {
                     session.taken_up_to(last);
                 }
-                written
+                sent
             }
         };
-        let lost = session.lost();
-        let told = match (written, lost) {
-            (Ok(()), 0) => Ok(()),
-            (Ok(()), lost) => sink.send(Message::text(written_lost(lost))).await,
-            (Err(error), _) => Err(error),
-        };
-        if told.is_err() {
+        if sent.is_err() {
             return End::Gone;
         }
     }
-}
-
-async fn write_all(sink: &mut Sink, texts: impl Iterator<Item = String>) -> Result<(), axum::Error> {
-    for text in texts {
-        sink.feed(Message::text(text)).await?;
-    }
-    sink.flush().await
-}
-
-fn written_lost(count: u64) -> String {
-    written(&json!({ "lost": count }))
 }

@@ -117,9 +117,9 @@ impl Machine {
         Some(self.heard + self.silence_max?)
     }
 
-    /// The client is there.
-    pub(crate) const fn hear(&mut self, now: Instant) {
-        self.heard = now;
+    /// Records that the client was there at this time.
+    pub(crate) fn hear(&mut self, at: Instant) {
+        self.heard = self.heard.max(at);
     }
 
     /// Takes a packet of the client. What needs nobody else is answered at once.

@@ -145,6 +145,61 @@ async fn a_client_that_lost_its_connection_goes_on_where_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_does_not_confirm_is_told_what_its_last_connection_lost() {
+    let site = Site::start(&[]).await;
+    for arrived in [0, 2] {
+        let (mut client, welcome) = Client::connect(site.addr, json!({})).await;
+        client.ask(json!({ "id": 2, "do": "subscribe", "pattern": "count" })).await.unwrap();
+        for number in 1..=3 {
+            site.node.publish("count", macula::Json(number)).await.unwrap();
+            client.message().await;
+        }
+        client.ask(json!({ "id": 3, "do": "ping" })).await.unwrap();
+        let resume = json!({ "resume": { "session": welcome["session"], "after": arrived } });
+        let (mut client, again) = Client::connect(site.addr, resume).await;
+        assert_eq!(again["resumed"], true);
+        assert_eq!(client.next().await.unwrap(), json!({ "lost": 3 - arrived }));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_that_is_gone_is_never_reported_as_resumed() {
+    let site = Site::start(&[]).await;
+    // The first answer may be lost, so that the client asks again.
+    for _ in 0..2 {
+        let resume = json!({ "resume": { "session": "AAAAAAAAAAAAAAAAAAAAAA", "after": 7 } });
+        assert_eq!(Client::connect(site.addr, resume).await.1["resumed"], false);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_message_has_pings_inside_and_comes_in_parts_on_request() {
+    let site = Site::start(&[]).await;
+    let long = "€".repeat(200_000);
+    for parts in [false, true] {
+        let url = format!("ws://{}/v1/socket?parts={parts}", site.addr);
+        let mut client = Client(connect_async(url).await.unwrap().0);
+        client.ask(json!({ "id": 1, "do": "hello" })).await.unwrap();
+        client.ask(json!({ "id": 2, "do": "subscribe", "pattern": "long" })).await.unwrap();
+        site.node.publish("long", long.clone()).await.unwrap();
+        let mut pings = 0;
+        let mut text = String::new();
+        let last = loop {
+            match timeout(PATIENCE, client.0.next()).await.unwrap().unwrap().unwrap() {
+                Message::Ping(_) => pings += 1,
+                Message::Binary(part) => text += std::str::from_utf8(&part).unwrap(),
+                last => break last.into_text().unwrap(),
+            }
+        };
+        assert!(pings >= 18, "{pings} pings in 600 KB");
+        assert_eq!(last.len() <= 32 * 1024, parts);
+        assert_eq!(text.is_empty(), !parts);
+        text += last.as_str();
+        assert_eq!(serde_json::from_str::<Value>(&text).unwrap()["message"]["payload"], long);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_answers_calls_while_the_policy_allows_it() {
     let site = Site::start(&[]).await;
     let (mut client, _) = Client::connect(site.addr, json!({})).await;
@@ -257,5 +312,6 @@ async fn answers_that_nobody_reads_are_bounded() {
             }
         }
     }
-    assert!(got >= 16 && refused > 0, "{got} came, and {refused} had no room");
+    // Each answer is a little longer than 1 MiB, so 15 fit into 16 MiB.
+    assert!(got >= 15 && refused > 0, "{got} came, and {refused} had no room");
 }

@@ -1,0 +1,79 @@
+//! The opening handshake of a WebSocket (RFC 6455, section 4.2).
+//!
+//! This uses tungstenite directly, because axum's WebSocket cannot send a message in fragments.
+
+use axum::body::Body;
+use axum::http::header::SEC_WEBSOCKET_PROTOCOL;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Request, StatusCode};
+use axum::response::Response;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use macula_http::{Failure, Stream};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::server::create_response;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+
+use crate::progress::Progress;
+
+/// Longest message: the largest payload takes up to six times as much if each of its characters has to be escaped.
+const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// Size of the read buffer and of the write buffer. Each idle client has both.
+const BUFFER_BYTES: usize = 4 * 1024;
+
+/// An open WebSocket, accepted or dialled.
+pub(crate) type WebSocket = WebSocketStream<Box<dyn Stream>>;
+
+/// A valid request for a WebSocket.
+pub(super) struct Handshake {
+    on_upgrade: OnUpgrade,
+    response: Response<()>,
+    /// The subprotocols that the client offers.
+    offered: Vec<String>,
+}
+
+impl Handshake {
+    pub(super) fn read(head: &mut Parts) -> Result<Self, Failure> {
+        let refused = || Failure::invalid("this page is for WebSockets").status(StatusCode::UPGRADE_REQUIRED);
+        let response = create_response(&Request::from_parts(head.clone(), ())).map_err(|_| refused())?;
+        let on_upgrade = head.extensions.remove::<OnUpgrade>().ok_or_else(refused)?;
+        let lists = head.headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|list| list.to_str().ok());
+        let offered = lists.flat_map(|list| list.split(',')).map(|name| name.trim().to_owned()).collect();
+        Ok(Self { on_upgrade, response, offered })
+    }
+
+    /// Selects the first of these subprotocols that the client offers, if any.
+    pub(super) fn protocols(mut self, supported: [&'static str; 2]) -> Self {
+        if let Some(name) = supported.into_iter().find(|name| self.offered.iter().any(|offer| offer == name))
+        {
+            self.response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
+        }
+        self
+    }
+
+    /// Returns the response. Once that is sent, `serve` gets the socket and the progress of its reads.
+    pub(super) fn on_upgrade<F>(
+        self,
+        serve: impl FnOnce(WebSocket, Progress) -> F + Send + 'static,
+    ) -> Response
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let Self { on_upgrade, response, .. } = self;
+        tokio::spawn(async move {
+            // An error means that the client has gone.
+            let Ok(upgraded) = on_upgrade.await else { return };
+            let progress = Progress::default();
+            let stream = progress.watch(Box::new(TokioIo::new(upgraded)));
+            let config = WebSocketConfig::default()
+                .max_message_size(Some(MESSAGE_BYTES_MAX))
+                .max_frame_size(Some(MESSAGE_BYTES_MAX))
+                .read_buffer_size(BUFFER_BYTES)
+                .write_buffer_size(BUFFER_BYTES);
+            let socket = WebSocket::from_raw_socket(stream, Role::Server, Some(config)).await;
+            serve(socket, progress).await;
+        });
+        response.map(|()| Body::empty())
+    }
+}

@@ -1,0 +1,103 @@
+//! [`Output`]: writes texts so that both sides see progress on a slow connection.
+//!
+//! Megabytes can wait in buffers between the gateway and its client, and a periodic ping waits behind them. So pings are also placed
+//! inside the data: the client answers each one when it gets that far.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::SinkExt as _;
+use futures_util::stream::SplitSink;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+use tokio_tungstenite::tungstenite::{Error, Message};
+
+use super::WebSocket;
+
+/// Longer texts are split, and a ping follows whenever this much has been written.
+const PART_BYTES: usize = 32 * 1024;
+
+pub(super) type Sink = SplitSink<WebSocket, Message>;
+
+/// How a long text is split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Framing {
+    /// Into fragments of one message, which the client's WebSocket library joins (RFC 6455, section 5.4).
+    Fragments,
+    /// Into binary messages and a final text message, which the client joins. Browsers show neither fragments nor pings.
+    Parts,
+}
+
+/// The sending half of a client's WebSocket.
+pub(super) struct Output<'a> {
+    sink: &'a mut Sink,
+    framing: Framing,
+    bytes_since_ping: usize,
+}
+
+impl<'a> Output<'a> {
+    pub(super) const fn new(sink: &'a mut Sink, framing: Framing) -> Self {
+        Self { sink, framing, bytes_since_ping: 0 }
+    }
+
+    /// Returns the interval at which to call [`Self::heartbeat`].
+    pub(super) const fn heartbeat_interval(&self) -> Duration {
+        Duration::from_secs(match self.framing {
+            Framing::Fragments => 20,
+            Framing::Parts => 10,
+        })
+    }
+
+    /// Asks the client for a sign of life, and gives it one. A client that is sending a long message gets no other.
+    pub(super) async fn heartbeat(&mut self) -> Result<(), Error> {
+        if self.framing == Framing::Parts {
+            self.sink.feed(Message::Binary(Bytes::new())).await?;
+        }
+        self.ping().await?;
+        self.sink.flush().await
+    }
+
+    /// Writes and flushes texts. Not cancel-safe.
+    pub(super) async fn send(&mut self, texts: impl IntoIterator<Item = String>) -> Result<(), Error> {
+        for text in texts {
+            if text.len() <= PART_BYTES {
+                self.feed(Message::text(text)).await?;
+            } else {
+                self.feed_split(&text).await?;
+            }
+        }
+        self.sink.flush().await
+    }
+
+    async fn feed_split(&mut self, mut rest: &str) -> Result<(), Error> {
+        let mut opcode = Data::Text;
+        while !rest.is_empty() {
+            let end = (0..=PART_BYTES).rfind(|end| rest.is_char_boundary(*end)).unwrap_or(rest.len());
+            let part = rest[..end].to_owned();
+            rest = &rest[end..];
+            let message = match self.framing {
+                Framing::Fragments => {
+                    Message::Frame(Frame::message(part, OpCode::Data(opcode), rest.is_empty()))
+                }
+                Framing::Parts if rest.is_empty() => Message::text(part),
+                Framing::Parts => Message::binary(part),
+            };
+            self.feed(message).await?;
+            opcode = Data::Continue;
+        }
+        Ok(())
+    }
+
+    async fn feed(&mut self, message: Message) -> Result<(), Error> {
+        if self.bytes_since_ping + message.len() > PART_BYTES {
+            self.ping().await?;
+        }
+        self.bytes_since_ping += message.len();
+        self.sink.feed(message).await
+    }
+
+    async fn ping(&mut self) -> Result<(), Error> {
+        self.bytes_since_ping = 0;
+        self.sink.feed(Message::Ping(Bytes::new())).await
+    }
+}

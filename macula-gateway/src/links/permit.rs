@@ -1,0 +1,92 @@
+//! [`Permit`]: the rights that a link needs. They are checked for every frame, so that a new policy applies at once.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use macula::authorization::{Principal, Right};
+use macula::{Name, Node, Realm};
+
+use super::calls::Procedures;
+use super::end::Passing;
+
+/// The rights that one end of a link needs.
+pub(super) struct Permit {
+    node: Node,
+    realm: Realm,
+    passing: Passing,
+    /// The user that the other end signed in as; `None` at the end that dials.
+    user: Option<String>,
+    /// The latest generation of the policy that is known to grant everything. Generation 0 has no policy.
+    granted: AtomicU64,
+}
+
+impl Permit {
+    pub(super) fn new(node: &Node, realm: &Realm, passing: &Passing, user: Option<&str>) -> Self {
+        Self {
+            node: node.clone(),
+            realm: realm.clone(),
+            passing: passing.clone(),
+            user: user.map(String::from),
+            granted: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns an error that names a missing right. This is cheap while the policy is unchanged and grants all of them.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let generation = self.node.policy_generation();
+        if self.granted.load(Relaxed) != generation {
+            self.check_user()?;
+            self.check_node()?;
+            self.granted.store(generation, Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Runs `write`, but stops it as soon as a right is missing.
+    pub(super) async fn guard(&self, write: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+        let mut write = pin!(write);
+        poll_fn(|context| {
+            self.check()?;
+            write.as_mut().poll(context)
+        })
+        .await
+    }
+
+    /// Whether a message on this topic may be queued for the other end, even if the link lacks another right.
+    pub(super) fn may_queue(&self, topic: &Name) -> bool {
+        let allows = |who| self.node.allows(&who, &self.realm, Right::Subscribe, topic.as_str());
+        self.granted.load(Relaxed) == self.node.policy_generation()
+            || allows(Principal::Node(self.node.node_id()))
+                && self.user.as_deref().is_none_or(|user| allows(Principal::User(user.into())))
+    }
+
+    fn check_user(&self) -> Result<(), String> {
+        let Some(user) = self.user.as_deref() else { return Ok(()) };
+        let who = Principal::User(user.into());
+        let Passing { sent, received, procedures: Procedures { used, open }, .. } = &self.passing;
+        let asked = sent.iter().map(|pattern| (Right::Subscribe, pattern.as_str()));
+        let asked = asked.chain(received.iter().map(|pattern| (Right::Publish, pattern.as_str())));
+        let asked = asked.chain(used.keys().map(|procedure| (Right::Register, procedure.as_str())));
+        let mut asked = asked.chain(open.values().map(|procedure| (Right::Call, procedure.as_str())));
+        match asked.find(|(right, name)| !self.node.allows(&who, &self.realm, *right, name)) {
+            None => Ok(()),
+            Some((right, name)) => {
+                Err(format!("the policy there does not allow the user `{user}` to {} `{name}`", right.key()))
+            }
+        }
+    }
+
+    /// The node checks its own right to each message that it publishes and to each call, but not to messages that the link has queued.
+    fn check_node(&self) -> Result<(), String> {
+        let who = Principal::Node(self.node.node_id());
+        let mut sent = self.passing.sent.iter();
+        match sent.find(|pattern| !self.node.allows(&who, &self.realm, Right::Subscribe, pattern.as_str())) {
+            None => Ok(()),
+            Some(pattern) => {
+                let place = if self.user.is_some() { "there" } else { "here" };
+                Err(format!("the policy {place} does not allow the link's node to subscribe `{pattern}`"))
+            }
+        }
+    }
+}
