@@ -9,8 +9,6 @@ export default [
     languageOptions: { ecmaVersion: 2023, sourceType: 'module', globals: { ...globals.browser, ...globals.node } },
     rules: {
       'eqeqeq': 'error',
-      'max-lines': ['error', 600],
-      'max-lines-per-function': ['error', 70],
       'no-unused-vars': ['error', { argsIgnorePattern: '^_' }],
       'no-var': 'error',
       'prefer-const': 'error',

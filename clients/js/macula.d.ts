@@ -6,6 +6,16 @@ export type Options = {
      * for Node.js before 22, which has none: that of the package `ws`
      */
     WebSocket?: typeof globalThis.WebSocket;
+    /**
+     * called when listeners may have missed messages; by default, a warning goes to the console
+     */
+    onGap?: (gap: Gap) => unknown;
+};
+export type Gap = {
+    /**
+     * how many messages were dropped; null if the gateway no longer had the session, so that nobody knows
+     */
+    lost: number | null;
 };
 export type Message = {
     topic: string;
@@ -42,13 +52,17 @@ export type Handler = (content: any, call: Call) => Content | Promise<Content>;
 export type Waiting = {
     resolve: (answer: any) => void;
     reject: (error: Error) => void;
+    leftMs: number;
+    sentBytes: number;
 };
 export type Interest = {
-    id: number;
+    ids: Set<number>;
+    isActive: boolean;
     pattern: string;
     group?: string;
     retained: boolean;
     listeners: Map<Listener, number>;
+    onEnd: Map<Listener, (error: MaculaError) => unknown>;
 };
 /**
  * What is published, called with and answered. Strings are sent as text, bytes as they are, and everything else as JSON.
@@ -59,6 +73,11 @@ export type Interest = {
  * @property {string} [user]
  * @property {string} [password]
  * @property {typeof globalThis.WebSocket} [WebSocket] for Node.js before 22, which has none: that of the package `ws`
+ * @property {(gap: Gap) => unknown} [onGap] called when listeners may have missed messages; by default, a warning goes to the console
+ */
+/**
+ * @typedef {object} Gap
+ * @property {number | null} lost how many messages were dropped; null if the gateway no longer had the session, so that nobody knows
  */
 /**
  * @typedef {object} Message
@@ -76,8 +95,8 @@ export type Interest = {
  * @property {AbortSignal} signal aborted when the caller has given up
  */
 /** @typedef {(content: any, call: Call) => Content | Promise<Content>} Handler */
-/** @typedef {{resolve: (answer: any) => void, reject: (error: Error) => void}} Waiting */
-/** @typedef {{id: number, pattern: string, group?: string, retained: boolean, listeners: Map<Listener, number>}} Interest */
+/** @typedef {{resolve: (answer: any) => void, reject: (error: Error) => void, leftMs: number, sentBytes: number}} Waiting */
+/** @typedef {{ids: Set<number>, isActive: boolean, pattern: string, group?: string, retained: boolean, listeners: Map<Listener, number>, onEnd: Map<Listener, (error: MaculaError) => unknown>}} Interest */
 /** Why something did not work. `code` is for programs, the message for people. */
 export declare class MaculaError extends Error {
     code: string;
@@ -116,14 +135,16 @@ export declare class Mesh extends EventTarget {
     /**
      * Calls `listener` with each message of a topic, or of all that a pattern matches: `*` is one segment, `#` any number. Returns what ends
      * that. With `retained`, the last values of these topics come first. Of the listeners of a `group` in the whole mesh, one gets each message.
+     * `onEnd` is called if the gateway ends the subscription, as when the user loses the right; by default, the reason goes to the console.
      * @param {string} pattern
      * @param {Listener} listener
-     * @param {{retained?: boolean, group?: string}} [options]
+     * @param {{retained?: boolean, group?: string, onEnd?: (error: MaculaError) => unknown}} [options]
      * @returns {Promise<() => Promise<void>>}
      */
-    subscribe(pattern: string, listener: Listener, { retained, group }?: {
+    subscribe(pattern: string, listener: Listener, { retained, group, onEnd }?: {
         retained?: boolean;
         group?: string;
+        onEnd?: (error: MaculaError) => unknown;
     }): Promise<() => Promise<void>>;
     /**
      * Publishes to a topic. With `retained`, later subscribers get it as well, for `lifetimeMs` if given. With `acknowledged`, waits until all

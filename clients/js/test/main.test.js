@@ -11,6 +11,7 @@ import { WebSocket } from 'ws';
 
 import { Mesh, until } from '../../../macula-console/web/test/mesh.js';
 import { connect } from '../macula.js';
+import './faults.js';
 import { Line } from './line.js';
 
 const PAGES = new URL('../', import.meta.url);
@@ -66,6 +67,16 @@ test('what a node publishes reaches a client, and the other way round', async (c
 
   await home.publish('home.heating', 'off', { retained: true });
   assert.match(await kitchen.run('retained', 'home.#'), /home\.heating.*off/);
+});
+
+test('the largest message passes both ways', async (context) => {
+  const home = await client(context);
+  const contents = [];
+  await home.subscribe('large', ({ content }) => contents.push(content));
+  const large = '\ufeff😀'.repeat(149_000);
+  await home.publish('large', large);
+  await until('the message', () => contents.length === 1);
+  assert.ok(contents[0] === large);
 });
 
 test('each listener gets its own retained values, and stops by itself', async (context) => {

@@ -5,17 +5,19 @@
         async for message in await mesh.subscribe("home.#"):
             print(message.topic, message.content)
 
-A lost connection is opened again, and goes on where it was: each subscription gets what was published meanwhile, once.
+A lost connection is opened again, and goes on where it was: each subscription gets what was published meanwhile, once,
+or else `on_gap` is called.
 """
 
 from ._content import Content
 from ._errors import MaculaError
-from ._mesh import Call, Handler, Mesh, Published, connect
+from ._mesh import Call, Gap, Handler, Mesh, Published, connect
 from ._subscription import Message, Subscription
 
 __all__ = [
     "Call",
     "Content",
+    "Gap",
     "Handler",
     "MaculaError",
     "Mesh",

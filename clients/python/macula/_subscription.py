@@ -78,9 +78,19 @@ class Subscription:
         self.error = error
         self._waiting.put_nowait(None)
 
+    def release(self) -> None:
+        """Counts all its messages as handled. Otherwise the gateway would stop sending to the other subscriptions."""
+        self._settle()
+        for _ in range(self._waiting.qsize()):
+            waiting = self._waiting.get_nowait()
+            if waiting:
+                waiting[1]()
+            self._waiting.put_nowait(waiting and (waiting[0], lambda: None))
+
     async def end(self) -> None:
         """Unsubscribes."""
         self.stop(None)
+        self.release()
         result = self._leave(self)
         if asyncio.iscoroutine(result):
             await result
@@ -97,6 +107,8 @@ class Subscription:
             if self.error:
                 raise self.error
             raise StopAsyncIteration
+        # Another task may have taken a message meanwhile.
+        self._settle()
         message, self._done = waiting
         return message
 

@@ -141,7 +141,8 @@ async def test_what_is_asked_for_while_the_connection_breaks_waits_for_the_next_
 
 
 async def test_a_gateway_that_restarts_is_found_again(node):
-    async with macula.connect(f"ws://{node.gateway}") as mesh:
+    gaps = []
+    async with macula.connect(f"ws://{node.gateway}", on_gap=gaps.append) as mesh:
         messages = await mesh.subscribe("home.#", retained=True)
         await mesh.publish("home.light", "on", retained=True)
         assert (await anext(messages)).content == "on"
@@ -149,6 +150,7 @@ async def test_a_gateway_that_restarts_is_found_again(node):
         await node.start()
         # What was missed shows in the last value.
         assert (await anext(messages)).content == "on"
+        assert await until("the gap", lambda: gaps) == [macula.Gap(None)]
 
 
 async def test_errors_come_at_once():
