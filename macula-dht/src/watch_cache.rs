@@ -8,15 +8,32 @@ use std::time::Duration;
 
 use dashmap::DashMap;
 use macula_proto::Timestamp;
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
 
 /// One value in this many is evicted when the cache is full, so that the search for the oldest seldom happens.
 const EVICTED_SHARE: usize = 16;
+
+/// The cache is thrashing if it evicts a tenth of its capacity, and at least [`THRASHING_MIN`] values, for lack of room within this time.
+const THRASHING_WINDOW: Duration = Duration::from_secs(60);
+const THRASHING_MIN: usize = 100;
 
 /// Values that hold a [`Watch`](crate::Watch), by name. When there are too many, the least recently used are dropped,
 /// and their watches with them.
 pub struct WatchCache<N, T> {
     entries: DashMap<N, Arc<Cached<T>>>,
     entries_max: usize,
+    overflows: Counter,
+    pressure: Mutex<Pressure>,
+}
+
+/// Recent evictions for lack of room.
+#[derive(Default)]
+struct Pressure {
+    window_start: Timestamp,
+    evicted: usize,
+    /// When `evicted` was last above the threshold.
+    thrashed_at: Option<Timestamp>,
 }
 
 /// A value of a [`WatchCache`], and when it was last used.
@@ -31,7 +48,12 @@ pub struct Cached<T> {
 impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
     /// An empty cache for at most `entries_max` values, and at least one.
     pub fn new(entries_max: usize) -> Self {
-        Self { entries: DashMap::new(), entries_max: entries_max.max(1) }
+        Self {
+            entries: DashMap::new(),
+            entries_max: entries_max.max(1),
+            overflows: Counter::default(),
+            pressure: Mutex::default(),
+        }
     }
 
     /// The value with this name; marks it as used `now`.
@@ -61,10 +83,34 @@ impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
             if share < used.len() {
                 let (_, &mut oldest, _) = used.select_nth_unstable(share);
                 // All values touched since the last check count as equally old, so only some of them are dropped.
-                self.evict(oldest, share + 1, now, evicts);
+                let evicted = self.evict(oldest, share + 1, now, evicts);
+                self.note_overflow(evicted, now);
             }
         }
         entry
+    }
+
+    /// Returns the counter of values that were evicted for lack of room.
+    pub const fn overflows(&self) -> &Counter {
+        &self.overflows
+    }
+
+    /// Returns whether many values were evicted for lack of room in the last minute.
+    pub fn is_thrashing(&self, now: Timestamp) -> bool {
+        self.pressure.lock().thrashed_at.is_some_and(|at| now.since(at) < THRASHING_WINDOW)
+    }
+
+    fn note_overflow(&self, evicted: usize, now: Timestamp) {
+        self.overflows.inc_by(evicted as u64);
+        let mut pressure = self.pressure.lock();
+        if now.since(pressure.window_start) >= THRASHING_WINDOW {
+            pressure.window_start = now;
+            pressure.evicted = 0;
+        }
+        pressure.evicted += evicted;
+        if pressure.evicted >= THRASHING_MIN.max(self.entries_max / 10) {
+            pressure.thrashed_at = Some(now);
+        }
     }
 
     /// Drops values that were not used for `idle_max`, unless `evicts` refuses.
@@ -89,12 +135,21 @@ impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
         self.entries.is_empty()
     }
 
-    fn evict(&self, oldest: u64, mut most: usize, now: Timestamp, evicts: impl Fn(&Arc<Cached<T>>) -> bool) {
+    /// Returns the number of values dropped.
+    fn evict(
+        &self,
+        oldest: u64,
+        most: usize,
+        now: Timestamp,
+        evicts: impl Fn(&Arc<Cached<T>>) -> bool,
+    ) -> usize {
+        let mut evicted = 0;
         self.entries.retain(|_, entry| {
-            let goes = most > 0 && entry.last_used(now) <= oldest && evicts(entry);
-            most -= usize::from(goes);
+            let goes = evicted < most && entry.last_used(now) <= oldest && evicts(entry);
+            evicted += usize::from(goes);
             !goes
         });
+        evicted
     }
 }
 
@@ -168,6 +223,17 @@ mod tests {
         cache.get_or_make(&32, at(33), || watch, |_| true);
         assert_eq!(ended(&sources), [2, 3, 4]);
         assert_eq!(cache.len(), 30);
+    }
+
+    #[test]
+    fn a_cache_thrashes_while_new_names_come_quickly() {
+        // One a second is no cause for a warning.
+        let (cache, _) = cache(500, 10);
+        assert!(cache.overflows().get() == 490 && !cache.is_thrashing(at(500)));
+        for name in 500..700 {
+            cache.get_or_make(&name, at(500), || Watch::new().1, |_| true);
+        }
+        assert!(cache.is_thrashing(at(559)) && !cache.is_thrashing(at(560)));
     }
 
     #[test]

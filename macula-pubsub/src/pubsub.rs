@@ -11,6 +11,7 @@ use macula_proto::{
 };
 use macula_transport::Transport;
 use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -335,6 +336,19 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let mut infos: Vec<RouteInfo> = inner.routes.all().iter().filter_map(info).collect();
         infos.sort_by(|a, b| (&a.realm, &a.topic).cmp(&(&b.realm, &b.topic)));
         infos
+    }
+
+    /// Returns whether many routes were evicted in the last minute because the cache had reached
+    /// [`max_cache_size`](PubSubConfig::max_cache_size).
+    pub fn is_cache_thrashing(&self) -> bool {
+        self.inner.routes.cache.is_thrashing(self.inner.clock.now())
+    }
+
+    /// Adds [`metrics`](Self::metrics) and those of the route cache to `registry`, under `pubsub_`.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        self.inner.metrics.register(registry);
+        let help = "Cached routes evicted because the cache was full";
+        registry.register("pubsub_route_overflows", help, self.inner.routes.cache.overflows().clone());
     }
 
     /// What happens to its subscriptions.

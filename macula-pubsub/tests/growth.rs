@@ -49,6 +49,23 @@ fn new_topics() {
 }
 
 #[test]
+fn topics_beyond_the_cache_take_no_memory() {
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    let mut mesh = Mesh::new();
+    mesh.config.max_cache_size = 20.try_into().unwrap();
+    let [anna] = runtime.block_on(async { mesh.nodes() });
+    let publish_to = async |topics: Range<u32>| {
+        for n in topics {
+            publish(&anna, &format!("orders.n{n}.paid"), n).await;
+        }
+    };
+    runtime.block_on(publish_to(0..1_000));
+    let grown = measure(|| runtime.block_on(publish_to(1_000..3_000))).bytes_current;
+    assert!(grown < 2_000 * 30, "{grown} bytes for 2,000 topics");
+    assert!(anna.is_cache_thrashing());
+}
+
+#[test]
 fn subscriptions() {
     // Of topics, of patterns with the same beginning, and of one pattern with filters.
     let patterns: [fn(u32) -> (String, String); 3] = [

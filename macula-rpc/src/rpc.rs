@@ -171,6 +171,19 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         &self.inner.metrics.events
     }
 
+    /// Returns whether the providers of many procedures were evicted in the last minute because the cache had reached
+    /// [`cache_max`](RpcConfig::cache_max).
+    pub fn is_cache_thrashing(&self) -> bool {
+        self.inner.providers.entries.is_thrashing(self.inner.clock.now())
+    }
+
+    /// Adds [`metrics`](Self::metrics) and those of the provider cache to `registry`, under `rpc_`.
+    pub fn register_metrics(&self, registry: &mut prometheus_client::registry::Registry) {
+        self.inner.metrics.register(registry);
+        let help = "Cached lists of providers evicted because the cache was full";
+        registry.register("rpc_provider_overflows", help, self.inner.providers.entries.overflows().clone());
+    }
+
     /// What is counted.
     pub fn metrics(&self) -> &RpcMetrics {
         &self.inner.metrics

@@ -235,8 +235,8 @@ impl<T: HangUp + Admission> Core<T> {
         self.notices.notices().metrics().register(registry);
         self.swim.metrics().register(registry);
         self.directory.metrics().register(registry);
-        self.pubsub.metrics().register(registry);
-        self.rpc.metrics().register(registry);
+        self.pubsub.register_metrics(registry);
+        self.rpc.register_metrics(registry);
         registry.register(
             "frames_misplaced",
             "Frames skipped because nobody serves their kind on the verb that they came on",

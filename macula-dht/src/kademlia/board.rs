@@ -11,9 +11,6 @@ use tokio::sync::Notify;
 
 use crate::{DirectoryError, Found, Watch, WatchSource};
 
-/// Most keys that one sweep checks. The next sweep continues behind them.
-const SWEEP_KEYS_MAX: usize = 4_096;
-
 /// It grows only with the watches of this node's own users; the driver removes dropped ones.
 #[derive(Debug, Default)]
 pub(super) struct Board {
@@ -50,12 +47,20 @@ impl Board {
     /// Waits until users begin to watch keys, and takes these keys.
     pub(super) async fn wanted(&self) -> Vec<Key> {
         loop {
-            let wanted = std::mem::take(&mut self.state.lock().wanted);
+            let wanted = self.take_wanted();
             if !wanted.is_empty() {
                 return wanted;
             }
             self.wanted.notified().await;
         }
+    }
+
+    fn take_wanted(&self) -> Vec<Key> {
+        let mut state = self.state.lock();
+        let mut wanted = std::mem::take(&mut state.wanted);
+        // Nothing would end the watch of a key that a sweep has removed already.
+        wanted.retain(|key| state.sources.contains_key(key));
+        wanted
     }
 
     pub(super) fn show(&self, key: &Key, found: &Result<Found, DirectoryError>) {
@@ -67,13 +72,13 @@ impl Board {
         }
     }
 
-    /// Removes dropped watches of the next [`SWEEP_KEYS_MAX`] keys; returns the keys that no user watches any more.
-    pub(super) fn sweep(&self) -> Vec<Key> {
+    /// Removes dropped watches of the next `keys_max` keys; returns the keys that no user watches any more.
+    pub(super) fn sweep(&self, keys_max: usize) -> Vec<Key> {
         let mut state = self.state.lock();
         let State { sources, swept, .. } = &mut *state;
         let rest = (swept.map_or(Unbounded, Excluded), Unbounded);
         let (mut unwatched, mut looked_at) = (Vec::new(), 0);
-        for (key, sources) in sources.range_mut::<Key, _>(rest).take(SWEEP_KEYS_MAX) {
+        for (key, sources) in sources.range_mut::<Key, _>(rest).take(keys_max) {
             sources.retain(|source| !source.is_abandoned());
             if sources.is_empty() {
                 unwatched.push(*key);
@@ -81,7 +86,7 @@ impl Board {
             *swept = Some(*key);
             looked_at += 1;
         }
-        if looked_at < SWEEP_KEYS_MAX {
+        if looked_at < keys_max {
             *swept = None;
         }
         for key in &unwatched {
@@ -107,5 +112,19 @@ impl Board {
         state.is_closed = true;
         state.sources.clear();
         state.wanted.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watch_that_ended_before_the_driver_saw_it_is_not_started() {
+        let board = Board::default();
+        let _held = board.watch(Key::from_bytes([1; 32]));
+        drop(board.watch(Key::from_bytes([2; 32])));
+        assert_eq!(board.sweep(10), [Key::from_bytes([2; 32])]);
+        assert_eq!(board.take_wanted(), [Key::from_bytes([1; 32])]);
     }
 }

@@ -31,6 +31,12 @@ const BUDGET: usize = 8;
 /// How often dropped watches are removed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Number of keys that each of these sweeps checks. The next one continues behind them.
+const SWEEP_KEYS: usize = 4_096;
+
+/// Number of keys checked for each new watch, so that dropped watches cannot pile up however fast new ones are made.
+const SWEEP_KEYS_PER_WATCH: usize = 4;
+
 type Answer<A> = oneshot::Sender<A>;
 
 /// What [`Kademlia`](super::Kademlia) asks of the driver.
@@ -147,10 +153,11 @@ impl<T: Transport> State<T> {
                     }
                 }
                 keys = board.wanted() => {
-                    for key in keys {
+                    for key in &keys {
                         let now = self.now();
-                        self.node.watch(now, key, &mut self.effects);
+                        self.node.watch(now, *key, &mut self.effects);
                     }
+                    self.end_dropped_watches(SWEEP_KEYS_PER_WATCH * keys.len());
                 }
                 command = self.commands.recv(), if has_room => {
                     let Some(command) = command else { break };
@@ -297,10 +304,14 @@ impl<T: Transport> State<T> {
         }
     }
 
-    fn sweep(&mut self) {
-        for key in self.board.sweep() {
+    fn end_dropped_watches(&mut self, keys_max: usize) {
+        for key in self.board.sweep(keys_max) {
             self.node.unwatch(&key);
         }
+    }
+
+    fn sweep(&mut self) {
+        self.end_dropped_watches(SWEEP_KEYS);
         let local = self.transport.local();
         let now = self.now();
         self.node.set_local(now, local);

@@ -379,6 +379,21 @@ fn a_node_whose_clock_begins_in_another_year_is_found_and_finds() {
 }
 
 #[test]
+fn a_record_signed_while_the_clock_was_ahead_stays_at_its_holders() {
+    let mut mesh = Mesh::joined(21, 4);
+    let (announcer, holder) = (mesh.ids[0], mesh.ids[1]);
+    mesh.announce(announcer, key(1), "value").unwrap();
+    // All clocks were a year ahead, and are corrected.
+    for id in mesh.ids.clone() {
+        mesh.set_back(id, 365 * 24 * 3_600_000);
+    }
+    for minute in 0..180 {
+        mesh.run_for(seconds(60));
+        assert!(mesh.nodes[&holder].store().get(&key(1), &announcer).is_some(), "after {minute} minutes");
+    }
+}
+
+#[test]
 fn who_is_all_that_there_is_gets_all_the_time() {
     let mut mesh = Mesh::joined(19, 2);
     mesh.dead.insert(mesh.ids[0]);

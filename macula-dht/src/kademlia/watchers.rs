@@ -1,6 +1,6 @@
 //! The watches that other nodes have registered at this node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula_proto::{Contact, Key, NodeId, Timestamp};
@@ -10,96 +10,86 @@ use super::config::Quotas;
 /// Longest time for which a watch is registered.
 const LAPSE_MAX: Duration = Duration::from_mins(10);
 
+/// Peers do not report the end of a watch, so a publisher of ever new topics fills its quota here. An entry is therefore kept small.
 #[derive(Debug)]
 pub(super) struct Watchers {
     quotas: Quotas,
-    by_key: BTreeMap<Key, BTreeMap<NodeId, Watcher>>,
-    /// The keys that each peer watches.
-    per_peer: BTreeMap<NodeId, BTreeSet<Key>>,
-    len: usize,
+    /// When each watch lapses.
+    watches: BTreeMap<(Key, NodeId), Timestamp>,
+    peers: BTreeMap<NodeId, Watcher>,
 }
 
 #[derive(Debug)]
 struct Watcher {
     contact: Contact,
-    until: Timestamp,
+    /// The number of keys that it watches.
+    watches: usize,
 }
 
 impl Watchers {
     pub(super) fn new(quotas: Quotas) -> Self {
-        Self { quotas, by_key: BTreeMap::new(), per_peer: BTreeMap::new(), len: 0 }
+        Self { quotas, watches: BTreeMap::new(), peers: BTreeMap::new() }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.len
+        self.watches.len()
     }
 
     /// Registers or renews a watch; `false` if there is no room.
     pub(super) fn register(&mut self, now: Timestamp, key: Key, contact: Contact, lapse: Duration) -> bool {
         let id = contact.id;
-        let until = now + lapse.min(LAPSE_MAX);
-        let of_key = self.by_key.get(&key);
-        if !of_key.is_some_and(|watchers| watchers.contains_key(&id)) {
-            let full = of_key.is_some_and(|watchers| watchers.len() >= self.quotas.watchers_per_key)
-                || self.per_peer.get(&id).is_some_and(|keys| keys.len() >= self.quotas.watches_per_peer)
-                || self.len >= self.quotas.watches;
-            if full {
+        let mut watches = self.peers.get(&id).map_or(0, |peer| peer.watches);
+        if !self.watches.contains_key(&(key, id)) {
+            let is_full = watches >= self.quotas.watches_per_peer
+                || self.watches.len() >= self.quotas.watches
+                || self.at(&key).count() >= self.quotas.watchers_per_key;
+            if is_full {
                 return false;
             }
-            self.len += 1;
-            self.per_peer.entry(id).or_default().insert(key);
+            watches += 1;
         }
-        self.by_key.entry(key).or_default().insert(id, Watcher { contact, until });
+        self.watches.insert((key, id), now + lapse.min(LAPSE_MAX));
+        self.peers.insert(id, Watcher { contact, watches });
         true
+    }
+
+    fn at(&self, key: &Key) -> impl Iterator<Item = (&(Key, NodeId), &Timestamp)> {
+        self.watches.range((*key, NodeId::from_bytes([0; 32]))..=(*key, NodeId::from_bytes([u8::MAX; 32])))
     }
 
     /// The live watchers of a key.
     pub(super) fn of(&self, now: Timestamp, key: &Key) -> Vec<Contact> {
-        let watchers = self.by_key.get(key).into_iter().flat_map(BTreeMap::values);
-        watchers.filter(|watcher| watcher.until > now).map(|watcher| watcher.contact.clone()).collect()
+        let live = self.at(key).filter(|(_, until)| **until > now);
+        live.filter_map(|((_, id), _)| Some(self.peers.get(id)?.contact.clone())).collect()
     }
 
     /// Removes a peer's watch of a key.
     pub(super) fn remove(&mut self, key: &Key, id: &NodeId) {
-        let Some(watchers) = self.by_key.get_mut(key) else { return };
-        if watchers.remove(id).is_some() {
-            self.len -= 1;
-            uncount(&mut self.per_peer, id, key);
-        }
-        if watchers.is_empty() {
-            self.by_key.remove(key);
+        if self.watches.remove(&(*key, *id)).is_some() {
+            uncount(&mut self.peers, id);
         }
     }
 
     /// Removes all watches of a peer.
     pub(super) fn forget(&mut self, id: &NodeId) {
-        let keys = self.per_peer.get(id).cloned().unwrap_or_default();
-        keys.iter().for_each(|key| self.remove(key, id));
+        if self.peers.remove(id).is_some() {
+            self.watches.retain(|(_, watcher), _| watcher != id);
+        }
     }
 
     /// Removes watches that were not renewed.
     pub(super) fn expire(&mut self, now: Timestamp) {
-        let per_peer = &mut self.per_peer;
-        let len = &mut self.len;
-        self.by_key.retain(|key, watchers| {
-            watchers.retain(|id, watcher| {
-                let is_live = watcher.until > now;
-                if !is_live {
-                    *len -= 1;
-                    uncount(per_peer, id, key);
-                }
-                is_live
-            });
-            !watchers.is_empty()
-        });
+        for ((_, id), _) in self.watches.extract_if(.., |_, until| *until <= now) {
+            uncount(&mut self.peers, &id);
+        }
     }
 }
 
-fn uncount(per_peer: &mut BTreeMap<NodeId, BTreeSet<Key>>, id: &NodeId, key: &Key) {
-    if let Some(keys) = per_peer.get_mut(id) {
-        keys.remove(key);
-        if keys.is_empty() {
-            per_peer.remove(id);
+fn uncount(peers: &mut BTreeMap<NodeId, Watcher>, id: &NodeId) {
+    if let Some(peer) = peers.get_mut(id) {
+        peer.watches -= 1;
+        if peer.watches == 0 {
+            peers.remove(id);
         }
     }
 }
@@ -130,7 +120,7 @@ mod tests {
         watchers.expire(at(40));
         assert_eq!(watchers.len(), 1);
         watchers.expire(at(60));
-        assert_eq!((watchers.len(), watchers.per_peer.len(), watchers.by_key.len()), (0, 0, 0));
+        assert_eq!((watchers.len(), watchers.peers.len()), (0, 0));
     }
 
     #[test]

@@ -34,8 +34,8 @@ const LOST_MAX: usize = 16;
 pub(crate) struct Routes<D> {
     directory: D,
     liveness: Arc<dyn Liveness>,
-    cache: WatchCache<(Realm, Name), TopicRoute>,
-    watches: Mutex<BTreeMap<Key, Weak<Watch>>>,
+    pub(crate) cache: WatchCache<(Realm, Name), TopicRoute>,
+    watches: Mutex<SharedWatches>,
     links: Mutex<BTreeMap<NodeId, Weak<Link>>>,
     me: NodeId,
     link_limits: LinkLimits,
@@ -47,6 +47,22 @@ pub(crate) struct Routes<D> {
     outside_generation: AtomicU64,
     /// See [`PubSubConfig::direct_max`](crate::PubSubConfig::direct_max). Until it is set, this node sends to all directly.
     pub(crate) direct_max: OnceLock<usize>,
+}
+
+/// The watches that routes share, by key.
+#[derive(Default)]
+struct SharedWatches {
+    by_key: BTreeMap<Key, Weak<Watch>>,
+    /// How many were in use at the last pruning.
+    live: usize,
+}
+
+impl SharedWatches {
+    /// Forgets the watches that no route uses any more.
+    fn prune(&mut self) {
+        self.by_key.retain(|_, watch| watch.strong_count() > 0);
+        self.live = self.by_key.len();
+    }
 }
 
 /// Who subscribes to one topic.
@@ -148,7 +164,7 @@ impl<D: Directory> Routes<D> {
 
     /// Gives up all routes and what was found for them: the next message waits for new answers, whoever still holds an old route.
     pub(crate) fn look_anew(&self, now: Timestamp, metrics: &PubSubMetrics) {
-        self.watches.lock().clear();
+        self.watches.lock().by_key.clear();
         self.sweep(now, Duration::ZERO, metrics);
     }
 
@@ -156,7 +172,7 @@ impl<D: Directory> Routes<D> {
     pub(crate) fn sweep(&self, now: Timestamp, ttl: Duration, metrics: &PubSubMetrics) {
         self.cache.expire(now, ttl, |route| self.retire(route, metrics));
         metrics.route_cache.set(self.cache.len() as i64);
-        self.watches.lock().retain(|_, watch| watch.strong_count() > 0);
+        self.watches.lock().prune();
         self.links.lock().retain(|_, link| link.strong_count() > 0);
     }
 
@@ -183,11 +199,15 @@ impl<D: Directory> Routes<D> {
 
     fn watch(&self, key: Key) -> Arc<Watch> {
         let mut watches = self.watches.lock();
-        if let Some(watch) = watches.get(&key).and_then(Weak::upgrade) {
+        if let Some(watch) = watches.by_key.get(&key).and_then(Weak::upgrade) {
             return watch;
         }
         let watch = Arc::new(self.directory.watch(key));
-        watches.insert(key, Arc::downgrade(&watch));
+        watches.by_key.insert(key, Arc::downgrade(&watch));
+        // Evicted routes leave their keys behind. Pruning when the table has doubled takes constant time per key.
+        if watches.by_key.len() > 2 * watches.live {
+            watches.prune();
+        }
         watch
     }
 

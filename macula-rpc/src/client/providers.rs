@@ -19,7 +19,7 @@ const RECHECK_EVERY: Duration = Duration::from_secs(1);
 /// A watched answer for each procedure.
 pub(crate) struct Providers<D> {
     directory: D,
-    entries: WatchCache<Procedure, ProcedureProviders>,
+    pub(crate) entries: WatchCache<Procedure, ProcedureProviders>,
     clock: Arc<dyn Clock>,
     gate: Arc<dyn Gate>,
     here: NodeId,

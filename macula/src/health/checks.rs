@@ -57,8 +57,8 @@ impl Node {
             self.listener(&tasks),
             of_task(MEMBERSHIP, task::MEMBERSHIP, &tasks, "members are watched"),
             self.routing_table_fill(&tasks),
-            self.responsive(PUBSUB, task::PUBSUB, &tasks),
-            self.handlers(self.responsive(RPC, task::RPC, &tasks)),
+            self.route_cache(self.responsive(PUBSUB, task::PUBSUB, &tasks)),
+            self.provider_cache(self.handlers(self.responsive(RPC, task::RPC, &tasks))),
             self.place_in_mesh(),
             files(),
             self.policy_file(),
@@ -143,6 +143,28 @@ impl Node {
         };
         let mend = "have the program do what takes long in `tokio::task::spawn_blocking`";
         blocked(RPC, "the runtime on which handlers of procedures run", pulse.delay(), mend).unwrap_or(rpc)
+    }
+
+    /// Warns if this node publishes to more topics than it can cache, unless `pubsub` reports a problem already.
+    fn route_cache(&self, pubsub: HealthCheck) -> HealthCheck {
+        if pubsub.mend.is_some() || !self.inner.core.pubsub.is_cache_thrashing() {
+            return pubsub;
+        }
+        let found = format!(
+            "the cache of {} topics is thrashing, so many messages wait for a directory lookup",
+            self.config().pubsub.max_cache_size
+        );
+        let fix = "move ids from topic names into headers or payloads, or raise `pubsub.max_cache_size`";
+        HealthCheck::warning(PUBSUB, found, fix)
+    }
+
+    /// The same for the procedures that this node calls.
+    fn provider_cache(&self, rpc: HealthCheck) -> HealthCheck {
+        if rpc.mend.is_some() || !self.inner.core.rpc.is_cache_thrashing() {
+            return rpc;
+        }
+        let found = "the cache of procedures is thrashing, so many calls wait for a directory lookup";
+        HealthCheck::warning(RPC, found, "move ids from procedure names into the arguments")
     }
 
     fn place_in_mesh(&self) -> HealthCheck {

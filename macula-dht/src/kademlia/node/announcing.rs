@@ -151,7 +151,9 @@ impl Node {
         }
         let moved = record.body().announcer != self.local;
         let is_old = record.body().ttl - left >= self.config.republish_interval * 3 / 4;
-        if !record.body().withdrawn && (is_old || moved) {
+        // It was signed while the clock was ahead. It would never look old here, though it expires at the holders.
+        let is_from_future = record.body().issued > now.unix;
+        if is_from_future || !record.body().withdrawn && (is_old || moved) {
             self.put_own(now, key, record.body().value.clone(), Kind::of(record.body()), None, out);
         } else {
             self.store_own(now, record, None, false, 0, out);
