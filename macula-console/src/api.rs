@@ -400,9 +400,30 @@ pub struct Joined {
     pub took_ms: u64,
 }
 
-/// The line of `POST /v1/stop`, whose answer ends when the node is down.
+/// The first line of `POST /v1/stop`, whose answer ends when the node is down.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Stopping {
     /// Always `stopping`.
     pub event: String,
+}
+
+/// Data that a node could not hand over when it stopped or left its mesh.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct HandoverFailure {
+    /// Number of shared objects and retained values that no other node confirmed.
+    pub objects: usize,
+    /// The cause and the consequence, as a sentence.
+    pub message: String,
+}
+
+/// A line of `POST /v1/stop`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StopEvent {
+    /// `stopping` in the first line. A second line with `handover_failed` may follow.
+    pub event: String,
+    /// The data that was not handed over, with `handover_failed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover_failure: Option<HandoverFailure>,
 }

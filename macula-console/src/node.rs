@@ -357,19 +357,31 @@ pub(crate) async fn join(
     json(api::Joined { seed, members: joined.members, took_ms })
 }
 
-pub(crate) async fn leave(request: Request) -> Document<()> {
+pub(crate) async fn leave(request: Request) -> Document<Option<api::HandoverFailure>> {
     request.node.leave().await?;
-    done()
+    json(handover_failure(&request.node))
+}
+
+fn handover_failure(node: &Node) -> Option<api::HandoverFailure> {
+    let error = node.handover_failure()?;
+    let message = format!("{error}. The mesh may lack them until this node returns with its data directory");
+    Some(api::HandoverFailure { objects: error.objects, message })
 }
 
 /// Answers at once, and ends the answer when the node is down.
-pub(crate) async fn stop(request: Request) -> Stream<api::Stopping> {
+pub(crate) async fn stop(request: Request) -> Stream<api::StopEvent> {
     let (lines, response) = lines(LINES_MAX);
-    send(&lines, &api::Stopping { event: "stopping".into() }).await;
+    send(&lines, &api::StopEvent { event: "stopping".into(), handover_failure: None }).await;
     request.shared.control.stop.cancel();
     tokio::spawn(async move {
         request.node.closed().cancelled().await;
-        drop(lines);
+        if let Some(failure) = handover_failure(&request.node) {
+            send(
+                &lines,
+                &api::StopEvent { event: "handover_failed".into(), handover_failure: Some(failure) },
+            )
+            .await;
+        }
     });
     Ok(response)
 }

@@ -55,9 +55,10 @@ pub use objects::{
 };
 pub use raft::{Group, GroupError, GroupStatus, LogEntry, Roles, Timing, VoterId};
 pub use state::{
-    DEPTH_MAX, ELEMENT_BYTES_MAX, Edit, EditError, FIELD_BYTES_MAX, KEEPERS, Keeper, Kind, KindError,
-    ObjectId, ObjectInfo, Proofs, SealedValue, SharedObject, SharedState, StateConfig, StateEnvironment,
-    StateError, StateMetrics, StatePeers, StateStatus, StateStore, VALUE_BYTES_MAX, View, Written,
+    DEPTH_MAX, ELEMENT_BYTES_MAX, Edit, EditError, FIELD_BYTES_MAX, HandoverCause, HandoverError, KEEPERS,
+    Keeper, Kind, KindError, ObjectId, ObjectInfo, Proofs, SealedValue, SharedObject, SharedState,
+    StateConfig, StateEnvironment, StateError, StateMetrics, StatePeers, StateStatus, StateStore,
+    VALUE_BYTES_MAX, View, Written,
 };
 #[cfg(feature = "testing")]
 pub use state::{StateDisk, StateMachine};

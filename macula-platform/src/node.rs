@@ -9,18 +9,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use macula_proto::{Events, Frame, Name, NodeId, Realm};
+use macula_proto::{Events, Frame, Name, NodeId, Realm, UnixMillis};
 use macula_transport::{PeerEvent, QuicRx, QuicTransport, QuicTx};
+use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     CallbackId, CandidateInfo, CoordinationConfig, CoordinationEnvironment, CoordinationError, Edit,
-    ElectionInfo, ElectionName, ElectionView, FencingToken, GroupId, GroupMetrics, GroupStatus, Kind, Leader,
-    LockInfo, LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, LogPage, Manage, ObjectId,
-    ObjectInfo, Proofs, RealmStatus, Recovered, RedbStore, RequestInfo, Retention, SealedValue, SessionId,
-    SessionInfo, Standing, StateConfig, StateEnvironment, StateError, StateMetrics, StateStatus, StoreError,
-    View, Written,
+    ElectionInfo, ElectionName, ElectionView, FencingToken, GroupId, GroupMetrics, GroupStatus,
+    HandoverError, Kind, Leader, LockInfo, LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset,
+    LogPage, Manage, ObjectId, ObjectInfo, Proofs, RealmStatus, Recovered, RedbStore, RequestInfo, Retention,
+    SealedValue, SessionId, SessionInfo, Standing, StateConfig, StateEnvironment, StateError, StateMetrics,
+    StateStatus, StoreError, View, Written,
 };
 
 type Outcome<T> = Result<T, CoordinationError>;
@@ -255,12 +256,15 @@ impl SharedState {
 
     at_once! {
         events() -> &Events;
+        end_handover() -> ();
+        is_sealed_ahead(at: UnixMillis) -> bool;
         lost(node: &NodeId) -> ();
         metrics() -> &StateMetrics;
         on_frame(from: NodeId, frame: &Frame) -> bool;
         on_frame_of_many(from: NodeId, frame: &Frame) -> bool;
         on_pause() -> bool;
         on_peer(event: &PeerEvent) -> ();
+        register_metrics(registry: &mut Registry) -> ();
         say_goodbye() -> ();
         status(realm: &Realm) -> Result<StateStatus, StateError>;
         with_proofs(proofs: Arc<dyn Proofs>) -> ();
@@ -269,6 +273,7 @@ impl SharedState {
     in_time! {
         all_sealed(realm: &'a Realm, prefix: &'a str, with_over: bool) -> Result<(Vec<SealedValue>, usize), StateError>;
         close_store() -> ();
+        hand_over(within: Duration) -> Result<(), HandoverError>;
         objects(realm: &'a Realm, prefix: &'a str, content_max: usize) -> Result<Vec<ObjectInfo>, StateError>;
         run(stop: CancellationToken) -> ();
         seal(realm: &'a Realm, name: &'a Name, value: Bytes, written: Written) -> Result<usize, StateError>;

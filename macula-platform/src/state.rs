@@ -25,6 +25,7 @@ mod follow;
 #[cfg(feature = "testing")]
 pub(crate) mod fuzzing;
 mod generation;
+mod handover;
 mod holdings;
 mod intake;
 mod keepers;
@@ -47,8 +48,10 @@ mod service;
 mod stamp;
 mod status;
 mod store;
+mod wall_clock;
 
 pub use edit::{DEPTH_MAX, ELEMENT_BYTES_MAX, Edit, EditError, FIELD_BYTES_MAX, VALUE_BYTES_MAX, View};
+pub use handover::{HandoverCause, HandoverError};
 pub use keepers::{KEEPERS, Keeper};
 pub use listing::ObjectInfo;
 #[cfg(any(test, feature = "testing"))]

@@ -176,10 +176,11 @@ pub use macula_platform::objects::limits::APPEND_BYTES_MAX;
 #[cfg(feature = "coordination")]
 pub use macula_platform::{
     CallbackId, CandidateInfo, Edit, EditError, ElectionInfo, ElectionName, ElectionView, Epoch, FenceError,
-    FencedStore, Fences, FencingToken, FileFences, Foreign, GroupId, GroupStatus, Kind, KindError, Kinship,
-    Leader, LockInfo, LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, LogRecovery, Manage,
-    MemoryFences, ObjectId, ObjectInfo, RealmStatus, Recovered, Refusal, RequestInfo, Retention, SessionId,
-    SessionInfo, Standing, StateError, StateStatus, View, VoterId,
+    FencedStore, Fences, FencingToken, FileFences, Foreign, GroupId, GroupStatus, HandoverCause,
+    HandoverError, Kind, KindError, Kinship, Leader, LockInfo, LockMode, LockName, LogEntry, LogInfo,
+    LogName, LogOffset, LogRecovery, Manage, MemoryFences, ObjectId, ObjectInfo, RealmStatus, Recovered,
+    Refusal, RequestInfo, Retention, SessionId, SessionInfo, Standing, StateError, StateStatus, View,
+    VoterId,
 };
 pub use macula_proto::limits::PAYLOAD_BYTES_MAX;
 pub use macula_proto::{

@@ -64,6 +64,12 @@ impl Groups {
 }
 
 impl Node {
+    pub(crate) fn hand_over_state(&self) -> Ready<()> {
+        ready(())
+    }
+
+    pub(crate) const fn end_state_handover(&self) {}
+
     pub(crate) const fn register_groups(&self, _registry: &mut Registry) {}
 
     pub(crate) fn platform_checks(&self) -> Vec<HealthCheck> {

@@ -121,8 +121,9 @@ impl Node {
         Self { _life: Some(Life::of(&inner)), inner }
     }
 
-    /// Shuts the node down: it stops taking work, tells the mesh that it leaves, gives running handlers up to
-    /// 5 s to finish, and closes its connections. Each stage has a deadline.
+    /// Shuts the node down: it stops taking work, hands its shared state and retained values to the remaining
+    /// nodes, tells the mesh that it leaves, gives running handlers up to 5 s to finish, and closes its connections.
+    /// Each stage has a deadline. `handover_failure` reports data that could not be handed over.
     ///
     /// Returns when the node is down and has released its data directory and ports, so that a new node can use
     /// them even while clones of this one exist. A second call waits for the same shutdown.
@@ -134,7 +135,7 @@ impl Node {
 
     fn shutting_down(&self) -> JoinHandle<()> {
         let node = self.clone();
-        self.inner.runtime.spawn(async move { crate::shutdown::shutdown(&node.inner).await })
+        self.inner.runtime.spawn(async move { crate::shutdown::shutdown(&node).await })
     }
 
     /// A token that is cancelled once the node has shut down, or its last clone was dropped.
@@ -305,7 +306,8 @@ impl Node {
     /// Leaves the mesh and keeps running alone: other nodes stop calling it and publishing to it. Seeds are
     /// not tried again until the next [`join`](Self::join).
     ///
-    /// First the node gives up its elections and locks, and other nodes replace it as a voter. Its copies of
+    /// First the node hands its shared state and retained values over, as in [`shutdown`](Self::shutdown). It
+    /// gives up its elections and locks, and other nodes replace it as a voter. Its copies of
     /// logs stay on its disk. Until it joins again, elections, locks and logs fail with
     /// [`CoordinationError::Left`](crate::CoordinationError::Left). The exception is a group whose only voter
     /// is this node, with nobody to take over: that group keeps working here, and nowhere else.
@@ -313,9 +315,13 @@ impl Node {
     /// # Errors
     /// [`Error::Closed`] if the node is shut down.
     pub fn leave(&self) -> Answer<()> {
-        let presence = self.inner.presence.clone();
+        let node = self.clone();
         self.on_node(async move {
-            presence.leave().await;
+            node.hand_over_state().await;
+            node.inner.presence.leave().await;
+            if !node.is_shutting_down() {
+                node.end_state_handover();
+            }
             Ok(())
         })
     }

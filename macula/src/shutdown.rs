@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use macula_proto::report;
 
-use crate::node::Inner;
+use crate::Node;
 use crate::supervisor::Shutdown;
 
 /// Handlers and deliveries that are under way may take so long to finish.
@@ -16,8 +16,9 @@ const GOODBYE: Duration = Duration::from_secs(3);
 /// Connections may take so long to deliver what they accepted, and to close.
 const CLOSE: Duration = Duration::from_secs(7);
 
-/// Close doors → stop intake → hand over → leave → drain → keep state → close → join, each with a deadline. The second caller waits for the first.
-pub(crate) async fn shutdown(inner: &Inner) {
+/// Close doors → stop intake → hand over → hand over state → leave → drain → keep state → close → join, each with a deadline. The second caller waits for the first.
+pub(crate) async fn shutdown(node: &Node) {
+    let inner = &node.inner;
     let _first = inner.shutdown.lock().await;
     if inner.closed.is_cancelled() {
         return;
@@ -41,10 +42,14 @@ pub(crate) async fn shutdown(inner: &Inner) {
         })
         // Others lead what this node led before anybody takes it for gone.
         .stage("hand over", GOODBYE, async {
-            inner.groups.say_goodbye();
             tasks.stop_task(COORDINATION, GOODBYE).await;
         })
-        .stage("leave", GOODBYE, async { inner.presence.say_goodbye().await })
+        // The handover has a timeout of its own, and reports what is left.
+        .stage("hand over state", node.config().state.handover_timeout + GOODBYE, node.hand_over_state())
+        .stage("leave", GOODBYE, async {
+            inner.groups.say_goodbye();
+            inner.presence.say_goodbye().await;
+        })
         // What was announced is withdrawn, by a directory that still knows whom to tell.
         .stage("drain", DRAIN, async {
             core.rpc.drain().await;

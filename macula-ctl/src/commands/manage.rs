@@ -34,9 +34,12 @@ pub(crate) async fn join(client: &Client, addr: &str) -> Result<(), CliError> {
 
 pub(crate) async fn leave(client: &Client) -> Result<(), CliError> {
     let progress = super::progress("leaving the mesh");
-    let _: Value = client.send(Method::POST, "/v1/leave", &Value::Null).await?;
+    let failure = client.send(Method::POST, "/v1/leave", &Value::Null).await?;
     progress.finish_and_clear();
-    output::done(&json!({ "left": true }), "left the mesh; the node keeps running alone")
+    output::done(
+        &super::stop::with_warning(json!({ "left": true }), failure),
+        "left the mesh; the node keeps running alone",
+    )
 }
 
 pub(crate) async fn config(client: &Client, command: &ConfigCommand) -> Result<(), CliError> {

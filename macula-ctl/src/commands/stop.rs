@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use macula_console::api::{HandoverFailure, StopEvent};
 use rustix::process::test_kill_process;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -34,9 +35,9 @@ pub(crate) async fn stop(args: &cli::Stop, global: &Global) -> Result<(), CliErr
     if args.nodes.is_empty() {
         let client = context::client(global.node.as_deref()).await?;
         let progress = super::progress("stopping");
-        end(&client).await?;
+        let failure = end(&client).await?;
         progress.finish_and_clear();
-        return output::done(&json!({ "stopped": true }), "stopped");
+        return output::done(&with_warning(json!({ "stopped": true }), failure), "stopped");
     }
     // All or none: a mistyped name stops nobody.
     let mut nodes = Vec::new();
@@ -46,11 +47,22 @@ pub(crate) async fn stop(args: &cli::Stop, global: &Global) -> Result<(), CliErr
     several(nodes).await
 }
 
+/// Prints a warning if data was not handed over, and adds it to the command's JSON document.
+pub(super) fn with_warning(mut document: Value, failure: Option<HandoverFailure>) -> Value {
+    if let Some(failure) = failure {
+        output::say(&format!("warning: {}", failure.message));
+        document["handover_failure"] = json!(failure);
+    }
+    document
+}
+
 /// A node that has stopped.
 #[derive(Serialize)]
 struct Stopped {
     node: String,
     stopped: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    handover_failure: Option<HandoverFailure>,
 }
 
 impl Row for Stopped {
@@ -72,7 +84,12 @@ async fn several(nodes: Vec<(String, Client)>) -> Result<(), CliError> {
     let (mut stopped, mut failure) = (Vec::new(), None);
     for (node, end) in ends {
         match end {
-            Ok(()) => stopped.push(Stopped { node, stopped: true }),
+            Ok(handover_failure) => {
+                if let Some(failure) = &handover_failure {
+                    output::say(&format!("warning: `{node}` {}", failure.message));
+                }
+                stopped.push(Stopped { node, stopped: true, handover_failure });
+            }
             Err(error) => {
                 output::say(&format!("`{node}` may not have stopped: {error}"));
                 failure = Some(error);
@@ -89,12 +106,17 @@ async fn several(nodes: Vec<(String, Client)>) -> Result<(), CliError> {
     failure.map_or(Ok(()), Err)
 }
 
-/// Stops a node, and waits until it has.
-async fn end(client: &Client) -> Result<(), CliError> {
+/// Stops a node, and waits until it has. Returns the data that it could not hand over.
+async fn end(client: &Client) -> Result<Option<HandoverFailure>, CliError> {
+    let mut failure = None;
     let process = client.listener().await.and_then(pid);
     match client.lines_of("/v1/stop", &Value::Null).await {
         // The node says `stopping` at once and ends the stream when it is done.
-        Ok(mut shutdown) => while shutdown.next::<Value>().await.unwrap_or(None).is_some() {},
+        Ok(mut shutdown) => {
+            while let Some(event) = shutdown.next::<StopEvent>().await.unwrap_or(None) {
+                failure = failure.or(event.handover_failure);
+            }
+        }
         // Another node of its process may have been told, which stops them all.
         Err(error) => {
             let gone = async {
@@ -114,5 +136,5 @@ async fn end(client: &Client) -> Result<(), CliError> {
         }
     };
     let _ = timeout(END_MAX, ended).await;
-    Ok(())
+    Ok(failure)
 }

@@ -69,6 +69,12 @@ impl<T: Transport> SharedState<T> {
         keepers
     }
 
+    /// Returns the number of failed keepers, without those that may not return.
+    pub(super) fn failed_keepers(&self, realm: &Realm) -> usize {
+        let failed = self.inner.peers.failed_keepers(realm);
+        failed.into_iter().filter(|node| self.may_keep(*node, realm).is_ok()).count()
+    }
+
     /// A message without the objects that its receiver may not see; `None` if nothing is left of it.
     pub(super) fn as_seen_by(&self, peer: NodeId, realm: &Realm, mut message: Message) -> Option<Message> {
         if let Message::Found { found, .. } = &mut message {

@@ -17,7 +17,7 @@ use rand::RngExt as _;
 use super::holdings::{Holding, tag};
 use super::keepers::{SHARDS, Shard};
 use super::message::{LIST_MAX, Message, PARTS};
-use super::object::{Content, ObjectId};
+use super::object::ObjectId;
 use super::replica::{Now, Replica};
 
 /// How often a keeper compares a shard in which something changes. Of one that stays the same, each interval is twice as long as the last.
@@ -35,9 +35,6 @@ const COMPARISON_MAX: Duration = Duration::from_secs(600);
 
 /// So many others have to agree before a keeper believes that it has everything: one alone may be wrong about that.
 const WITNESSES: usize = 2;
-
-/// Larger objects are pulled.
-const WHOLE_BYTES_MAX: usize = 64 << 10;
 
 /// What this node knows of a shard that it keeps.
 #[derive(Debug, Default)]
@@ -107,6 +104,11 @@ impl Kept {
         self.is_complete
     }
 
+    /// Returns the number of other keepers with which a comparison has succeeded.
+    pub(super) fn confirmed_replicas(&self) -> usize {
+        self.compared.values().filter(|compared| compared.has_told).count()
+    }
+
     pub(super) const fn has_no_room(&mut self) {
         self.is_short_of_room = true;
     }
@@ -170,6 +172,10 @@ impl Kept {
 impl Replica {
     /// Compares the shards of which it is time.
     pub(super) fn compare(&mut self, now: Now) {
+        // A handover compares by itself, and has to recognise the answers.
+        if self.handover.is_some() {
+            return;
+        }
         let mut sums: BTreeMap<NodeId, Vec<(Shard, u64)>> = BTreeMap::new();
         for shard in Shard::all().filter(|shard| self.keepers.is_mine(*shard)) {
             let (others, sum) = (self.keepers.others(shard), self.holdings.sum(shard));
@@ -194,6 +200,9 @@ impl Replica {
     pub(super) fn on_sums(&mut self, now: Now, from: NodeId, sums: &[(Shard, u64)]) {
         let mut told: BTreeMap<Told, Vec<Shard>> = BTreeMap::new();
         for (shard, sum) in sums.iter().take(SHARDS) {
+            if !self.keepers.is_mine(*shard) {
+                self.entrusted.insert(*shard);
+            }
             let (own, others) = (self.holdings.sum(*shard), self.keepers.others(*shard));
             self.tally.differences += u64::from(own != *sum);
             if own == *sum {
@@ -209,7 +218,7 @@ impl Replica {
             } else if *sum == 0 {
                 self.on_list(from, *shard, u64::MAX, (0, u64::MAX), &[]);
             } else {
-                let sums = self.parts(*shard);
+                let sums = self.holdings.part_sums(*shard);
                 self.send(from, Message::Parts { shard: *shard, sums });
             }
         }
@@ -218,19 +227,9 @@ impl Replica {
         }
     }
 
-    /// Digests of the parts of a shard.
-    fn parts(&self, shard: Shard) -> Box<[u64; PARTS]> {
-        let mut sums = Box::new([0; PARTS]);
-        for (id, holding) in self.holdings.in_shard(shard) {
-            let sum: &mut u64 = &mut sums[part_of(tag(id))];
-            *sum = sum.wrapping_add(holding.digest());
-        }
-        sums
-    }
-
     /// Another node has other things in a shard: it is told what this one has in the parts that differ.
     pub(super) fn on_parts(&mut self, from: NodeId, shard: Shard, theirs: &[u64; PARTS]) {
-        let own = self.parts(shard);
+        let own = self.holdings.part_sums(shard);
         let parts =
             (0..PARTS).filter(|part| own[*part] != theirs[*part]).fold(0, |parts, part| parts | 1 << part);
         let listed = |(id, holding): (&ObjectId, &Holding)| (tag(id), holding.digest());
@@ -322,23 +321,13 @@ impl Replica {
             return false;
         }
         let Some(holding) = self.holdings.get(id) else { return true };
-        let life = *holding.object.life();
-        let message = match holding.object.content() {
-            Content::Rows(rows) if rows.bytes() > WHOLE_BYTES_MAX => Message::Summary {
-                id: id.clone(),
-                life,
-                context: rows.context().clone(),
-                digests: Box::new(*rows.digests()),
-                is_question,
-            },
-            _ => Message::Whole { id: id.clone(), change: holding.object.whole(), is_question },
-        };
+        let message = Message::of_object(id, &holding.object, is_question);
         self.send(to, message);
         true
     }
 }
 
-const fn part_of(tag: u64) -> usize {
+pub(super) const fn part_of(tag: u64) -> usize {
     (tag >> 58) as usize
 }
 

@@ -64,6 +64,9 @@ impl Replica {
 
     /// A node may not see these objects: what it answers says nothing about them.
     pub(crate) fn kept_from(&mut self, node: &NodeId, objects: &BTreeSet<ObjectId>) {
+        if let Some(handover) = &mut self.handover {
+            handover.withhold(node, objects);
+        }
         for copied in self.copies.waited.values_mut().filter(|copied| objects.contains(&copied.object)) {
             copied.asked.remove(node);
         }

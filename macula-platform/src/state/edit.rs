@@ -26,6 +26,7 @@ use super::object::{Content, Kind, Part};
 use super::part::{RowChange, RowsPart};
 use super::rows::{Key, Leaf, Row, Rows};
 use super::stamp::Stamp;
+use super::wall_clock::horizon;
 
 /// Longest value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
@@ -270,6 +271,8 @@ impl Editor<'_> {
 
     fn write(&mut self, key: Key, value: &Bytes) {
         let stamps = self.rows.get(&key).into_iter().flat_map(|row| values(row).map(|(stamp, _)| *stamp));
+        // The write replaces these values in any case. Inheriting a wrong time would only make it beat later concurrent writes.
+        let stamps = stamps.filter(|stamp| !stamp.is_ahead(horizon(Kind::Map, self.now)));
         let stamp = Stamp::next(self.now, self.actor, stamps.max().unwrap_or_default());
         let value = Leaf::value(stamp, Bytes::copy_from_slice(value));
         let change = self.rows.putting(self.actor, &key, value);

@@ -275,12 +275,7 @@ fn a_value_from_a_clock_that_is_hours_ahead_has_its_turn_when_its_time_comes() {
     net.ahead.insert(early, 2 * 3_600_000);
     net.edit(early, &name, Edit::Write(text("from the future")));
     net.settle(5);
-    net.edit(late, &name, Edit::Write(text("from today")));
-    net.settle(5);
-    let today = |net: &Net| {
-        net.views(&name).iter().filter(|view| **view == View::Lww(Some(text("from today")))).count()
-    };
-    assert_eq!(today(&net), 4, "all others go on");
+    assert_eq!(net.views(&name).len(), 1, "all others hold it back");
     net.pass(7_200);
     net.settle(5);
     assert_eq!(net.views(&name), vec![View::Lww(Some(text("from the future"))); 5]);

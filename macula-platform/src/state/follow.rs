@@ -36,7 +36,7 @@ const DOUBLINGS_MAX: u32 = 4;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// So many keepers have to have an object on their disks before this node gives it up: one alone may lie, or die.
-const COPIES_MIN: usize = 2;
+pub(super) const COPIES_MIN: usize = 2;
 
 /// Most objects that another node may follow here. It gets no answers about further ones.
 const FOLLOWS_MAX: usize = 100_000;
@@ -44,12 +44,9 @@ const FOLLOWS_MAX: usize = 100_000;
 /// A node of which nothing was heard for so long is forgotten, if it follows nothing.
 const PEER_IDLE_MAX: Duration = Duration::from_secs(3_600);
 
-/// Deleted objects, and registers without a value, are remembered for so long: whoever was away for longer brings them back.
+/// How long deleted objects and registers without a value, sealed ones included, are remembered. A node that was away for longer
+/// brings the old content back.
 pub(crate) const REMEMBERED: Duration = Duration::from_secs(30 * 86_400);
-
-/// The same for sealed values of up to a KiB that do not say themselves when nothing older is left: they stay with their proofs. One of `n` KiB is
-/// remembered for an `n`th of that, so that long ones take no more room when they are over than short ones.
-const SEALED_REMEMBERED: Duration = Duration::from_secs(86_400);
 
 /// So long after its time, a value is over by all clocks that are about right. Then the bytes of long ones are dropped, unless they are sealed.
 const OVER_EVERYWHERE: Duration = Duration::from_secs(300);
@@ -73,10 +70,12 @@ pub(crate) struct Following {
     saved_at: BTreeSet<NodeId>,
     /// Once this answer comes from the keeper, it is one of them.
     save: Option<u64>,
+    /// This node may have something that no keeper has.
+    has_own_changes: bool,
 }
 
 impl Following {
-    const fn new(now: Timestamp) -> Self {
+    const fn new(now: Timestamp, has_own_changes: bool) -> Self {
         Self {
             at: None,
             asked: now,
@@ -89,6 +88,7 @@ impl Following {
             used: now,
             saved_at: BTreeSet::new(),
             save: None,
+            has_own_changes,
         }
     }
 
@@ -144,15 +144,22 @@ impl Replica {
         if let Some(following) = self.following[id.shard().index()].get_mut(id) {
             following.saved_at.clear();
             (following.save, following.answers) = (None, 0);
+            following.has_own_changes = true;
         }
+    }
+
+    /// Returns whether this node may have a change that the keepers of the object lack.
+    pub(super) fn has_own_changes(&self, id: &ObjectId) -> bool {
+        self.following(id).is_none_or(|following| following.has_own_changes)
     }
 
     fn ask_keeper(&mut self, now: Now, id: &ObjectId, tried: usize) {
         let shard = id.shard();
         let (at, others) = (self.home(shard, tried), self.keepers.others(shard).len());
         let digest = self.digest_of(id);
-        let following =
-            self.following[shard.index()].entry(id.clone()).or_insert_with(|| Following::new(now.clock));
+        let following = self.following[shard.index()]
+            .entry(id.clone())
+            .or_insert_with(|| Following::new(now.clock, digest != 0));
         let left = following.at.filter(|old| Some(*old) != at);
         (following.at, following.asked, following.tried) = (at, now.clock, tried);
         (following.is_answered, following.is_cut, following.save) = (false, false, None);
@@ -274,6 +281,7 @@ impl Replica {
             }
             // What has changed here since may have found no room on its way to the keeper.
             let is_same = is_same && following.digest == digest;
+            following.has_own_changes &= !is_same;
             self.unanswered.remove(&id);
             if is_same && !is_used {
                 let save = self.post(from, Outbox::want_saved);
@@ -350,19 +358,13 @@ impl Replica {
 
     /// Whether an object has been over for so long that it is forgotten.
     fn is_over(&self, now: Now, id: &ObjectId, object: &Object) -> bool {
-        let Some(over) = object.over_for(now.unix) else { return false };
+        let Some(over) = object.over_for(now.unix).filter(|_| self.may_collect(now)) else { return false };
         let gone = if id.kind == Kind::Sealed { self.sealed.gone_by(object) } else { object.gone_by() };
         if let Some(gone) = gone {
             let since = Duration::from_millis(now.unix.0.saturating_sub(gone.0));
             return since >= OVER_EVERYWHERE || over >= REMEMBERED;
         }
-        let remembered = match id.kind {
-            Kind::Sealed => {
-                SEALED_REMEMBERED / u32::try_from(object.bytes() >> 10).unwrap_or(u32::MAX).max(1)
-            }
-            _ => REMEMBERED,
-        };
-        over >= remembered
+        over >= REMEMBERED
     }
 
     /// Looks through one shard each time it is called, for what is to be asked for again, or can be given up.
@@ -373,11 +375,15 @@ impl Replica {
             let is_heard = |peer: &super::replica::Peer| now.clock.since(peer.heard) < PEER_IDLE_MAX;
             self.peers.retain(|_, peer| !peer.is_idle() || is_heard(peer));
         }
+        self.correct_stamps(now, shard);
         let (mut forgotten, mut trimmed) = (Vec::new(), Vec::new());
         for (id, Holding { object, .. }) in self.holdings.in_shard(shard) {
             if self.is_over(now, id, object) && !self.is_used(id) {
                 forgotten.push(id.clone());
-            } else if id.kind == Kind::Lww && object.over_for(now.unix) >= Some(OVER_EVERYWHERE) {
+            } else if id.kind == Kind::Lww
+                && self.may_collect(now)
+                && object.over_for(now.unix) >= Some(OVER_EVERYWHERE)
+            {
                 trimmed.push(id.clone());
             }
         }

@@ -8,8 +8,10 @@ use macula_proto::UnixMillis;
 
 use super::actor::{Actor, mix};
 use super::codec::{Encode as _, Garbage};
+use super::compare::part_of;
 use super::edit::{Edit, EditError, shed};
 use super::keepers::{SHARDS, Shard};
+use super::message::PARTS;
 use super::object::{Change, Content, Joined, Object, ObjectId, Part};
 use super::rows::Key;
 use super::store::{Head, Saved};
@@ -54,7 +56,8 @@ pub(crate) struct Holdings {
     objects: Vec<BTreeMap<ObjectId, Holding>>,
     sums: [u64; SHARDS],
     bytes: usize,
-    alive: usize,
+    /// By shard.
+    alive: [usize; SHARDS],
     unsaved: BTreeMap<ObjectId, Unsaved>,
     /// The same objects, in the order in which they are written.
     queue: BTreeSet<(SaveNumber, ObjectId)>,
@@ -68,7 +71,7 @@ impl Holdings {
             objects,
             sums: [0; SHARDS],
             bytes: 0,
-            alive: 0,
+            alive: [0; SHARDS],
             unsaved: BTreeMap::new(),
             queue: BTreeSet::new(),
             last_change: 0,
@@ -76,8 +79,13 @@ impl Holdings {
     }
 
     /// How many objects there are, without those that were deleted or only opened.
-    pub(crate) const fn len(&self) -> usize {
-        self.alive
+    pub(crate) fn len(&self) -> usize {
+        self.alive.iter().sum()
+    }
+
+    /// The same for one shard.
+    pub(crate) const fn len_of(&self, shard: Shard) -> usize {
+        self.alive[shard.index()]
     }
 
     /// About what all objects take in memory.
@@ -88,6 +96,16 @@ impl Holdings {
     /// Tells whether two nodes have the same in a shard.
     pub(crate) const fn sum(&self, shard: Shard) -> u64 {
         self.sums[shard.index()]
+    }
+
+    /// Returns the digests of the parts of a shard.
+    pub(crate) fn part_sums(&self, shard: Shard) -> Box<[u64; PARTS]> {
+        let mut sums = Box::new([0; PARTS]);
+        for (id, holding) in self.in_shard(shard) {
+            let sum: &mut u64 = &mut sums[part_of(tag(id))];
+            *sum = sum.wrapping_add(holding.digest());
+        }
+        sums
     }
 
     pub(crate) fn get(&self, id: &ObjectId) -> Option<&Holding> {
@@ -173,7 +191,8 @@ impl Holdings {
         self.bytes = self.bytes - holding.bytes + bytes;
         holding.bytes = bytes;
         let is_alive = !holding.object.is_untouched();
-        self.alive = self.alive + usize::from(is_alive) - usize::from(holding.is_alive);
+        let alive = &mut self.alive[shard.index()];
+        *alive = *alive + usize::from(is_alive) - usize::from(holding.is_alive);
         holding.is_alive = is_alive;
     }
 
@@ -268,7 +287,7 @@ impl Holdings {
         let Some(holding) = self.objects[shard.index()].remove(id) else { return };
         self.sums[shard.index()] = self.sums[shard.index()].wrapping_sub(holding.digest);
         self.bytes -= holding.bytes;
-        self.alive -= usize::from(holding.is_alive);
+        self.alive[shard.index()] -= usize::from(holding.is_alive);
         self.last_change += 1;
         self.put_unsaved(id, self.last_change, true, []);
     }

@@ -5,12 +5,12 @@
 //! ```
 //!
 //! Objects are kept by shard, so that a few digests tell whether two nodes have the same, and so that a mesh of thousands has a few hundred
-//! keepers, each with a part of everything. Every node works out the same keepers from the same members.
+//! keepers, each with a part of everything. Every node works out the same keepers from the same members, so the next nearest node
+//! replaces a keeper as soon as membership reports that it has left or died.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use macula_proto::{Distance, Key, Name, NodeId, Realm, Timestamp};
+use macula_proto::{Distance, Key, Name, NodeId, Realm};
 
 use super::actor::mix;
 
@@ -18,9 +18,6 @@ use super::actor::mix;
 pub const KEEPERS: usize = 5;
 
 pub(crate) const SHARDS: usize = 64;
-
-/// Another node takes the place of a keeper that has been gone for so long: before that, it may just be restarted.
-const REPLACED_AFTER: Duration = Duration::from_secs(60);
 
 /// One of the parts that a realm's objects are spread over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,21 +53,16 @@ pub struct Keeper {
 pub(crate) struct Keepers {
     me: NodeId,
     places: Vec<Key>,
-    known: BTreeMap<NodeId, Known>,
-    /// Who was there last, and how many of those that are known were not.
+    /// The nodes that are present, and whether each has a disk.
+    known: BTreeMap<NodeId, bool>,
+    /// The same, as membership listed them last.
     around: Vec<Keeper>,
-    away: usize,
+    /// The largest number of nodes that were present at once.
+    peak: usize,
     /// By shard: the nearest first.
     of: Vec<Vec<NodeId>>,
-    /// By shard: those of them that are there, without this node; in the order of their ids, from that of this node on.
+    /// By shard: the same without this node; in the order of their ids, from that of this node on.
     others: Vec<Vec<NodeId>>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Known {
-    is_durable: bool,
-    /// `None`: it is there.
-    gone_since: Option<Timestamp>,
 }
 
 /// The least ones keep a shard.
@@ -81,35 +73,20 @@ impl Keepers {
         let places = Shard::all().map(|shard| Key::derive("state-shard", realm, &shard.0.to_string()));
         let none = || vec![Vec::new(); SHARDS];
         let (known, around) = (BTreeMap::new(), Vec::new());
-        Self { me, places: places.collect(), known, around, away: 0, of: none(), others: none() }
+        Self { me, places: places.collect(), known, around, peak: 0, of: none(), others: none() }
     }
 
-    /// Takes note of who is there. Returns the shards of which the keepers are others, or others of them are there.
-    pub(crate) fn update(&mut self, now: Timestamp, around: &[Keeper]) -> Vec<Shard> {
-        if self.away == 0 && self.around == around {
+    /// Updates the set of present nodes. Returns the shards whose keepers have changed.
+    pub(crate) fn update(&mut self, around: &[Keeper]) -> Vec<Shard> {
+        if self.around == around {
             return Vec::new();
         }
         self.around = around.to_vec();
-        let mut changed = BTreeSet::new();
-        for Keeper { node, is_durable } in around {
-            let known = Known { is_durable: *is_durable, gone_since: None };
-            if self.known.insert(*node, known) != Some(known) {
-                changed.insert(*node);
-            }
-        }
-        let there: BTreeSet<&NodeId> = around.iter().map(|keeper| &keeper.node).collect();
-        self.known.retain(|node, known| {
-            if there.contains(node) {
-                return true;
-            }
-            let is_replaced = known.gone_since.is_some_and(|since| now.since(since) >= REPLACED_AFTER);
-            if is_replaced || known.gone_since.is_none() {
-                changed.insert(*node);
-            }
-            known.gone_since = known.gone_since.or(Some(now));
-            !is_replaced
-        });
-        self.away = self.known.len() - there.len();
+        self.peak = self.peak.max(around.len());
+        let known = around.iter().map(|keeper| (keeper.node, keeper.is_durable)).collect();
+        let before = std::mem::replace(&mut self.known, known);
+        let all = before.keys().chain(self.known.keys());
+        let changed = all.filter(|node| before.get(*node) != self.known.get(*node)).copied().collect();
         Shard::all().filter(|shard| self.renew(*shard, &changed)).collect()
     }
 
@@ -124,9 +101,8 @@ impl Keepers {
         if !changed.iter().any(|node| self.of[at].contains(node) || is_near(node)) {
             return false;
         }
-        let of = self.nearest(shard);
-        let is_other = |node: &NodeId| *node != self.me && self.is_there(node);
-        let mut others: Vec<_> = of.iter().copied().filter(is_other).collect();
+        let of = self.nearest(shard, &BTreeSet::new());
+        let mut others: Vec<_> = of.iter().copied().filter(|node| *node != self.me).collect();
         others.sort_unstable();
         let behind = others.partition_point(|node| *node < self.me);
         others.rotate_left(behind);
@@ -137,11 +113,13 @@ impl Keepers {
 
     fn rank(&self, shard: Shard, node: &NodeId) -> Option<Rank> {
         let distance = self.places[shard.index()].distance(&Key::from(*node));
-        self.known.get(node).map(|known| (!known.is_durable, distance, *node))
+        self.known.get(node).map(|is_durable| (!is_durable, distance, *node))
     }
 
-    fn nearest(&self, shard: Shard) -> Vec<NodeId> {
-        let mut nodes: Vec<_> = self.known.keys().filter_map(|node| self.rank(shard, node)).collect();
+    /// Returns the nodes that would keep a shard without the `skipped` ones, the nearest first.
+    pub(crate) fn nearest(&self, shard: Shard, skipped: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        let candidates = self.known.keys().filter(|node| !skipped.contains(*node));
+        let mut nodes: Vec<_> = candidates.filter_map(|node| self.rank(shard, node)).collect();
         let count = KEEPERS.min(nodes.len());
         if count < nodes.len() {
             nodes.select_nth_unstable(count);
@@ -151,12 +129,12 @@ impl Keepers {
         nodes.into_iter().map(|(.., node)| node).collect()
     }
 
-    /// The nearest first. Some may be away for a moment.
+    /// The nearest first.
     pub(crate) fn of(&self, shard: Shard) -> &[NodeId] {
         &self.of[shard.index()]
     }
 
-    /// Those that are there, without this node. Each node has another one of them first.
+    /// The keepers without this node. Each node has another one of them first.
     pub(crate) fn others(&self, shard: Shard) -> &[NodeId] {
         &self.others[shard.index()]
     }
@@ -164,6 +142,11 @@ impl Keepers {
     /// How many were there when somebody looked last.
     pub(crate) const fn count(&self) -> usize {
         self.around.len()
+    }
+
+    /// Returns how many replicas each object should have while `failed` nodes are down. A node that replaced a failed one counts once.
+    pub(crate) fn replicas_wanted(&self, failed: usize) -> usize {
+        (self.count() + failed).min(self.peak).min(KEEPERS)
     }
 
     /// Whether no other node was there when somebody looked last.
@@ -176,12 +159,12 @@ impl Keepers {
     }
 
     pub(crate) fn is_there(&self, node: &NodeId) -> bool {
-        self.known.get(node).is_some_and(|known| known.gone_since.is_none())
+        self.known.contains_key(node)
     }
 
     /// Whether what a node keeps outlives its process.
     pub(crate) fn is_durable(&self, node: &NodeId) -> bool {
-        self.known.get(node).is_some_and(|known| known.is_durable)
+        self.known.get(node) == Some(&true)
     }
 }
 

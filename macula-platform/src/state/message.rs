@@ -9,7 +9,7 @@ use super::codec::{Decode, Encode, Garbage, Reader};
 use super::context::Context;
 use super::find::{Found, Search};
 use super::keepers::{SHARDS, Shard};
-use super::object::{Change, Kind, ObjectId, Part};
+use super::object::{Change, Content, Kind, Object, ObjectId, Part};
 use super::rows::Key;
 use super::stamp::Stamp;
 
@@ -18,6 +18,9 @@ pub(crate) const LIST_MAX: usize = 16_384;
 
 /// Lists of names that wait together are sent as one up to this length: names may have 255 bytes.
 const TOGETHER_MAX: usize = 2_048;
+
+/// Larger objects are pulled.
+const WHOLE_BYTES_MAX: usize = 64 << 10;
 
 /// In how many parts a shard is compared.
 pub(crate) const PARTS: usize = 64;
@@ -40,6 +43,9 @@ pub(crate) enum Message {
     Followed(Vec<(ObjectId, Standing)>),
     /// There was no room for all changes that the receiver should have got: it shall ask again.
     Missed,
+    /// The sender is handing its objects over, and cannot be a successor. It is encoded as a [`Told`](Self::Told) without shards, which
+    /// version 0.1 ignores.
+    Leaving,
     /// Digests of shards that both nodes keep.
     Sums(Vec<(Shard, u64)>),
     /// Digests of the parts of a shard that is different: of the objects of which the tags begin with the same six bits.
@@ -72,6 +78,20 @@ pub(crate) struct Standing {
 }
 
 impl Message {
+    /// Returns the message that carries an object, or the summary of a large one.
+    pub(crate) fn of_object(id: &ObjectId, object: &Object, is_question: bool) -> Self {
+        match object.content() {
+            Content::Rows(rows) if rows.bytes() > WHOLE_BYTES_MAX => Self::Summary {
+                id: id.clone(),
+                life: *object.life(),
+                context: rows.context().clone(),
+                digests: Box::new(*rows.digests()),
+                is_question,
+            },
+            _ => Self::Whole { id: id.clone(), change: object.whole(), is_question },
+        }
+    }
+
     pub(crate) fn to_frame(&self, realm: &Realm) -> Result<Frame, ProtoError> {
         let mut payload = Vec::new();
         Bytes::from(realm.to_wire()).encode(&mut payload);
@@ -144,6 +164,7 @@ impl Message {
             | Self::Unfollow(_)
             | Self::Followed(_)
             | Self::Missed
+            | Self::Leaving
             | Self::Told { .. }
             | Self::Found { .. } => false,
         }
@@ -179,6 +200,7 @@ impl Message {
             Self::Save(_)
             | Self::Saved(_)
             | Self::Missed
+            | Self::Leaving
             | Self::Told { .. }
             | Self::Pull { .. }
             | Self::Find { .. } => 64,
@@ -224,6 +246,7 @@ impl Encode for Message {
             Self::Unfollow(ids) => put(out, kind::UNFOLLOW, &[ids]),
             Self::Followed(objects) => put(out, kind::FOLLOWED, &[objects]),
             Self::Missed => put(out, kind::MISSED, &[]),
+            Self::Leaving => put(out, kind::TOLD, &[&false, &false, &Vec::<Shard>::new()]),
             Self::Sums(sums) => put(out, kind::SUMS, &[sums]),
             Self::Parts { shard, sums } => put(out, kind::PARTS, &[shard, &Digests(sums.clone())]),
             Self::List { shard, parts, tags: (first, last), objects } => {
@@ -273,7 +296,12 @@ impl Decode for Message {
             }
             kind::TOLD => {
                 let (is_all, is_complete) = (bool::decode(from)?, bool::decode(from)?);
-                Self::Told { is_all, is_complete, shards: list(from, 1)? }
+                let shards: Vec<Shard> = list(from, 1)?;
+                if shards.is_empty() && !is_all && !is_complete {
+                    Self::Leaving
+                } else {
+                    Self::Told { is_all, is_complete, shards }
+                }
             }
             kind::LIST => {
                 let (shard, parts) = (Shard::decode(from)?, u64::decode(from)?);

@@ -177,6 +177,14 @@ impl Object {
         &self.content
     }
 
+    /// Returns the stamp of a register's value.
+    pub(crate) const fn stamp(&self) -> Option<&Stamp> {
+        match &self.content {
+            Content::Register(register) => Some(register.stamp()),
+            Content::Counter(_) | Content::Rows(_) => None,
+        }
+    }
+
     pub(crate) const fn content_mut(&mut self) -> &mut Content {
         &mut self.content
     }

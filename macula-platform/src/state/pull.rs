@@ -85,6 +85,7 @@ impl Replica {
 
     pub(super) fn on_pull(
         &mut self,
+        now: Now,
         from: NodeId,
         id: ObjectId,
         number: u64,
@@ -93,9 +94,14 @@ impl Replica {
     ) {
         let Some(holding) = self.holdings.get(&id) else { return };
         let Content::Rows(rows) = holding.object.content() else { return };
-        let part = Part::Rows(rows.part(buckets, after, PIECE_BYTES_MAX));
+        let piece = rows.part(buckets, after, PIECE_BYTES_MAX);
+        if let (Some(handover), RowsPart::Range { range, .. }) = (&mut self.handover, &piece) {
+            handover.piece_served(now.clock, &from, &id, range.until.is_none());
+        }
+        let part = Part::Rows(piece);
         let change = Change { life: *holding.object.life(), part };
         self.send(from, Message::Rows { id, number, change });
+        self.begin_round(now, from);
     }
 
     /// A piece has come: the next one is pulled, or the whole is there.

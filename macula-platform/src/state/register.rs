@@ -74,6 +74,17 @@ impl Register {
         Self(LWWReg { val: Written { value: Some(value), expires }, marker })
     }
 
+    /// Returns the same value as if it had been written at an earlier time, with the same lifetime.
+    pub(crate) fn backdated(&self, written: UnixMillis) -> Self {
+        let mut register = self.clone();
+        let earlier_by = self.0.marker.unix().0.saturating_sub(written.0);
+        register.0.marker = Stamp::at(written, *self.0.marker.actor());
+        if register.0.val.expires != 0 {
+            register.0.val.expires = register.0.val.expires.saturating_sub(earlier_by).max(1);
+        }
+        register
+    }
+
     /// Its value, also if its time is over.
     pub(crate) const fn raw(&self) -> Option<&Bytes> {
         self.0.val.value.as_ref()

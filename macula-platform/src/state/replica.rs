@@ -24,6 +24,7 @@ use super::edit::{Edit, EditError};
 use super::expiries::Expiries;
 use super::find::Search;
 use super::follow::Following;
+use super::handover::Handover;
 use super::holdings::{Holding, Holdings, SaveNumber};
 use super::keepers::{Keeper, Keepers, Shard};
 use super::message::Message;
@@ -35,6 +36,7 @@ use super::register::KNOWS_ALL;
 use super::sealed::Sealed;
 use super::stamp::Stamp;
 use super::store::Saved;
+use super::wall_clock::{WallClock, horizon};
 
 /// What the clocks say when something happens.
 #[derive(Clone, Copy, Debug)]
@@ -61,16 +63,6 @@ const fn small(kind: Kind) -> usize {
     match kind {
         Kind::Sealed | Kind::Counter => 1_024,
         _ => 256,
-    }
-}
-
-/// Sealed values of writers whose clocks are up to a day ahead count at once: whoever writes next takes a later time than theirs.
-const SEALED_AHEAD_MAX: u64 = 86_400_000;
-
-const fn patient(kind: Kind, now: UnixMillis) -> UnixMillis {
-    match kind {
-        Kind::Sealed => UnixMillis(now.0.saturating_add(SEALED_AHEAD_MAX)),
-        _ => now,
     }
 }
 
@@ -108,8 +100,13 @@ pub(crate) struct Replica {
     /// Who is to be told that something is on the disk, once it is.
     saves: Vec<(SaveNumber, NodeId, u64)>,
     saved: SaveNumber,
-    /// Registers from the future, by their time.
-    held: BTreeMap<(UnixMillis, ObjectId), Change>,
+    /// Registers from the future, by their time, with the peer that sent each.
+    pub(super) held: BTreeMap<(UnixMillis, ObjectId), (NodeId, Change)>,
+    pub(super) wall_clock: WallClock,
+    /// Set while this node is departing.
+    pub(super) handover: Option<Handover>,
+    /// Shards that a peer offered to this node while it was not one of their keepers.
+    pub(super) entrusted: BTreeSet<Shard>,
     expiries: Expiries,
     /// What is different since somebody asked.
     changed: BTreeSet<ObjectId>,
@@ -117,7 +114,7 @@ pub(crate) struct Replica {
     ahead: BTreeSet<u64>,
     pub(super) tally: Tally,
     /// Room for objects in memory.
-    bytes_max: usize,
+    pub(super) bytes_max: usize,
     pub(super) now: Now,
     /// The shard that is looked through next.
     pub(super) sweep: Shard,
@@ -162,6 +159,9 @@ impl Replica {
             saves: Vec::new(),
             saved: 0,
             held: BTreeMap::new(),
+            wall_clock: WallClock::default(),
+            handover: None,
+            entrusted: BTreeSet::new(),
             expiries: Expiries::default(),
             changed: BTreeSet::new(),
             ahead: BTreeSet::new(),
@@ -174,6 +174,8 @@ impl Replica {
 
     /// Takes in what was on the disk, before anything else happens or as soon as it can be read.
     pub(crate) fn restore(&mut self, id: ObjectId, object: Object) {
+        self.wall_clock.has_old_data = true;
+        self.wall_clock.note_stamp(object.stamp().unwrap_or(object.life()));
         self.holdings.restore(id.clone(), object);
         if !self.keepers.of(id.shard()).is_empty() {
             self.keepers_lack(&id);
@@ -203,14 +205,20 @@ impl Replica {
         }
         let actor = self.author.for_change(id, self.holdings.get(id).map(|holding| &holding.object));
         let actor = if self.is_known(id) { actor.within(KNOWS_ALL) } else { actor };
-        let change = self.holdings.edit(id, now.unix, actor, edit)?;
+        if id.kind == Kind::Lww && self.has_disputed_stamp(now, id) {
+            // An invalid edit must not delete anything.
+            Object::new(id.kind).edit(id.kind, now.unix, actor, edit.clone())?;
+            self.discard_disputed_value(now, id, actor);
+        }
+        let time = if id.kind == Kind::Lww { now.unix } else { self.wall_clock.plausible(now.unix) };
+        let change = self.holdings.edit(id, time, actor, edit)?;
         Ok(self.made(now, id, &change, wants_copies))
     }
 
     /// Deletes an object. It does not come back with what others have changed without knowing of that.
     pub(crate) fn delete(&mut self, now: Now, id: &ObjectId, wants_copies: bool) -> Made {
         let actor = self.author.for_change(id, self.holdings.get(id).map(|holding| &holding.object));
-        let change = self.holdings.delete(id, now.unix, actor);
+        let change = self.holdings.delete(id, self.wall_clock.plausible(now.unix), actor);
         self.made(now, id, &change, wants_copies)
     }
 
@@ -219,6 +227,7 @@ impl Replica {
         if !self.has_room(now, id, change) {
             return Err(EditError::Full { bytes_max: self.bytes_max });
         }
+        self.holdings.give_way(id, horizon(id.kind, now.unix), change);
         if let Err(cause) = self.holdings.join(id, change) {
             tracing::error!(object = %id, %cause, "a change that was made here cannot be used");
         }
@@ -237,7 +246,7 @@ impl Replica {
         }
     }
 
-    fn made(&mut self, now: Now, id: &ObjectId, change: &Change, wants_copies: bool) -> Made {
+    pub(super) fn made(&mut self, now: Now, id: &ObjectId, change: &Change, wants_copies: bool) -> Made {
         self.note(id);
         self.keepers_lack(id);
         let copies = wants_copies.then(|| self.want_copies(now, id, change));
@@ -281,6 +290,7 @@ impl Replica {
                 self.send_change(follower, id, change, true);
             }
         }
+        self.forward_to_successors(id, change, from);
     }
 
     pub(super) fn send_change(&mut self, to: NodeId, id: &ObjectId, change: &Change, is_passed_on: bool) {
@@ -331,6 +341,9 @@ impl Replica {
     /// A node cannot be reached, or what was sent to it may be lost.
     pub(crate) fn lost(&mut self, now: Now, node: &NodeId) {
         self.kept.iter_mut().for_each(|kept| kept.lost(now.clock, node));
+        if let Some(handover) = &mut self.handover {
+            handover.restart(node);
+        }
         let Some(peer) = self.peers.remove(node) else { return };
         self.ready.remove(node);
         self.queued -= peer.outbox.bytes() + peer.taken;
@@ -350,6 +363,7 @@ impl Replica {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.heard = now.clock;
         }
+        self.observe_in_handover(now, from, &message);
         match message {
             Message::Changed { id, change, is_passed_on } => {
                 self.on_changed(now, from, id, &change, is_passed_on);
@@ -362,6 +376,8 @@ impl Replica {
             Message::Followed(objects) => self.on_followed(now, from, objects),
             Message::Missed => self.on_missed(now, from),
             Message::Sums(sums) => self.on_sums(now, from, &sums),
+            Message::Leaving => self.on_leaving(now, from),
+            Message::Parts { .. } if self.handover.is_some() => {}
             Message::Parts { shard, sums } => self.on_parts(from, shard, &sums),
             Message::List { shard, parts, tags, objects } => {
                 self.on_list(from, shard, parts, tags, &objects);
@@ -373,7 +389,9 @@ impl Replica {
             Message::Summary { id, life, context, digests, is_question } => {
                 self.on_summary(from, id, life, context, &digests, is_question);
             }
-            Message::Pull { id, number, buckets, after } => self.on_pull(from, id, number, buckets, after),
+            Message::Pull { id, number, buckets, after } => {
+                self.on_pull(now, from, id, number, buckets, after)
+            }
             Message::Rows { id, number, change } => self.on_rows(now, from, id, number, &change),
             // Whoever knows what the sender may see answers, and whoever asked takes the answer, before these come here.
             Message::Find { .. } | Message::Found { .. } => {}
@@ -412,10 +430,10 @@ impl Replica {
         is_passed_on: bool,
     ) -> bool {
         if let Part::Register(register) = &change.part
-            && register.stamp().is_ahead(patient(id.kind, now.unix))
+            && register.stamp().is_ahead(horizon(id.kind, now.unix))
         {
             self.note_ahead(now, from, id, register.stamp());
-            self.hold(id, change, register.stamp().unix());
+            self.hold(from, id, change, register.stamp().unix());
             return self.refuse(from);
         }
         if !self.has_room(now, id, change) {
@@ -426,10 +444,13 @@ impl Replica {
             return true;
         }
         let before = self.author.last_in(self.holdings.get(id).map(|holding| &holding.object));
-        self.holdings.give_way(id, patient(id.kind, now.unix), change);
+        self.holdings.give_way(id, horizon(id.kind, now.unix), change);
         match self.holdings.join(id, change) {
             Ok((true, shed)) => {
                 self.tally.taken += 1;
+                if let Part::Register(register) = &change.part {
+                    self.wall_clock.note_stamp(register.stamp());
+                }
                 self.note(id);
                 self.spread(id, change, Some(from), is_passed_on);
                 if let Some(shed) = shed {
@@ -468,10 +489,10 @@ impl Replica {
     }
 
     /// Keeps a change until its time has come. If there is no room, it is offered again when replicas are compared.
-    fn hold(&mut self, id: &ObjectId, change: &Change, until: UnixMillis) {
-        self.held.insert((until, id.clone()), change.clone());
+    fn hold(&mut self, from: NodeId, id: &ObjectId, change: &Change, until: UnixMillis) {
+        self.held.insert((until, id.clone()), (from, change.clone()));
         while self.held.len() > HELD_MAX
-            || self.held.values().map(Change::bytes).sum::<usize>() > HELD_BYTES_MAX
+            || self.held.values().map(|(_, change)| change.bytes()).sum::<usize>() > HELD_BYTES_MAX
         {
             self.held.pop_last();
         }
@@ -497,6 +518,20 @@ impl Replica {
         let is_mine = |shard: &Shard| self.keepers.is_mine(*shard);
         let complete = Shard::all().filter(|shard| self.is_complete(*shard)).count();
         (Shard::all().filter(is_mine).count(), complete)
+    }
+
+    /// Returns how many objects in this node's shards have fewer than `wanted` confirmed replicas, and the lowest such count.
+    pub(crate) fn under_replicated(&self, wanted: usize) -> (usize, usize) {
+        let mut objects = 0;
+        let mut fewest = wanted;
+        for shard in Shard::all().filter(|shard| self.keepers.is_mine(*shard)) {
+            let replicas = 1 + self.kept[shard.index()].confirmed_replicas();
+            if replicas < wanted && self.holdings.len_of(shard) > 0 {
+                objects += self.holdings.len_of(shard);
+                fewest = fewest.min(replicas);
+            }
+        }
+        (objects, fewest)
     }
 
     /// Something was written to the disk.
@@ -526,9 +561,16 @@ impl Replica {
     pub(crate) fn tick(&mut self, now: Now, around: &[Keeper]) {
         self.meet(now, around);
         while let Some(entry) = self.held.first_entry().filter(|entry| entry.key().0 <= now.unix) {
-            let ((_, id), change) = entry.remove_entry();
-            // Other keepers hold it as well.
-            self.learn(now, self.me, &id, &change, true);
+            let ((_, id), (from, change)) = entry.remove_entry();
+            if self.keepers.is_there(&from) || self.peers.contains_key(&from) {
+                // The sender may have corrected its clock and dropped the value since, so it is asked for what it has now.
+                let own = self.holdings.get(&id).map(|holding| holding.object.whole());
+                let change = own.unwrap_or_else(|| Object::new(id.kind).whole());
+                self.send(from, Message::Whole { id, change, is_question: true });
+            } else {
+                // Other keepers hold it as well.
+                self.learn(now, self.me, &id, &change, true);
+            }
         }
         while let Some(id) = self.expiries.next_over(now.unix) {
             self.changed.insert(id);
@@ -537,6 +579,7 @@ impl Replica {
         self.compare(now);
         self.ask_again(now);
         self.look_through(now);
+        self.plan_handover(now);
         self.copies.forget_old(now.clock);
     }
 
@@ -548,13 +591,15 @@ impl Replica {
     /// Takes note of who keeps shared state: cheap if that is as it was.
     pub(crate) fn meet(&mut self, now: Now, around: &[Keeper]) {
         self.now = now;
-        let changed = self.keepers.update(now.clock, around);
+        let changed = self.keepers.update(around);
         for shard in &changed {
             self.kept[shard.index()].keepers_changed(self.keepers.others(*shard));
             self.follow_anew(now, *shard);
             self.copy_to_new(*shard);
         }
+        self.watch_clock(now);
         if !changed.is_empty() {
+            self.plan_handover(now);
             self.compare(now);
         }
     }

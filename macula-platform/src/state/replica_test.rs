@@ -16,8 +16,12 @@ use crate::state::object::Kind;
 
 #[path = "faults_test.rs"]
 mod faults;
+#[path = "handover_test.rs"]
+mod handover;
 #[path = "room_test.rs"]
 mod room;
+#[path = "wall_clock_test.rs"]
+mod wall_clock;
 
 /// Nodes, and what is under way between them.
 pub(crate) struct Net {
@@ -28,7 +32,7 @@ pub(crate) struct Net {
     /// Who has still to notice that the way to another one is gone.
     notices: BTreeSet<(NodeId, NodeId)>,
     /// How many milliseconds a node's clock is ahead.
-    pub(crate) ahead: BTreeMap<NodeId, u64>,
+    pub(crate) ahead: BTreeMap<NodeId, i64>,
     now: (Timestamp, UnixMillis),
     starts: u64,
     pub(crate) random: StdRng,
@@ -80,7 +84,10 @@ impl Net {
     }
 
     pub(crate) fn time(&self, me: NodeId) -> (Timestamp, UnixMillis) {
-        (self.now.0, UnixMillis(self.now.1.0 + self.ahead.get(&me).copied().unwrap_or(0)))
+        (
+            self.now.0,
+            UnixMillis(self.now.1.0.saturating_add_signed(self.ahead.get(&me).copied().unwrap_or(0))),
+        )
     }
 
     /// A new node, without anything.

@@ -105,7 +105,7 @@ fn a_value_with_a_lifetime_is_soon_forgotten_unless_an_older_one_could_come_back
 }
 
 #[test]
-fn sealed_values_that_are_over_take_no_room_for_long() {
+fn sealed_values_that_are_over_are_remembered_as_long_as_deleted_objects() {
     let mut net = Net::new(1, 10);
     let (me, (clock, unix)) = (net.ids()[0], net.now);
     for (name, bytes) in [("long", 60_000), ("short", 500)] {
@@ -115,13 +115,13 @@ fn sealed_values_that_are_over_take_no_room_for_long() {
         let change = Change { life: Stamp::default(), part: Part::Register(value) };
         net.replica(me).put((clock, unix).into(), &id(Kind::Sealed, name), &change).unwrap();
     }
-    net.pass(3_600);
+    net.pass(29 * 86_400);
     net.settle(70);
     let is_there = |net: &mut Net, name| net.replica(me).get(&id(Kind::Sealed, name)).is_some();
-    assert!(!is_there(&mut net, "long") && is_there(&mut net, "short"));
+    assert!(is_there(&mut net, "long") && is_there(&mut net, "short"));
     net.pass(86_400);
     net.settle(70);
-    assert!(!is_there(&mut net, "short"));
+    assert!(!is_there(&mut net, "long") && !is_there(&mut net, "short"));
 }
 
 /// Says of all values that nothing older is left once they are over.

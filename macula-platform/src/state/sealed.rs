@@ -23,6 +23,7 @@ use super::object::{Change, Content, Kind, Object, ObjectId, Part as ChangePart}
 use super::register::Register;
 use super::service::{Part, Result, SharedState, StateError};
 use super::stamp::Stamp;
+use super::wall_clock::horizon;
 
 /// How long whoever writes a value waits until all keepers have it.
 const KEPT_MAX: Duration = Duration::from_secs(2);
@@ -109,6 +110,12 @@ impl<T: Transport> SharedState<T> {
         }
         // A second call changes nothing.
         let _ = self.inner.proofs.set(proofs);
+    }
+
+    /// Returns whether a sealed value with this time lies too far in the future to be accepted, by this node's clock. A value with a
+    /// correct time replaces it.
+    pub fn is_sealed_ahead(&self, at: UnixMillis) -> bool {
+        Stamp::at(at, Actor::default()).is_ahead(horizon(Kind::Sealed, self.inner.now().unix))
     }
 
     /// Whether a message brings no sealed value that is not proven.

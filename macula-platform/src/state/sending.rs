@@ -200,6 +200,12 @@ impl<T: Transport> SharedState<T> {
         {
             line.lane = None;
         }
+        if matches!(reason, CloseReason::Shutdown) {
+            for part in self.inner.realms.values() {
+                part.replica.lock().on_leaving(self.inner.now(), *id);
+                part.heard.send_modify(|heard| *heard += 1);
+            }
+        }
         if !is_all_delivered {
             self.lost(id);
         }

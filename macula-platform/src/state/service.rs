@@ -1,17 +1,19 @@
 //! Shared state as a node has it: a [`Replica`] for each realm, its disk, and the way to others.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_proto::{Access, Action, Clock, Events, Forbidden, Gate, NodeId, Permit, Realm};
 use macula_transport::Transport;
 use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::edit::{Edit, EditError, View, contains, exists, view};
+use super::handover::{Handover, HandoverCause, HandoverError};
 use super::intake::HeldBack;
 use super::keepers::{KEEPERS, Keeper};
 use super::listing::Questions;
@@ -33,6 +35,11 @@ const COPIED_MAX: Duration = Duration::from_secs(10);
 pub trait StatePeers: Send + Sync + 'static {
     /// The living nodes that keep shared state of a realm, with this one if it does; each with a number that is another one after a restart.
     fn keepers(&self, realm: &Realm) -> Vec<(Keeper, u64)>;
+
+    /// Returns the nodes that kept shared state of a realm and have failed, as opposed to leaving in order.
+    fn failed_keepers(&self, _realm: &Realm) -> Vec<NodeId> {
+        Vec::new()
+    }
 }
 
 /// What shared state is injected with.
@@ -131,6 +138,7 @@ pub(super) struct Inner<T> {
     pub(super) realms: BTreeMap<Realm, Part>,
     pub(super) bytes_max: usize,
     pub(super) metrics: StateMetrics,
+    pub(super) under_replicated: Gauge,
     pub(super) events: Events,
     /// There is something to be sent, and something to be written.
     pub(super) to_send: Notify,
@@ -157,6 +165,10 @@ pub(super) struct Part {
     runs: Mutex<BTreeMap<NodeId, u64>>,
     /// How many seconds there have been objects here, and nobody who keeps any.
     pub(super) unkept: AtomicU32,
+    /// The number of failed keepers, counted while there are too few others to replace them.
+    pub(super) failed_keepers: AtomicUsize,
+    /// For how many seconds some objects have had too few replicas.
+    pub(super) under_replicated: AtomicU32,
 }
 
 impl<T: Transport> SharedState<T> {
@@ -181,6 +193,8 @@ impl<T: Transport> SharedState<T> {
                 is_read: AtomicBool::default(),
                 runs: Mutex::default(),
                 unkept: AtomicU32::default(),
+                failed_keepers: AtomicUsize::default(),
+                under_replicated: AtomicU32::default(),
             };
             match store.load(&realm) {
                 Ok(loaded) => part.restore(loaded),
@@ -197,6 +211,7 @@ impl<T: Transport> SharedState<T> {
             realms: parts,
             bytes_max: config.memory_max,
             metrics: StateMetrics::default(),
+            under_replicated: Gauge::default(),
             events: Events::default(),
             to_send: Notify::new(),
             to_save: Notify::new(),
@@ -261,6 +276,48 @@ impl<T: Transport> SharedState<T> {
         self.inner.to_send.notify_one();
     }
 
+    /// Copies this node's objects to the nodes that will be their replicas without it, and waits at most `within` until they are on
+    /// those disks. Call it before the node leaves its mesh, while [`run`](Self::run) is running.
+    ///
+    /// From then on, other departing nodes do not choose this one as a successor, until [`end_handover`](Self::end_handover).
+    ///
+    /// # Errors
+    /// [`HandoverError`] if some objects were not confirmed by any other node. They stay in this node's store.
+    pub async fn hand_over(&self, within: Duration) -> std::result::Result<(), HandoverError> {
+        let deadline = Instant::now() + within;
+        for (realm, part) in &self.inner.realms {
+            self.meet(realm, part);
+            part.replica.lock().begin_handover(self.inner.now());
+        }
+        self.inner.to_send.notify_one();
+        let mut failure: Option<HandoverError> = None;
+        for (realm, part) in &self.inner.realms {
+            let mut heard = part.heard.subscribe();
+            let is_done = || part.replica.lock().handover.as_ref().is_none_or(Handover::is_done);
+            let done = async { while !is_done() && heard.changed().await.is_ok() {} };
+            // The outcome reports a timeout.
+            let _ = timeout_at(deadline, done).await;
+            let outcome = part.replica.lock().handover.as_ref().map(Handover::outcome);
+            let Some(Err(mut error)) = outcome else { continue };
+            if error.cause == HandoverCause::NoSuccessor && self.failed_keepers(realm) > 0 {
+                error.cause = HandoverCause::Unreachable;
+            }
+            if let Some(earlier) = failure {
+                error.objects += earlier.objects;
+                error.cause = error.cause.max(earlier.cause);
+            }
+            failure = Some(error);
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Resumes normal operation after [`hand_over`](Self::hand_over), for a node that keeps running.
+    pub fn end_handover(&self) {
+        for part in self.inner.realms.values() {
+            part.replica.lock().handover = None;
+        }
+    }
+
     /// This node is about to say goodbye to the mesh, and then knows nobody any more. Until it ends, it tells the nodes that keep shared state
     /// now what changes.
     pub fn say_goodbye(&self) {
@@ -282,6 +339,8 @@ impl<T: Transport> SharedState<T> {
         }
         for (realm, part) in &self.inner.realms {
             let keepers = part.note_runs(self.inner.now(), self.keepers(realm));
+            let failed = if keepers.len() < KEEPERS { self.failed_keepers(realm) } else { 0 };
+            part.failed_keepers.store(failed, Relaxed);
             part.replica.lock().tick(self.inner.now(), &keepers);
             part.tell_watchers();
             part.heard.send_modify(|heard| *heard += 1);

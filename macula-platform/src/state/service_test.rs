@@ -486,5 +486,31 @@ async fn whoever_waits_for_copies_learns_soon_that_there_will_be_too_few() {
     assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_handover_reports_objects_that_the_policy_hides_from_all_successors() {
+    let mesh = Mesh::new(2).await;
+    *mesh.door.0.lock() = Some(mesh.id(1));
+    *mesh.door.1.lock() = "lamps".into();
+    mesh.open(0, Kind::Counter).await.edit(Edit::Count(1), 0).await.unwrap();
+    let error = mesh.node(0).hand_over(PATIENCE).await.unwrap_err();
+    assert_eq!((error.objects, error.cause), (1, HandoverCause::Refused));
+    *mesh.door.0.lock() = None;
+    mesh.node(0).hand_over(PATIENCE).await.unwrap();
+    assert_eq!(mesh.status(1).objects, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handover_without_answers_ends_at_its_deadline_or_after_the_contact_timeout() {
+    let mesh = Mesh::new(2).await;
+    mesh.open(0, Kind::Counter).await.edit(Edit::Count(1), 0).await.unwrap();
+    mesh.network.partition(mesh.id(0), mesh.id(1));
+    sleep(Duration::from_secs(1)).await;
+    let error = mesh.node(0).hand_over(Duration::from_secs(1)).await.unwrap_err();
+    assert_eq!(error.cause, HandoverCause::Timeout);
+    let begun = Instant::now();
+    assert_eq!(mesh.node(0).hand_over(PATIENCE).await.unwrap_err().cause, HandoverCause::Unreachable);
+    assert!(begun.elapsed() < Duration::from_secs(7), "{:?}", begun.elapsed());
+}
+
 #[path = "saving_test.rs"]
 mod files;

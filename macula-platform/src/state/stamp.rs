@@ -1,8 +1,8 @@
 //! When a value was written, so that the last one wins.
 //!
 //! A hybrid logical clock (Kulkarni and others, 2014), kept in the values themselves: a write is later than whatever its writer saw
-//! of the object, even if the writer's clock is behind. If a clock was far ahead, other nodes hold back what it wrote. So they do with what
-//! its node writes to the same register afterwards, until that has taken over a value of theirs, or the object is deleted.
+//! of the object, even if the writer's clock is behind. If a clock was far ahead, other nodes hold back what it wrote: see
+//! `wall_clock.rs`.
 
 use std::time::Duration;
 

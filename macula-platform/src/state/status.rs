@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use macula_proto::Realm;
 use macula_transport::Transport;
+use prometheus_client::registry::Registry;
 
 use super::service::{Part, Result, SharedState};
 
@@ -25,6 +27,14 @@ pub struct StateStatus {
     pub shards: (usize, usize),
     /// How many nodes that can be reached keep objects for others, with this one if it does. Without any, what is shared stays where it is.
     pub keepers: usize,
+    /// Number of objects that this node keeps and that have fewer than `replicas_wanted` confirmed replicas.
+    pub under_replicated: usize,
+    /// How long `under_replicated` has been above zero. It is for a moment whenever the keepers change.
+    pub under_replicated_for: Duration,
+    /// The lowest number of confirmed replicas among the objects that this node keeps.
+    pub replicas: usize,
+    /// How many replicas each object should have: five, or the number of keepers in a smaller mesh, failed ones included.
+    pub replicas_wanted: usize,
     /// Why changes do not get to this node's disk.
     pub trouble: Option<Arc<str>>,
 }
@@ -33,6 +43,7 @@ impl StateStatus {
     fn add(&mut self, other: &Self) {
         self.objects += other.objects;
         self.bytes += other.bytes;
+        self.under_replicated += other.under_replicated;
         self.shards = (self.shards.0 + other.shards.0, self.shards.1 + other.shards.1);
     }
 }
@@ -49,7 +60,13 @@ impl<T: Transport> SharedState<T> {
     fn status_of(&self, part: &Part) -> StateStatus {
         let trouble = part.saved.borrow().trouble.clone();
         let replica = part.replica.lock();
+        let replicas_wanted = replica.keepers.replicas_wanted(part.failed_keepers.load(Relaxed));
+        let (under_replicated, replicas) = replica.under_replicated(replicas_wanted);
         StateStatus {
+            under_replicated,
+            under_replicated_for: Duration::from_secs(part.under_replicated.load(Relaxed).into()),
+            replicas,
+            replicas_wanted,
             objects: replica.holdings().len(),
             bytes: replica.holdings().bytes(),
             bytes_max: self.inner.bytes_max,
@@ -65,6 +82,8 @@ impl<T: Transport> SharedState<T> {
         for (realm, part) in &self.inner.realms {
             let status = self.status_of(part);
             all.add(&status);
+            let seconds = part.under_replicated.load(Relaxed).saturating_add(1);
+            part.under_replicated.store(if status.under_replicated > 0 { seconds } else { 0 }, Relaxed);
             let is_unkept = status.objects > 0 && status.keepers == 0;
             let seconds = if is_unkept { part.unkept.load(Relaxed).saturating_add(1) } else { 0 };
             part.unkept.store(seconds, Relaxed);
@@ -76,5 +95,13 @@ impl<T: Transport> SharedState<T> {
             }
         }
         self.inner.metrics.set_levels(&all);
+        self.inner.under_replicated.set(all.under_replicated as i64);
+    }
+
+    /// Registers [`metrics`](Self::metrics) and the number of under-replicated objects under the prefix of `registry`.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        self.inner.metrics.register(registry);
+        let help = "Objects that this node keeps and that have too few confirmed replicas";
+        registry.register("objects_under_replicated", help, self.inner.under_replicated.clone());
     }
 }

@@ -63,6 +63,12 @@ pub trait LastValues: Send + Sync + 'static {
     /// The lasting records that this node holds for the directory, as their announcers signed them.
     fn directory_records(&self) -> Keeping<'_, Vec<wire::Signed>>;
 
+    /// Returns whether a value with this time lies too far in the future to be accepted, by this node's clock. If so, a value with a
+    /// correct time replaces it here, although its mark is lower.
+    fn is_ahead(&self, _at: UnixMillis) -> bool {
+        false
+    }
+
     /// Is told whether somebody relies on the records of publishers that are gone: if not, the directory may drop them after some days.
     fn rely_on_directory(&self, _is_so: bool) {}
 }

@@ -164,6 +164,11 @@ impl Rank {
         }
     }
 
+    /// Returns the same rank with another time.
+    pub(crate) fn at(self, time: UnixMillis) -> Self {
+        Self { time: time.0, ..self }
+    }
+
     pub(crate) const fn time(&self) -> UnixMillis {
         UnixMillis(self.time)
     }

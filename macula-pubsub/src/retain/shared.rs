@@ -92,23 +92,20 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // Who cannot ask what is there goes by the clock.
         let before = self.said_of(shared, realm, topic).await;
         let mut content = self.content(realm, topic, payload);
-        // Nothing may come in between: of two messages of this node, the later one has both the greater number and time.
-        let rank = self.rank(&before.0);
-        content.sequence = self.reserve(realm, topic);
         // From now on: the value may have a time that is hours ahead, as somebody with a wrong clock has published there before.
-        let after = |lifetime: Duration| {
-            let millis = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
-            let until = self.clock.unix().0.saturating_add(millis.max(1));
+        let now = self.clock.unix();
+        let until = |rank: &Rank| {
+            let millis = u64::try_from(lifetime?.as_millis()).unwrap_or(u64::MAX);
+            let until = now.0.saturating_add(millis.max(1));
             // If it were over at its own time, it would say that the topic is cleared.
-            UnixMillis(until + u64::from(until == rank.time().0))
+            Some(UnixMillis(until + u64::from(until == rank.time().0)))
         };
-        let until = lifetime.map(after);
-        let value = shared.seal(&rank, &content, until, &before).ok_or(RetainError::TooLarge(bytes))?;
-        let kept = shared.values.keep(realm, topic, value).await;
+        let stored = self.store_after(shared, &mut content, &before, until).await;
+        let (rank, kept) = stored.ok_or(RetainError::TooLarge(bytes))?;
         if let Err(DirectoryError::Refused(cause)) = kept {
             return Err(RetainError::Refused(cause));
         }
-        self.show_to_older(shared, &rank, &content, until.is_none(), &before.0).await;
+        self.show_to_older(shared, &rank, &content, lifetime.is_none(), &before.0).await;
         Ok(Kept { payload: content.payload, number: content.sequence, holders: kept })
     }
 
@@ -129,14 +126,38 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Ok(false);
         }
         let mut content = self.content(realm, topic, Payload::new(""));
-        let rank = self.rank(claims);
-        content.sequence = self.reserve(realm, topic);
         // A value that is over as soon as it is there.
-        if let Some(value) = shared.seal(&rank, &content, Some(rank.time()), &before) {
-            shared.values.keep(realm, topic, value).await?;
+        let stored = self.store_after(shared, &mut content, &before, |rank| Some(rank.time())).await;
+        if let Some((rank, kept)) = stored {
+            kept?;
+            self.show_to_older(shared, &rank, &content, false, claims).await;
         }
-        self.show_to_older(shared, &rank, &content, false, claims).await;
         Ok(true)
+    }
+
+    /// Numbers and signs `content`, and stores it as the successor of the claims in `before`. Returns its rank and the number of
+    /// nodes that have it, or `None` if it cannot be encoded.
+    async fn store_after(
+        &self,
+        shared: &Shared,
+        content: &mut Content,
+        before: &(Vec<Claim>, usize),
+        until: impl Fn(&Rank) -> Option<UnixMillis>,
+    ) -> Option<(Rank, Result<usize, DirectoryError>)> {
+        // Nothing may come in between: of two messages of this node, the later one has both the greater number and time.
+        let now = self.clock.unix();
+        let rank = self.rank(&before.0);
+        content.sequence = self.reserve(&content.realm, &content.topic);
+        let value = shared.seal(&rank, content, until(&rank), before)?;
+        let kept = shared.values.keep(&content.realm, &content.topic, value).await;
+        if matches!(kept, Ok(2..)) || !shared.values.is_ahead(rank.time()) {
+            return Some((rank, kept));
+        }
+        // The previous value is from the future, and no peer accepted a time after it. So its clock was wrong, not this one.
+        let rank = rank.at(now);
+        let value = shared.seal(&rank, content, until(&rank), before)?;
+        let kept = shared.values.keep(&content.realm, &content.topic, value).await;
+        Some((rank, kept))
     }
 
     /// The values of all topics that match.

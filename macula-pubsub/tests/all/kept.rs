@@ -28,12 +28,16 @@ struct Store {
     values: Mutex<BTreeMap<Name, KeptValue>>,
     has_older: AtomicBool,
     left: Mutex<Vec<wire::Signed>>,
+    /// Times after this one are ahead of the publisher's clock.
+    horizon: Mutex<Option<UnixMillis>>,
+    /// Whether the other replicas refuse such times too.
+    refuses_ahead: AtomicBool,
 }
 
 impl Store {
     fn put(&self, topic: &Name, value: KeptValue) {
         let mut values = self.values.lock().unwrap();
-        if values.get(topic).is_none_or(|there| there.mark < value.mark) {
+        if values.get(topic).is_none_or(|there| there.mark < value.mark || self.is_ahead(there.mark.at)) {
             values.insert(topic.clone(), value);
         }
     }
@@ -58,10 +62,15 @@ impl LastValues for Store {
     ) -> Keeping<'a, Result<usize, DirectoryError>> {
         Box::pin(async move {
             let_pass(Duration::from_millis(3)).await;
+            let is_refused = self.refuses_ahead.load(Relaxed) && self.is_ahead(value.mark.at);
             self.put(topic, value);
             let_pass(Duration::from_millis(3)).await;
-            Ok(5)
+            Ok(if is_refused { 1 } else { 5 })
         })
+    }
+
+    fn is_ahead(&self, at: UnixMillis) -> bool {
+        self.horizon.lock().unwrap().is_some_and(|horizon| at > horizon)
     }
 
     fn last<'a>(&'a self, _realm: &'a Realm, topic: &'a Name) -> Keeping<'a, KeptFound> {
@@ -181,6 +190,26 @@ async fn a_lifetime_begins_now_also_after_a_publisher_whose_clock_is_ahead() {
     assert_eq!(found(&bert, "t").await, ["t=2"]);
     let_pass(lifetime).await;
     assert_eq!(found(&bert, "t").await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_inherits_a_future_time_only_if_other_replicas_accept_it() {
+    const DAY_MS: u64 = 86_400_000;
+    let (mut mesh, store) = mesh();
+    let topic = name("t");
+    mesh.clock = Arc::new(TokioClock::starting_at(UnixMillis((1 << 41) + 365 * DAY_MS)));
+    retain(&mesh.node(1), "t", "1").await;
+    mesh.clock = Arc::new(TokioClock::starting_at(UnixMillis(1 << 41)));
+    let bert = mesh.node(2);
+    *store.horizon.lock().unwrap() = Some(UnixMillis((1 << 41) + DAY_MS));
+    let is_ahead = || store.is_ahead(store.values.lock().unwrap()[&topic].mark.at);
+
+    retain(&bert, "t", "2").await;
+    assert!(is_ahead(), "the publisher's clock is the wrong one");
+    store.refuses_ahead.store(true, Relaxed);
+    retain(&bert, "t", "3").await;
+    assert!(!is_ahead());
+    assert_eq!(found(&bert, "t").await, ["t=3"]);
 }
 
 /// Whenever somebody subscribes while somebody publishes: the last value, then each further one, none twice.

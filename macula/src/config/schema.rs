@@ -309,6 +309,10 @@ schema! {
 
         /// Room in memory for the shared state of a realm. Past it, this node refuses what would add to it.
         memory_max: usize = size(1 << 20, 1 << 40), Some("268435456"), LAYER;
+
+        /// How long a node that stops or leaves may take to hand its shared state and retained values over to the
+        /// remaining nodes. Allow the process 30 s more than this before it is killed.
+        handover_timeout: Duration = span(secs(1), DAY), Some("30s"), Change::Live;
     }
 
     /// Who may do what.

@@ -7,11 +7,12 @@ use std::sync::atomic::AtomicBool;
 use macula_membership::{Member, Membership as _};
 use macula_platform::node::{Coordination, SharedState};
 use macula_platform::{
-    CoordinationConfig, CoordinationEnvironment, Founding, Peers, RedbStore, StoreMetrics, StoreOptions,
-    Timing,
+    CoordinationConfig, CoordinationEnvironment, Founding, HandoverError, Peers, RedbStore, StoreMetrics,
+    StoreOptions, Timing,
 };
 use macula_proto::{Clock, Liveness as _, NodeId, Realm};
 use macula_transport::{HangUp, QuicTransport, Transport as _};
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 
 use crate::boot_clock::BootClock;
@@ -31,6 +32,8 @@ pub(crate) struct Groups {
     pub(crate) state: SharedState,
     store: Arc<RedbStore>,
     is_durable: bool,
+    /// The failure of the last handover of shared state.
+    pub(crate) handover_failure: Arc<Mutex<Option<HandoverError>>>,
     /// As [`Extras::is_older`].
     is_older: bool,
     /// Elections, locks or logs were used without a data directory, and the log has said what follows.
@@ -74,6 +77,7 @@ impl Groups {
             state,
             store,
             is_durable,
+            handover_failure: Arc::default(),
             is_older,
             is_noted: Arc::default(),
             metrics,
@@ -135,7 +139,7 @@ impl Groups {
         let groups = registry.sub_registry_with_prefix("group");
         self.metrics.register(groups);
         self.layer.metrics().register(groups);
-        self.state.metrics().register(registry.sub_registry_with_prefix("state"));
+        self.state.register_metrics(registry.sub_registry_with_prefix("state"));
     }
 
     /// Gives up what the node leads and holds, and its votes, as it leaves the mesh.

@@ -1,11 +1,16 @@
 //! What may be wrong with a node's part in shared state.
 
+use std::time::Duration;
+
 use macula_platform::StateStatus;
 use macula_proto::Realm;
 
 use crate::Node;
 use crate::checkup::judge::count;
 use crate::health::{HealthCheck, STATE};
+
+/// Replicas are missing for a moment whenever a keeper comes or goes. This is the time after which that is a warning.
+const UNDER_REPLICATED_MAX: Duration = Duration::from_secs(5);
 
 impl Node {
     /// How the shared state of the node's realms is.
@@ -34,6 +39,16 @@ fn trouble(realm: &Realm, status: &StateStatus, is_alone: bool) -> Option<Health
         let found =
             format!("no node keeps the shared state of realm `{realm}`, so what this one changes stays here");
         return Some(HealthCheck::warning(STATE, found, "set `state.keep` on some"));
+    }
+    if status.under_replicated > 0 && status.under_replicated_for >= UNDER_REPLICATED_MAX {
+        let found = format!(
+            "too few replicas of {} in realm `{realm}`: {} instead of {}",
+            count(status.under_replicated, "object", "objects"),
+            status.replicas,
+            status.replicas_wanted
+        );
+        let fix = "start the failed nodes again or add others, before you stop any more; `macula_ctl check` finds unreachable ones";
+        return Some(HealthCheck::warning(STATE, found, fix));
     }
     // Somebody should know before things are refused.
     (status.bytes >= status.bytes_max / 10 * 9).then(|| {

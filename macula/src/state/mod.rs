@@ -1,5 +1,6 @@
 //! Shared state, as applications use it.
 
+mod handover;
 mod health;
 mod objects;
 mod retained;

@@ -97,6 +97,10 @@ impl LastValues for RetainedValues {
         Box::pin(async { self.directory.lasting_records().await.unwrap_or_default() })
     }
 
+    fn is_ahead(&self, at: UnixMillis) -> bool {
+        self.state.is_sealed_ahead(at)
+    }
+
     fn rely_on_directory(&self, is_so: bool) {
         self.directory.keep_abandoned(is_so);
     }

@@ -71,6 +71,11 @@ fn keeps(tags: &Tags, realm: &str) -> Option<bool> {
     is_named.then_some(kind.starts_with(ON_DISK))
 }
 
+/// Returns whether a node with these tags keeps shared state of any realm.
+pub(super) fn is_keeper(tags: &Tags) -> bool {
+    tags.get(KEEPER_TAG).is_some_and(|said| said != NOT_KEPT)
+}
+
 impl<T: HangUp> StatePeers for Around<T> {
     fn keepers(&self, realm: &Realm) -> Vec<(Keeper, u64)> {
         let realm = short(realm);
@@ -81,6 +86,13 @@ impl<T: HangUp> StatePeers for Around<T> {
             is_there.then(|| (Keeper { node: member.id(), is_durable }, member.instance))
         };
         self.swim.members().iter().filter_map(keeper).collect()
+    }
+
+    fn failed_keepers(&self, realm: &Realm) -> Vec<NodeId> {
+        let realm = short(realm);
+        // A member that left in order has no tags.
+        let gone = self.swim.gone_members();
+        gone.iter().filter(|member| keeps(&member.tags, &realm).is_some()).map(Member::id).collect()
     }
 }
 

@@ -27,8 +27,8 @@ const OF_TROUBLE: &str = "
     pubsub_retained pubsub_retained_failures pubsub_unresolved pubsub_unwanted
     pubsub_tree_answered pubsub_tree_duplicates pubsub_tree_grafts pubsub_tree_links_lost pubsub_tree_links_refused pubsub_tree_lost
     pubsub_tree_prunes pubsub_tree_slow pubsub_tree_wanted
-    rpc_cache_evicted rpc_calls_retried rpc_frames_dropped rpc_handlers_timed_out
-    state_changes_held state_differences state_refused state_save_failures
+    rpc_cache_evicted rpc_calls_retried rpc_frames_dropped rpc_handlers_timed_out rpc_provider_overflows
+    state_changes_held state_differences state_objects_under_replicated state_refused state_save_failures
     supervisor_tasks_failed
 ";
 

@@ -155,3 +155,60 @@ async fn a_node_asks_its_gate_about_itself_too() {
     node.state().counter("visits").await.unwrap().add(1).await.unwrap();
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_node_has_everything_after_the_others_stop_or_leave() {
+    let last = node("last", None, None).await;
+    let mut others = Vec::new();
+    for number in 0..7 {
+        others.push(builder(&format!("other-{number}"), None, Some(&last)).start().await.unwrap());
+    }
+    all_know(&others.iter().chain([&last]).collect::<Vec<_>>()).await;
+    for number in 0..40 {
+        others[0].state().lww(&format!("key.{number}")).await.unwrap().set("value").await.unwrap();
+    }
+    others[0].leave().await.unwrap();
+    others[1].shutdown().await;
+    let mut stops = tokio::task::JoinSet::new();
+    for other in others[2..].iter().cloned() {
+        stops.spawn(async move { other.shutdown().await });
+    }
+    stops.join_all().await;
+    for other in &others {
+        assert_eq!(other.handover_failure(), None);
+    }
+    assert_eq!(last.state().status().unwrap().objects, 40);
+    last.shutdown().await;
+    assert_eq!(last.handover_failure(), None, "a lone node has nothing to report");
+}
+
+#[tokio::test]
+async fn the_last_keeper_reports_that_the_remaining_members_lose_its_data() {
+    let keeper = node("keeper", None, None).await;
+    let reader = builder("reader", None, Some(&keeper)).set("state.keep", "false").start().await.unwrap();
+    all_know(&[&keeper, &reader]).await;
+    keeper.state().lww("key").await.unwrap().set("value").await.unwrap();
+    keeper.shutdown().await;
+    let failure = keeper.handover_failure().unwrap();
+    assert_eq!((failure.objects, failure.cause), (1, macula::HandoverCause::NoSuccessor));
+}
+
+#[tokio::test]
+async fn health_warns_of_missing_replicas_after_a_crash() {
+    let survivor = node("survivor", None, None).await;
+    let crashing = node("crashing", None, Some(&survivor)).await;
+    all_know(&[&survivor, &crashing]).await;
+    survivor.state().lww("key").await.unwrap().set("value").await.unwrap();
+    drop(crashing);
+    let warns =
+        || matches!(survivor.health(), Health::Degraded(why) if why.contains("too few replicas of 1 object"));
+    let warned = async {
+        while !warns() {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await; // tidy: allow(sleep): health has no events
+        }
+    };
+    tokio::time::timeout(PATIENCE, warned).await.expect("health warns");
+    assert!(survivor.metrics().contains("macula_state_objects_under_replicated 1"));
+    survivor.shutdown().await;
+    assert_eq!(survivor.handover_failure().unwrap().cause, macula::HandoverCause::Unreachable);
+}

@@ -49,6 +49,9 @@ resources:
 disruptionBudget:
   maxUnavailable: 1
 
+# Time for a pod to hand its data over and stop. Keep it 30 s above `config.state.handover_timeout`, which is 30 s by default.
+terminationGracePeriodSeconds: 60
+
 # Where the cluster chooses user and group itself, as OpenShift does, set the three ids to null.
 podSecurityContext:
   runAsNonRoot: true

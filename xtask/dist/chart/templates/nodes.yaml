@@ -20,7 +20,7 @@ spec:
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 60 | int }}
       automountServiceAccountToken: false
       # Their variables would begin with MACULA_, as those of the configuration do.
       enableServiceLinks: false

@@ -1,0 +1,401 @@
+//! Hands a departing node's objects to the nodes that will be their replicas without it, its successors.
+//!
+//! ```text
+//!   round 1   Sums, Save, Save       ──▶ Told or Parts for each shard, Saved, Saved
+//!   round n   Whole …, Save, Save    ──▶ Saved, Saved                   the objects in the parts that differ
+//!             Summary, Save, Save    ──▶ Pull …                         a large object, confirmed by the next round
+//! ```
+//!
+//! A peer does not answer a `Save` if it refused something since the previous one. So the answer to the first `Save` of a round
+//! confirms its objects, and the answer to the second one ends the round in either case. Every release understands these messages.
+//!
+//! A successor that is departing too answers `Leaving`. It is skipped, like one that stays silent, and the next nearest node takes its
+//! place. Objects that it confirmed before it began to leave are part of its own handover.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use macula_proto::{NodeId, Timestamp};
+use rand::RngExt as _;
+
+use super::compare::part_of;
+use super::follow::COPIES_MIN;
+use super::holdings::tag;
+use super::keepers::{KEEPERS, SHARDS, Shard};
+use super::message::{Message, PARTS};
+use super::object::{Change, ObjectId, Part};
+use super::part::RowsPart;
+use super::replica::{Now, Replica};
+
+/// Timeout of a round with a successor that has been heard from.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout of a successor that has said nothing yet, and the same once other nodes have confirmed every shard.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+const SPARE_CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Bounds of a round's size. It doubles after a round that took less than [`FAST_ROUND`], and halves otherwise.
+const ROUND_BYTES_MIN: usize = 32 << 10;
+const ROUND_BYTES_MAX: usize = 2 << 20;
+const FAST_ROUND: Duration = Duration::from_secs(1);
+
+/// Shared objects and retained values that no other node confirmed when this node stopped or left its mesh.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("could not hand over {objects} of this node's shared objects and retained values: {cause}")]
+#[non_exhaustive]
+pub struct HandoverError {
+    /// Number of objects and retained values, including deletions.
+    pub objects: usize,
+    /// Why they were not handed over.
+    pub cause: HandoverCause,
+}
+
+/// The reason for a [`HandoverError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[non_exhaustive]
+pub enum HandoverCause {
+    /// No node that stores shared state stays in the mesh.
+    #[error("no node that stores shared state (`state.keep`) stays in the mesh")]
+    NoSuccessor,
+    /// The remaining nodes did not answer.
+    #[error("the other nodes cannot be reached, or their disks do not accept writes")]
+    Unreachable,
+    /// The remaining nodes did not accept the objects.
+    #[error("the other nodes refused them; check their `state.memory_max`, the policy and this node's clock")]
+    Refused,
+    /// The transfer was still running at the deadline.
+    #[error("the transfer took longer than `state.handover_timeout`")]
+    Timeout,
+}
+
+/// A handover in progress, or a finished one of a node that has not left yet.
+#[derive(Debug)]
+pub(crate) struct Handover {
+    /// The objects to hand over, by shard.
+    owed: Vec<Vec<ObjectId>>,
+    /// The shards that this node stores for others. Of the other shards, it hands over only its own changes.
+    stored: BTreeSet<Shard>,
+    /// By shard.
+    successors: Vec<Vec<NodeId>>,
+    transfers: BTreeMap<NodeId, Transfer>,
+    /// Peers that are departing too.
+    leaving: BTreeSet<NodeId>,
+    /// Whether a member was skipped because it did not answer.
+    has_silent_peers: bool,
+}
+
+/// The progress with one successor.
+#[derive(Debug, Default)]
+struct Transfer {
+    /// The shards that the peer is to receive.
+    assigned: BTreeSet<Shard>,
+    /// The assigned shards of which the peer has everything except `unconfirmed`.
+    listed: BTreeSet<Shard>,
+    unconfirmed: BTreeSet<ObjectId>,
+    /// The unconfirmed objects that were not sent yet.
+    queue: VecDeque<ObjectId>,
+    round: Option<Round>,
+    large: Option<(ObjectId, PullProgress)>,
+    round_bytes: usize,
+    /// Since when an answer is due.
+    waiting_since: Option<Timestamp>,
+    has_answered: bool,
+}
+
+/// How far the peer has pulled a large object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PullProgress {
+    Offered,
+    Running,
+    Served,
+}
+
+/// Messages that the peer acknowledges together.
+#[derive(Debug)]
+struct Round {
+    /// The number of its first `Save`. The second one has the next number.
+    number: u64,
+    objects: Vec<ObjectId>,
+    /// The shards whose digests were sent, with the peer's answers.
+    compared: BTreeMap<Shard, Difference>,
+}
+
+#[derive(Debug)]
+enum Difference {
+    Unknown,
+    None,
+    /// The peer's digests of the shard's parts.
+    Parts(Box<[u64; PARTS]>),
+}
+
+impl Transfer {
+    fn is_done(&self) -> bool {
+        self.round.is_none() && self.large.is_none() && self.queue.is_empty() && self.listed == self.assigned
+    }
+
+    fn is_silent(&self, now: Timestamp, contact_timeout: Duration) -> bool {
+        let timeout = if self.has_answered { ROUND_TIMEOUT } else { contact_timeout };
+        self.waiting_since.is_some_and(|since| now.since(since) >= timeout)
+    }
+
+    fn has_confirmed(&self, id: &ObjectId) -> bool {
+        self.listed.contains(&id.shard()) && !self.unconfirmed.contains(id)
+    }
+}
+
+impl Handover {
+    /// Returns the shards that have objects to hand over.
+    fn shards(&self) -> impl Iterator<Item = Shard> {
+        Shard::all().filter(|shard| !self.owed[shard.index()].is_empty())
+    }
+
+    /// Returns the transfers to the current successors, once for each shard.
+    fn awaited(&self) -> impl Iterator<Item = &Transfer> {
+        let nodes = self.shards().flat_map(|shard| &self.successors[shard.index()]);
+        nodes.filter_map(|node| self.transfers.get(node))
+    }
+
+    /// Returns whether every successor has answered for all its shards.
+    pub(crate) fn is_done(&self) -> bool {
+        self.awaited().all(Transfer::is_done)
+    }
+
+    /// Returns an error if some objects are not confirmed by any other node.
+    pub(crate) fn outcome(&self) -> Result<(), HandoverError> {
+        let is_confirmed = |id: &ObjectId| self.transfers.values().any(|transfer| transfer.has_confirmed(id));
+        let objects = self.owed.iter().flatten().filter(|id| !is_confirmed(id)).count();
+        if objects == 0 {
+            return Ok(());
+        }
+        let cause = if !self.is_done() {
+            HandoverCause::Timeout
+        } else if self.awaited().any(|transfer| !transfer.unconfirmed.is_empty()) {
+            HandoverCause::Refused
+        } else if self.has_silent_peers {
+            HandoverCause::Unreachable
+        } else {
+            HandoverCause::NoSuccessor
+        };
+        Err(HandoverError { objects, cause })
+    }
+
+    /// Starts again with a peer whose connection was lost. Its timeout keeps running.
+    pub(super) fn restart(&mut self, node: &NodeId) {
+        if let Some(transfer) = self.transfers.get_mut(node).filter(|transfer| !transfer.is_done()) {
+            let assigned = std::mem::take(&mut transfer.assigned);
+            *transfer = Transfer { assigned, waiting_since: transfer.waiting_since, ..Transfer::default() };
+        }
+    }
+
+    /// Notes that the policy hides these objects from a peer, so that its answer does not confirm them.
+    pub(super) fn withhold(&mut self, node: &NodeId, objects: &BTreeSet<ObjectId>) {
+        if let Some(round) = self.transfers.get_mut(node).and_then(|transfer| transfer.round.as_mut()) {
+            round.objects.retain(|id| !objects.contains(id));
+        }
+    }
+
+    /// Notes that a piece of a large object was sent to a peer.
+    pub(super) fn piece_served(&mut self, now: Timestamp, node: &NodeId, id: &ObjectId, is_last: bool) {
+        if let Some(transfer) = self.transfers.get_mut(node)
+            && let Some((_, progress)) = transfer.large.as_mut().filter(|(large, _)| large == id)
+        {
+            *progress = if is_last { PullProgress::Served } else { PullProgress::Running };
+            transfer.waiting_since = Some(now);
+        }
+    }
+}
+
+impl Replica {
+    /// Starts to hand over all that this node stores for others, and its own changes to other objects.
+    pub(crate) fn begin_handover(&mut self, now: Now) {
+        let is_stored = |shard: &Shard| self.keepers.is_mine(*shard) || self.entrusted.contains(shard);
+        let stored: BTreeSet<Shard> = Shard::all().filter(is_stored).collect();
+        let owed_in = |shard: Shard| -> Vec<ObjectId> {
+            let held = self.holdings.in_shard(shard).filter(|(_, holding)| holding.digest() != 0);
+            let owed = held.filter(|(id, _)| stored.contains(&shard) || self.has_own_changes(id));
+            owed.map(|(id, _)| id.clone()).collect()
+        };
+        let owed = Shard::all().map(owed_in).collect();
+        self.handover = Some(Handover {
+            owed,
+            stored,
+            successors: vec![Vec::new(); SHARDS],
+            transfers: BTreeMap::new(),
+            leaving: BTreeSet::new(),
+            has_silent_peers: false,
+        });
+        self.plan_handover(now);
+    }
+
+    /// Chooses the successors of each shard, and continues the transfers to them.
+    pub(super) fn plan_handover(&mut self, now: Now) {
+        let Some(handover) = &mut self.handover else { return };
+        let is_safe = |shard: Shard| {
+            handover.transfers.values().any(|transfer| transfer.is_done() && transfer.listed.contains(&shard))
+        };
+        let timeout = if handover.shards().all(is_safe) { SPARE_CONTACT_TIMEOUT } else { CONTACT_TIMEOUT };
+        let silent = handover.transfers.iter().filter(|(_, transfer)| transfer.is_silent(now.clock, timeout));
+        let mut skipped: BTreeSet<NodeId> = silent.map(|(node, _)| *node).collect();
+        handover.has_silent_peers =
+            skipped.difference(&handover.leaving).any(|node| self.keepers.is_there(node));
+        skipped.extend(&handover.leaving);
+        skipped.insert(self.me);
+
+        let mut nodes = BTreeSet::new();
+        for shard in Shard::all() {
+            let mut successors = self.keepers.nearest(shard, &skipped);
+            successors.truncate(if handover.stored.contains(&shard) { KEEPERS } else { COPIES_MIN });
+            if !handover.owed[shard.index()].is_empty() {
+                for node in &successors {
+                    handover.transfers.entry(*node).or_default().assigned.insert(shard);
+                    nodes.insert(*node);
+                }
+            }
+            handover.successors[shard.index()] = successors;
+        }
+        for node in nodes {
+            self.begin_round(now, node);
+        }
+    }
+
+    /// Sends the next round to a successor, unless it has still to answer or has everything.
+    pub(super) fn begin_round(&mut self, now: Now, node: NodeId) {
+        let Some(handover) = &mut self.handover else { return };
+        let Some(transfer) = handover.transfers.get_mut(&node) else { return };
+        let is_pulling = matches!(transfer.large, Some((_, PullProgress::Running)));
+        if transfer.is_done() || transfer.round.is_some() || is_pulling || handover.leaving.contains(&node) {
+            return;
+        }
+        let mut messages = Vec::new();
+        let mut objects: Vec<ObjectId> = transfer.large.take().map(|(id, _)| id).into_iter().collect();
+
+        let unlisted = transfer.assigned.difference(&transfer.listed);
+        let compared: BTreeMap<_, _> = unlisted.map(|shard| (*shard, Difference::Unknown)).collect();
+        let stored = compared.keys().filter(|shard| handover.stored.contains(*shard));
+        let sums: Vec<_> = stored.map(|shard| (*shard, self.holdings.sum(*shard))).collect();
+        if !sums.is_empty() {
+            messages.extend([Message::Leaving, Message::Sums(sums)]);
+        }
+
+        let mut bytes = 0;
+        while bytes < transfer.round_bytes
+            && transfer.large.is_none()
+            && let Some(id) = transfer.queue.pop_front()
+        {
+            match self.holdings.get(&id).map(|holding| Message::of_object(&id, &holding.object, false)) {
+                Some(summary @ Message::Summary { .. }) => {
+                    messages.push(summary);
+                    transfer.large = Some((id, PullProgress::Offered));
+                }
+                Some(whole) => {
+                    bytes += whole.bytes();
+                    messages.push(whole);
+                    objects.push(id);
+                }
+                // It was collected since the handover began.
+                None => objects.push(id),
+            }
+        }
+
+        let number = u64::from(self.random.random::<u32>());
+        messages.extend([Message::Save(number), Message::Save(number + 1)]);
+        transfer.round = Some(Round { number, objects, compared });
+        transfer.waiting_since.get_or_insert(now.clock);
+        for message in messages {
+            self.send(node, message);
+        }
+    }
+
+    /// Takes note of a message during a handover, before it is handled as usual.
+    pub(super) fn observe_in_handover(&mut self, now: Now, from: NodeId, message: &Message) {
+        let Some(handover) = &mut self.handover else { return };
+        if let Some(transfer) = handover.transfers.get_mut(&from) {
+            transfer.has_answered = true;
+        }
+        let round = handover.transfers.get_mut(&from).and_then(|transfer| transfer.round.as_mut());
+        match (message, round) {
+            // The sender must not count on this node as a successor.
+            (Message::Save(_), _) if self.keepers.is_there(&self.me) => self.send(from, Message::Leaving),
+            (Message::Parts { shard, sums }, Some(round)) => {
+                if let Some(difference) = round.compared.get_mut(shard) {
+                    *difference = Difference::Parts(sums.clone());
+                }
+            }
+            (Message::Told { shards, is_all, .. }, Some(round)) => {
+                // The end of an earlier comparison may arrive first. The answer to this round then overwrites it.
+                for shard in shards {
+                    if let Some(difference) = round.compared.get_mut(shard) {
+                        *difference = if *is_all { Difference::None } else { Difference::Unknown };
+                    }
+                }
+            }
+            (Message::Saved(number), Some(round)) if number.wrapping_sub(round.number) < 2 => {
+                let is_accepted = *number == round.number;
+                self.end_round(now, from, is_accepted);
+            }
+            _ => {}
+        }
+    }
+
+    fn end_round(&mut self, now: Now, node: NodeId, is_accepted: bool) {
+        let Some(handover) = &mut self.handover else { return };
+        let Some(transfer) = handover.transfers.get_mut(&node) else { return };
+        let Some(round) = transfer.round.take() else { return };
+        if handover.leaving.contains(&node) {
+            return;
+        }
+        if is_accepted {
+            for id in &round.objects {
+                transfer.unconfirmed.remove(id);
+            }
+        }
+        for (shard, difference) in round.compared {
+            let owed = handover.owed[shard.index()].iter();
+            let missing: Vec<ObjectId> = match difference {
+                Difference::None => Vec::new(),
+                Difference::Unknown => owed.cloned().collect(),
+                Difference::Parts(theirs) => {
+                    let own = self.holdings.part_sums(shard);
+                    owed.filter(|id| own[part_of(tag(id))] != theirs[part_of(tag(id))]).cloned().collect()
+                }
+            };
+            transfer.unconfirmed.extend(missing.iter().cloned());
+            transfer.queue.extend(missing);
+            transfer.listed.insert(shard);
+        }
+        // A peer that wants a large object asks for its first piece before it answers the round.
+        transfer.large.take_if(|(_, progress)| *progress == PullProgress::Offered);
+
+        let is_fast = transfer.waiting_since.is_some_and(|since| now.clock.since(since) < FAST_ROUND);
+        let round_bytes = if is_fast { transfer.round_bytes * 2 } else { transfer.round_bytes / 2 };
+        transfer.round_bytes = round_bytes.clamp(ROUND_BYTES_MIN, ROUND_BYTES_MAX);
+        transfer.waiting_since = transfer.large.is_some().then_some(now.clock);
+        self.begin_round(now, node);
+    }
+
+    /// Replaces a successor that is departing too.
+    pub(crate) fn on_leaving(&mut self, now: Now, node: NodeId) {
+        if self.handover.as_mut().is_some_and(|handover| handover.leaving.insert(node)) {
+            self.plan_handover(now);
+        }
+    }
+
+    /// Sends a change that arrives during the handover to the successors that are not replicas yet.
+    pub(super) fn forward_to_successors(&mut self, id: &ObjectId, change: &Change, from: Option<NodeId>) {
+        let Some(handover) = &self.handover else { return };
+        // A node that lacks some rows would take them for removed.
+        if matches!(change.part, Part::Rows(RowsPart::Seen(_))) {
+            return;
+        }
+        let shard = id.shard();
+        let mut nodes = handover.successors[shard.index()].clone();
+        nodes.retain(|node| {
+            Some(*node) != from && !self.keepers.of(shard).contains(node) && !self.is_full(node)
+        });
+        for node in nodes {
+            for change in change.clone().split() {
+                self.send(node, Message::Whole { id: id.clone(), change, is_question: false });
+            }
+        }
+    }
+}

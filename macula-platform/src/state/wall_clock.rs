@@ -1,0 +1,156 @@
+//! Limits the damage of a wall clock that is wrong, or was.
+//!
+//! | fault | precaution |
+//! |---|---|
+//! | a peer's clock is ahead | its register values are held back, and fetched again when their time has come |
+//! | a stamp is ahead of this clock | the next write here replaces the value, whichever clock is right |
+//! | this clock was ahead | values that it stamped get the right time, or yield to those of other nodes |
+//! | this clock may be ahead | nothing is garbage-collected for an hour after a start or a jump |
+//! | this clock is not set | no value counts as ahead, and removals are dated by the newest stamp seen |
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use macula_proto::{NodeId, Timestamp, UnixMillis};
+
+use super::actor::Actor;
+use super::keepers::Shard;
+use super::object::{Change, Kind, Object, ObjectId, Part};
+use super::replica::{Now, Replica};
+use super::stamp::{AHEAD_MAX, Stamp};
+
+/// 2020-01-01. A clock that shows an earlier time was never set, as on a board without a battery.
+const SET_AFTER: UnixMillis = UnixMillis(1_577_836_800_000);
+
+/// Sealed values of writers whose clocks are up to a day ahead count at once: the next writer takes a later time than theirs.
+const SEALED_AHEAD_MAX: Duration = Duration::from_secs(86_400);
+
+/// How long garbage collection pauses after a start or a jump of the clock.
+const COLLECTION_PAUSE: Duration = Duration::from_secs(3_600);
+
+/// Returns the time against which stamps of this kind are [ahead](Stamp::is_ahead).
+pub(super) const fn horizon(kind: Kind, now: UnixMillis) -> UnixMillis {
+    match kind {
+        _ if now.0 < SET_AFTER.0 => UnixMillis(u64::MAX),
+        Kind::Sealed => UnixMillis(now.0.saturating_add(SEALED_AHEAD_MAX.as_millis() as u64)),
+        _ => now,
+    }
+}
+
+/// Observations of this node's wall clock.
+#[derive(Debug, Default)]
+pub(super) struct WallClock {
+    last: Option<Now>,
+    /// The size of the last jump backwards, in milliseconds.
+    set_back_ms: u64,
+    /// Registers whose stamps were corrected. If this clock is the wrong one, peers still have the original stamps.
+    backdated: BTreeSet<ObjectId>,
+    /// The start of the current pause in garbage collection.
+    paused_at: Option<Timestamp>,
+    /// The latest time in any stamp that this node has accepted.
+    newest: UnixMillis,
+    /// Whether objects were read from the disk. The clock may have become wrong since they were written.
+    pub(super) has_old_data: bool,
+}
+
+impl WallClock {
+    /// Returns whether the wall clock has jumped against the monotonic one since the last call.
+    fn has_jumped(&mut self, now: Now) -> bool {
+        let Some(last) = self.last.replace(now) else { return false };
+        let expected = last.unix.0.saturating_add(now.clock.since(last.clock).as_millis() as u64);
+        if Duration::from_millis(expected.abs_diff(now.unix.0)) <= AHEAD_MAX {
+            return false;
+        }
+        self.set_back_ms = expected.saturating_sub(now.unix.0);
+        self.paused_at = Some(now.clock);
+        true
+    }
+
+    pub(super) fn note_stamp(&mut self, stamp: &Stamp) {
+        self.newest = self.newest.max(stamp.unix());
+    }
+
+    /// Returns the time for changes that other nodes never hold back. Dated 1970, a removal would be collected at once.
+    pub(super) fn plausible(&self, now: UnixMillis) -> UnixMillis {
+        if now < SET_AFTER { now.max(self.newest) } else { now }
+    }
+}
+
+impl Replica {
+    /// Checks the wall clock for a jump, after which this node may disagree with its peers about any object.
+    pub(super) fn watch_clock(&mut self, now: Now) {
+        if self.wall_clock.last.is_none() && self.wall_clock.has_old_data {
+            self.wall_clock.paused_at = Some(now.clock);
+        }
+        if !self.wall_clock.has_jumped(now) {
+            return;
+        }
+        Shard::all().for_each(|shard| self.correct_stamps(now, shard));
+        let peers: Vec<NodeId> = self.peers.keys().copied().collect();
+        for peer in peers {
+            self.on_missed(now, peer);
+        }
+    }
+
+    /// Returns whether expired values and tombstones may be dropped. The clock gets time to be corrected, unless memory is short.
+    pub(super) fn may_collect(&self, now: Now) -> bool {
+        self.wall_clock.paused_at.is_none_or(|since| now.clock.since(since) >= COLLECTION_PAUSE)
+            || self.holdings.bytes() > self.bytes_max / 2
+    }
+
+    /// Returns the latest deletion stamp among the values of a register that are held back.
+    fn held_life(&self, id: &ObjectId) -> Option<Stamp> {
+        self.held.iter().filter(|((_, held), _)| held == id).map(|(_, (_, change))| change.life).max()
+    }
+
+    /// Returns whether some replica of a register may have a stamp that is ahead of this node's clock.
+    pub(super) fn has_disputed_stamp(&self, now: Now, id: &ObjectId) -> bool {
+        let own = self.holdings.get(id).map(|holding| &holding.object);
+        let life = own.map(|object| *object.life()).unwrap_or_default();
+        own.and_then(Object::stamp).is_some_and(|stamp| stamp.is_ahead(horizon(id.kind, now.unix)))
+            || self.wall_clock.backdated.contains(id)
+            || self.held_life(id).is_some_and(|held| held >= life)
+    }
+
+    /// Deletes a register with a disputed stamp, just before it is written.
+    ///
+    /// Either that stamp or this clock is wrong. Peers would hold back a later stamp in the first case, and ignore the current time in
+    /// the second. A write that follows a deletion wins in both, at nodes of every release.
+    pub(super) fn discard_disputed_value(&mut self, now: Now, id: &ObjectId, actor: Actor) {
+        self.wall_clock.backdated.remove(id);
+        if let Some(life) = self.held_life(id) {
+            let joined = self.holdings.join(id, &Change { life, ..Object::new(id.kind).whole() });
+            debug_assert!(joined.is_ok(), "it is of the same kind");
+        }
+        self.holdings.delete(id, now.unix, actor);
+    }
+
+    /// Gives the right time to the values in a shard that this node wrote while its clock was ahead, so that peers accept them.
+    pub(super) fn correct_stamps(&mut self, now: Now, shard: Shard) {
+        // A value of another node may be the later one, and has to be seen first.
+        if self.keepers.others(shard).is_empty() {
+            return;
+        }
+        let own = Actor::new(&self.me, 0).node;
+        let mut wrong = Vec::new();
+        for (id, holding) in self.holdings.in_shard(shard).filter(|(id, _)| id.kind == Kind::Lww) {
+            if let Some(stamp) = holding.object.stamp()
+                && stamp.actor().node == own
+                && stamp.is_ahead(horizon(id.kind, now.unix))
+                && (self.wall_clock.set_back_ms > 0 || self.is_known(id))
+            {
+                let written = UnixMillis(stamp.unix().0.saturating_sub(self.wall_clock.set_back_ms).max(1));
+                wrong.push((id.clone(), holding.object.whole(), written.min(now.unix)));
+            }
+        }
+        for (id, whole, written) in wrong {
+            let Part::Register(register) = &whole.part else { continue };
+            let change = Change { life: whole.life, part: Part::Register(register.backdated(written)) };
+            self.holdings.give_way(&id, now.unix, &change);
+            if self.holdings.join(&id, &change).is_ok() {
+                self.made(now, &id, &change, false);
+                self.wall_clock.backdated.insert(id);
+            }
+        }
+    }
+}
