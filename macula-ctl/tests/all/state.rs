@@ -170,3 +170,23 @@ fn mistakes_are_explained() {
     }
     assert_eq!(state(&user, "node", &["get", "greeting"]), "hello", "nothing of that changed it");
 }
+
+#[test]
+fn stop_and_leave_warn_of_data_that_no_remaining_node_keeps() {
+    let user = User::new();
+    let keeper = user.start("keeper", &[]);
+    let start =
+        ["start", "--name", "reader", "--listen", "127.0.0.1:0", "-o", "ndjson", "--join", &keeper.addr()];
+    let reader = user.launch("reader", &start, &[("MACULA_STATE_KEEP", "false")]);
+    user.wait_for_members("keeper", 2);
+    state(&user, "keeper", &["set", "greeting", "hello"]);
+
+    let left = user.json(&["--node", "keeper", "leave"]);
+    assert_eq!((&left["left"], &left["handover_failure"]["objects"]), (&json!(true), &json!(1)));
+
+    assert_eq!(user.ctl(&["--node", "keeper", "join", &reader.addr()]).code(), 0);
+    let stopped = user.ctl(&["--node", "keeper", "stop"]);
+    assert_eq!(stopped.code(), 0);
+    assert!(stopped.stderr().contains("warning: could not hand over 1 "), "{}", stopped.stderr());
+    user.wait_for_log("keeper", "could not hand over 1 ");
+}

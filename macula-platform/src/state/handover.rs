@@ -373,6 +373,12 @@ impl Replica {
         self.begin_round(now, node);
     }
 
+    /// Returns whether a node is a keeper that is not known to be departing.
+    pub(crate) fn stays(&self, node: &NodeId) -> bool {
+        self.keepers.is_there(node)
+            && self.handover.as_ref().is_none_or(|handover| !handover.leaving.contains(node))
+    }
+
     /// Replaces a successor that is departing too.
     pub(crate) fn on_leaving(&mut self, now: Now, node: NodeId) {
         if self.handover.as_mut().is_some_and(|handover| handover.leaving.insert(node)) {

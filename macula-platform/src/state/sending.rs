@@ -99,9 +99,22 @@ impl<T: Transport> SharedState<T> {
 
     async fn send_all(&self, tasks: &mut JoinSet<()>) {
         self.send_waiting(tasks);
-        while tasks.join_next().await.is_some() {
+        while self.is_sending() && tasks.join_next().await.is_some() {
             self.send_waiting(tasks);
         }
+    }
+
+    /// Returns whether something is being sent to a connected node, or to a keeper that stays. Dialling a node that has departed would
+    /// only time out.
+    fn is_sending(&self) -> bool {
+        let mut dialled = Vec::new();
+        for (node, line) in self.inner.lines.lock().iter().filter(|(_, line)| line.is_busy) {
+            if line.lane.is_some() || self.inner.transport.is_connected(node) {
+                return true;
+            }
+            dialled.push(*node);
+        }
+        self.inner.realms.values().any(|part| dialled.iter().any(|node| part.replica.lock().stays(node)))
     }
 
     /// Begins to send to all nodes for which something waits, and that can be reached.
