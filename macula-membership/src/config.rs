@@ -49,7 +49,8 @@ pub struct SwimConfig {
     /// Most exchanges of member lists under way at once, in each direction. 1–256, default 16.
     pub syncs_max: usize,
     /// Time between two attempts to reach a dead member, or the seeds if this node is alone. So the mesh reunites after a
-    /// partition that lasted longer than the suspicions. 100 ms – 1 h, default 30 s.
+    /// partition that lasted longer than the suspicions. While a partition is likely, the mesh as a whole tries each dead
+    /// member five times per interval. 100 ms – 1 h, default 30 s.
     pub recontact_interval: Duration,
     /// How long members that died or left are remembered, so that outdated updates do not bring them back. The addresses of
     /// up to 64 dead members are kept 24 times as long, so that the mesh reunites by itself after a long partition.

@@ -149,7 +149,7 @@ async fn sync<T: Transport>(shared: &Shared<T>, contact: &Contact) {
 
 async fn sync_with<T: Transport>(shared: &Shared<T>, contact: &Contact) -> Result<(), SyncError> {
     let patience = shared.config.stream_timeout;
-    let connect = shared.transport.connect(Target::Contact(contact.clone()));
+    let connect = shared.transport.reconnect(contact.clone());
     tokio::time::timeout(patience, connect).await.map_err(|_| SyncError::TimedOut(patience))??;
     exchange::ask(shared, contact.id).await
 }

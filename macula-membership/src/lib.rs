@@ -90,6 +90,7 @@
 //! | a random member every [`random_probe_every`](SwimConfig::random_probe_every) periods | until idle | 1/16 |
 //! | lists exchanged with a neighbour every [`sync_interval`](SwimConfig::sync_interval) | those | none |
 //! | one of the dead every [`recontact_interval`](SwimConfig::recontact_interval), while some are remembered | none | 1/30 |
+//! | each recently dead member five times as often, by about three members | none | 1/2 for the whole mesh, at most 8 |
 //!
 //! In steady state, each node dials at most 0.07 times a second (0.1 while dead members are remembered), and accepts as
 //! many connections. If the transport closes connections that are idle for `t` seconds, about `0.2 t` are open besides
@@ -132,6 +133,7 @@ mod metrics;
 mod overlay;
 mod probe;
 mod queues;
+mod reunion;
 mod roster;
 mod size;
 mod statement;

@@ -120,6 +120,8 @@ pub(crate) struct Timers {
     pub(crate) gossip: Timestamp,
     pub(crate) sync: Timestamp,
     pub(crate) recontact: Timestamp,
+    /// `None` unless members have died.
+    pub(crate) reunion: Option<Timestamp>,
 }
 
 impl Machine {
@@ -250,7 +252,7 @@ impl Machine {
         let gossip = (!self.gossip_queue.is_empty() && !self.links.is_empty()).then_some(timers.gossip);
         let probes = self.probes.values().map(|probe| probe.deadline).min();
         let relays = self.relays.values().map(Relay::deadline).min();
-        let timers = [gossip, self.suspicions.deadline(), probes, relays];
+        let timers = [gossip, self.suspicions.deadline(), probes, relays, timers.reunion];
         let soonest = timers.into_iter().flatten().min();
         soonest.map_or(periodic, |at| at.min(periodic))
     }
@@ -290,6 +292,9 @@ impl Machine {
         }
         if now >= self.timers.recontact {
             self.recontact_next(now, out);
+        }
+        if self.timers.reunion.is_some_and(|at| now >= at) {
+            self.attempt_reunion(now, out);
         }
     }
 
@@ -506,6 +511,7 @@ pub(crate) fn first_timers(config: &SwimConfig, now: Timestamp, rng: &mut StdRng
         gossip: within(config.gossip_interval),
         sync: within(config.protocol_period),
         recontact: within(config.recontact_interval),
+        reunion: None,
     }
 }
 

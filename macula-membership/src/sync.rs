@@ -104,7 +104,7 @@ impl Machine {
         }
     }
 
-    fn sync_at(&mut self, contact: Arc<Contact>, out: &mut Effects) {
+    pub(crate) fn sync_at(&mut self, contact: Arc<Contact>, out: &mut Effects) {
         let may_ask = self.syncs.len() < self.config.syncs_max && !self.barred.contains(&contact.id);
         if may_ask && self.syncs.insert(contact.id) {
             out.push(Effect::Sync(contact));

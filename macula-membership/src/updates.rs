@@ -333,6 +333,7 @@ impl Machine {
         let Some(entry) = self.roster.get(&id) else { return };
         self.roster.put(entry.statement().clone(), MemberState::Dead, now);
         self.stop_tracking(now, id);
+        self.schedule_reunion(now);
         self.metrics.confirmed.inc();
         self.emit(&id, Event::Confirmed, out);
     }

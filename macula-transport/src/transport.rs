@@ -150,6 +150,16 @@ pub trait Transport: Clone + Send + Sync + 'static {
     /// Why there is no connection: see [`TransportError`].
     fn connect(&self, target: Target) -> impl Future<Output = Result<PeerInfo, TransportError>> + Send;
 
+    /// Connects to a peer that may be reachable again, ignoring the backoff that follows failed dials.
+    ///
+    /// The caller limits the rate. Other callers are not affected: they still fail fast while the peer is in backoff.
+    ///
+    /// # Errors
+    /// As for [`connect`](Self::connect).
+    fn reconnect(&self, contact: Contact) -> impl Future<Output = Result<PeerInfo, TransportError>> + Send {
+        self.connect(Target::Contact(contact))
+    }
+
     /// Sends a small frame that may be lost, over the live connection to `to`. Never waits, never dials.
     ///
     /// # Errors

@@ -27,6 +27,8 @@ use crate::{Refusal, TransportError};
 pub(crate) enum Goal {
     /// A peer whose id is known.
     Peer(NodeId),
+    /// The same, outside of the backoff. Callers with [`Goal::Peer`] do not wait for this dial.
+    Retry(NodeId),
     /// Whoever is at an address.
     Address(SocketAddr),
 }
@@ -84,21 +86,21 @@ impl Inner {
     async fn dial_once(self: &Arc<Self>, goal: &Goal, addrs: Vec<SocketAddr>) -> Outcome {
         self.may_connect()?;
         let expected = match goal {
-            Goal::Peer(id) => Some(*id),
+            Goal::Peer(id) | Goal::Retry(id) => Some(*id),
             Goal::Address(_) => None,
         };
-        if let Some(id) = &expected {
-            if let Some(link) = self.pool.lock().current(id) {
-                return Ok(link);
-            }
+        if let Some(link) = expected.and_then(|id| self.pool.lock().current(&id)) {
+            return Ok(link);
+        }
+        if let Goal::Peer(id) = goal {
             self.may_dial(id, &addrs)?;
         }
         let dialled = tokio::select! {
             dialled = self.attempt(addrs.clone(), expected) => dialled,
             () = self.stopping.cancelled() => Err(TransportError::Closed),
         };
-        if let Some(id) = expected {
-            self.note_dial(id, &addrs, &dialled);
+        if let Goal::Peer(id) = goal {
+            self.note_dial(*id, &addrs, &dialled);
         }
         self.metrics.handshake(true, dialled.is_ok());
         dialled

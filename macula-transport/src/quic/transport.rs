@@ -208,6 +208,11 @@ impl Transport for QuicTransport {
         Ok(link.info())
     }
 
+    async fn reconnect(&self, contact: Contact) -> Result<PeerInfo, TransportError> {
+        let link = self.inner.link_for(Goal::Retry, contact.id, contact.addrs).await?;
+        Ok(link.info())
+    }
+
     fn datagram(&self, to: NodeId, frame: Frame) -> Result<(), TransportError> {
         let link = self.inner.pool.lock().current(&to).ok_or(TransportError::NotConnected(to))?;
         let bytes = frame.wire_len();
@@ -367,6 +372,15 @@ impl Inner {
     }
 
     pub(crate) async fn link_at(self: &Arc<Self>, id: NodeId, addrs: Vec<SocketAddr>) -> Outcome {
+        self.link_for(Goal::Peer, id, addrs).await
+    }
+
+    async fn link_for(
+        self: &Arc<Self>,
+        goal: fn(NodeId) -> Goal,
+        id: NodeId,
+        addrs: Vec<SocketAddr>,
+    ) -> Outcome {
         if id == self.id {
             return Err(TransportError::Myself);
         }
@@ -376,7 +390,7 @@ impl Inner {
         // A socket of one family reaches that family only.
         let addrs: Vec<SocketAddr> =
             addrs.into_iter().filter(|addr| self.bound.is_ipv6() || addr.is_ipv4()).collect();
-        let goal = Goal::Peer(id);
+        let goal = goal(id);
         if addrs.is_empty() && !self.dials.lock().contains_key(&goal) {
             return Err(TransportError::NoAddress(id));
         }
