@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::time::Duration;
 
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig};
@@ -24,27 +25,52 @@ const PORT: u16 = 4000;
 /// A server has so long to answer, and is asked twice.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
+/// Time after which an unanswered SRV query no longer delays the look-up of the name as a host.
+const SRV_HEAD_START: Duration = Duration::from_secs(3);
+
 /// The address of a target may take so long to look up, without holding up the others.
 const HOST_MAX: Duration = Duration::from_secs(5);
 
 /// The addresses that a domain stands for, in the order in which to try them; never none. These servers are asked, or those of the system if
 /// there are none.
 pub(super) async fn targets(domain: &str, servers: &[SocketAddr]) -> io::Result<Vec<SocketAddr>> {
-    let (service, resolver) = (service_name(domain), resolver(servers)?);
-    let records = look_up(&resolver, &service).await?;
+    let service = service_name(domain);
+    let resolver = resolver(servers);
     // Only servers of its own may know the hosts that they name, as those of a Consul cluster.
-    let resolver = (!servers.is_empty()).then_some(resolver);
-    if records.is_empty() {
-        // RFC 2782: then the name itself may be that of a host.
-        let none =
-            |why: &str| io::Error::new(io::ErrorKind::NotFound, format!("{service} has no SRV records{why}"));
-        return match domain == service {
-            true => Err(none("")),
-            false => addresses(resolver.as_ref(), domain, PORT)
-                .await
-                .map_err(|error| none(&format!(", and as a host: {error}"))),
-        };
+    let own_servers = resolver.as_ref().ok().filter(|_| !servers.is_empty()).cloned();
+    let mut query = pin!(async {
+        let records = look_up(&resolver?, &service).await?;
+        if records.is_empty() {
+            return Err(io::Error::new(io::ErrorKind::NotFound, format!("{service} has no SRV records")));
+        }
+        Ok(records)
+    });
+    if domain == service {
+        return addresses_of_targets(query.await?, own_servers, &service).await;
     }
+    // RFC 2782: without records, the name itself may be that of a host. It may also be one if the query fails or is not answered.
+    let as_host = addresses(own_servers.as_ref(), domain, PORT);
+    let (records, as_host) = match timeout(SRV_HEAD_START, &mut query).await {
+        Ok(Ok(records)) => return addresses_of_targets(records, own_servers.clone(), &service).await,
+        Ok(Err(error)) => (Err(error), as_host.await),
+        Err(_) => match as_host.await {
+            Ok(addrs) => return Ok(addrs),
+            Err(error) => (query.await, Err(error)),
+        },
+    };
+    match (records, as_host) {
+        (Ok(records), _) => addresses_of_targets(records, own_servers.clone(), &service).await,
+        (Err(_), Ok(addrs)) => Ok(addrs),
+        (Err(srv), Err(host)) => Err(io::Error::new(srv.kind(), format!("{srv}, and as a host: {host}"))),
+    }
+}
+
+/// Resolves the targets of SRV records, in the order in which to try them.
+async fn addresses_of_targets(
+    records: Vec<SrvRecord>,
+    resolver: Option<TokioResolver>,
+    service: &str,
+) -> io::Result<Vec<SocketAddr>> {
     let records = in_order(records, &mut rand::rng());
     let mut lookups = JoinSet::new();
     for (place, record) in
@@ -82,7 +108,7 @@ fn service_name(domain: &str) -> String {
 /// The addresses of a host: those that this resolver finds, or else those that the system does.
 async fn addresses(resolver: Option<&TokioResolver>, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Some(resolver) = resolver
-        && let Ok(found) = resolver.lookup_ip(format!("{host}.")).await
+        && let Ok(Ok(found)) = timeout(SRV_HEAD_START, resolver.lookup_ip(format!("{host}."))).await
     {
         let addrs = at_port(found.iter(), port);
         if !addrs.is_empty() {

@@ -141,3 +141,26 @@ async fn a_node_joins_through_the_records_of_a_domain_though_the_first_target_is
         node.shutdown().await;
     }
 }
+
+#[tokio::test]
+async fn a_host_is_found_although_its_srv_query_fails_or_is_not_answered() {
+    const SERVER_FAILURE: u8 = 2;
+    const REFUSED: u8 = 5;
+    for code in [Some(SERVER_FAILURE), Some(REFUSED), None] {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let server = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut query = [0; 512];
+            while let Ok((length, from)) = socket.recv_from(&mut query).await {
+                let mut answer = answer(&query[..length], &[]);
+                if query[12..].starts_with(b"\x07_macula") {
+                    let Some(code) = code else { continue };
+                    answer[3] = 0x80 | code;
+                }
+                socket.send_to(&answer, from).await.unwrap();
+            }
+        });
+        let found = Resolver::new(&[server]).addresses(&HOST.parse().unwrap()).await;
+        assert_eq!(found.unwrap(), [SocketAddr::from(([127, 0, 0, 1], PORT))], "{code:?}");
+    }
+}
