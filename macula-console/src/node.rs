@@ -232,6 +232,11 @@ fn in_force(request: &Request, entry: Entry) -> api::ConfigEntry {
     if shown.key == TICKET && request.caller.check_operator().is_err() {
         return api::ConfigEntry { value: Value::Null, ..shown };
     }
+    if shown.key == TICKET
+        && let Some(ticket) = &node.config().bootstrap.ticket
+    {
+        return api::ConfigEntry { value: format!("[ticket {}]", ticket.id().short()).into(), ..shown };
+    }
     let seeds: BTreeSet<_> = node.seeds().into_iter().map(|entry| entry.seed).collect();
     let configured: BTreeSet<_> = node.config().bootstrap.seeds.iter().cloned().collect();
     if shown.key != SEEDS || seeds == configured {

@@ -9,6 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use comfy_table::{ContentArrangement, Table, presets};
 use macula::descriptors;
+use macula::mesh::Ticket;
 use rustix::termios::tcgetwinsize;
 use serde::Serialize;
 use tokio::io::Interest;
@@ -154,7 +155,7 @@ pub(crate) fn failed(error: &CliError) {
         let document = error.document();
         let text = if format() == Format::Json { pretty(&document) } else { document.to_string() };
         // Stderr says it all the same, and so does the exit code, whether or not anybody reads this.
-        let _ = writeln!(io::stdout(), "{text}");
+        let _ = writeln!(io::stdout(), "{}", Ticket::redact(&text));
     }
 }
 
@@ -198,7 +199,7 @@ pub(crate) fn write(bytes: &[u8]) -> Result<(), CliError> {
 
 /// Says something to the person at the terminal.
 pub(crate) fn say(text: &str) {
-    stderr::write(format!("{}\n", harmless(text)).as_bytes());
+    stderr::write(format!("{}\n", harmless(&Ticket::redact(text))).as_bytes());
 }
 
 /// Text without effect on a terminal: what others wrote may hold escape sequences, or characters that turn the direction

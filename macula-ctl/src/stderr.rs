@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{panic, thread};
 
+use macula::mesh::Ticket;
 use parking_lot::{Condvar, Mutex};
 use tracing::Level;
 
@@ -78,8 +79,10 @@ pub(crate) struct Log;
 
 impl Write for Log {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        write(line);
-        logged::keep(line);
+        let text = String::from_utf8_lossy(line);
+        let redacted = Ticket::redact(&text);
+        write(redacted.as_bytes());
+        logged::keep(redacted.as_bytes());
         Ok(line.len())
     }
 

@@ -271,7 +271,10 @@ impl NodeBuilder {
 impl std::fmt::Debug for NodeBuilder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("NodeBuilder")
-            .field("seeds", &self.seeds)
+            .field(
+                "seeds",
+                &self.seeds.iter().map(|seed| crate::mesh::Ticket::redact(seed)).collect::<Vec<_>>(),
+            )
             .field("kept", &self.kept)
             .finish_non_exhaustive()
     }

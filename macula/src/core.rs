@@ -65,7 +65,6 @@ pub(crate) struct Core<T: Transport> {
     pub(crate) pubsub: PubSub<T, Kademlia<T>>,
     pub(crate) rpc: Rpc<T, Kademlia<T>>,
     pub(crate) traces: TraceExchange<T>,
-    #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination asks for it"))]
     pub(crate) around: Arc<Around<T>>,
     pub(crate) names: Arc<Names>,
     pub(crate) feed: Feed,
@@ -360,7 +359,6 @@ pub(crate) struct Around<T: Transport> {
     pub(crate) transport: T,
     directory: Kademlia<T>,
     gone: Arc<Gone>,
-    #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination asks for it"))]
     pub(crate) notices: Notices,
 }
 

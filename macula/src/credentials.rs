@@ -255,7 +255,15 @@ impl CredentialFiles {
     ) -> Option<Health> {
         let is_refusal =
             |warning: &&CertificateWarning| matches!(warning, CertificateWarning::Refused { .. });
-        if let Some(refused) = warnings.iter().find(is_refusal) {
+        // The node's own check may only see that a revoked certificate has expired as well.
+        let is_revoked = matches!(
+            transport.refused_by_peers(),
+            Some(CertificateWarning::Refused { refusal: Refusal::Revoked, .. })
+        );
+        let is_reason = |warning: &&CertificateWarning| {
+            !is_revoked || matches!(warning, CertificateWarning::Refused { refusal: Refusal::Revoked, .. })
+        };
+        if let Some(refused) = warnings.iter().filter(is_reason).find(is_refusal) {
             return Some(Health::Unhealthy(self.with_file(refused)));
         }
         let refused = transport.refused_by_peers()?.to_string();

@@ -164,6 +164,22 @@ pub enum JoinError {
     },
 }
 
+impl JoinError {
+    /// Returns whether the connection was refused because a certificate is revoked, outside its dates, or of an unknown authority.
+    pub const fn is_certificate_refused(&self) -> bool {
+        matches!(
+            self,
+            Self::Connect {
+                cause: TransportError::Refused {
+                    refusal: Refusal::Revoked | Refusal::Expired | Refusal::UnknownAuthority,
+                    ..
+                },
+                ..
+            }
+        )
+    }
+}
+
 /// What the transport says, without the address if that was said already, and what to do where a node lacks a certificate.
 fn explained(addr: &str, cause: &TransportError) -> String {
     let said = cause.to_string();

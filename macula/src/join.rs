@@ -24,6 +24,7 @@ use crate::bootstrap::{
 use crate::coordination::Groups;
 use crate::core::Core;
 use crate::dial::first_to_answer;
+use crate::mesh::Ticket;
 use crate::nearby::NearbyNodes;
 use crate::{Error, JoinError};
 
@@ -138,9 +139,10 @@ impl<T: Transport> Presence<T> {
 
     /// Joins through whoever listens at `host:port`.
     pub(crate) async fn join(&self, addr: &str) -> Result<Joined, JoinError> {
-        let seed: Seed = addr
-            .parse()
-            .map_err(|error| JoinError::Address { addr: addr.into(), cause: format!("{error}") })?;
+        let seed: Seed = addr.parse().map_err(|error| JoinError::Address {
+            addr: Ticket::redact(addr).into(),
+            cause: format!("{error}"),
+        })?;
         self.left.store(false, Ordering::Relaxed);
         self.changed.notify_one();
         let (stay, was_alone) = (self.stay.lock().clone(), self.is_alone());
@@ -159,6 +161,26 @@ impl<T: Transport> Presence<T> {
                 })
             }
         }
+    }
+
+    /// Joins through a peer that has just become reachable, without waiting for the plan's next attempt.
+    pub(crate) async fn join_peer(&self, id: NodeId) {
+        if !self.has_left() && matches!(self.attempt(&BootstrapTarget::Peer(id)).await, Some(Ok(()))) {
+            self.note_joined();
+        }
+    }
+
+    /// Returns the current addresses of the seeds and of the nodes on the local network.
+    pub(crate) async fn discovered_addrs(&self) -> Vec<SocketAddr> {
+        let seeds = self.seeds.lock().entries();
+        let mut lookups = JoinSet::new();
+        for SeedEntry { seed, .. } in seeds {
+            let resolver = self.resolver.clone();
+            lookups
+                .spawn(async move { tokio::time::timeout(JOIN_PATIENCE, resolver.addresses(&seed)).await });
+        }
+        let resolved = lookups.join_all().await.into_iter().flatten().flatten().flatten();
+        resolved.chain(self.nearby.addrs()).collect()
     }
 
     /// Everybody through whom the node may join, and what came of it: seeds, whom it heard on the local network, and those peers of its last run

@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::authorization::{Authorization, Policy};
+use crate::boot_clock::DatedClock;
 use crate::bootstrap::{PeersFile, Resolver, SeedList, SeedOrigin, TableFile};
 use crate::config::{Config, Origin};
 use crate::coordination::Groups;
@@ -178,7 +179,7 @@ fn open(
     mesh::enter_realms(&mut config, &identity)?;
     let signer: Arc<dyn Signer> = Arc::new(identity.secret().clone());
     let book = Arc::new(AddressBook::new(BOOK_NODES_MAX));
-    let notices = notices(&credentials, &identity, clock.clone(), data.as_ref())?;
+    let notices = notices(&credentials, &identity, Arc::new(DatedClock(clock.clone())), data.as_ref())?;
     let (told, standings) = (feed.events(Layer::Node), Arc::new(notices.clone()));
     let authorization = Authorization::open(&config, &mut extras, standings, clock.clone(), told.clone())?;
     let trust = credentials.trust(&identity)?;

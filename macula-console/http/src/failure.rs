@@ -8,7 +8,7 @@ use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use macula::bootstrap::{Seed, SeedError};
 use macula::config::Origin;
-use macula::mesh::MeshError;
+use macula::mesh::{MeshError, Refused, Ticket};
 use macula::{
     CallError, ConfigError, CoordinationError, DirectoryError, EditError, Error, FOUNDING_ADVICE, JoinError,
     PublishError, REJOIN_ADVICE, Refusal, RegisterError, RetainError, StateError, SubscribeError,
@@ -81,7 +81,7 @@ pub struct Failure {
 impl Failure {
     /// Without a hint.
     pub fn new(code: ErrorCode, message: impl ToString) -> Self {
-        let message = message.to_string();
+        let message = Ticket::redact(&message.to_string()).into_owned();
         let info = ErrorInfo { code, message, hint: None, call: None, may_have_run: None };
         Self { info, status: None, retry_after: None }
     }
@@ -196,7 +196,7 @@ impl From<Error> for Failure {
             _ => (ErrorCode::Internal, None),
         };
         let of_policy = Some("`macula_ctl authz explain` says what a node may do")
-            .filter(|_| code == ErrorCode::Forbidden);
+            .filter(|_| code == ErrorCode::Forbidden && !matches!(error, Error::Mesh(_)));
         let hint = hint.or(of_policy);
         let mut message = error.to_string();
         if let Error::Call(lost @ (CallError::Lost { .. } | CallError::Protocol { .. })) = &error {
@@ -331,6 +331,8 @@ fn mesh(error: &MeshError) -> Verdict {
             Some("`macula_ctl mesh join TICKET` gives each of them a certificate; --force shuts them out"),
         ),
         E::NoMember => (ErrorCode::Invalid, Some("`macula_ctl mesh create NAME` makes an authority")),
+        // Its message already says what to do.
+        E::Refused(Refused::Revoked) => (ErrorCode::Forbidden, None),
         E::Refused(_) => (
             ErrorCode::Forbidden,
             Some("`macula_ctl invite` makes a new ticket, at a node that holds the authority's key"),
@@ -359,6 +361,12 @@ fn join(error: &JoinError) -> Verdict {
         JoinError::Connect { cause: TransportError::Myself, .. } => {
             (ErrorCode::Invalid, Some(OTHER_NODE_HINT))
         }
+        _ if error.is_certificate_refused() => (
+            ErrorCode::Forbidden,
+            Some(
+                "a node without a valid certificate needs a ticket: `macula_ctl invite` makes one, `macula_ctl mesh join TICKET` uses it",
+            ),
+        ),
         JoinError::Connect { cause: TransportError::Family { .. }, .. } => (
             ErrorCode::Unreachable,
             Some(

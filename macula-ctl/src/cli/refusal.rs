@@ -2,6 +2,7 @@
 
 use clap::ValueEnum as _;
 use clap::error::{ContextKind, ContextValue};
+use macula::mesh::Ticket;
 
 use super::{Format, values};
 use crate::error::CliError;
@@ -21,6 +22,11 @@ pub(super) fn refuse(mut error: clap::Error) -> ! {
         let failure = CliError::usage(message, "--help shows what the command takes");
         output::set_format(format_in(&arguments));
         output::failed(&failure);
+        if Ticket::redact(&said) != said {
+            // Unlike clap, this leaves the ticket out.
+            output::say(said.trim_end());
+            std::process::exit(error.exit_code());
+        }
     }
     error.exit()
 }

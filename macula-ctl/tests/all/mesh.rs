@@ -73,6 +73,29 @@ fn three_commands_make_a_closed_mesh_and_each_bad_ticket_says_what_is_wrong() {
 }
 
 #[test]
+fn a_ticket_is_accepted_from_an_email_and_never_printed() {
+    let user = User::new();
+    let _first = first(&user);
+    let ticket = ticket(&user, &[]);
+    let _b = user.start("b", &["--join", &format!("> “{}\n> {}”.", &ticket[..60], &ticket[60..])]);
+    user.wait_for_members("b", 2);
+    for args in [
+        &["config", "list"][..],
+        &["config", "get", "bootstrap.ticket"],
+        &["config", "set", "bootstrap.seeds", &ticket],
+        &["seeds", "add", &ticket],
+        &["cert", "revoke", &ticket],
+        &["status", &ticket],
+        &["check", &ticket],
+        &["-o", "json", &ticket],
+    ] {
+        let outcome = user.ctl(&[&["--node", "b"], args].concat());
+        let said = outcome.stdout() + &outcome.stderr();
+        assert!(said.contains("ticket") && !said.contains(&ticket[10..30]), "{args:?}: {said}");
+    }
+}
+
+#[test]
 fn a_running_mesh_is_closed_without_a_restart() {
     let user = User::new();
     let first = user.start("node", &[]);
@@ -131,6 +154,10 @@ fn a_revoked_node_is_out_everywhere_and_at_any_address_until_it_is_let_in_again(
         log.lines().any(|line| line.contains("revoked") && line.contains(&id[..10]))
     });
     assert_eq!(alive(&user.json(&["--node", "b", "members"])).len(), 2);
+    for args in [&["mesh", "join", &pass][..], &["join", &door.addr()], &["cert", "renew"]] {
+        let refused = user.ctl(&[&["--node", "c"], args].concat());
+        assert!(refused.code() == 6 && refused.stderr().contains("revoked"), "{refused:?}");
+    }
 
     assert_eq!(user.ctl(&["cert", "revoke", "--undo", &id[..10]]).code(), 0);
     user.until("it may join again", || user.ctl(&["--node", "c", "join", &door.addr()]).code() == 0);

@@ -52,10 +52,11 @@ impl Refusers {
         *self.0.lock() = Words::default();
     }
 
-    /// The word that is remembered for longest.
+    /// Returns the oldest refusal. A revocation takes precedence, because no renewal fixes it.
     pub(crate) fn first(&self) -> Option<CertificateWarning> {
         let words = self.0.lock();
-        let (peer, word) = words.by_peer.iter().min_by_key(|(_, word)| word.since)?;
+        let (peer, word) =
+            words.by_peer.iter().min_by_key(|(_, word)| (word.refusal != Refusal::Revoked, word.since))?;
         Some(CertificateWarning::by_peer(*peer, word.refusal.clone()))
     }
 }

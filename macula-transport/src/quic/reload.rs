@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use macula_proto::{NodeId, UnixMillis};
 use rustls::pki_types::UnixTime;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::certificate::{is_self_signed, shown_by};
@@ -56,6 +57,20 @@ impl QuicTransport {
     /// `None` once the peers that said so let this node in, or it shows another certificate.
     pub fn refused_by_peers(&self) -> Option<CertificateWarning> {
         self.inner.refusers.first()
+    }
+
+    /// Records that `peer` refused this node's certificate on another connection, such as one of [`ask_issuer`](crate::ask_issuer).
+    /// [`refused_by_peers`](Self::refused_by_peers) then reports it.
+    pub fn record_refusal(&self, peer: NodeId, refusal: Refusal) {
+        self.inner.note_refusal(peer, refusal);
+    }
+
+    /// Returns a receiver that is notified when a handshake suggests that this node's credentials are out of date: a peer presented a
+    /// certificate of an unknown authority, or refused this node's certificate because of its dates.
+    ///
+    /// Any host can cause a notification, so it is only a hint.
+    pub fn trust_mismatches(&self) -> watch::Receiver<()> {
+        self.inner.credentials.mismatches.subscribe()
     }
 
     /// Believes others from now on. Live connections to those who are revoked close with [`CloseReason::Revoked`]. Those whose peer showed
@@ -143,6 +158,9 @@ impl Inner {
 
     /// Notes that a peer refused this node, in case that was for its certificate.
     pub(super) fn note_refusal(&self, peer: NodeId, refusal: Refusal) {
+        if refusal == Refusal::Expired {
+            self.credentials.mismatches.send_replace(());
+        }
         self.refusers.refused(peer, refusal, self.config.clock.now());
     }
 

@@ -15,8 +15,9 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, SignatureAlgorithm,
     SignatureScheme, version::TLS13,
 };
+use tokio::sync::watch;
 
-use super::certificate::validity;
+use super::certificate::{key_and_subject, validity};
 use super::certify::Issuing;
 use super::codes::certificate_error;
 use super::config::QuicConfig;
@@ -48,6 +49,8 @@ pub(crate) struct Credentials {
     /// The authorities that peers are told of.
     pub(super) hints: Vec<DistinguishedName>,
     pub(super) refusals: RefusalLog,
+    /// See [`QuicTransport::trust_mismatches`](super::QuicTransport::trust_mismatches).
+    pub(super) mismatches: watch::Sender<()>,
     metrics: TransportMetrics,
 }
 
@@ -74,6 +77,7 @@ impl Credentials {
             alpn: config.alpn.iter().map(|name| name.clone().into_bytes()).collect(),
             hints: vec![DistinguishedName::in_sequence(ANY_AUTHORITY)],
             refusals: RefusalLog::telling(config.events.clone()),
+            mismatches: watch::Sender::default(),
             metrics: config.metrics.clone(),
         }))
     }
@@ -104,8 +108,12 @@ impl Credentials {
         side: Side,
         now: UnixTime,
     ) -> Result<NodeId, Refusal> {
-        let id = self.trust().check(leaf, intermediates, side, now)?;
-        if self.is_revoked(&id, leaf) { Err(Refusal::Revoked) } else { Ok(id) }
+        // Checked first, so that a revoked node is not told to renew a certificate that has also expired.
+        let (key, _) = key_and_subject(leaf)?;
+        if self.is_revoked(&key.node_id(), leaf) {
+            return Err(Refusal::Revoked);
+        }
+        self.trust().check(leaf, intermediates, side, now)
     }
 
     pub(super) fn is_revoked(&self, id: &NodeId, leaf: &CertificateDer<'_>) -> bool {
@@ -178,6 +186,9 @@ impl Credentials {
 
     pub(super) fn refuse(&self, refusal: &Refusal) -> Error {
         self.metrics.refused(refusal);
+        if *refusal == Refusal::UnknownAuthority {
+            self.mismatches.send_replace(());
+        }
         Error::InvalidCertificate(certificate_error(refusal))
     }
 }

@@ -1,5 +1,6 @@
 //! Seeds: addresses that are known before any peer is.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -7,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use super::resolver::Resolver;
+use crate::mesh::Ticket;
 
 /// Most seeds that a node keeps.
 pub const SEEDS_MAX: usize = 64;
@@ -56,6 +58,11 @@ pub enum SeedError {
     /// The list is full.
     #[error("a node keeps at most {SEEDS_MAX} seeds: remove one first")]
     Full,
+    /// The text is a ticket, which the error does not repeat.
+    #[error(
+        "this is a ticket, not an address: use it with `--join`, `macula_ctl mesh join` or `bootstrap.ticket`"
+    )]
+    Ticket,
 }
 
 impl Seed {
@@ -85,6 +92,10 @@ impl FromStr for Seed {
     fn from_str(text: &str) -> Result<Self, SeedError> {
         let text = text.trim();
         let quoted: String = text.chars().take(HOST_BYTES_MAX).collect();
+        // Part of a ticket may be a valid host name, which would be listed and sent to a DNS server.
+        if let Cow::Owned(_) = Ticket::redact(text) {
+            return Err(SeedError::Ticket);
+        }
         let Some((host, port)) = text.rsplit_once(':') else {
             return match is_domain(text) {
                 true if cfg!(feature = "dns") => Ok(Self { host: plain(text), port: 0 }),

@@ -4,6 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::mesh::Ticket;
+
 /// Who set a value. Later ones in this list win over earlier ones, in whatever order they are read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -45,7 +47,7 @@ impl fmt::Display for Origin {
 #[non_exhaustive]
 pub enum ConfigError {
     /// A file cannot be read.
-    #[error("{}: cannot be read: {cause}", path.display())]
+    #[error("{}: cannot be read: {cause}", Ticket::redact(&path.to_string_lossy()))]
     Unreadable {
         /// The file's path.
         path: PathBuf,
@@ -53,7 +55,7 @@ pub enum ConfigError {
         cause: String,
     },
     /// A file is not TOML.
-    #[error("{origin}: not valid TOML: {cause}")]
+    #[error("{origin}: not valid TOML: {}", Ticket::redact(cause))]
     Syntax {
         /// Where the fault is.
         origin: Origin,
@@ -61,7 +63,7 @@ pub enum ConfigError {
         cause: String,
     },
     /// There is no such key.
-    #[error("{origin}: unknown key `{key}`{}", did_you_mean(hint))]
+    #[error("{origin}: unknown key `{}`{}", Ticket::redact(key), did_you_mean(hint))]
     Unknown {
         /// The key, as given.
         key: String,

@@ -141,6 +141,15 @@ impl Field for Duration {
     }
 }
 
+impl Field for Option<Duration> {
+    fn from_value(value: &Value) -> Option<Self> {
+        match value {
+            Value::Unset => Some(None),
+            value => Duration::from_value(value).map(Some),
+        }
+    }
+}
+
 impl Field for bool {
     fn from_value(value: &Value) -> Option<Self> {
         match value {

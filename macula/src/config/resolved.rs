@@ -1,5 +1,6 @@
 //! The resolved configuration: checked once, then only read, but for keys that may change at run time.
 
+use std::borrow::Cow;
 use std::ops::Deref;
 
 use macula_proto::{NodeId, Realm};
@@ -12,6 +13,7 @@ use super::path::{Found, resolve};
 use super::schema::{KEYS, Sections};
 use super::value::{Kind, Raw, Value};
 use super::{RawConfig, key_index};
+use crate::mesh::Ticket;
 use crate::tags;
 
 /// A checked configuration: `config.quic.idle_timeout`.
@@ -47,10 +49,16 @@ pub struct Entry {
     pub runtime: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct Setting {
     value: Value,
     origin: Origin,
+}
+
+impl std::fmt::Debug for Setting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} from {}", Ticket::redact(&format!("{:?}", self.value)), self.origin)
+    }
 }
 
 /// The key whose value is a secret.
@@ -303,6 +311,10 @@ impl Deref for Config {
 
 /// Reads a key's value; of a path, finds the file that is meant.
 fn read(key: &Key, raw: &Raw, origin: &Origin, warnings: &mut Vec<String>) -> Result<Value, String> {
+    // Other keys are shown in status pages and logs.
+    if key.name != TICKET && matches!(Ticket::redact(&raw.to_string()), Cow::Owned(_)) {
+        return Err(format!("a ticket is a secret, and belongs in `{TICKET}` or `--join`"));
+    }
     let value = key.read(raw)?;
     warnings.extend(key.doubt(raw).map(|doubt| format!("{origin}: `{}`: {doubt}", key.name)));
     let (Kind::Path, Value::Text(written)) = (key.kind, &value) else { return Ok(value) };
@@ -365,7 +377,7 @@ fn about(law: &Law) -> String {
 }
 
 fn invalid(key: &'static str, raw: &Raw, rule: String, origin: Origin) -> ConfigError {
-    let value = raw.to_string();
+    let value = Ticket::redact(&raw.to_string()).into_owned();
     let value = match value.rsplit_once('@') {
         // A ticket with a typing error has its secret all the same.
         _ if key == TICKET => value.chars().take(8).chain("…\"".chars()).collect(),

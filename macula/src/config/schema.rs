@@ -326,6 +326,10 @@ schema! {
         /// renew them by themselves, from two thirds of this time on. docs/MESH.md has all other times.
         certificate_life: Duration = span(secs(1), secs(3_650 * 86_400)), Some("30d"), LAYER;
 
+        /// How long after a member's certificate has expired this node still renews it, if it holds the key of its mesh's
+        /// authority. After that, the member needs a new ticket. Unset: no limit, so a member stays one until it is revoked.
+        renewal_grace: Option<Duration> = span(secs(0), secs(3_650 * 86_400)), None, LAYER;
+
         /// A file whose first line is the passphrase under which this node keeps the authority's key, if it holds that.
         /// Without it, `macula_ctl cert unlock` asks for the passphrase after each start.
         passphrase_file: Option<PathBuf> = Kind::Path, None, LAYER;

@@ -10,7 +10,7 @@ use macula_transport::Transport;
 use tokio::task::JoinError;
 
 use super::Presence;
-use crate::bootstrap::{KnownPeer, PeersFile, TableFile};
+use crate::bootstrap::{KnownPeer, PEERS_MAX, PeersFile, TableFile};
 
 /// The directory's driver gives its routing table within this time, or it is not saved this time.
 const EXPORT_PATIENCE: Duration = Duration::from_secs(1);
@@ -39,10 +39,21 @@ impl<T: Transport> Presence<T> {
         let (own, last_seen): (_, UnixMillis) = (self.core.transport.local().id, self.clock.unix());
         let members = self.core.swim.members();
         let others = members.iter().filter(|member| member.state.is_present() && member.contact.id != own);
-        let peers: Vec<_> =
+        let mut peers: Vec<_> =
             others.map(|member| KnownPeer { contact: Contact::clone(&member.contact), last_seen }).collect();
         // Alone, the last known peers are worth more than an empty list.
-        if peers.is_empty() {
+        if peers.is_empty() && file.path().exists() {
+            return;
+        }
+        // With an expired certificate, the next run can only talk to holders of the authority's key. They are saved even if they are
+        // down, and dated so that they sort first in a mesh with more peers than the file holds.
+        for id in
+            self.core.around.notices.key_holders().into_iter().filter(|id| *id != own).take(PEERS_MAX / 4)
+        {
+            let contact = Contact { id, addrs: self.core.book.addrs(&id) };
+            peers.push(KnownPeer { contact, last_seen: UnixMillis(last_seen.0.saturating_add(1)) });
+        }
+        if peers.iter().all(|peer| peer.contact.addrs.is_empty()) {
             return;
         }
         let path = file.path().to_owned();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_membership::Membership as _;
-use macula_proto::{NodeId, Realm, Signer as _, UnixMillis};
+use macula_proto::{Contact, NodeId, Realm, Signer as _, UnixMillis};
 use macula_transport::{Authority, Claims, Identity, Transport as _};
 
 use super::desk::dates;
@@ -13,7 +13,7 @@ use super::invitations::Invitation;
 use super::keeper::Keeper;
 use super::notices::Statement;
 use super::succession::holds_key;
-use super::{AUTHORITY_ROLE, Invite, MeshError, Standing, Ticket, USES_MAX, enrolment, name_of};
+use super::{AUTHORITY_ROLE, Invite, MeshError, Refused, Standing, Ticket, USES_MAX, enrolment, name_of};
 use crate::realm_keys::HandedKeys;
 
 impl Keeper {
@@ -61,13 +61,36 @@ impl Keeper {
 
     /// Gets a certificate with a ticket, unless the node has used that one already.
     pub(super) async fn join(&self, ticket: &Ticket) -> Result<(), MeshError> {
-        let _one_at_a_time = self.changing.lock().await;
+        let one_at_a_time = self.changing.lock().await;
         if self.files.is_member() && self.files.used_ticket() == Some(ticket.id()) {
-            return Ok(());
+            drop(one_at_a_time);
+            return self.confirm_membership(ticket.issuer()).await;
         }
         let own = self.core.transport.identity();
         let enrolled = enrolment::enrol(&self.files, &own, ticket, &self.name).await?;
         self.take_effect(enrolled.authority).await
+    }
+
+    /// Fails if this node has been revoked, or is refused for another reason, since it used its ticket.
+    async fn confirm_membership(&self, issuer: &Contact) -> Result<(), MeshError> {
+        let is_revoked = self.is_revoked();
+        if !is_revoked && !self.presence.is_alone() {
+            return Ok(());
+        }
+        // A node that was switched off has not heard of its revocation, or that it was lifted.
+        let mut issuers = self.issuers();
+        issuers.retain(|known| known.id != issuer.id);
+        let mut addrs = self.core.book.addrs(&issuer.id);
+        addrs.extend(issuer.addrs.iter().filter(|addr| !addrs.contains(addr)).collect::<Vec<_>>());
+        if self.notices.standing(&issuer.id) != Standing::Revoked {
+            issuers.push(Contact { id: issuer.id, addrs });
+        }
+        match self.catch_up_with(issuers).await {
+            Ok(_) => Ok(()),
+            Err(MeshError::Refused(refused)) if refused != Refused::KeyPending => Err(refused.into()),
+            Err(_) if is_revoked => Err(Refused::Revoked.into()),
+            Err(_) => Ok(()),
+        }
     }
 
     /// Has all nodes let in only those that have a certificate, or everybody again.
@@ -98,6 +121,8 @@ impl Keeper {
         claims.check()?;
         let (ticket, now) = (Ticket::new(&self.core.transport.local()), self.clock.unix());
         let millis = u64::try_from(invite.expires.as_millis()).unwrap_or(u64::MAX);
+        let dated = |node| Some((node, self.notices.revoked_until(&node).filter(|until| *until >= now)?));
+        let supersedes = self.notices.revoked().into_iter().filter_map(dated).collect();
         let invitation = Invitation {
             id: ticket.id(),
             claims,
@@ -106,6 +131,7 @@ impl Keeper {
             uses_max: invite.count,
             used: Vec::new(),
             is_withdrawn: false,
+            supersedes,
         };
         let has_room = self.change_invitations(move |all| all.add(now, invitation)).await?;
         if has_room { Ok(ticket) } else { Err(MeshError::Full) }
@@ -163,7 +189,7 @@ impl Keeper {
 
     /// The tickets that were made here.
     pub(super) fn invitations(&self) -> Vec<Invitation> {
-        self.desk.invitations().current().all().to_vec()
+        self.desk.invitations().current().listed(self.clock.unix())
     }
 
     pub(super) fn mesh_name(&self) -> String {
@@ -198,5 +224,5 @@ pub(super) fn first_member(
 pub(super) fn check_name(name: &str) -> Result<(), MeshError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     let is_name = (1..=63).contains(&name.len()) && name.chars().all(allowed);
-    if is_name { Ok(()) } else { Err(MeshError::Name(name.chars().take(80).collect())) }
+    if is_name { Ok(()) } else { Err(MeshError::Name(Ticket::redact(name).chars().take(80).collect())) }
 }

@@ -12,10 +12,11 @@ use macula_proto::{
 };
 use macula_transport::{Applicant, Authority, CertificateDer, Certified, Claims, Issuer, Refusal};
 
+use super::dates::{LatestIssue, is_postdated};
 use super::files::MeshFiles;
 use super::invitations::{InvitationBook, Newcomer};
 use super::metrics::MeshMetrics;
-use super::notices::{Notice, Notices};
+use super::notices::{Notice, Notices, Statement};
 use super::succession::holds_key;
 use super::{AUTHORITY_ROLE, MeshError, Refused, Standing};
 use crate::realm_keys::{HandedKeys, KEYS_CHANGE_MS};
@@ -23,9 +24,6 @@ use crate::realm_keys::{HandedKeys, KEYS_CHANGE_MS};
 /// Certificates are valid from so long before they are issued, for nodes whose clock is behind. If they last for less, from as long
 /// before as they last.
 const BACKDATED: Duration = Duration::from_secs(24 * 3_600);
-
-/// A node gets a new certificate for its expired one this long after its end: 90 days, as long as others remember it.
-const LATE_MS: u64 = 90 * 24 * 3_600 * 1_000;
 
 /// Longest name of a node that is remembered.
 const NAME_CHARS_MAX: usize = 32;
@@ -46,6 +44,9 @@ struct Shared {
     clock: Arc<dyn Clock>,
     /// How long certificates last.
     life: Duration,
+    /// How long after its expiry a certificate is still renewed; `None` for no limit.
+    grace: Option<Duration>,
+    latest_issue: LatestIssue,
     metrics: MeshMetrics,
     events: Events,
 }
@@ -57,6 +58,7 @@ impl Desk {
         notices: Notices,
         clock: Arc<dyn Clock>,
         life: Duration,
+        grace: Option<Duration>,
         metrics: MeshMetrics,
     ) -> Self {
         let invitations = InvitationBook::open(files.tickets());
@@ -69,6 +71,8 @@ impl Desk {
             notices,
             clock,
             life,
+            grace,
+            latest_issue: LatestIssue::open(files.latest_issue()),
             metrics,
             events: Events::default(),
         };
@@ -106,7 +110,7 @@ impl Desk {
             return HandedKeys::default();
         };
         let (number, since) = self.shared.notices.realm_keys();
-        let is_new = self.shared.clock.unix().0 < since.0.saturating_add(KEYS_CHANGE_MS);
+        let is_new = self.shared.clock.unix().0.abs_diff(since.0) < KEYS_CHANGE_MS;
         let before = match &former {
             Some(former) => Some((&**former, number)),
             None => is_new.then(|| (&*authority, number.saturating_sub(1))),
@@ -119,6 +123,16 @@ impl Desk {
         &self.shared.invitations
     }
 
+    /// Returns the latest date of any certificate or ticket that this node has handed out.
+    pub(super) fn latest_date(&self) -> UnixMillis {
+        self.invitations()
+            .current()
+            .all()
+            .iter()
+            .map(|it| it.made)
+            .fold(self.shared.latest_issue.get(), Ord::max)
+    }
+
     /// Certifies a key. The certificate counts although older ones of that node are revoked.
     pub(super) fn issue(
         &self,
@@ -127,8 +141,15 @@ impl Desk {
     ) -> Result<CertificateDer<'static>, MeshError> {
         let shared = &self.shared;
         let (authority, id) = (self.authority().ok_or(MeshError::NoKey(Vec::new()))?, key.node_id());
-        let later = [shared.notices.revoked_until(&id), shared.notices.issued(&id)];
-        let (from, until) = dates(shared.clock.unix(), shared.life, later.into_iter().flatten().max());
+        let now = shared.clock.unix();
+        // A certificate dated after a postdated revocation would not be valid yet.
+        if shared.notices.revoked_until(&id).is_some_and(|until| is_postdated(until, now)) {
+            let lifted = Statement::Revoked { node: id, is_lifted: true };
+            let told = shared.notices.state(&authority, now, &lifted);
+            told.map_err(|refused| MeshError::Unsaid(refused.to_string()))?;
+        }
+        let previous = shared.notices.issued(&id).filter(|issued| !is_postdated(*issued, now));
+        let (from, until) = dates(now, shared.life, previous.max(shared.notices.revoked_until(&id)));
         let certificate = authority.certify(key, claims, from, until)?;
         // Others know it before they meet the node.
         let notice = Notice::certificate(std::slice::from_ref(&certificate));
@@ -152,7 +173,13 @@ impl Desk {
             None if applicant.key == id => self.renewed(id, None)?,
             None => self.redeem(applicant.key, id, name.clone()).await?,
         };
+        let previous = notices.issued(&id);
         let chain = self.issue(&key, &claims).map_err(|error| Refused::Other(error.to_string()))?;
+        if let Some(date) = previous.max(notices.issued(&id)) {
+            let shared = self.shared.clone();
+            let raised = tokio::task::spawn_blocking(move || shared.latest_issue.raise(date)).await;
+            raised.map_err(|error| Refused::Other(error.to_string()))?;
+        }
         report!(
             self.shared.events,
             Info,
@@ -185,10 +212,17 @@ impl Desk {
         if is_over { Err(Refused::KeyPending) } else { Ok(()) }
     }
 
-    /// What the ticket said with which this node let in another one, up to 90 days ago. If that got a certificate of the former authority just
+    /// Returns the earliest expiry date of a certificate that is still renewed.
+    fn renewable_since(&self) -> UnixMillis {
+        let grace =
+            self.shared.grace.map_or(u64::MAX, |grace| u64::try_from(grace.as_millis()).unwrap_or(u64::MAX));
+        UnixMillis(self.shared.clock.unix().0.saturating_sub(grace))
+    }
+
+    /// What the ticket said with which this node let in another one. If that got a certificate of the former authority just
     /// before it was retired, nobody else knows it. The new key is not for it: others may have had the former one.
     fn let_in(&self, id: &NodeId) -> Option<Claims> {
-        let since = UnixMillis(self.shared.clock.unix().0.saturating_sub(LATE_MS));
+        let since = UnixMillis(self.renewable_since().0.saturating_sub(self.shared.life.as_secs() * 1_000));
         let mut claims = self.invitations().current().claims_of(id, since)?.clone();
         claims.roles.retain(|role| role != AUTHORITY_ROLE);
         Some(claims)
@@ -203,14 +237,15 @@ impl Desk {
         }
         // Anybody may have signed it with the key of a compromised authority.
         let shown = shown.filter(|_| notices.compromised_since().is_none());
-        let last = shown.into_iter().chain(notices.renewable(&id)).max_by_key(|certified| certified.issued);
+        let rank = |certified: &Certified| (!is_postdated(certified.issued, now), certified.issued);
+        let last = shown.into_iter().chain(notices.renewable(&id)).max_by_key(rank);
         let Some(last) = last else {
             let unknown = "the authority was replaced, and this node is not known: a ticket is needed";
             return self.let_in(&id).ok_or_else(|| Refused::Other(unknown.into()));
         };
-        if last.expires.0.saturating_add(LATE_MS) < now.0 {
+        if last.expires < self.renewable_since() {
             return Err(Refused::Other(
-                "the certificate ended more than 90 days ago: a ticket is needed".into(),
+                "the certificate expired longer ago than the issuer's `security.renewal_grace` allows: a new ticket is needed".into(),
             ));
         }
         Ok(last.claims)
@@ -240,8 +275,9 @@ impl Desk {
     async fn redeem(&self, ticket: NodeId, node: NodeId, name: String) -> Result<Claims, Refused> {
         let (desk, now) = (self.clone(), self.shared.clock.unix());
         let revoked_until = self.shared.notices.revoked_until(&node);
+        let is_revoked = self.shared.notices.standing(&node) == Standing::Revoked;
         let redeemed = tokio::task::spawn_blocking(move || {
-            let newcomer = Newcomer { node, name, revoked_until };
+            let newcomer = Newcomer { node, name, revoked_until, is_revoked };
             desk.invitations().change(|all| all.redeem(now, &ticket, newcomer))
         });
         let unsaved =
@@ -317,16 +353,20 @@ mod tests {
 
     use super::*;
     use crate::mesh::invitations::Invitation;
-    use crate::mesh::notices::{Base, Statement, fingerprint};
+    use crate::mesh::notices::{Base, fingerprint};
 
     fn desk_of(authority: &Authority) -> (Desk, ChainChecker, TempDir) {
+        desk_with_grace(authority, None)
+    }
+
+    fn desk_with_grace(authority: &Authority, grace: Option<Duration>) -> (Desk, ChainChecker, TempDir) {
         let place = tempfile::tempdir().unwrap();
         let trust = Trust::Authority { roots: vec![authority.certificate().clone()], crls: Vec::new() };
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let notices = Notices::new(Base::of(trust.clone()), clock.clone(), None).unwrap();
         let (files, hour) = (MeshFiles::of(place.path()), Duration::from_secs(3_600));
         std::fs::create_dir(files.directory()).unwrap();
-        let desk = Desk::open(&files, authority.id(), notices, clock, hour, MeshMetrics::default());
+        let desk = Desk::open(&files, authority.id(), notices, clock, hour, grace, MeshMetrics::default());
         desk.set_authority(authority.clone());
         (desk, ChainChecker::new(&trust).unwrap(), place)
     }
@@ -383,8 +423,9 @@ mod tests {
             uses_max: 1,
             used: Vec::new(),
             is_withdrawn: false,
+            supersedes: Vec::new(),
         };
-        let newcomer = Newcomer { node, name: "late".into(), revoked_until: None };
+        let newcomer = Newcomer { node, name: "late".into(), revoked_until: None, is_revoked: false };
         let let_in = desk
             .invitations()
             .change(|all| all.add(now, invitation) && all.redeem(now, &ticket, newcomer).is_ok());
@@ -399,6 +440,22 @@ mod tests {
         assert_eq!(desk.check_key(), Ok(()));
         assert!(desk.admits(node).is_ok() && desk.admits(NodeId::from_bytes([8; 32])).is_err());
         assert_eq!(desk.renewed(node, None).unwrap().roles, ["sensor"]);
+    }
+
+    #[test]
+    fn a_certificate_that_expired_long_ago_is_renewed_unless_it_is_revoked_or_a_limit_is_set() {
+        let authority = Authority::generate("home");
+        let key = SecretKey::from_seed([7; 32]).public_key();
+        let ancient = authority.certify(&key, &roles(&["sensor"]), UnixMillis(0), UnixMillis(1_000)).unwrap();
+        let renew = |desk: &Desk, checker: &ChainChecker| {
+            desk.renewed(key.node_id(), checker.check(std::slice::from_ref(&ancient)).ok())
+        };
+        let (desk, checker, _place) = desk_of(&authority);
+        assert_eq!(renew(&desk, &checker), Ok(roles(&["sensor"])));
+        say(&desk, &authority, 1, &Statement::Revoked { node: key.node_id(), is_lifted: false });
+        assert_eq!(renew(&desk, &checker), Err(Refused::Revoked));
+        let (desk, checker, _place) = desk_with_grace(&authority, Some(Duration::from_secs(3_600)));
+        assert!(renew(&desk, &checker).unwrap_err().to_string().contains("security.renewal_grace"));
     }
 
     #[test]

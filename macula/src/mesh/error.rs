@@ -152,6 +152,15 @@ pub enum MeshError {
 }
 
 impl MeshError {
+    /// Returns the more informative of two failures to get a certificate: a refusal says more than an unreachable holder.
+    pub(super) fn or_clearer(self, later: Self) -> Self {
+        match (&self, &later) {
+            (Self::Refused(Refused::Revoked), _)
+            | (Self::Refused(_) | Self::Answer { .. }, Self::Unreachable { .. }) => self,
+            _ => later,
+        }
+    }
+
     pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |cause| Self::File { path: path.to_owned(), cause: Arc::new(cause) }
     }

@@ -9,6 +9,7 @@
 //!  ├── ticket              the id of the ticket that let the node in
 //!  ├── authority.key       where other nodes are certified: the authority's certificate and private key
 //!  ├── authority.old.key   the one before, until that is retired
+//!  ├── issued              the latest start date of the certificates that were issued here
 //!  └── tickets.json        the tickets that were made here
 //! ```
 
@@ -84,6 +85,10 @@ impl MeshFiles {
 
     pub(super) fn tickets(&self) -> PathBuf {
         self.directory.join("tickets.json")
+    }
+
+    pub(super) fn latest_issue(&self) -> PathBuf {
+        self.directory.join("issued")
     }
 
     fn realm_key_file(&self) -> PathBuf {
@@ -260,7 +265,12 @@ impl MeshFiles {
         let path = self.old_key();
         let replaced_at = self.replaced_at();
         write(&path, self.passphrase.text_of(former).as_bytes())?;
-        let Some(replaced_at) = replaced_at else { return Ok(()) };
+        replaced_at.map_or(Ok(()), |at| self.set_replaced_at(at))
+    }
+
+    /// Changes the date at which the authority was last replaced.
+    pub(super) fn set_replaced_at(&self, replaced_at: SystemTime) -> Result<(), MeshError> {
+        let path = self.old_key();
         let dated =
             fs::File::options().write(true).open(&path).and_then(|file| file.set_modified(replaced_at));
         dated.map_err(MeshError::file(&path))

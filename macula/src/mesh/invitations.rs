@@ -22,8 +22,11 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Most nodes that one ticket lets in.
 pub const USES_MAX: u32 = 1_000;
 
-/// A ticket is remembered for so long after its end, so that whoever still tries it is told why it fails: 30 days.
-const REMEMBERED_MS: u64 = 30 * 24 * 3_600 * 1_000;
+/// How long a ticket is listed after it has expired: 30 days.
+const LISTED_MS: u64 = 30 * 24 * 3_600 * 1_000;
+
+/// A ticket dated further in the future than this is refused, because it would be valid for too long: one day.
+const POSTDATED_MS: u64 = 24 * 3_600 * 1_000;
 
 /// A ticket, as its issuer knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +46,8 @@ pub struct Invitation {
     pub used: Vec<Use>,
     /// Whether it was withdrawn.
     pub is_withdrawn: bool,
+    /// Revocations that preceded the ticket although their dates are later: the node and the date of each.
+    pub(super) supersedes: Vec<(NodeId, UnixMillis)>,
 }
 
 /// A node that got its certificate with a ticket.
@@ -62,7 +67,7 @@ impl Invitation {
     pub fn end(&self, now: UnixMillis) -> Option<Refused> {
         if self.is_withdrawn {
             Some(Refused::Withdrawn)
-        } else if now >= self.expires {
+        } else if now >= self.expires || self.made.0 > now.0.saturating_add(POSTDATED_MS) {
             Some(Refused::Expired)
         } else {
             (self.used.len() >= self.uses_max as usize).then_some(Refused::Used)
@@ -76,6 +81,8 @@ pub(super) struct Newcomer {
     pub(super) name: String,
     /// Up to when its certificates were revoked, if they were.
     pub(super) revoked_until: Option<UnixMillis>,
+    /// Whether it has no certificate from after that.
+    pub(super) is_revoked: bool,
 }
 
 /// All tickets of a node. Pure.
@@ -87,9 +94,13 @@ impl Invitations {
         &self.0
     }
 
-    /// Adds a ticket. Returns whether there is room.
+    /// Returns the tickets that are valid or expired recently.
+    pub(super) fn listed(&self, now: UnixMillis) -> Vec<Invitation> {
+        self.0.iter().filter(|it| now.0 < it.expires.0.saturating_add(LISTED_MS)).cloned().collect()
+    }
+
+    /// Adds a ticket. Returns whether there is room. Others are dropped only to make room, since the clock may be wrong.
     pub(super) fn add(&mut self, now: UnixMillis, invitation: Invitation) -> bool {
-        self.0.retain(|old| now.0 < old.expires.0.saturating_add(REMEMBERED_MS));
         if self.0.len() >= INVITATIONS_MAX {
             let Some(over) = self.0.iter().position(|old| old.end(now).is_some()) else { return false };
             self.0.remove(over);
@@ -116,10 +127,13 @@ impl Invitations {
     ) -> Result<Claims, Refused> {
         self.admits(now, id)?;
         let invitation = self.0.iter_mut().find(|it| it.id == *id).ok_or(Refused::Unknown)?;
-        if newcomer.revoked_until.is_some_and(|until| invitation.made <= until) {
+        let is_older =
+            |until| invitation.made <= until && !invitation.supersedes.contains(&(newcomer.node, until));
+        let has_used_it = invitation.used.iter().any(|used| used.node == newcomer.node);
+        if newcomer.revoked_until.is_some_and(is_older) || newcomer.is_revoked && has_used_it {
             return Err(Refused::Revoked);
         }
-        if !invitation.used.iter().any(|used| used.node == newcomer.node) {
+        if !has_used_it {
             if let Some(refused) = invitation.end(now) {
                 return Err(refused);
             }
@@ -199,6 +213,8 @@ struct Entry {
     uses_max: u32,
     used: Vec<UseEntry>,
     withdrawn: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    supersedes: Vec<(String, u64)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -223,6 +239,7 @@ pub(super) fn written(invitations: &Invitations) -> io::Result<Vec<u8>> {
         uses_max: it.uses_max,
         used: it.used.iter().map(used).collect(),
         withdrawn: it.is_withdrawn,
+        supersedes: it.supersedes.iter().map(|(node, at)| (node.to_string(), at.0)).collect(),
     };
     let file = File { version: VERSION, tickets: invitations.0.iter().map(entry).collect() };
     Ok(serde_json::to_vec_pretty(&file)?)
@@ -243,6 +260,7 @@ fn invitation(entry: Entry) -> Result<Invitation, String> {
     let used = |used: UseEntry| -> Result<Use, String> {
         Ok(Use { node: id(used.node)?, name: used.name, at: UnixMillis(used.at_ms) })
     };
+    let revocation = |(node, at_ms)| id(node).map(|node| (node, UnixMillis(at_ms)));
     Ok(Invitation {
         id: id(entry.id)?,
         claims: Claims { realms: realms.transpose()?, roles: entry.roles },
@@ -251,6 +269,7 @@ fn invitation(entry: Entry) -> Result<Invitation, String> {
         uses_max: entry.uses_max,
         used: entry.used.into_iter().map(used).collect::<Result<_, String>>()?,
         is_withdrawn: entry.withdrawn,
+        supersedes: entry.supersedes.into_iter().map(revocation).collect::<Result<_, String>>()?,
     })
 }
 
@@ -274,11 +293,12 @@ mod tests {
             uses_max,
             used: Vec::new(),
             is_withdrawn: false,
+            supersedes: vec![(id(6), UnixMillis(NOW.0 + 5))],
         }
     }
 
     fn newcomer(n: u8) -> Newcomer {
-        Newcomer { node: id(n), name: format!("n{n}"), revoked_until: None }
+        Newcomer { node: id(n), name: format!("n{n}"), revoked_until: None, is_revoked: false }
     }
 
     fn all_of(invitations: &[Invitation]) -> Invitations {
@@ -320,8 +340,27 @@ mod tests {
         assert!(all.withdraw(&id(1).to_string()).is_none(), "several are called so");
         all.0[5].is_withdrawn = true;
         assert!(all.add(NOW, invitation(2, 1)) && all.all().len() == INVITATIONS_MAX);
-        let later = UnixMillis(NOW.0 + 1_000 + REMEMBERED_MS);
-        assert!(all.add(later, invitation(3, 1)) && all.all().len() == 1);
+        assert!(all.listed(UnixMillis(NOW.0 + 1_000 + LISTED_MS)).is_empty());
+    }
+
+    #[test]
+    fn a_wrong_clock_neither_drops_tickets_nor_extends_them() {
+        let mut all = all_of(&[invitation(1, 1)]);
+        let ahead = UnixMillis(NOW.0 + 12 * LISTED_MS);
+        assert!(
+            all.add(ahead, Invitation { made: ahead, expires: UnixMillis(ahead.0 + 1), ..invitation(2, 1) })
+        );
+        assert_eq!(all.admits(NOW, &id(1)), Ok(()));
+        assert_eq!(all.admits(NOW, &id(2)), Err(Refused::Expired));
+    }
+
+    #[test]
+    fn a_ticket_readmits_a_node_once_and_only_after_its_revocation_whatever_the_dates() {
+        let mut all = all_of(&[invitation(1, 5)]);
+        let revoked = |at| Newcomer { revoked_until: Some(UnixMillis(at)), is_revoked: true, ..newcomer(6) };
+        assert_eq!(all.redeem(NOW, &id(1), revoked(NOW.0 + 6)), Err(Refused::Revoked));
+        assert!(all.redeem(NOW, &id(1), revoked(NOW.0 + 5)).is_ok());
+        assert_eq!(all.redeem(NOW, &id(1), revoked(1)), Err(Refused::Revoked), "revoked by a slow clock");
     }
 
     #[test]

@@ -4,21 +4,23 @@
 use std::path::Path;
 use std::slice;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use macula_proto::{Clock, Contact, Realm, Signer as _, UnixMillis, report};
+use macula_proto::{Clock, Contact, NodeId, Realm, Signer as _, UnixMillis, report};
 use macula_transport::{
-    Authority, CertificateDer, ChainChecker, Claims, Identity, QuicTransport, Transport as _, Trust,
+    Authority, CertificateDer, ChainChecker, Claims, Identity, QuicTransport, Refusal, Transport as _, Trust,
 };
 use prometheus_client::registry::Registry;
 use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
 
+use super::catch_up::CatchUpPlan;
+use super::dates::is_postdated;
 use super::desk::Desk;
 use super::enrolment::ask;
 use super::files::{Enrolled, Keys, MeshFiles};
 use super::metrics::MeshMetrics;
-use super::notices::{Notice, Notices, Statement};
+use super::notices::{Notices, Statement};
 use super::renewal::{RenewalPlan, Term};
 use super::succession::holds_key;
 use super::{AUTHORITY_ROLE, MeshError, Refused, Standing, passphrase};
@@ -60,15 +62,7 @@ pub(crate) struct Keeper {
     metrics: MeshMetrics,
 }
 
-/// What the keeper has done already.
-#[derive(Default)]
-struct Done {
-    /// What the files say, so that they are written when that changes.
-    saved: Saved,
-    /// When a node that is alone asks whether the authority was replaced.
-    ask_at: Option<Instant>,
-}
-
+/// Contents of the files, so that they are written only when something changes.
 #[derive(Default, PartialEq, Eq)]
 struct Saved {
     authorities: Vec<CertificateDer<'static>>,
@@ -105,7 +99,8 @@ impl Keeper {
     ) -> Result<Self, MeshError> {
         let (files, metrics) = (MeshFiles::of(data.path()), MeshMetrics::default());
         let (id, life) = (core.transport.local().id, config.security.certificate_life);
-        let desk = Desk::open(&files, id, notices.clone(), clock.clone(), life, metrics.clone());
+        let grace = config.security.renewal_grace;
+        let desk = Desk::open(&files, id, notices.clone(), clock.clone(), life, grace, metrics.clone());
         core.feed.follow(Layer::Node, desk.events());
         let keeper = Self {
             files,
@@ -173,26 +168,36 @@ impl Keeper {
     /// Does its work until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut changes = self.notices.subscribe();
-        let (mut plan, mut done) = (RenewalPlan::new(rand::random()), Done::default());
+        let mut mismatches = self.core.transport.trust_mismatches();
+        let mut plan = RenewalPlan::new(rand::random());
+        let mut catch_up = CatchUpPlan::new(self.clock.now());
+        let mut saved = Saved::default();
         loop {
-            let pause = self.look(&mut plan, &mut done).await;
+            let pause = self.look(&mut plan, &mut catch_up, &mut saved).await;
+            let pause = catch_up.pause(self.clock.now()).map_or(pause, |sooner| sooner.min(pause));
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 () = self.wake.notified() => {}
                 Ok(()) = changes.changed() => {}
+                Ok(()) = mismatches.changed(), if !catch_up.has_hint() && self.files.is_member() => {
+                    catch_up.on_hint();
+                }
                 () = tokio::time::sleep(pause) => {}
             }
         }
     }
 
     /// Does what is due, and says how long there is nothing more to do.
-    async fn look(&self, plan: &mut RenewalPlan, done: &mut Done) -> Duration {
+    async fn look(&self, plan: &mut RenewalPlan, catch_up: &mut CatchUpPlan, saved: &mut Saved) -> Duration {
         if !self.files.is_member() {
+            *catch_up = CatchUpPlan::new(self.clock.now());
             return UNTIL_TOLD;
         }
-        self.keep_in_step(&mut done.saved).await;
-        self.catch_up(&mut done.ask_at).await;
+        self.keep_in_step(saved).await;
+        if self.catch_up(catch_up).await {
+            plan.succeeded();
+        }
         self.give_up_key().await;
         self.retire_former().await;
         loop {
@@ -206,7 +211,10 @@ impl Keeper {
             }
             let renewed = self.renew().await;
             // The node that was asked may hold the key of the former authority only, or have a wrong clock.
-            let is_better = |after: Term| !after.is_outdated && after.until > term.until;
+            let is_better = |after: Term| {
+                let is_later = after.until > term.until || term.is_outdated || is_postdated(term.from, now);
+                is_later && !after.is_outdated && !is_postdated(after.from, self.clock.unix())
+            };
             if renewed.is_ok() && self.term().is_some_and(is_better) {
                 report!(self.core.events, Info, "certificate_renewed", "renewed this node's certificate");
                 plan.succeeded();
@@ -229,8 +237,12 @@ impl Keeper {
     fn term(&self) -> Option<Term> {
         let own = self.core.transport.identity();
         let certified = self.checker(&self.notices.authorities())?.check(own.chain()).ok();
-        let is_outdated =
-            self.is_outdated() || self.gate.seals.ring().lacks(self.notices.realm_keys().0, &self.claims());
+        // A holder that missed a rotation may have issued a later certificate, which other nodes take for this node's current one.
+        let is_shadowed =
+            self.notices.chain(&own.id()).is_some_and(|chain| self.is_of_former_authority(&chain));
+        let is_outdated = self.is_outdated()
+            || is_shadowed
+            || self.gate.seals.ring().lacks(self.notices.realm_keys().0, &self.claims());
         match certified {
             Some(certified) => Some(Term { from: certified.issued, until: certified.expires, is_outdated }),
             // Its authority is not believed any more.
@@ -245,8 +257,12 @@ impl Keeper {
 
     /// Whether the authority was replaced since this node was certified.
     pub(super) fn is_outdated(&self) -> bool {
+        self.is_of_former_authority(self.core.transport.identity().chain())
+    }
+
+    fn is_of_former_authority(&self, chain: &[CertificateDer<'_>]) -> bool {
         let current = self.current_authority().and_then(|current| self.checker(&[current]));
-        current.is_some_and(|current| current.check(self.core.transport.identity().chain()).is_err())
+        current.is_some_and(|current| current.check(chain).is_err())
     }
 
     pub(super) fn checker(&self, authorities: &[CertificateDer<'static>]) -> Option<ChainChecker> {
@@ -267,7 +283,9 @@ impl Keeper {
         let own = self.core.transport.identity();
         let is_current = |certificate| self.current_authority().as_ref() == Some(certificate);
         let enrolled = match self.desk.authority() {
-            Some(authority) if is_current(authority.certificate()) => self.certify_itself(&own)?,
+            Some(authority) if is_current(authority.certificate()) && !self.is_revoked() => {
+                self.certify_itself(&own)?
+            }
             _ => {
                 let asked = self.ask_others(&own).await;
                 asked.map_err(|error| if self.is_locked() { MeshError::Locked } else { error })?
@@ -291,30 +309,65 @@ impl Keeper {
 
     /// Asks the holders of the authority's key, one after the other.
     pub(super) async fn ask_others(&self, own: &Identity) -> Result<Enrolled, MeshError> {
-        let (mut failure, mut second_best) = (MeshError::NoIssuer, None);
+        let mut failure = if self.is_revoked() { Refused::Revoked.into() } else { MeshError::NoIssuer };
+        let mut second_best = None;
         for issuer in self.issuers() {
-            let known = self.notices.compromised_since().map(|_| self.notices.authorities());
-            match ask(own, own, &issuer, &self.name).await {
-                Ok(enrolled) if self.is_behind(&enrolled) => failure = Refused::KeyPending.into(),
-                Ok(mut enrolled) => {
-                    // Whoever has a compromised key may answer, too.
-                    if let Some(known) = &known {
-                        let is_known = |authority: &Authority| known.contains(authority.certificate());
-                        enrolled.authority = enrolled.authority.filter(is_known);
-                        enrolled.authorities.clone_from(known);
-                    }
+            match self.vet(issuer.id, ask(own, own, &issuer, &self.name).await) {
+                Ok(enrolled) => {
                     let current =
                         enrolled.authorities.last().and_then(|last| self.checker(slice::from_ref(last)));
                     if current.is_some_and(|current| current.check(enrolled.own.chain()).is_ok()) {
                         return Ok(enrolled);
                     }
                     // It has not heard of the new authority's key yet.
-                    second_best = Some(enrolled).filter(|_| known.is_none()).or(second_best);
+                    if self.notices.compromised_since().is_none() {
+                        second_best = Some(enrolled);
+                    }
                 }
-                Err(error) => failure = error,
+                Err(error) => failure = failure.or_clearer(error),
             }
         }
         second_best.ok_or(failure)
+    }
+
+    /// Checks a holder's answer to a renewal, and removes the parts that this node must not trust.
+    pub(super) fn vet(
+        &self,
+        issuer: NodeId,
+        answer: Result<Enrolled, MeshError>,
+    ) -> Result<Enrolled, MeshError> {
+        if let Err(MeshError::Refused(Refused::Revoked)) = answer {
+            // After a rotation no ordinary handshake gets far enough to say so.
+            self.core.transport.record_refusal(issuer, Refusal::Revoked);
+        }
+        let mut enrolled = answer?;
+        if self.is_behind(&enrolled) {
+            return Err(Refused::KeyPending.into());
+        }
+        // One of the two clocks is wrong. The certificate that this node has is the safer one, unless the new one extends it.
+        let now = self.clock.unix();
+        let offered =
+            self.checker(&enrolled.authorities).and_then(|all| all.check(enrolled.own.chain()).ok());
+        if let (Some(offered), Some(term)) = (offered, self.term())
+            && (offered.expires < now && offered.expires < term.until
+                || is_postdated(offered.issued, now) && self.has_valid_certificate())
+        {
+            let cause = "it is not valid at this node's time: check the clocks of both nodes".into();
+            return Err(MeshError::Answer { issuer, cause });
+        }
+        // The owner of a compromised key may answer, too.
+        if self.notices.compromised_since().is_some() {
+            let known = self.notices.authorities();
+            enrolled.authority =
+                enrolled.authority.filter(|authority| known.contains(authority.certificate()));
+            enrolled.authorities = known;
+        }
+        Ok(enrolled)
+    }
+
+    /// Returns whether this node's certificate is valid by its own clock.
+    pub(super) fn has_valid_certificate(&self) -> bool {
+        self.notices.certified(self.core.transport.identity().chain()).is_some()
     }
 
     /// Who can be asked: those that are there first, and otherwise in any order.
@@ -376,8 +429,8 @@ impl Keeper {
     fn seal_with(&self, ring: Option<KeyRing>) {
         let ring = ring.unwrap_or_else(|| self.gate.seals.ring());
         let (number, since) = self.notices.realm_keys();
-        let is_changing = self.notices.authorities().len() > 1
-            || self.clock.unix().0 < since.0.saturating_add(KEYS_CHANGE_MS);
+        let is_changing =
+            self.notices.authorities().len() > 1 || self.clock.unix().0.abs_diff(since.0) < KEYS_CHANGE_MS;
         let sealing = if !self.notices.is_closed() {
             Sealing::Off
         } else if is_changing && !ring.lacks(number, &self.claims()) && !self.is_outdated() {
@@ -456,9 +509,7 @@ impl Keeper {
         statement: &Statement,
         not_before: UnixMillis,
     ) -> Result<(), MeshError> {
-        let at = self.notices.date(self.clock.unix().max(not_before), &authority.id(), statement);
-        let notice = Notice::statement(authority.secret(), at, statement);
-        let told = notice.and_then(|notice| self.notices.announce(&notice));
+        let told = self.notices.state(authority, self.clock.unix().max(not_before), statement);
         told.map_err(|refused| MeshError::Unsaid(refused.to_string()))
     }
 }

@@ -12,7 +12,9 @@
 //! certificate that they have. docs/MESH.md is the manual.
 
 mod admission;
+mod catch_up;
 mod changes;
+mod dates;
 mod desk;
 mod enrolment;
 mod error;
@@ -33,6 +35,7 @@ mod shown;
 mod standing;
 mod succession;
 mod ticket;
+mod ticket_text;
 
 pub use macula_proto::UnixMillis;
 pub use macula_transport::{Claims, ClaimsError};

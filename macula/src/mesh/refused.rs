@@ -23,7 +23,9 @@ pub enum Refused {
     #[error("the node that made the ticket does not know it any more")]
     Unknown,
     /// The node's own key was revoked.
-    #[error("this node was revoked: only a ticket that is made after that lets it in again")]
+    #[error(
+        "this node was revoked and needs a new ticket: `macula_ctl invite` makes one, at a node that holds the authority's key"
+    )]
     Revoked,
     /// The node that was asked is about to get the key of the next authority.
     #[error(

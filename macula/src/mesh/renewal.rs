@@ -1,15 +1,18 @@
 //! When a node asks for its next certificate: a pure plan.
 //!
 //! ```text
-//!   issued                                  two thirds            expires          90 days later
-//!     │ ─────────────── nothing ───────────────▶ │ ── renews ──────▶ │ ── still renews ──▶ │ a ticket is needed
+//!   issued                                  two thirds            expires
+//!     │ ─────────────── nothing ───────────────▶ │ ── renews ──────▶ │ ── still renews ──▶
 //! ```
 //!
-//! It also does so when the authority was replaced. Then all nodes want a new certificate at once, and take turns.
+//! It also does so when the authority was replaced. Then all nodes want a new certificate at once, and take turns. A postdated
+//! certificate is renewed at once.
 
 use std::time::Duration;
 
 use macula_proto::UnixMillis;
+
+use super::dates::is_postdated;
 
 /// The plan is looked at least this often: while a machine sleeps, timers stand still and dates do not.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
@@ -56,10 +59,12 @@ impl RenewalPlan {
         self.outdated_since =
             term.is_outdated.then(|| self.outdated_since.map_or(now, |since| since.min(now)));
         let due = match self.outdated_since {
+            _ if is_postdated(term.from, now) => 0,
             Some(since) => since.0 + self.share(TURN_MS.saturating_mul(members as u64)),
             None => (term.until.0 - life / 3).saturating_add(self.share(life / 30)),
         };
-        let retry = if self.failures > 0 { self.last_failure.0 + self.pause(life) } else { 0 };
+        let retry =
+            if self.failures > 0 { self.last_failure.0 + self.pause(life, term.is_outdated) } else { 0 };
         let wait = due.max(retry).saturating_sub(now.0);
         (wait > 0).then(|| Duration::from_millis(wait).min(LOOK_EVERY))
     }
@@ -79,9 +84,10 @@ impl RenewalPlan {
     }
 
     /// In milliseconds. Certificates that last for seconds are renewed within seconds.
-    fn pause(&self, life: u64) -> u64 {
+    fn pause(&self, life: u64, is_outdated: bool) -> u64 {
         let millis = |time: Duration| time.as_secs() * 1_000;
-        let first = (life / 10_000).clamp(1_000, millis(RETRY_MIN));
+        // Right after a rotation, holders may be seconds away from having the new key.
+        let first = if is_outdated { 1_000 } else { (life / 10_000).clamp(1_000, millis(RETRY_MIN)) };
         let longest = (life / 50).clamp(1_000, millis(RETRY_MAX));
         first.saturating_mul(1 << (self.failures - 1).min(16)).min(longest)
     }
@@ -145,10 +151,18 @@ mod tests {
     }
 
     #[test]
+    fn a_certificate_from_the_future_is_renewed_at_once() {
+        let postdated = Term { from: UnixMillis(365 * DAY), until: UnixMillis(396 * DAY), ..MONTH };
+        assert!(is_due(&mut RenewalPlan::new(1.0), DAY, postdated));
+    }
+
+    #[test]
     fn nodes_take_turns_when_the_authority_was_replaced() {
         let outdated = Term { is_outdated: true, ..MONTH };
         let (mut first, mut last) = (RenewalPlan::new(0.0), RenewalPlan::new(1.0));
         assert!(is_due(&mut first, DAY, outdated) && !is_due(&mut last, DAY, outdated));
         assert!(is_due(&mut last, DAY + 20_000, outdated), "1,000 members take 20 s");
+        first.failed(UnixMillis(DAY));
+        assert!(is_due(&mut first, DAY + 1_000, outdated), "the first retry comes soon");
     }
 }

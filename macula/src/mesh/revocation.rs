@@ -1,13 +1,24 @@
 //! Revoking a node, and who is revoked.
 
 use macula_proto::{NodeId, UnixMillis, report};
-use macula_transport::Transport as _;
+use macula_transport::{CertificateWarning, Refusal, Transport as _};
 
 use super::notices::Statement;
 use super::{Keeper, Mesh, MeshError, Standing};
 use crate::Answer;
 
 impl Keeper {
+    /// Returns whether this node is revoked, according to an authority or to the peers that refuse it.
+    pub(super) fn is_revoked(&self) -> bool {
+        let transport = &self.core.transport;
+        let is_refused = matches!(
+            transport.refused_by_peers(),
+            Some(CertificateWarning::Refused { refusal: Refusal::Revoked, .. })
+        );
+        self.notices.standing(&transport.local().id) == Standing::Revoked
+            || is_refused && transport.peers().is_empty()
+    }
+
     /// Says that a node's certificates are worth nothing, or that they count again. Returns whether the node holds the authority's key.
     fn revoke(&self, node: NodeId, is_lifted: bool) -> Result<bool, MeshError> {
         let authority = self.authority()?;
@@ -15,8 +26,8 @@ impl Keeper {
             return Err(MeshError::Itself);
         }
         let holds_key = self.holders().contains(&node);
-        // Later than its certificate, whatever clocks say.
-        let later = self.notices.issued(&node).map_or(0, |issued| issued.0 + 1);
+        // Later than every certificate and ticket that the node may have, whatever clocks said then or say now.
+        let later = self.desk.latest_date().max(self.notices.issued(&node).unwrap_or(UnixMillis(0))).0 + 1;
         self.tell(&authority, &Statement::Revoked { node, is_lifted }, UnixMillis(later))?;
         let events = &self.core.events;
         if is_lifted {

@@ -9,7 +9,7 @@
 //! ```
 
 use std::slice;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use macula_membership::Membership as _;
 use macula_proto::{NodeId, UnixMillis};
@@ -25,15 +25,6 @@ const FORMER_FOR: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// One whose key others may have is believed this long at most, in milliseconds: members renew their certificates meanwhile.
 const COMPROMISED_FOR_MS: u64 = 60_000;
 
-/// When a node first asks whether the authority was replaced while it was away.
-const ASK_AFTER: Duration = Duration::from_secs(3);
-
-/// Pause until it asks again, if it is alone.
-const ASK_EVERY: Duration = Duration::from_secs(60);
-
-/// The same if it sees others, but none that certifies nodes. Mostly those are switched off.
-const ASK_AMONG_OTHERS: Duration = Duration::from_secs(600);
-
 impl Keeper {
     /// Replaces the authority by a new one, for which it vouches. All nodes then renew their certificates. If the old one is compromised,
     /// nothing new that it signs counts from then on.
@@ -41,6 +32,10 @@ impl Keeper {
         let former = self.authority()?;
         if self.notices.is_over(&former.id()) {
             return Err(MeshError::NoKey(self.holders()));
+        }
+        // A node without live peers has not retired it by itself.
+        if !is_compromised && self.has_former_expired() {
+            self.retire_all_former().await?;
         }
         {
             let _one_at_a_time = self.changing.lock().await;
@@ -75,19 +70,45 @@ impl Keeper {
     /// Ends the belief in an authority that was replaced long ago, or that is compromised and not needed any more.
     pub(super) async fn retire_former(&self) {
         self.forget_former().await;
-        let is_over = |at: SystemTime| at.elapsed().is_ok_and(|time| time > FORMER_FOR.max(self.life));
+        self.correct_replacement_date();
         let is_due = || match self.notices.compromised_since() {
+            // The date may be in the future, if the clock was ahead.
             Some(since) => {
-                self.clock.unix().0 >= since.0.saturating_add(COMPROMISED_FOR_MS)
-                    || self.outdated(1).is_empty()
+                self.clock.unix().0.abs_diff(since.0) >= COMPROMISED_FOR_MS || self.outdated(1).is_empty()
             }
-            None => self.files.replaced_at().is_some_and(is_over),
+            None => self.has_former_expired() && self.is_clock_confirmed(),
         };
         if self.holds_current_key()
             && is_due()
             && let Err(error) = self.retire_all_former().await
         {
             tracing::warn!(%error, "could not end the belief in the former authority; will try again");
+        }
+    }
+
+    fn has_former_expired(&self) -> bool {
+        let elapsed = self.files.replaced_at().and_then(|at| at.elapsed().ok());
+        elapsed.is_some_and(|elapsed| elapsed > FORMER_FOR.max(self.life))
+    }
+
+    /// Returns whether this node's clock roughly agrees with the mesh: a live member's certificate is valid by it.
+    fn is_clock_confirmed(&self) -> bool {
+        let own = self.core.transport.local().id;
+        let is_valid = |id: NodeId| {
+            self.notices.chain(&id).is_some_and(|chain| self.notices.certified(&chain).is_some())
+        };
+        self.core.swim.members().iter().any(|member| member.contact.id != own && is_valid(member.contact.id))
+    }
+
+    /// Restarts the former authority's time if it was replaced while the clock was ahead.
+    fn correct_replacement_date(&self) {
+        let now = SystemTime::now();
+        let is_future = |at: SystemTime| at.duration_since(now).is_ok_and(|ahead| ahead > FORMER_FOR / 30);
+        if self.files.replaced_at().is_some_and(is_future)
+            && self.is_clock_confirmed()
+            && let Err(error) = self.files.set_replaced_at(now)
+        {
+            tracing::warn!(%error, "could not correct the date at which the authority was replaced");
         }
     }
 
@@ -121,41 +142,6 @@ impl Keeper {
         }
         self.desk.forget_former_authority();
         self.files.forget_old_authority()
-    }
-
-    /// Asks for a certificate of the next authority if no node is there that issues any: the one before may have been replaced while this node
-    /// was away, alone or with others, and then neither side believes the other. `next` is when to look.
-    pub(super) async fn catch_up(&self, next: &mut Option<Instant>) {
-        let (now, is_alone) = (Instant::now(), self.core.swim.members_len() < 2);
-        let every = if is_alone { ASK_EVERY } else { ASK_AMONG_OTHERS };
-        let due = next.map_or(now + ASK_AFTER, |next| next.min(now + every));
-        *next = Some(if now < due { due } else { now + every });
-        if now < due {
-            return;
-        }
-        let issuers = self.issuers();
-        if issuers.is_empty() || issuers.iter().any(|issuer| self.core.swim.is_member(&issuer.id)) {
-            return;
-        }
-        let _one_at_a_time = self.changing.lock().await;
-        let enrolled = match self.ask_others(&self.core.transport.identity()).await {
-            Ok(enrolled) => enrolled,
-            Err(error) => {
-                tracing::debug!(%error, "this node is alone, and cannot ask whether the authority was replaced");
-                return;
-            }
-        };
-        if enrolled.authorities.last() == self.current_authority().as_ref() && !self.is_outdated() {
-            return;
-        }
-        match self.keep(enrolled).await {
-            Ok(()) => tracing::info!(
-                "the authority was replaced while this node was away: it has a new certificate"
-            ),
-            Err(error) => {
-                tracing::warn!(%error, "the authority was replaced, and this node cannot use its new certificate");
-            }
-        }
     }
 
     /// Whether somebody has certified this node with the key of an authority that is retired or compromised, as a holder does that was away
@@ -251,9 +237,8 @@ impl Keeper {
 
     /// Other nodes that hold the authority's key.
     pub(super) fn holders(&self) -> Vec<NodeId> {
-        let members = self.notices.members().into_iter();
-        let holders = members.filter(|(_, claims)| holds_key(claims));
-        holders.map(|(id, _)| id).filter(|id| *id != self.core.transport.local().id).collect()
+        let own = self.core.transport.local().id;
+        self.notices.key_holders().into_iter().filter(|id| *id != own).collect()
     }
 
     /// Members whose certificate is of a former authority; so many at most.

@@ -8,6 +8,7 @@
 //! The secret is that of a key which the issuer lets ask for a certificate: it keeps the key's id alone. There is nothing in the text
 //! that a shell takes for something else, and a terminal shows it on two lines at most.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -15,6 +16,11 @@ use std::str::FromStr;
 use data_encoding::BASE32_NOPAD;
 use macula_proto::{Contact, NodeId, SecretKey};
 use sha2::{Digest as _, Sha256};
+
+use super::ticket_text::find;
+
+/// Replacement for a ticket in messages.
+const REDACTED: &str = "[ticket]";
 
 /// What every ticket begins with. `1` is the version; it is no character of base32.
 const PREFIX: &str = "macula1";
@@ -57,7 +63,9 @@ pub enum TicketTextError {
     #[error("it is no ticket: tickets begin with `{PREFIX}`")]
     Other,
     /// Characters are missing or wrong.
-    #[error("the ticket is mistyped or cut short: copy all of what `macula_ctl invite` printed")]
+    #[error(
+        "the ticket is mistyped or cut short: copy all of what `macula_ctl invite` printed, and no other words"
+    )]
     Damaged,
     /// A version that this release does not know.
     #[error("the ticket is from a newer release of Macula: upgrade this node")]
@@ -84,8 +92,28 @@ impl Ticket {
 
     /// Whether a text is to be a ticket, right or wrong, and not an address.
     pub fn is_meant(text: &str) -> bool {
-        let text = plain(text);
-        text.starts_with(NAME) && text.len() >= CHARS_MIN && !text.contains([':', '.'])
+        let bare = plain(text);
+        let has_prefix = bare.starts_with(NAME) && bare.len() >= CHARS_MIN;
+        has_prefix && (!text.contains([':', '.']) || text.parse::<Self>().is_ok()) || find(text).is_some()
+    }
+
+    /// Replaces every ticket in `text` with `[ticket]`, including damaged and line-wrapped ones.
+    ///
+    /// ```
+    /// use macula::mesh::Ticket;
+    ///
+    /// let message = "cannot open `macula1abcdefghijklmnopqrstuvwxyz234567`";
+    /// assert_eq!(Ticket::redact(message), "cannot open `[ticket]`");
+    /// ```
+    pub fn redact(text: &str) -> Cow<'_, str> {
+        let mut redacted = String::new();
+        let mut rest = text;
+        while let Some(ticket) = find(rest) {
+            redacted.push_str(&rest[..ticket.start]);
+            redacted.push_str(REDACTED);
+            rest = &rest[ticket.end..];
+        }
+        if redacted.is_empty() { text.into() } else { (redacted + rest).into() }
     }
 
     /// The node that made it, and where.
@@ -126,13 +154,17 @@ impl fmt::Debug for Ticket {
 impl FromStr for Ticket {
     type Err = TicketTextError;
 
-    /// Capitals do no harm, nor do line breaks of a terminal, and marks that editors and chat programs add.
+    /// Ignores case, white space and punctuation, such as the quotes, line breaks and `>` that an email adds.
     fn from_str(text: &str) -> Result<Self, TicketTextError> {
         let text = plain(text);
         let Some(body) = text.strip_prefix(PREFIX) else {
             let version = text.strip_prefix(NAME).and_then(|rest| rest.chars().next());
             let is_newer = version.is_some_and(|version| version.is_ascii_digit());
-            return Err(if is_newer { TicketTextError::Newer } else { TicketTextError::Other });
+            return Err(match is_newer {
+                true => TicketTextError::Newer,
+                false if text.contains(PREFIX) => TicketTextError::Damaged,
+                false => TicketTextError::Other,
+            });
         };
         let bytes = BASE32_NOPAD.decode(body.to_ascii_uppercase().as_bytes());
         bytes.ok().and_then(|bytes| read(&bytes)).ok_or(TicketTextError::Damaged)
@@ -140,8 +172,7 @@ impl FromStr for Ticket {
 }
 
 fn plain(text: &str) -> String {
-    let is_mark = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}');
-    text.chars().filter(|c| !is_mark(*c)).collect::<String>().to_ascii_lowercase()
+    text.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
 
 fn read(bytes: &[u8]) -> Option<Ticket> {
@@ -217,7 +248,59 @@ mod tests {
         }
     }
 
+    /// The text as mail programs, chats and shells pass it on.
+    fn pasted(text: &str) -> Vec<String> {
+        let wrapped = |width: usize, between: &str| {
+            let lines: Vec<_> = text.as_bytes().chunks(width).map(String::from_utf8_lossy).collect();
+            lines.join(between)
+        };
+        let around =
+            [("\"", "\""), ("“", "”."), ("`", "`"), ("<", ">,"), ("(", ")."), ("**", "**"), ("", ":")];
+        let mut all: Vec<_> = around.iter().map(|(before, after)| format!("{before}{text}{after}")).collect();
+        all.extend([format!("> {}", wrapped(72, "\n> ")), format!(">> «{}».", wrapped(20, "\r\n>> "))]);
+        all.extend([wrapped(76, "=\r\n"), wrapped(60, " "), text.to_uppercase()]);
+        all
+    }
+
+    #[test]
+    fn a_pasted_ticket_is_accepted_and_never_repeated() {
+        let ticket = ticket(&["192.0.2.1:4000"]);
+        let text = ticket.to_string();
+        for pasted in pasted(&text) {
+            assert_eq!(pasted.parse(), Ok(ticket.clone()), "{pasted}");
+            assert!(Ticket::is_meant(&pasted), "{pasted}");
+            for shown in [pasted.clone(), format!("{pasted:?}")] {
+                assert_eq!(plain(&Ticket::redact(&shown)), "ticket", "{shown}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_damaged_ticket_is_redacted_and_other_text_is_not() {
+        let text = format!("macula1{}", "qx7hrw3nkd5zmvt2".repeat(6));
+        let with_words = format!("192.0.2.1:4000,{text}");
+        assert_eq!(with_words.parse::<Ticket>(), Err(TicketTextError::Damaged));
+        for damaged in [&text[1..], &text[7..], &text[..33], &text.replace("hrw", "h0w"), &with_words] {
+            assert!(Ticket::is_meant(damaged), "{damaged}");
+            assert!(!Ticket::redact(damaged).contains("nkd5"), "{damaged}");
+        }
+        let id = NodeId::from_bytes([7; 32]);
+        for other in [
+            "macula1.macula-headless.production.svc.cluster.local:4000",
+            &format!("node macula1 {id} is unreachable: see macula1\nunauthenticated connections"),
+            &"2a3b4c5d6e7f".repeat(6),
+        ] {
+            assert!(!Ticket::is_meant(other), "{other}");
+            assert_eq!(Ticket::redact(other), other);
+        }
+    }
+
     proptest! {
+        #[test]
+        fn redacting_never_panics(text in "(macula1|[a-z2-7]{9}|\\PC|\n|> ){0,40}") {
+            let _ = Ticket::redact(&text);
+        }
+
         #[test]
         fn one_wrong_character_is_noticed(at in 7usize..100, to in "[a-z2-7]") {
             let text = ticket(&["192.0.2.1:4000"]).to_string();

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use macula::mesh::Invite;
 use macula::{Call, Config, Decode, Health, Node, NodeBuilder, Subscription};
+use macula_proto::{Clock as _, Signer as _, SystemClock, UnixMillis};
+use macula_transport::{Authority, Claims, Identity, certificates_pem};
 
 /// How long anything may take before it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -286,4 +288,116 @@ async fn what_a_revoked_node_announced_goes_with_it_and_a_new_ticket_brings_it_b
     third.mesh().join(&ticket).await.unwrap();
     until("it is back", || second.members().len() == 3).await;
     assert!(first.mesh().revoked().is_empty());
+}
+
+/// Stops a node and returns its address.
+async fn stop(node: Node) -> String {
+    let addr = node.listen_addrs()[0].to_string();
+    node.shutdown().await;
+    addr
+}
+
+/// Gives a stopped node the certificate that it would have got from a clock that is wrong by `days`.
+fn misdate(place: &Path, name: &str, backup: &str, days: i64) {
+    let authority = Authority::from_pem(backup.as_bytes(), backup.as_bytes()).unwrap();
+    let path = place.join(name).join("mesh/node.pem");
+    let own = Identity::load(&path, place.join(name).join("node.key")).unwrap();
+    let date =
+        |days: i64| UnixMillis(SystemClock::default().unix().0.saturating_add_signed(days * 86_400_000));
+    let claims = Claims::of(&own.chain()[0]).unwrap();
+    let certificate = authority.certify(&own.secret().public_key(), &claims, date(days), date(days + 30));
+    std::fs::write(path, certificates_pem(&[certificate.unwrap()])).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn certificates_from_a_wrong_clock_are_replaced() {
+    for days in [365, -365] {
+        let place = tempfile::tempdir().unwrap();
+        let place = place.path();
+        let first = issuer(place, "30d").await;
+        let member = invited(place, "member", &first, Invite::new().role("sensor"), "30d").await;
+        let backup = first.mesh().export(true).await.unwrap();
+        stop(member).await;
+        let addr = stop(first).await;
+        for name in ["issuer", "member"] {
+            misdate(place, name, &backup, days);
+        }
+        let first = builder(place, "issuer").listen(&addr).start().await.unwrap();
+        let member = builder(place, "member").start().await.unwrap();
+        until("they are one mesh", || first.members().len() == 2).await;
+        assert_eq!(member.mesh().certificate().unwrap().roles, ["sensor"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_ticket_readmits_a_node_whose_revocation_is_postdated() {
+    let place = tempfile::tempdir().unwrap();
+    let place = place.path();
+    let addr = stop(issuer(place, "30d").await).await;
+    // The holder once issued a certificate while its clock was far ahead.
+    let far_ahead = "4000000000000\n";
+    std::fs::write(place.join("issuer/mesh/issued"), far_ahead).unwrap();
+    let first = builder(place, "issuer").listen(&addr).start().await.unwrap();
+    let old = first.mesh().invite(Invite::new()).await.unwrap().to_string();
+    let unused = first.mesh().invite(Invite::new()).await.unwrap().to_string();
+    let member = builder(place, "member").ticket(&format!("> “{old}”.")).start().await.unwrap();
+    member.joined().await.unwrap();
+    member.mesh().join(&old).await.unwrap();
+    first.mesh().revoke(member.node_id()).await.unwrap();
+    until("it knows", || matches!(member.health(), Health::Unhealthy(why) if why.contains("revoked"))).await;
+    for ticket in [&old, &unused] {
+        let refusal = member.mesh().join(ticket).await.unwrap_err().to_string();
+        assert!(refusal.contains("revoked and needs a new ticket"), "{refusal}");
+    }
+    let new = first.mesh().invite(Invite::new()).await.unwrap().to_string();
+    member.mesh().join(&new).await.unwrap();
+    until("it is back", || first.members().len() == 2).await;
+    assert!(member.mesh().certificate().unwrap().expires.0 < 4_000_000_000_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_half_with_its_own_holder_catches_up_with_a_rotation_that_it_missed() {
+    let place = tempfile::tempdir().unwrap();
+    let place = place.path();
+    let first = issuer(place, "30d").await;
+    let second = invited(place, "second", &first, Invite::new().authority(), "30d").await;
+    let member = invited(place, "member", &first, Invite::new(), "30d").await;
+    until("all are there", || [&second, &member].iter().all(|node| node.members().len() == 3)).await;
+    stop(member).await;
+    let second_addr = stop(second).await;
+    first.mesh().rotate().await.unwrap();
+    let rotated = first.mesh().info().unwrap().fingerprint;
+    let first_addr = stop(first).await;
+
+    let second = builder(place, "second").listen(&second_addr).seed(&first_addr).start().await.unwrap();
+    let member = builder(place, "member").seed(&second_addr).start().await.unwrap();
+    until("the other half is a mesh", || member.members().len() == 2).await;
+    let first = builder(place, "issuer").listen(&first_addr).seed(&second_addr).start().await.unwrap();
+    let all = [&first, &second, &member];
+    let is_merged =
+        |node: &&Node| node.members().len() == 3 && node.mesh().info().unwrap().fingerprint == rotated;
+    until("the halves are one mesh", || all.iter().all(is_merged)).await;
+    until("all have new certificates", || first.mesh().outdated().is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_ticket_in_the_wrong_place_is_refused_without_being_repeated() {
+    let ticket = format!("macula1{}", "qx7hrw3nkd5zmvt2".repeat(6));
+    let wrapped = format!("> {}\n> {}", &ticket[..50], &ticket[50..]);
+    let as_host = format!("{}.example", &ticket[..50]);
+    let mut errors = Vec::new();
+    for key in ["bootstrap.seeds", "node.name", "node.data_dir", "node.tags", "log.level", &ticket] {
+        for value in [&ticket, &wrapped, &as_host, &format!("invite={ticket}")] {
+            errors.push(Config::builder().set(key, value).build().unwrap_err().to_string());
+        }
+    }
+    let unquoted = format!("[bootstrap]\nticket = {ticket}\n");
+    errors.push(Config::builder().text("macula.toml", &unquoted).build().unwrap_err().to_string());
+    let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+    for value in [&ticket, &wrapped, &as_host] {
+        errors.push(node.join(value).await.unwrap_err().to_string());
+    }
+    for error in errors {
+        assert!(error.contains("ticket") && !error.contains("hrw3"), "{error}");
+    }
 }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use macula_proto::{Clock, NodeId, Realm, UnixMillis};
-use macula_transport::{CertificateDer, Certified, Claims, TrustError};
+use macula_transport::{Authority, CertificateDer, Certified, Claims, TrustError};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
@@ -39,6 +39,7 @@ pub(crate) use statement::{Statement, fingerprint};
 pub(crate) use table::{Base, Changes, Rules};
 
 use super::Standing;
+use super::succession::holds_key;
 use peers::Peers;
 use table::Table;
 
@@ -71,7 +72,7 @@ impl Notices {
         let mut table = Table::new(base)?;
         let now = clock.unix();
         for notice in file.iter().flat_map(NoticesFile::load) {
-            // Some may have expired, or their authority is not believed any more.
+            // The authority of some may no longer be trusted.
             let _ = table.take(now, &notice);
         }
         let changes = table.changes();
@@ -124,9 +125,15 @@ impl Notices {
         self.take(None, notice).map(drop)
     }
 
-    /// The date that an authority's statement is to bear, `now` if clocks agree.
-    pub(crate) fn date(&self, now: UnixMillis, by: &NodeId, statement: &Statement) -> UnixMillis {
-        self.shared.table.read().date(now, by, statement)
+    /// Signs a statement and announces it. Its date is `now`, or later if it has to supersede a statement with a later date.
+    pub(crate) fn state(
+        &self,
+        authority: &Authority,
+        now: UnixMillis,
+        statement: &Statement,
+    ) -> Result<(), Refused> {
+        let at = self.shared.table.read().date(now, &authority.id(), statement);
+        self.announce(&Notice::statement(authority.secret(), at, statement)?)
     }
 
     /// Whether a node may be a member as far as its certificate goes. Where an authority has closed the mesh, all nodes have one, and tell
@@ -193,6 +200,11 @@ impl Notices {
     /// The nodes that have a certificate which counts, and what it says of them.
     pub(crate) fn members(&self) -> Vec<(NodeId, Arc<Claims>)> {
         self.shared.table.read().members()
+    }
+
+    /// Returns the members that hold the authority's key.
+    pub(crate) fn key_holders(&self) -> Vec<NodeId> {
+        self.members().into_iter().filter(|(_, claims)| holds_key(claims)).map(|(id, _)| id).collect()
     }
 
     /// The newest known certificate of a node, with those between it and its authority.

@@ -1,6 +1,6 @@
 //! What a node knows of its mesh: the newest certificate of each node, and what authorities say. Two tables that have got the
 //! same notices are equal, in whatever order and however often these came: but what an authority signed counts only if it came before
-//! the word that this authority is retired or compromised.
+//! the word that this authority is retired or compromised. Nothing is dropped because of its age: the clock may be wrong.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,16 +15,17 @@ use super::authorities::Authorities;
 use super::ignored::Ignored;
 use super::notice::{Content, Notice, NoticeHash};
 use super::statement::{Said, Statement, Subject};
+use crate::mesh::dates::is_postdated;
 use crate::mesh::{AUTHORITY_ROLE, Standing};
 
 /// Most nodes whose certificates are known. Beyond it, those go that expire first.
 const CERTIFICATES_MAX: usize = 16_384;
 
-/// Most statements of authorities; further ones are refused.
+/// Most statements of authorities; further ones are refused. They never expire, so neither does a revocation.
 const STATEMENTS_MAX: usize = 16_384;
 
-/// A certificate is forgotten this long after it has expired: 90 days.
-const REMEMBERED_MS: u64 = 90 * 24 * 3600 * 1000;
+/// The year 4096. No wrong clock explains a later date, and a stolen key must not be able to exhaust the dates.
+const DATE_MAX: UnixMillis = UnixMillis(67_090_118_400_000);
 
 /// Whom a node believes by itself.
 #[derive(Clone, Debug, Default)]
@@ -107,8 +108,8 @@ struct Heard {
 
 impl Known {
     /// The greater one counts.
-    const fn rank(&self) -> (UnixMillis, UnixMillis, NoticeHash) {
-        (self.issued, self.expires, self.hash)
+    const fn rank(&self, now: UnixMillis) -> (bool, UnixMillis, UnixMillis, NoticeHash) {
+        (!is_postdated(self.issued, now), self.issued, self.expires, self.hash)
     }
 }
 
@@ -167,7 +168,7 @@ impl Table {
             Content::Chain(chain) => self.take_chain(now, notice, &chain),
             Content::Statement(signed) => Said::open(&signed).and_then(|said| self.take_said(notice, said)),
         };
-        if !matches!(taken, Ok(true)) {
+        if taken.is_err() {
             self.ignored.add(hash);
         }
         taken
@@ -262,7 +263,16 @@ impl Table {
     /// The date with which an authority's statement counts, however the clocks of its holders differ: after the last word about the same
     /// thing, and after that authority was named.
     pub(crate) fn date(&self, now: UnixMillis, by: &NodeId, statement: &Statement) -> UnixMillis {
-        let last = self.last_word(statement.subject()).map(|said| said.at);
+        let last = match statement {
+            // An authority's statements stop counting at this date. That must not undo those that were made while a clock was ahead.
+            Statement::Retired(_) | Statement::Compromised(_) => {
+                let all = self.statements.values().map(|heard| &heard.said);
+                all.filter(|said| said.at < DATE_MAX && self.authorities.believes(said))
+                    .map(|said| said.at)
+                    .max()
+            }
+            _ => self.last_word(statement.subject()).map(|said| said.at),
+        };
         let before = last.max(self.authorities.since(by));
         before.map_or(now, |before| now.max(UnixMillis(before.0.saturating_add(1))))
     }
@@ -359,12 +369,14 @@ impl Table {
         if self.needed_of(chain).len() < chain.len() {
             return Err(Refused::Garbage);
         }
-        if expires.0.saturating_add(REMEMBERED_MS) < now.0 || !self.is_sound(chain) {
+        if !self.is_sound(chain) {
             return Err(Refused::Outdated);
         }
         let new = Known { hash: notice.hash(), claims: Arc::new(claims), issued, expires };
-        if self.certificates.get(&id).is_some_and(|known| known.rank() >= new.rank()) {
-            return Err(Refused::Outdated);
+        if let Some(known) = self.certificates.get(&id).filter(|known| known.rank(now) >= new.rank(now)) {
+            // This node's clock may be the wrong one, so the certificate is judged again when it is next offered.
+            let is_newer = new.issued > known.issued;
+            return if is_newer { Ok(false) } else { Err(Refused::Outdated) };
         }
         if !self.certificates.contains_key(&id) && !self.make_room(&new) {
             return Err(Refused::Full);

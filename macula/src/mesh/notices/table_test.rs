@@ -113,6 +113,20 @@ fn an_authority_is_heard_by_whichever_holder_it_speaks_although_the_clock_of_one
 }
 
 #[test]
+fn an_authority_that_was_retired_while_the_clock_was_ahead_stays_retired() {
+    let [first, second, third] = ["first", "second", "third"].map(Authority::generate);
+    let roots = [&first, &second, &third].map(|authority| authority.certificate().clone()).to_vec();
+    let mut table = Table::new(Base::of(Trust::Authority { roots, crls: Vec::new() })).unwrap();
+    let ahead = 365 * 24 * 3_600;
+    table.take(NOW, &said(&first, ahead, Statement::Authority(second.certificate().clone()))).unwrap();
+    table.take(NOW, &said(&second, ahead + 1, Statement::Retired(fingerprint(first.certificate())))).unwrap();
+    let retired = Statement::Retired(fingerprint(second.certificate()));
+    let date = table.date(NOW, &third.id(), &retired);
+    table.take(NOW, &Notice::statement(third.secret(), date, &retired).unwrap()).unwrap();
+    assert_eq!(table.authorities(), [third.certificate().clone()]);
+}
+
+#[test]
 fn a_new_authority_takes_over_from_an_old_one() {
     let (old, new) = (Authority::generate("old"), Authority::generate("new"));
     let mut table = table(&old);
@@ -177,11 +191,27 @@ fn realm_keys_have_the_number_that_was_said_last() {
 }
 
 #[test]
-fn a_table_forgets_what_expired_long_ago_and_judges_anew_when_its_files_change() {
+fn a_postdated_certificate_ranks_last_until_its_date() {
+    const YEAR: u64 = 365 * 24 * 3_600;
+    let authority = Authority::generate("home");
+    let current = certificate(&authority, 1, 0, &realm("a"));
+    let postdated = certificate(&authority, 1, YEAR, &realm("b"));
+    for order in [[&current, &postdated], [&postdated, &current]] {
+        let mut table = table(&authority);
+        for notice in order {
+            table.take(NOW, notice).unwrap();
+        }
+        assert_eq!(table.standing(&id(1)), member("a"));
+        assert_eq!(table.take(at(YEAR), &postdated), Ok(true), "this node's clock was behind");
+    }
+}
+
+#[test]
+fn a_table_remembers_expired_certificates_and_judges_again_when_its_files_change() {
     let (authority, other) = (Authority::generate("home"), Authority::generate("other"));
     let mut table = table(&authority);
     let old = certificate(&authority, 1, 0, &realm("a"));
-    assert_eq!(table.take(at(200 * 24 * 3_600), &old), Err(Refused::Outdated));
+    assert_eq!(table.take(at(200 * 24 * 3_600), &old), Ok(true));
     table.take(NOW, &certificate(&authority, 2, 0, &realm("a"))).unwrap();
     let before = table.changes();
     let trust = Trust::Authority { roots: vec![other.certificate().clone()], crls: Vec::new() };
