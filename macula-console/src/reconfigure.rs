@@ -11,6 +11,7 @@ use crate::request::Request;
 pub(crate) const LOG_LEVEL: &str = "log.level";
 
 const ADMIN_HTTP: &str = "admin.http";
+const POLICY_FILE: &str = "security.policy_file";
 const GATEWAY_PREFIX: &str = "gateway.";
 
 /// The keys that name a certificate and its private key.
@@ -71,6 +72,9 @@ async fn apply(request: &Request, keys: &[&str], known: &[(String, String)]) -> 
     // The gateway uses the admin port's certificate unless it has its own.
     if is_admin_certificate || keys.iter().any(|key| key.starts_with(GATEWAY_PREFIX)) {
         result = result.and(apply_to_gateway(node, keys, known).await);
+    } else if let Some(doors) = node.doors().filter(|_| keys.contains(&POLICY_FILE)) {
+        // Ends the subscriptions that the new policy forbids. The gateway's troubles have other causes.
+        let _ = doors.follow().await;
     }
     result
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use macula::ClientInfo;
@@ -13,10 +13,11 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::{Forbidden, SignInError};
+use crate::error::{Forbidden, Revocation};
 use crate::metrics::{Protocol, Traffic};
+use crate::quota::Charge;
 use crate::throttle::{Rate, Requesters};
-use crate::users::{Hashed, Rights};
+use crate::users::{Credential, Hashed, Rights};
 
 /// Who needs no password. In a policy it is `user:anonymous`.
 pub(crate) const ANONYMOUS: &str = "anonymous";
@@ -29,6 +30,17 @@ pub(crate) enum Proof {
     Password(Arc<Hashed>),
     /// With a certificate, while these authorities counted.
     Certificate(Arc<[Vec<u8>]>),
+}
+
+impl Proof {
+    /// Returns what a session stores of this proof.
+    pub(crate) fn credential(&self) -> Credential {
+        match self {
+            Self::Nothing { is_local } => Credential::Anonymous { is_local: *is_local },
+            Self::Password(hashed) => Credential::Password { digest: hashed.digest() },
+            Self::Certificate(..) => Credential::Certificate,
+        }
+    }
 }
 
 /// A connection whose user is known. It counts as connected until its last clone is dropped.
@@ -47,6 +59,8 @@ pub(crate) struct Client {
     paused_ms: AtomicU64,
     traffic: Traffic,
     ended: CancellationToken,
+    revocation: OnceLock<Revocation>,
+    _connection: Charge,
     all: Arc<Clients>,
 }
 
@@ -63,7 +77,27 @@ impl Client {
 
     /// Whether it has a right to a name, or to all names that a pattern matches. The answer is remembered until the policy changes.
     pub(crate) fn may(&self, right: Right, name: &str) -> Result<(), Forbidden> {
+        self.check_access(right, name)?;
         self.rights.check(right, name)
+    }
+
+    /// Fails if the client's access was revoked, which may happen while a request is being received.
+    pub(crate) fn check_access(&self, right: Right, name: &str) -> Result<(), Forbidden> {
+        match self.revocation() {
+            None => Ok(()),
+            revocation => Err(Forbidden { user: self.user().clone(), right, name: name.into(), revocation }),
+        }
+    }
+
+    /// Refuses all further requests and ends the connection.
+    pub(crate) fn revoke(&self, reason: Revocation) {
+        self.revocation.get_or_init(|| reason);
+        self.ended.cancel();
+    }
+
+    /// Returns why the client's access was revoked.
+    pub(crate) fn revocation(&self) -> Option<Revocation> {
+        self.revocation.get().copied()
     }
 
     /// Cancelled when it has to go: an operator or the gateway's end says so, or its password does not count any more.
@@ -166,12 +200,9 @@ impl Clients {
         *self.rate.write() = rate;
     }
 
-    /// Fails if there are `max` of them.
-    pub(crate) fn add(self: &Arc<Self>, new: Newcomer, max: usize) -> Result<Arc<Client>, SignInError> {
+    /// Registers a client, which holds `connection` until it is dropped.
+    pub(crate) fn add(self: &Arc<Self>, new: Newcomer, connection: Charge) -> Arc<Client> {
         let mut connected = self.connected.lock();
-        if connected.len() >= max {
-            return Err(SignInError::Full);
-        }
         let number = self.count.fetch_add(1, Relaxed);
         let Newcomer { id, from, protocol, proof, rights, traffic, ended } = new;
         let (since, all) = (self.clock.unix(), self.clone());
@@ -190,10 +221,12 @@ impl Clients {
             paused_ms,
             traffic,
             ended,
+            revocation: OnceLock::new(),
+            _connection: connection,
             all,
         });
         connected.insert(number, Arc::downgrade(&client));
-        Ok(client)
+        client
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
@@ -202,8 +235,9 @@ impl Clients {
         connected.iter().filter_map(Weak::upgrade).collect()
     }
 
+    /// Leaves out revoked clients, whose connections are only waiting to be closed.
     pub(crate) fn infos(&self) -> Vec<ClientInfo> {
-        self.all().iter().map(|client| client.info()).collect()
+        self.all().iter().filter(|client| client.revocation().is_none()).map(|client| client.info()).collect()
     }
 
     pub(crate) fn count(&self, protocol: Protocol) -> usize {

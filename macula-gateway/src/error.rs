@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use macula::authorization::Right;
 
+use crate::quota::Exceeded;
+
 /// Why the gateway did not open.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -35,6 +37,12 @@ pub enum GatewayError {
     /// The system could not create the gateway's thread.
     #[error("the gateway could not start: {0}")]
     Thread(io::Error),
+    /// The users file is missing or cannot be read.
+    #[error("`gateway.users_file`: {cause}")]
+    UsersFile {
+        /// The path, and what is wrong with it.
+        cause: String,
+    },
 }
 
 impl GatewayError {
@@ -42,6 +50,9 @@ impl GatewayError {
     pub fn hint(&self) -> &'static str {
         if matches!(self, Self::Certificate { key: "gateway.client_ca_file", .. }) {
             return "name a file with the certificates of the CAs that sign clients' certificates";
+        }
+        if let Self::UsersFile { .. } = self {
+            return "correct the path, or let the node's user read the file; `macula_ctl user add NAME --file PATH` creates one";
         }
         let Self::Listen { cause, .. } = self else {
             return "name a certificate and its key, in PEM or DER: `gateway.cert_file`, and `gateway.key_file` if that is another file";
@@ -123,10 +134,13 @@ pub(crate) enum SignInError {
     /// There were too many failed attempts from its address.
     #[error("there were too many failed attempts to sign in from this address: wait a minute")]
     TooManyAttempts,
-    /// `gateway.clients_max` are connected.
-    #[error("the gateway has no room for another client")]
-    Full,
-    /// Nobody can be checked: the users' file cannot be read, or too many others sign in at this moment.
+    /// The gateway or the user has too many connections.
+    #[error("there is no room for another client: {0}")]
+    Full(Exceeded),
+    /// The users file is missing or cannot be read.
+    #[error("the gateway cannot read its users file: its operator finds the cause in `macula_ctl health`")]
+    UsersFile,
+    /// Too many other clients are signing in.
     #[error("the gateway cannot check passwords at this moment: try again later")]
     Unavailable,
     /// The sessions of the gateway's last run would miss what the client publishes.
@@ -134,12 +148,52 @@ pub(crate) enum SignInError {
     Starting,
 }
 
-/// The policy does not allow a user to do something.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the policy does not allow the user `{user}` to {} `{name}`", right.key())]
+/// Why the credential that a client signed in with is no longer accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Revocation {
+    UserRemoved,
+    PasswordChanged,
+    AnonymousDisabled,
+    AuthoritiesChanged,
+}
+
+impl Revocation {
+    pub(crate) const fn reason(self) -> &'static str {
+        match self {
+            Self::UserRemoved => "the user was removed",
+            Self::PasswordChanged => "the user's password was changed",
+            Self::AnonymousDisabled => "anonymous access was switched off",
+            Self::AuthoritiesChanged => "the authorities for client certificates have changed",
+        }
+    }
+}
+
+impl fmt::Display for Revocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.reason())
+    }
+}
+
+/// A client lacks the right to do something.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Forbidden {
     pub(crate) user: Arc<str>,
     pub(crate) right: Right,
     /// A name, or a pattern of names.
     pub(crate) name: String,
+    /// Set if the client lost its access altogether. Otherwise the policy refuses.
+    pub(crate) revocation: Option<Revocation>,
 }
+
+impl fmt::Display for Forbidden {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { user, name, .. } = self;
+        let right = self.right.key();
+        match self.revocation {
+            None => write!(f, "the policy does not allow the user `{user}` to {right} `{name}`"),
+            Some(reason) => write!(f, "`{user}` may no longer {right} `{name}`: {reason}"),
+        }
+    }
+}
+
+impl std::error::Error for Forbidden {}

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::hub::Hub;
 use crate::listen::Ports;
+use crate::quota::REFUSAL_REPORTED_FOR;
 use crate::users::{UsersError, UsersFile};
 
 /// The gateway, as its node knows it. The node has this, and the gateway has the node, so this keeps nothing.
@@ -62,13 +63,19 @@ impl Doors for Front {
 
     fn troubles(&self) -> Vec<(String, String)> {
         let Some((hub, ports)) = self.hub.upgrade().zip(self.ports.upgrade()) else { return Vec::new() };
-        let of_links = hub.links.troubles();
+        let of_links = hub.links.troubles().into_iter().chain(hub.users.failure());
         if ports.open().is_empty() {
             return ports.troubles().into_iter().chain(of_links).collect();
         }
         let mend = "correct the file; it is read again when it changes";
         let of_users = hub.users.troubles().map(|trouble| (trouble, mend.to_owned()));
-        ports.troubles().into_iter().chain(of_users).chain(of_links).collect()
+        let of_limits =
+            hub.quotas.warnings().chain(hub.users.guessing_warning()).chain(socket_warning(&ports));
+        ports.troubles().into_iter().chain(of_users).chain(of_links).chain(of_limits).collect()
+    }
+
+    fn failures(&self) -> Vec<(String, String)> {
+        self.hub.upgrade().and_then(|hub| hub.users.failure()).into_iter().collect()
     }
 
     fn register(&self, registry: &mut Registry) {
@@ -76,6 +83,8 @@ impl Doors for Front {
         hub.links.register(registry);
         if !ports.open().is_empty() {
             hub.metrics.register(registry, |protocol| hub.clients.count(protocol), hub.sessions.dropped());
+            hub.quotas.register(registry);
+            ports.places().register(registry.sub_registry_with_prefix("gateway"));
         }
     }
 
@@ -90,6 +99,11 @@ impl Doors for Front {
 
     fn users(&self) -> Result<Vec<String>, UserError> {
         let Some(hub) = self.hub.upgrade() else { return Ok(Vec::new()) };
+        // `macula_ctl user --file` relies on this to put its change into force at once.
+        hub.follow();
+        if let Some((cause, _)) = hub.users.failure() {
+            return Err(UserError::Unavailable(cause));
+        }
         Self::users_file(&hub)?.names().map_err(told)
     }
 
@@ -114,6 +128,14 @@ impl Doors for Front {
             self.over.cancelled().await;
         })
     }
+}
+
+/// Returns a message and a fix if a connection was recently closed before its client could sign in.
+fn socket_warning(ports: &Ports) -> Option<(String, String)> {
+    let (from, _) = ports.places().last_refusal().filter(|(_, at)| at.elapsed() < REFUSAL_REPORTED_FOR)?;
+    let message =
+        format!("a connection from {from} was refused: too many are open, in total or from that address");
+    Some((message, "find the client that opens them, or raise `gateway.clients_max`".into()))
 }
 
 /// Those that are connected, each with what waits for it, and those that are away and have something kept.

@@ -53,8 +53,8 @@ impl WithGateway for NodeBuilder {
 /// gateway runs on its own thread, however busy the program is. [`Node::doors`] lists the open ports.
 ///
 /// # Errors
-/// [`GatewayError`] if a port cannot be opened or lacks its certificate, or the node already has a gateway.
-/// No port is opened then.
+/// [`GatewayError`] if a port cannot be opened or lacks its certificate, if the configured users file is missing,
+/// or if the node already has a gateway. No port is opened then.
 pub fn open(node: &Node) -> Result<(), GatewayError> {
     let (opened, is_open) = mpsc::sync_channel(1);
     let weak = node.downgrade();
@@ -71,7 +71,11 @@ async fn serve(node: &WeakNode, opened: &mpsc::SyncSender<Result<(), GatewayErro
     let Some(node) = node.upgrade() else { return };
     let hub = Hub::new(node);
     let (ports, over) = (Arc::new(Ports::new(hub.clone())), CancellationToken::new());
-    let is_open = match ports.start().await {
+    let started = match hub.users.check_configured() {
+        Ok(()) => ports.start().await,
+        Err(error) => Err(error),
+    };
+    let is_open = match started {
         Ok(()) if hub.node.opens_doors(Front::new(&hub, &ports, &over)) => Ok(()),
         Ok(()) => Err(GatewayError::Twice),
         Err(error) => Err(error),

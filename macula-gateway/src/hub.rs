@@ -1,24 +1,25 @@
 //! [`Hub`]: what all doors share, and where clients sign in.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use macula::Node;
 use macula::config::Anonymous;
 use macula_http::Line;
 use macula_proto::{Events, report};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::{ANONYMOUS, Client, Clients, Newcomer, Proof};
-use crate::error::SignInError;
+use crate::error::{Revocation, SignInError};
 use crate::links::Links;
 use crate::metrics::{Metrics, Protocol};
 use crate::offers::Offers;
+use crate::quota::Quotas;
 use crate::session::Sessions;
 use crate::throttle::Rate;
-use crate::users::Users;
+use crate::users::{Access, Users};
 
 /// How long a client waits for the sessions of the gateway's last run. Many give up after 15 s.
 const RESTORED_WITHIN: Duration = Duration::from_secs(10);
@@ -34,11 +35,19 @@ pub(crate) struct Hub {
     pub(crate) links: Links,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Events,
-    /// The number of the policy that sessions keep to.
-    policy: AtomicU64,
+    pub(crate) quotas: Arc<Quotas>,
+    /// Locked during [`follow`](Self::follow), so that no caller returns while another one is still applying a change.
+    enforced: Mutex<Enforced>,
     pub(crate) began: Instant,
     /// Cancelled when the gateway closes.
     pub(crate) stop: CancellationToken,
+}
+
+/// The users and the policy that were last applied to the sessions.
+#[derive(Default)]
+struct Enforced {
+    access: Option<Access>,
+    policy_generation: u64,
 }
 
 /// What a client says of itself.
@@ -58,10 +67,24 @@ impl Hub {
         let clients = Clients::new(Rate::of(&node.config().gateway));
         let users = Users::new(&node, metrics.clone(), events.clone());
         let stop = node.closed().child_token();
-        let sessions = Sessions::open(&node);
-        let (offers, links, policy) = (Offers::default(), Links::default(), node.policy_generation().into());
-        let began = Instant::now();
-        Arc::new(Self { node, users, clients, sessions, offers, links, metrics, events, policy, began, stop })
+        let quotas = Quotas::new(&node.config().gateway);
+        let hub = Arc::new(Self {
+            sessions: Sessions::open(&node, quotas.clone()),
+            node,
+            users,
+            clients,
+            offers: Offers::default(),
+            links: Links::default(),
+            metrics,
+            events,
+            quotas,
+            enforced: Mutex::default(),
+            began: Instant::now(),
+            stop,
+        });
+        // Users and the policy may have changed while the node was stopped. The restored sessions' tasks have not run yet.
+        hub.follow();
+        hub
     }
 
     /// Finds out who a client is.
@@ -94,17 +117,28 @@ impl Hub {
 
     async fn admit(&self, login: &Login<'_>) -> Result<Arc<Client>, SignInError> {
         timeout(RESTORED_WITHIN, self.sessions.restored()).await.map_err(|_| SignInError::Starting)?;
+        if login.name.is_some() {
+            self.users.reload();
+        }
         let (user, proof) = self.identify(login).await?;
+        let rights = self.users.rights(&user);
+        let connection =
+            self.quotas.connections.user(rights.user()).try_charge(1).map_err(SignInError::Full)?;
         let new = Newcomer {
             id: login.client_id.into(),
             from: login.line.from,
             protocol: login.protocol,
             proof,
-            rights: self.users.rights(&user),
+            rights,
             traffic: self.metrics.traffic(login.protocol),
             ended: self.stop.child_token(),
         };
-        self.clients.add(new, self.node.config().gateway.clients_max)
+        let client = self.clients.add(new, connection);
+        // The password may have changed while it was being hashed. From here on, `follow` sees the client.
+        if matches!(client.proof, Proof::Password(_)) && !self.counts(&user, &client.proof) {
+            return Err(SignInError::Wrong);
+        }
+        Ok(client)
     }
 
     /// The user, and what proves that. A certificate says more than a name.
@@ -147,30 +181,55 @@ impl Hub {
         }
     }
 
-    /// Takes over what has changed about users and their rights, and ends the connections of those who would not get in any more.
+    /// Applies changes of the limits, the users and the policy to connections and sessions. They are in force when this returns.
     pub(crate) fn follow(&self) {
-        self.clients.allow(Rate::of(&self.node.config().gateway));
-        for user in self.users.follow() {
-            self.sessions.end(&user, None);
-            self.links.end(&user);
-        }
-        let generation = self.node.policy_generation();
-        if self.policy.swap(generation, Relaxed) != generation {
-            self.sessions.recheck();
-        }
+        let mut enforced = self.enforced.lock();
+        let config = self.node.config();
+        self.clients.allow(Rate::of(&config.gateway));
+        self.users.follow();
+        let access = self.users.access();
+        let has_several_users = access.users().nth(1).is_some() || config.gateway.client_ca_file.is_some();
+        self.quotas.configure(&config.gateway, has_several_users);
+        // Connections come first: a client whose session is deleted must already know the reason.
         for client in self.clients.all() {
-            if !client.ended().is_cancelled() && !self.counts(client.user(), &client.proof) {
-                let (user, from) = (client.user().escape_debug(), client.from);
-                report!(
-                    self.events,
-                    Info,
-                    "client_ended",
-                    "ended a client's connection, as it would not get in any more",
-                    user = user,
-                    from = from
-                );
-                client.ended().cancel();
+            if client.revocation().is_none() && !self.counts(client.user(), &client.proof) {
+                self.revoke(&client);
             }
         }
+        if !enforced.access.as_ref().is_some_and(|enforced| enforced.is_same(&access)) {
+            self.sessions.enforce_access(&access);
+            for user in enforced.access.iter().flat_map(Access::users) {
+                if !access.admits(user) {
+                    self.links.end(user);
+                }
+            }
+            enforced.access = Some(access);
+        }
+        let generation = self.node.policy_generation();
+        if enforced.policy_generation != generation {
+            self.sessions.recheck();
+            enforced.policy_generation = generation;
+        }
+    }
+
+    /// Disconnects a client whose proof is no longer accepted.
+    fn revoke(&self, client: &Client) {
+        let reason = match &client.proof {
+            Proof::Nothing { .. } => Revocation::AnonymousDisabled,
+            Proof::Password(_) if self.users.get(client.user()).is_some() => Revocation::PasswordChanged,
+            Proof::Password(_) => Revocation::UserRemoved,
+            Proof::Certificate(..) => Revocation::AuthoritiesChanged,
+        };
+        client.revoke(reason);
+        let user = client.user().escape_debug();
+        report!(
+            self.events,
+            Info,
+            "client_ended",
+            "ended a client's connection, as it would not get in any more",
+            user = user,
+            from = client.from,
+            reason = reason
+        );
     }
 }

@@ -28,6 +28,7 @@ mod mqtt;
 mod offers;
 mod progress;
 mod publish;
+mod quota;
 mod router;
 mod session;
 mod store;

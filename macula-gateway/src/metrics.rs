@@ -52,6 +52,7 @@ pub(crate) struct Metrics {
     not_taken: Family<Of, Counter>,
     paused_seconds: Family<Of, Seconds>,
     refused: Family<Refused, Counter>,
+    pub(crate) password_hashes: Counter,
 }
 
 /// The counters of one protocol.
@@ -86,8 +87,8 @@ impl Metrics {
             SignInError::Certificate(_) => "certificate",
             SignInError::Wrong => "wrong_password",
             SignInError::TooManyAttempts => "too_many_attempts",
-            SignInError::Full => "full",
-            SignInError::Unavailable | SignInError::Starting => "unavailable",
+            SignInError::Full(_) => "full",
+            SignInError::UsersFile | SignInError::Unavailable | SignInError::Starting => "unavailable",
         });
     }
 
@@ -146,5 +147,7 @@ impl Metrics {
         let help =
             "What was refused to clients, by reason: a way in, or something that the policy does not allow";
         registry.register("gateway_refused", help, self.refused.clone());
+        let help = "Passwords that were hashed because no cached result applied";
+        registry.register("gateway_password_hashes", help, self.password_hashes.clone());
     }
 }

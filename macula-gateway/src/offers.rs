@@ -8,6 +8,7 @@ use macula::authorization::Right;
 use macula::{Call, Error, HandlerError, Name, Node, Realm, RegisterOptions, Registration, Reply};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
 use crate::error::Forbidden;
@@ -51,6 +52,8 @@ struct Servers {
 struct Server {
     /// `None`: it was asked for its rights elsewhere.
     rights: Option<Arc<Rights>>,
+    /// Cancelled when the client is being disconnected.
+    ended: CancellationToken,
     calls: mpsc::Sender<Asked>,
 }
 
@@ -74,7 +77,7 @@ impl Offers {
         calls: mpsc::Sender<Asked>,
     ) -> Result<Offer, OfferError> {
         client.may(Right::Register, procedure.as_str())?;
-        let server = Server { rights: Some(client.rights().clone()), calls };
+        let server = Server { rights: Some(client.rights().clone()), ended: client.ended().clone(), calls };
         Ok(self.add(node, &node.realm(), &procedure, server).await?)
     }
 
@@ -86,7 +89,8 @@ impl Offers {
         procedure: &Name,
         calls: mpsc::Sender<Asked>,
     ) -> Result<Offer, Error> {
-        self.add(node, realm, procedure, Server { rights: None, calls }).await
+        self.add(node, realm, procedure, Server { rights: None, ended: CancellationToken::new(), calls })
+            .await
     }
 
     async fn add(
@@ -147,7 +151,7 @@ impl Servers {
             // There may be another policy since it offered to.
             let may =
                 |rights: &Arc<Rights>| rights.check(Right::Register, asked.call.procedure.as_str()).is_ok();
-            if !client.rights.as_ref().is_none_or(may) {
+            if client.ended.is_cancelled() || !client.rights.as_ref().is_none_or(may) {
                 continue;
             }
             match client.calls.try_send(asked) {

@@ -99,6 +99,9 @@ impl Hub {
         message: Outgoing,
     ) -> Result<Reached, PublishFailure> {
         client.count_in(message.payload.bytes.len());
+        client
+            .check_access(Right::Publish, message.topic.as_str())
+            .inspect_err(|_| client.count_refusal())?;
         publish(&self.node, client.rights(), message).await.inspect_err(|_| client.count_refusal())
     }
 }

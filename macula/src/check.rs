@@ -56,6 +56,9 @@ impl RawConfig {
         }
         let every_key: Vec<&str> = KEYS.iter().map(|key| key.name).collect();
         findings.errors.extend(listener_files(&config, &every_key));
+        if let Some(Err(error)) = config.gateway.users_file.as_deref().map(std::fs::read) {
+            findings.broken(&config, "gateway.users_file", &error);
+        }
         if let Some(Err(error)) = config.security.passphrase_file.as_deref().map(read_passphrase) {
             findings.broken(&config, "security.passphrase_file", &error);
         }

@@ -35,6 +35,11 @@ pub trait Doors: Send + Sync + 'static {
     /// What does not work as it should, and what helps.
     fn troubles(&self) -> Vec<(String, String)>;
 
+    /// Returns those of the [`troubles`](Self::troubles) that make the node unhealthy. The others are warnings.
+    fn failures(&self) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
     /// Adds its metrics. It is called each time that somebody reads them.
     fn register(&self, registry: &mut Registry);
 
@@ -174,7 +179,11 @@ impl Node {
     /// How they are, if there are any.
     pub(crate) fn door_checks(&self) -> Vec<HealthCheck> {
         let Some(doors) = self.doors() else { return Vec::new() };
-        let trouble = |(message, mend)| HealthCheck::warning(GATEWAY, message, mend);
+        let failures = doors.failures();
+        let trouble = |trouble: (String, String)| match failures.contains(&trouble) {
+            true => HealthCheck::failure(GATEWAY, trouble.0, trouble.1),
+            false => HealthCheck::warning(GATEWAY, trouble.0, trouble.1),
+        };
         let troubles: Vec<HealthCheck> = doors.troubles().into_iter().map(trouble).collect();
         let open = doors.open().len();
         if !troubles.is_empty() || open == 0 {

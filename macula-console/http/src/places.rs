@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -29,6 +30,7 @@ struct Taken {
     max_of_one: usize,
     all: usize,
     by_source: HashMap<IpAddr, usize>,
+    last_refusal: Option<(IpAddr, Instant)>,
 }
 
 /// Held for as long as the connection is open.
@@ -60,6 +62,11 @@ impl Places {
         registry.register("connections_refused", "Clients for whom there was no room", self.refused.clone());
     }
 
+    /// Returns the address and time of the last connection that was refused.
+    pub fn last_refusal(&self) -> Option<(IpAddr, Instant)> {
+        self.taken.lock().last_refusal
+    }
+
     /// Waits until there are no connections.
     pub async fn until_empty(&self) {
         loop {
@@ -78,6 +85,7 @@ impl Places {
         let own = taken.by_source.get(&source).copied().unwrap_or_default();
         if taken.all >= taken.max || (own >= taken.max_of_one && !from.to_canonical().is_loopback()) {
             self.refused.inc();
+            taken.last_refusal = Some((from.to_canonical(), Instant::now()));
             return None;
         }
         self.open.inc();
@@ -116,6 +124,7 @@ mod tests {
         let local: Vec<Place> = std::iter::from_fn(|| take("127.0.0.1")).collect();
         assert_eq!(local.len(), 256 - 64);
         assert!(take("192.0.2.2").is_none());
+        assert_eq!(places.last_refusal().unwrap().0.to_string(), "192.0.2.2");
         drop(held);
         assert!(take("192.0.2.2").is_some());
         drop(local);

@@ -1,14 +1,20 @@
 //! `clients` and `user`: clients that are no nodes, and who may be one.
 
+use std::time::Duration;
+
 use hyper::Method;
 use macula_console::api::{Disconnect, Disconnected, GatewayClient, MeshLink, SetUser, User, UserChanged};
 use macula_gateway::{UsersError, UsersFile};
+use tokio::time::timeout;
 
 use crate::cli::{Clients, ClientsCommand, Global, UserCommand};
 use crate::client::Client;
 use crate::error::{CliError, Kind};
 use crate::output::{self, Cell, Row, count, seconds_since, size, span};
 use crate::{context, passphrase};
+
+/// How long a node may take to reread its users file.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn clients(client: &Client, args: Clients) -> Result<(), CliError> {
     let Some(ClientsCommand::Disconnect { user, client: id, forget }) = args.command else {
@@ -27,7 +33,11 @@ pub(crate) async fn links(client: &Client) -> Result<(), CliError> {
 
 pub(crate) async fn user(global: &Global, command: UserCommand) -> Result<(), CliError> {
     if let Some(file) = command.file() {
-        return in_file(&UsersFile::at(file), &command);
+        in_file(&UsersFile::at(file), &command)?;
+        if !matches!(command, UserCommand::List { .. }) {
+            reload_users(global).await;
+        }
+        return Ok(());
     }
     let client = context::client(global.node.as_deref()).await?;
     match command {
@@ -45,6 +55,17 @@ pub(crate) async fn user(global: &Global, command: UserCommand) -> Result<(), Cl
             let users: Vec<User> = client.get("/v1/users").await?;
             output::rows(&users)
         }
+    }
+}
+
+/// Makes the nodes of this machine reread their users files, which listing the users does.
+///
+/// Errors are ignored: a node that cannot be reached rereads the file at the next sign-in, or within seconds.
+async fn reload_users(global: &Global) {
+    let chosen = context::client(global.node.as_deref()).await.ok();
+    let running = context::running().await.unwrap_or_default();
+    for client in running.into_iter().map(|node| node.client).chain(chosen) {
+        let _ = timeout(RELOAD_TIMEOUT, client.get::<Vec<User>>("/v1/users")).await;
     }
 }
 

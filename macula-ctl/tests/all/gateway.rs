@@ -211,6 +211,36 @@ fn a_file_of_mosquitto_is_read_and_its_bad_lines_are_named() {
 }
 
 #[test]
+fn a_users_file_that_does_not_exist_is_refused() {
+    let user = User::new();
+    let missing = user.home().join("pasword_file");
+    let missing = missing.to_str().unwrap();
+    let checked =
+        user.command(&["config", "check"]).env("MACULA_GATEWAY_USERS_FILE", missing).output().unwrap();
+    assert!(!checked.status.success() && String::from_utf8_lossy(&checked.stdout).contains("pasword_file"));
+
+    let _node = start(&user, "node", &[]);
+    assert_eq!(user.ctl_with(&["user", "add", "anna"], b"secret").code(), 0);
+    let refused = user.ctl(&["config", "set", "gateway.users_file", missing]);
+    assert!(refused.code() != 0 && refused.stderr().contains("pasword_file"), "{}", refused.stderr());
+    assert_eq!(Device::connect(&mqtt(&user, "node"), "x", Some(("anna", "secret"))).1, ACCEPTED);
+}
+
+#[test]
+fn a_user_removed_from_the_file_is_out_when_the_command_returns() {
+    let user = User::new();
+    let file = user.home().join("passwords");
+    let file = file.to_str().unwrap();
+    assert_eq!(user.ctl_with(&["user", "add", "anna", "--file", file], b"secret").code(), 0);
+    let _node = start(&user, "node", &[("MACULA_GATEWAY_USERS_FILE", file)]);
+    let (anna, answer) = Device::connect(&mqtt(&user, "node"), "phone", Some(("anna", "secret")));
+    assert_eq!(answer, ACCEPTED);
+    assert_eq!(user.ctl(&["user", "remove", "anna", "--file", file]).code(), 0);
+    assert_eq!(user.json(&["clients"]), json!([]));
+    anna.ends();
+}
+
+#[test]
 fn a_certificate_is_worth_a_password() {
     let user = User::new();
     let made = blocks(MANUAL, "sh").find(|script| script.contains("-CAkey")).unwrap();

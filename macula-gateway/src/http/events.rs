@@ -9,7 +9,7 @@ use std::time::Duration;
 use macula::config::GatewaySection;
 use macula_http::answer::{Events, LineSender, stream};
 use macula_http::input::Input;
-use macula_http::{Failure, Operation, Received};
+use macula_http::{ErrorCode, Failure, Operation, Received};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -104,8 +104,29 @@ pub(super) async fn subscribe(
         };
         attached.subscribe(wanted).await?;
     }
-    let (ended, unsure) = (client.ended().clone(), Unsure::new(&request.hub.node.config().gateway));
-    Ok(Events(stream(ended, WAITING_MAX, |events| follow(client, attached, token, unsure, events))))
+    let unsure = Unsure::new(&request.hub.node.config().gateway);
+    Ok(Events(stream(request.hub.stop.clone(), WAITING_MAX, |events| async move {
+        let following = follow(client.clone(), attached.clone(), token, unsure, events.clone());
+        until_refused(&client, &attached, &events, following).await
+    })))
+}
+
+/// Runs a stream until the client is disconnected or loses a right. In the second case, the last event gives the reason.
+async fn until_refused(
+    client: &Client,
+    attached: &Attached,
+    events: &LineSender<Event>,
+    following: impl Future<Output = Option<()>>,
+) -> Option<()> {
+    let failure = tokio::select! {
+        biased;
+        () = client.ended().cancelled() => Failure::new(ErrorCode::Forbidden, client.revocation()?),
+        withdrawn = attached.withdrawn() => withdrawn.error.into(),
+        end = following => return end,
+    };
+    let data = serde_json::json!({ "error": failure.into_info() });
+    // A client that is too far behind to take this learns the reason when it reconnects.
+    events.try_send(format!("event: error\ndata: {data}\n\n").into()).ok()
 }
 
 /// Where a browser was, from the id of the last event that it got.

@@ -18,9 +18,10 @@ impl From<SignInError> for Failure {
                 (ErrorCode::Forbidden, StatusCode::UNAUTHORIZED)
             }
             SignInError::TooManyAttempts => (ErrorCode::Forbidden, StatusCode::TOO_MANY_REQUESTS),
-            SignInError::Full | SignInError::Unavailable | SignInError::Starting => {
-                (ErrorCode::Overloaded, StatusCode::SERVICE_UNAVAILABLE)
-            }
+            SignInError::Full(_)
+            | SignInError::UsersFile
+            | SignInError::Unavailable
+            | SignInError::Starting => (ErrorCode::Overloaded, StatusCode::SERVICE_UNAVAILABLE),
         };
         let must_wait = error == SignInError::TooManyAttempts;
         let failure = Self::new(code, error).status(status);
@@ -30,6 +31,9 @@ impl From<SignInError> for Failure {
 
 impl From<Forbidden> for Failure {
     fn from(error: Forbidden) -> Self {
+        if error.revocation.is_some() {
+            return Self::new(ErrorCode::Forbidden, error).status(StatusCode::UNAUTHORIZED);
+        }
         Self::new(ErrorCode::Forbidden, error).hint(Some("`macula_ctl authz explain` says why"))
     }
 }
@@ -55,7 +59,7 @@ impl From<SubscribeError> for Failure {
         match error {
             SubscribeError::Forbidden(error) => error.into(),
             SubscribeError::Mesh(error) => error.into(),
-            SubscribeError::Full(_) => Self::new(ErrorCode::Overloaded, error),
+            SubscribeError::Full(_) | SubscribeError::Quota(_) => Self::new(ErrorCode::Overloaded, error),
             SubscribeError::Displaced => Self::new(ErrorCode::Closed, error),
         }
     }

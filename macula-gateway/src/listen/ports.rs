@@ -71,6 +71,11 @@ impl Ports {
         Self { hub, places, http_tls, mqtt_tls, open, ends, troubles, changing }
     }
 
+    /// Returns the connection limits that all ports share.
+    pub(crate) const fn places(&self) -> &Places {
+        &self.places
+    }
+
     /// The open ones.
     pub(crate) fn open(&self) -> Vec<OpenDoor> {
         let open = self.open.lock();

@@ -61,12 +61,13 @@ pub(super) async fn open(hub: &Arc<Hub>, mut link: Link, line: &Line) -> Result<
     let (attached, resumed) = match hub.sessions.attach(&client, name, options).await {
         Ok(attached) => attached,
         Err(error) => {
-            tracing::warn!(client = id, %error, "a client gets no session");
-            let fault = match error {
-                AttachError::Full(_) => {
-                    Fault { reason: Reason::QuotaExceeded, why: "no room for its session" }
+            let fault = match &error {
+                // The quota logs it, once a minute.
+                AttachError::Full(exceeded) => {
+                    Fault { reason: Reason::QuotaExceeded, why: exceeded.summary() }
                 }
                 AttachError::Unsure => {
+                    tracing::warn!(client = id, %error, "a client gets no session");
                     Fault { reason: Reason::ServerUnavailable, why: "its session cannot be looked up" }
                 }
             };
@@ -109,7 +110,10 @@ async fn sign_in(
         SignInError::TooManyAttempts => {
             Fault { reason: Reason::ConnectionRate, why: "too many failed attempts" }
         }
-        SignInError::Full => Fault { reason: Reason::QuotaExceeded, why: "no room for another client" },
+        SignInError::Full(exceeded) => Fault { reason: Reason::QuotaExceeded, why: exceeded.summary() },
+        SignInError::UsersFile => {
+            Fault { reason: Reason::ServerUnavailable, why: "the gateway cannot read its users file" }
+        }
         SignInError::Unavailable => {
             Fault { reason: Reason::ServerUnavailable, why: "passwords cannot be checked" }
         }

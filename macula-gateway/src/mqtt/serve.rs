@@ -124,7 +124,11 @@ impl Served {
 
     /// Serves the client until its connection ends, and then finishes what it began.
     pub(super) async fn run(mut self: Box<Self>) -> Ended {
-        let Err(ended) = self.serve().await;
+        let Err(mut ended) = self.serve().await;
+        if self.client.revocation().is_some() {
+            self.attached.drop_will();
+            ended = Ended::Told(Reason::NotAuthorized);
+        }
         if let Some(reason) = ended.reason() {
             self.machine.disconnect(reason, &mut self.link.out);
         }
@@ -132,7 +136,7 @@ impl Served {
         let _ = timeout(FAREWELL_MAX, self.link.flush()).await;
         let Self { mut work, link, attached, received, released, calls, client, .. } = *self;
         // The session is free for the client's next connection.
-        drop((link, attached, received, released, calls));
+        drop((attached, received, released, calls, link));
         while !work.is_empty() && !work.next().await.is_stalled() {}
         drop(client);
         ended
@@ -182,6 +186,7 @@ impl Served {
 
     fn is_idle_enough(&self) -> bool {
         !self.is_stalled
+            && self.client.revocation().is_none()
             && !self.throttle.is_paused()
             && [self.work.len(), self.received.len(), self.released.len()].iter().all(|len| *len < WORK_MAX)
     }
@@ -385,13 +390,14 @@ impl Served {
         let Subscriptions { packet_id, wanted } = subscriptions;
         let (count, mut results, mut work) = (wanted.len(), Vec::new(), InOrder::default());
         let mut statistics = Vec::new();
-        for wanted in wanted {
+        for (index, wanted) in wanted.into_iter().enumerate() {
             if work.len() >= WORK_MAX {
                 results.push(work.next().await);
             }
             results.extend(match wanted {
                 Ok(Subscription::Topics { wanted, granted }) => {
-                    statistics.extend(statistics::of(&self.hub, &wanted.pattern));
+                    let asked = statistics::of(&self.hub, &wanted.pattern);
+                    statistics.extend(asked.into_iter().map(|statistic| (index, statistic)));
                     let attached = self.attached.clone();
                     work.begin(async move { subscribe(&attached, wanted).await.map(|()| granted) })
                 }
@@ -407,7 +413,11 @@ impl Served {
             results.push(work.next().await);
         }
         self.machine.subscribed(packet_id, &results, &mut self.link.out);
-        statistics.into_iter().for_each(|statistic| self.deliver_once(statistic, true));
+        for (index, statistic) in statistics {
+            if results[index].is_ok() {
+                self.deliver_once(statistic, true);
+            }
+        }
     }
 
     async fn settle(&mut self) {
@@ -469,7 +479,7 @@ async fn subscribe(attached: &Attached, wanted: Wanted) -> Result<(), Reason> {
         match error {
             SubscribeError::Forbidden(_) => Reason::NotAuthorized,
             SubscribeError::Mesh(error) if is_forbidden(&error) => Reason::NotAuthorized,
-            SubscribeError::Full(_) => Reason::QuotaExceeded,
+            SubscribeError::Full(_) | SubscribeError::Quota(_) => Reason::QuotaExceeded,
             SubscribeError::Mesh(_) | SubscribeError::Displaced => Reason::Unspecified,
         }
     })
@@ -483,6 +493,8 @@ async fn publish(hub: &Hub, client: &Client, outgoing: Outgoing) -> (Reason, Opt
         Ok(_) => (Reason::Success, None),
         Err(error) => {
             let reason = match &error {
+                // The connection is ending. Leave the message unacknowledged, because MQTT 3.1.1 cannot refuse it.
+                PublishFailure::Forbidden(error) if error.revocation.is_some() => Reason::ServerBusy,
                 PublishFailure::Forbidden(_) => Reason::NotAuthorized,
                 PublishFailure::Mesh(error) if is_forbidden(error) => Reason::NotAuthorized,
                 _ if error.is_temporary() => Reason::ServerBusy,

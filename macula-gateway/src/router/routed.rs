@@ -1,7 +1,7 @@
 //! A message on its way to clients: one for all of them.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::{OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use macula::{Envelope, Headers, MESSAGE_ID, Message, Name, NodeId, Payload};
@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::groups::Group;
 use crate::links;
+use crate::quota::{Account, Charge};
 use crate::session::Quality;
 
 /// The header that says with which quality a message was published, where nothing else does. Clients do not see it.
@@ -26,6 +27,8 @@ pub(crate) struct Routed {
     /// Its number on the disk; 0: it has none.
     pub(crate) stored: AtomicU64,
     forms: [OnceLock<Bytes>; Form::COUNT],
+    /// Its memory, booked once it has been queued.
+    charge: OnceLock<Charge>,
 }
 
 /// Which message of the mesh it is: nodes that get it at different times know it by this.
@@ -63,6 +66,7 @@ impl Routed {
             key: OnceLock::new(),
             stored: AtomicU64::new(0),
             forms: Default::default(),
+            charge: OnceLock::new(),
         }
     }
 
@@ -116,7 +120,25 @@ impl Routed {
 
     /// The message in this form; `encode` is called for the first client that needs it.
     pub(crate) fn encoded(&self, form: Form, encode: impl FnOnce(&Self) -> Bytes) -> &Bytes {
-        self.forms[form as usize].get_or_init(|| encode(self))
+        self.forms[form as usize].get_or_init(|| {
+            let encoded = encode(self);
+            if let Some(charge) = self.charge.get() {
+                charge.add(encoded.len() as u64);
+            }
+            encoded
+        })
+    }
+
+    /// Returns the approximate memory of the message without its encoded forms, in bytes.
+    pub(crate) fn footprint(&self) -> u64 {
+        let headers: usize = self.payload.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let content = self.payload.bytes.len() + self.payload.content_type.len();
+        (size_of::<Self>() + self.topic.as_str().len() + headers + content) as u64
+    }
+
+    /// Books the message's memory to `account` until the message is dropped. Only the first call has an effect.
+    pub(crate) fn charge_to(&self, account: &Arc<Account>) {
+        self.charge.get_or_init(|| account.charge(self.footprint()));
     }
 }
 

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::sessions::Sessions;
 use super::state::{Attachment, Session, State};
 use super::subscriptions::{Place, Subscribed};
-use super::{Begun, Delivery, Exchange, Promise, RetainedWanted, SubscribeError, Wanted};
+use super::{Begun, Delivery, Exchange, Promise, RetainedWanted, SubscribeError, Wanted, Withdrawn};
 use crate::router::Interest;
 
 /// Most subscriptions of a session.
@@ -50,11 +50,17 @@ impl Attached {
     }
 
     fn may_subscribe(&self, place: &Place) -> Result<(), SubscribeError> {
-        let state = self.state().ok_or(SubscribeError::Displaced)?;
+        let state = self.checked_state().ok_or(SubscribeError::Displaced)?;
         state.rights.check(Right::Subscribe, place.0.as_str())?;
-        match state.subscriptions.len() >= SUBSCRIPTIONS_MAX && !state.subscriptions.contains_key(place) {
-            true => Err(SubscribeError::Full(SUBSCRIPTIONS_MAX)),
-            false => Ok(()),
+        if state.subscriptions.contains_key(place) {
+            return Ok(());
+        }
+        if state.subscriptions.len() >= SUBSCRIPTIONS_MAX {
+            return Err(SubscribeError::Full(SUBSCRIPTIONS_MAX));
+        }
+        match &state.subscription_charge {
+            Some(charge) => charge.account().check(1, 100).map_err(SubscribeError::Quota),
+            None => Ok(()),
         }
     }
 
@@ -64,9 +70,14 @@ impl Attached {
         wanted: Arc<Wanted>,
         interest: Interest,
     ) -> Result<Option<JoinHandle<()>>, SubscribeError> {
-        let Some(mut state) = self.state() else {
-            self.sessions.router().unsubscribe(&self.session, &wanted, Some(interest));
-            return Err(SubscribeError::Displaced);
+        // The policy may have changed, or the quota run out, while the mesh was asked.
+        let allowed = self.may_subscribe(&wanted.place());
+        let mut state = match allowed.and_then(|()| self.state().ok_or(SubscribeError::Displaced)) {
+            Ok(state) => state,
+            Err(error) => {
+                self.sessions.router().unsubscribe(&self.session, &wanted, Some(interest));
+                return Err(error);
+            }
         };
         let subscribed = Subscribed { wanted: wanted.clone(), interest: Some(interest) };
         let is_new = state.subscribe(subscribed).is_none();
@@ -99,10 +110,39 @@ impl Attached {
     /// session, or it ended. Cancel-safe.
     pub(crate) async fn next(&self, into: &mut Vec<Delivery>, max: usize) -> usize {
         loop {
-            match self.state().map(|mut state| state.queue.next(into, max)) {
+            match self.next_allowed(into, max) {
                 None => return 0,
                 Some(0) => self.attachment.filled.notified().await,
                 Some(count) => return count,
+            }
+        }
+    }
+
+    /// Takes deliveries from the queue. Every message passes this check of the policy, whichever way it entered the queue.
+    fn next_allowed(&self, into: &mut Vec<Delivery>, max: usize) -> Option<usize> {
+        let mut state = self.checked_state()?;
+        let before = into.len();
+        while into.len() == before && state.queue.next(into, max) > 0 {
+            let is_forbidden = |delivery: &mut Delivery| {
+                !state.rights.allows(Right::Subscribe, delivery.message.topic.as_str())
+            };
+            let forbidden: Vec<Delivery> = into.extract_if(before.., is_forbidden).collect();
+            for delivery in forbidden {
+                if let Some(delivery) = state.queue.taken(delivery.number) {
+                    state.abandon(&delivery);
+                }
+            }
+        }
+        Some(into.len() - before)
+    }
+
+    /// Waits until the policy ends one of the session's subscriptions. Cancel-safe.
+    pub(crate) async fn withdrawn(&self) -> Withdrawn {
+        loop {
+            let withdrawn = self.state().and_then(|mut state| state.withdrawn.pop_first());
+            match withdrawn {
+                Some((_, withdrawn)) => return withdrawn,
+                None => self.attachment.withdrawn.notified().await,
             }
         }
     }
@@ -214,6 +254,17 @@ impl Attached {
         // There may be room for further ones.
         state.wake();
         is_known
+    }
+
+    /// Like [`state`](Self::state), but first applies a policy that the session has not been checked against.
+    fn checked_state(&self) -> Option<MutexGuard<'_, State>> {
+        let state = self.state()?;
+        if state.policy_generation == self.sessions.node().policy_generation() {
+            return Some(state);
+        }
+        drop(state);
+        self.sessions.enforce_policy(&self.session);
+        self.state()
     }
 
     /// `None`: another connection has the session, or it ended.

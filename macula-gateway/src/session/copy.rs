@@ -148,6 +148,7 @@ impl Sessions {
         let has_moved = state.copy.home != Some(from);
         if is_home {
             state.copy.leave();
+            state.release_quotas();
         }
         if state.copy.is_doubtful && !state.copy.is_recent {
             state.drop_left_over();
@@ -389,6 +390,7 @@ impl State {
     pub(super) fn follow_to(&mut self, home: NodeId) -> Vec<Interest> {
         let own = self.snapshot();
         self.copy.leave();
+        self.release_quotas();
         (self.copy.home, self.timer, self.will) = (Some(home), None, None);
         self.follow(own, false);
         self.changed();

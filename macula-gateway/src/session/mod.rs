@@ -31,8 +31,10 @@ mod copy;
 mod exchanges;
 mod history;
 mod home;
+mod occupancy;
 mod queue;
 mod restore;
+mod revocation;
 mod sessions;
 mod start;
 mod state;
@@ -45,12 +47,14 @@ use macula::Pattern;
 
 pub(crate) use attached::Attached;
 pub(crate) use exchanges::{Begun, Ends, Exchange};
+pub(crate) use revocation::Withdrawn;
 pub(crate) use sessions::{SessionInfo, Sessions};
 pub(crate) use state::Session;
 pub(crate) use subscriptions::Place;
 
 use crate::error::Forbidden;
 use crate::publish::Outgoing;
+use crate::quota::Exceeded;
 use crate::router::Routed;
 
 /// Which session, within one run of the gateway.
@@ -195,6 +199,11 @@ impl Delivery {
     pub(crate) const fn packet(&self) -> u16 {
         packet_of(self.number)
     }
+
+    /// Returns whether another member of a shared subscription may get it instead. QoS 2 forbids that (section 4.8.2).
+    fn may_pass_on(&self) -> bool {
+        self.quality == Quality::AtLeastOnce && self.message.is_shared()
+    }
 }
 
 /// The packet identifier of a delivery's number.
@@ -217,9 +226,9 @@ pub(crate) struct Incoming {
 /// Why a client gets no session.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AttachError {
-    /// There is no room for another one.
-    #[error("the gateway has {0} sessions, which is its limit")]
-    Full(usize),
+    /// The gateway, the user or the address has too many persistent sessions.
+    #[error("there is no room for another session: {0}")]
+    Full(Exceeded),
     /// Other gateways may have more of it, and do not answer.
     #[error("other gateways, which may have its session, do not answer")]
     Unsure,
@@ -233,6 +242,9 @@ pub(crate) enum SubscribeError {
     /// There is no room for another subscription.
     #[error("a session has at most {0} subscriptions")]
     Full(usize),
+    /// The gateway or the user has too many subscriptions.
+    #[error("there is no room for another subscription: {0}")]
+    Quota(Exceeded),
     /// The mesh does not take it.
     #[error(transparent)]
     Mesh(#[from] macula::Error),

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use macula::Pattern;
 
 use super::history::History;
+use super::occupancy::Occupancy;
 use super::{Delivery, Incoming, PACKETS, Quality};
 use crate::store::{Done, SavedDelivery};
 
@@ -37,8 +38,8 @@ pub(crate) struct Queue {
     in_flight: usize,
     last_number: u64,
     last_place: u64,
-    /// Of all payloads but those of retained values.
-    bytes: usize,
+    /// Size of all messages except retained values.
+    occupancy: Occupancy,
     /// That of a session which outlives its gateway.
     history: Option<Box<History>>,
 }
@@ -60,7 +61,8 @@ struct Given {
     is_received: bool,
     /// By this connection.
     is_current: bool,
-    bytes: usize,
+    /// Whether it is part of the occupancy.
+    is_counted: bool,
 }
 
 /// What became of a message that was pushed.
@@ -75,7 +77,7 @@ pub(crate) enum Pushed {
 }
 
 impl Queue {
-    pub(crate) const fn new(limits: Limits) -> Self {
+    pub(crate) const fn new(limits: Limits, occupancy: Occupancy) -> Self {
         Self {
             limits,
             first: VecDeque::new(),
@@ -88,7 +90,7 @@ impl Queue {
             in_flight: 0,
             last_number: 0,
             last_place: 0,
-            bytes: 0,
+            occupancy,
             history: None,
         }
     }
@@ -130,11 +132,22 @@ impl Queue {
 
     /// Of their payloads.
     pub(crate) const fn bytes(&self) -> usize {
-        self.bytes
+        self.occupancy.payload_bytes()
     }
 
     /// Adds a message. The oldest that nobody would confirm make room for it.
+    ///
+    /// This ignores the quota for all queues, so use it only for messages that were already acknowledged.
     pub(crate) fn push(&mut self, incoming: Incoming) -> Pushed {
+        self.push_if(incoming, |_, _| true)
+    }
+
+    /// Adds a new message like [`push`](Self::push), within the quota for all queues.
+    pub(crate) fn offer(&mut self, incoming: Incoming, is_connected: bool) -> Pushed {
+        self.push_if(incoming, |occupancy, incoming| occupancy.admits(&incoming.message, is_connected))
+    }
+
+    fn push_if(&mut self, incoming: Incoming, admits: impl Fn(&Occupancy, &Incoming) -> bool) -> Pushed {
         let is_confirmed = incoming.quality != Quality::AtMostOnce;
         if is_confirmed && self.history.as_ref().is_some_and(|history| history.knows(incoming.message.key()))
         {
@@ -142,17 +155,17 @@ impl Queue {
         }
         let bytes = incoming.message.payload.bytes.len();
         let mut evicted = 0;
-        while !self.has_room(bytes) {
+        while !self.has_room(bytes) || !admits(&self.occupancy, &incoming) {
             let Some((_, delivery)) = self.plain.pop_front() else { return Pushed::Refused };
-            self.bytes -= size(&delivery);
+            self.occupancy.remove(&delivery);
             evicted += 1;
         }
-        self.bytes += bytes;
         self.last_place += 1;
         if let Some(history) = self.history.as_mut().filter(|_| is_confirmed) {
             history.add(incoming.message.key());
         }
         let delivery = self.number(incoming);
+        self.occupancy.add(&delivery);
         let number = delivery.number;
         let queue = if number == 0 { &mut self.plain } else { &mut self.kept };
         queue.push_back((self.last_place, delivery));
@@ -162,7 +175,7 @@ impl Queue {
     /// Whether a message of so many bytes would push out nothing.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         let len = self.len();
-        len == 0 || (len < self.limits.messages && self.bytes + bytes <= self.limits.bytes)
+        len == 0 || (len < self.limits.messages && self.bytes() + bytes <= self.limits.bytes)
     }
 
     /// Adds a retained value.
@@ -215,7 +228,7 @@ impl Queue {
                 return None;
             }
             let (_, delivery) = self.first.pop_front()?;
-            return Some(self.give(delivery, 0));
+            return Some(self.give(delivery, false));
         }
         let kept = self.kept.front().filter(|(_, delivery)| self.may_give(delivery.number));
         let is_kept_next = match (kept, self.plain.front()) {
@@ -226,13 +239,12 @@ impl Queue {
             return self.next_plain();
         }
         let (_, delivery) = self.kept.pop_front()?;
-        let bytes = size(&delivery);
-        Some(self.give(delivery, bytes))
+        Some(self.give(delivery, true))
     }
 
     fn next_plain(&mut self) -> Option<Delivery> {
         let (_, delivery) = self.plain.pop_front()?;
-        self.bytes -= size(&delivery);
+        self.occupancy.remove(&delivery);
         Some(delivery)
     }
 
@@ -247,11 +259,11 @@ impl Queue {
             || (has_room && has_packet && !self.unwritten.contains(&number) && !self.untold.contains(&number))
     }
 
-    fn give(&mut self, delivery: Delivery, bytes: usize) -> Delivery {
+    fn give(&mut self, delivery: Delivery, is_counted: bool) -> Delivery {
         if delivery.number > 0 {
             // Next time it is a repetition.
             let again = Delivery { repeated: true, ..delivery.clone() };
-            let given = Given { delivery: again, is_received: false, is_current: true, bytes };
+            let given = Given { delivery: again, is_received: false, is_current: true, is_counted };
             self.given.insert(delivery.number, given);
             self.in_flight += 1;
         }
@@ -301,17 +313,25 @@ impl Queue {
     /// Adds what an earlier run of the gateway may have given, in order of number.
     pub(crate) fn restore(&mut self, saved: Vec<SavedDelivery>) {
         for SavedDelivery { delivery, is_received } in saved {
-            let (number, bytes) = (delivery.number, size(&delivery));
+            let number = delivery.number;
+            self.occupancy.add(&delivery);
             if let Some(history) = &mut self.history {
                 history.add(delivery.message.key());
             }
-            self.given.insert(number, Given { delivery, is_received, is_current: false, bytes });
-            (self.last_number, self.bytes) = (self.last_number.max(number), self.bytes + bytes);
+            let given = Given { delivery, is_received, is_current: false, is_counted: true };
+            if let Some(replaced) = self.given.insert(number, given).filter(|given| given.is_counted) {
+                self.occupancy.remove(&replaced.delivery);
+            }
+            self.last_number = self.last_number.max(number);
         }
     }
 
     /// Takes out all that is to be confirmed, in order of number.
     pub(crate) fn take_all(&mut self) -> Vec<SavedDelivery> {
+        let counted = self.given.values().filter(|given| given.is_counted).map(|given| &given.delivery);
+        for delivery in counted.chain(self.kept.iter().map(|(_, delivery)| delivery)) {
+            self.occupancy.remove(delivery);
+        }
         let given = std::mem::take(&mut self.given).into_values();
         let given = given.map(|Given { delivery, is_received, .. }| SavedDelivery { delivery, is_received });
         let first = std::mem::take(&mut self.first).into_iter().map(|(_, delivery)| delivery);
@@ -326,8 +346,44 @@ impl Queue {
         if let Some(history) = &mut self.history {
             history.forget_present();
         }
-        (self.in_flight, self.bytes) = (0, self.plain.iter().map(|(_, delivery)| size(delivery)).sum());
+        self.in_flight = 0;
         all
+    }
+
+    /// Removes and returns the messages that `is_unwanted` selects, except those that the client already has.
+    pub(crate) fn discard(&mut self, mut is_unwanted: impl FnMut(&Delivery) -> bool) -> Vec<Delivery> {
+        let mut discarded = Vec::new();
+        let mut keep = |delivery: &Delivery| {
+            let is_unwanted = is_unwanted(delivery);
+            if is_unwanted {
+                discarded.push(delivery.clone());
+            }
+            !is_unwanted
+        };
+        self.first.retain(|(_, delivery)| keep(delivery));
+        for waiting in [&mut self.plain, &mut self.kept] {
+            waiting.retain(|(_, delivery)| {
+                let stays = keep(delivery);
+                if !stays {
+                    self.occupancy.remove(delivery);
+                }
+                stays
+            });
+        }
+        self.given.retain(|_, given| {
+            let stays = given.is_current || given.is_received || keep(&given.delivery);
+            if !stays && given.is_counted {
+                self.occupancy.remove(&given.delivery);
+            }
+            stays
+        });
+        self.again.retain(|number| self.given.contains_key(number));
+        for delivery in discarded.iter().filter(|delivery| delivery.number > 0) {
+            self.unwritten.remove(&delivery.number);
+            self.untold.remove(&delivery.number);
+            self.forget(delivery);
+        }
+        discarded
     }
 
     /// Takes out a message that waits, whatever its number. Returns its delivery.
@@ -335,7 +391,7 @@ impl Queue {
         if let Some(at) = self.kept.iter().position(|(_, delivery)| delivery.message.key() == key) {
             let (_, delivery) = self.kept.remove(at)?;
             self.forget(&delivery);
-            self.bytes -= size(&delivery);
+            self.occupancy.remove(&delivery);
             return Some(delivery);
         }
         let given = self.given.iter().find(|(_, given)| given.delivery.message.key() == key);
@@ -364,7 +420,9 @@ impl Queue {
     /// The client is done with a delivery. `None`: it has none of this number.
     pub(crate) fn taken(&mut self, number: u64) -> Option<Delivery> {
         let given = self.given.remove(&number)?;
-        self.bytes -= given.bytes;
+        if given.is_counted {
+            self.occupancy.remove(&given.delivery);
+        }
         self.in_flight -= usize::from(given.is_current);
         if !given.is_current {
             self.again.retain(|again| *again != number);
@@ -387,8 +445,9 @@ impl Queue {
 
     /// The connection is gone, and with it what nobody would confirm.
     pub(crate) fn detach(&mut self) {
-        self.bytes -= self.plain.iter().map(|(_, delivery)| size(delivery)).sum::<usize>();
-        self.plain = VecDeque::new();
+        for (_, delivery) in std::mem::take(&mut self.plain) {
+            self.occupancy.remove(&delivery);
+        }
         self.first.retain(|(_, delivery)| delivery.number > 0);
     }
 
@@ -407,10 +466,6 @@ impl Queue {
         }
         received
     }
-}
-
-fn size(delivery: &Delivery) -> usize {
-    delivery.message.payload.bytes.len()
 }
 
 #[cfg(test)]

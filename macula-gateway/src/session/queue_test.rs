@@ -7,6 +7,7 @@ use macula::{NodeId, Payload};
 use proptest::prelude::*;
 
 use super::*;
+use crate::quota::{Quota, Resource};
 use crate::router::{Origin, Routed};
 use crate::store::DONE_MAX;
 
@@ -98,7 +99,7 @@ impl Client {
 proptest! {
     #[test]
     fn nothing_is_lost_or_out_of_order_and_nothing_comes_twice_that_must_not(steps in steps()) {
-        let (mut queue, mut client) = (Queue::new(LIMITS), Client::default());
+        let (mut queue, mut client) = (Queue::new(LIMITS, Occupancy::default()), Client::default());
         let mut pushed = Vec::new();
         for step in steps {
             match step {
@@ -131,7 +132,7 @@ proptest! {
 
 #[test]
 fn what_nobody_confirms_makes_room_and_what_is_promised_stays() {
-    let mut queue = Queue::new(Limits { messages: 3, ..LIMITS });
+    let mut queue = Queue::new(Limits { messages: 3, ..LIMITS }, Occupancy::default());
     for (n, quality) in
         [Quality::AtMostOnce, Quality::AtLeastOnce, Quality::AtMostOnce].into_iter().enumerate()
     {
@@ -153,7 +154,7 @@ fn what_nobody_confirms_makes_room_and_what_is_promised_stays() {
 
 #[test]
 fn a_message_comes_once_while_it_is_remembered() {
-    let mut queue = Queue::new(LIMITS);
+    let mut queue = Queue::new(LIMITS, Occupancy::default());
     queue.push(incoming(0, Quality::AtLeastOnce));
     queue.remember();
     let push = |n, queue: &mut Queue| queue.push(incoming(n, Quality::ExactlyOnce)) != Pushed::Known;
@@ -176,7 +177,7 @@ fn a_message_comes_once_while_it_is_remembered() {
 
 #[test]
 fn numbers_grow_though_retained_values_come_first() {
-    let mut queue = Queue::new(LIMITS);
+    let mut queue = Queue::new(LIMITS, Occupancy::default());
     queue.push(incoming(0, Quality::AtLeastOnce));
     queue.push_retained(&"a".parse().unwrap(), incoming(1, Quality::AtLeastOnce));
     queue.push(incoming(2, Quality::AtLeastOnce));
@@ -189,7 +190,7 @@ fn numbers_grow_though_retained_values_come_first() {
 
 #[test]
 fn a_subscription_that_is_made_again_begins_again_with_its_retained_values() {
-    let mut queue = Queue::new(LIMITS);
+    let mut queue = Queue::new(LIMITS, Occupancy::default());
     let [pattern, other]: [Pattern; 2] = ["a", "#"].map(|pattern| pattern.parse().unwrap());
     for of in [&pattern, &other, &pattern] {
         let dropped = queue.drop_retained(of);
@@ -201,14 +202,15 @@ fn a_subscription_that_is_made_again_begins_again_with_its_retained_values() {
 
 #[test]
 fn a_large_message_finds_room_in_an_empty_queue_alone() {
-    let mut queue = Queue::new(Limits { bytes: 1, ..LIMITS });
+    let mut queue = Queue::new(Limits { bytes: 1, ..LIMITS }, Occupancy::default());
     assert!(matches!(queue.push(incoming(100, Quality::AtLeastOnce)), Pushed::Queued { .. }));
     assert_eq!(queue.push(incoming(100, Quality::AtLeastOnce)), Pushed::Refused);
 }
 
 #[test]
 fn packet_identifiers_begin_anew_and_two_of_one_are_never_under_way() {
-    let mut queue = Queue::new(Limits { messages: 100_000, in_flight: u16::MAX, ..LIMITS });
+    let mut queue =
+        Queue::new(Limits { messages: 100_000, in_flight: u16::MAX, ..LIMITS }, Occupancy::default());
     for n in 0..70_000 {
         queue.push(incoming(n, Quality::AtLeastOnce));
     }
@@ -220,4 +222,68 @@ fn packet_identifiers_begin_anew_and_two_of_one_are_never_under_way() {
     queue.taken(1);
     assert_eq!(queue.next(&mut deliveries, 10), 2);
     assert_eq!(deliveries.last().unwrap().packet(), 2);
+}
+
+/// A quota of 8 MiB for all queues.
+fn quota() -> Quota {
+    let quota = Quota::new(Resource::QueueBytes);
+    quota.configure(8 << 20, 90);
+    quota
+}
+
+fn metered(quota: &Quota, user: &str) -> Queue {
+    Queue::new(Limits { bytes: usize::MAX / 2, ..LIMITS }, Occupancy::new(quota, &user.into()))
+}
+
+/// A message of 64 KiB.
+fn large(n: usize) -> Incoming {
+    let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 1, sequence: n as u64 };
+    let message = Arc::new(Routed::new("a".parse().unwrap(), Payload::new(vec![0_u8; 1 << 16]), origin));
+    Incoming { message, ..incoming(n, Quality::AtLeastOnce) }
+}
+
+#[test]
+fn abandoned_queues_leave_room_for_connected_clients_and_other_users() {
+    let quota = quota();
+    let mut abandoned: Vec<Queue> = (0..50).map(|_| metered(&quota, "house")).collect();
+    for queue in &mut abandoned {
+        while queue.offer(large(0), false) != Pushed::Refused {}
+    }
+    assert!((6 << 20..7 << 20).contains(&quota.total().used()), "{}", quota.total().used());
+    assert_ne!(metered(&quota, "house").offer(large(0), true), Pushed::Refused);
+    assert_ne!(metered(&quota, "anna").offer(large(0), false), Pushed::Refused);
+    assert_ne!(abandoned[49].push(large(0)), Pushed::Refused, "it was acknowledged earlier");
+    drop(abandoned);
+    assert_eq!(quota.total().used(), 0);
+}
+
+#[test]
+fn a_message_in_many_queues_counts_once() {
+    let quota = quota();
+    let mut queues: Vec<Queue> = (0..1_000).map(|_| metered(&quota, "house")).collect();
+    for message in (0..10).map(large) {
+        assert!(queues.iter_mut().all(|queue| queue.offer(message.clone(), false) != Pushed::Refused));
+    }
+    assert!(quota.total().used() < 2 << 20, "{}", quota.total().used());
+}
+
+#[test]
+fn every_way_out_of_a_queue_frees_its_memory() {
+    let quota = quota();
+    let mut queue = metered(&quota, "house");
+    queue.push_retained(&"a".parse().unwrap(), incoming(0, Quality::AtLeastOnce));
+    for n in 1..20 {
+        queue.offer(incoming(n, if n % 2 == 0 { Quality::AtMostOnce } else { Quality::AtLeastOnce }), true);
+    }
+    queue.next(&mut Vec::new(), 4);
+    assert!(queue.taken(1).is_some() && queue.taken(2).is_some());
+    let discarded = queue.discard(|delivery| content(delivery) < 7);
+    assert_eq!(discarded.iter().map(content).collect::<Vec<_>>(), [4, 6, 5], "3 is in flight");
+    drop(discarded);
+    queue.detach();
+    let saved = queue.take_all();
+    queue.restore(saved);
+    queue.attach(LIMITS);
+    queue.discard(|_| true);
+    assert_eq!((queue.len(), queue.bytes(), quota.total().used()), (0, 0, 0));
 }

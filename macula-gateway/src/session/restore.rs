@@ -51,12 +51,17 @@ impl Sessions {
         let LoadedSession { session, record, queue, seen, done } = loaded;
         let (id, name) = (SessionId(session), record.name());
         let rights = Arc::new(Rights::new(self.node(), &name.user));
-        let session = Session::new(id, name, rights, self.limits(u16::MAX), self.copies().clone());
+        let session = self.make_with_id(id, &name, rights, self.limits(u16::MAX));
         let expires_after = Duration::from_secs(record.expires_after_secs);
         // One that had a connection lost it when the gateway ended.
         let away = record.away_since.map_or(0, |since| unix_millis().saturating_sub(since));
         let away = Duration::from_millis(away).min(expires_after);
         let mut state = session.state.lock();
+        state.credential = record.credential;
+        if !record.is_copy {
+            state.session_charge = Some(self.quotas().sessions.user(&name.user).charge(1));
+            state.subscription_charge = Some(self.quotas().subscriptions.user(&name.user).charge(0));
+        }
         state.queue.remember();
         state.queue.restore(queue);
         state.queue.restore_done(done);
@@ -168,7 +173,7 @@ impl Sessions {
     pub(super) async fn subscribe_again(&self, session: &Arc<Session>, wanted: Arc<Wanted>) {
         let rights = session.state.lock().rights.clone();
         if rights.check(Right::Subscribe, wanted.pattern.as_str()).is_err() {
-            // `recheck` ends it.
+            // `enforce_policy` ends it.
             return;
         }
         if wanted.group.is_some() && !session.state.lock().copy.is_home() {

@@ -6,27 +6,25 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula::Node;
-use macula::authorization::Right;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::attached::Attached;
-use super::queue::Limits;
+use super::occupancy::Occupancy;
+use super::queue::{Limits, Queue};
 use super::start::StartId;
 use super::state::{Attachment, Session, State, unix_millis};
-use super::subscriptions::{Place, Subscribed};
+use super::subscriptions::Subscribed;
 use super::{AttachError, Promise, Resumed, SessionId, SessionName, SessionOptions, Wanted, Will};
 use crate::client::Client;
 use crate::publish;
+use crate::quota::{Charge, Quotas};
 use crate::router::{Found, Router, pass_on};
 use crate::session::copies::{Copies, Note, Of};
 use crate::store::{Keeper, Store};
-use crate::users::Rights;
-
-/// So many sessions there may be for each client that may be connected: others are away.
-const SESSIONS_A_CLIENT: usize = 10;
+use crate::users::{Access, Rights};
 
 /// All sessions of a gateway. Cheap to clone.
 #[derive(Clone)]
@@ -40,6 +38,9 @@ struct Inner {
     has_warned: AtomicBool,
     router: Arc<Router>,
     copies: Copies,
+    quotas: Arc<Quotas>,
+    /// The users as last [enforced](Sessions::enforce_access).
+    access: Mutex<Option<Access>>,
     by_name: Mutex<BTreeMap<SessionName, Arc<Session>>>,
     last_id: AtomicU64,
     /// Messages that sessions lost which are over.
@@ -71,7 +72,7 @@ pub(crate) struct SessionInfo {
 
 impl Sessions {
     /// Those that outlived the last run, if there are any. Call it on the gateway's runtime. It blocks for as long as the disk takes.
-    pub(crate) fn open(node: &Node) -> Self {
+    pub(crate) fn open(node: &Node, quotas: Arc<Quotas>) -> Self {
         let earlier = node.data_dir().filter(|data_dir| Store::is_in(data_dir));
         let age = earlier.and_then(Store::age).unwrap_or_default();
         let (store, loaded) = earlier.and_then(Store::open).unzip();
@@ -84,6 +85,8 @@ impl Sessions {
             has_warned: AtomicBool::new(false),
             router: Router::new(node.clone()),
             copies: Copies::new(node.clone()),
+            quotas,
+            access: Mutex::default(),
             by_name: Mutex::default(),
             last_id,
             dropped: AtomicU64::new(0),
@@ -138,6 +141,14 @@ impl Sessions {
         &self.0.copies
     }
 
+    pub(super) fn quotas(&self) -> &Quotas {
+        &self.0.quotas
+    }
+
+    pub(super) fn set_access(&self, access: Access) {
+        *self.0.access.lock() = Some(access);
+    }
+
     pub(super) fn known(&self, name: &SessionName) -> Option<Arc<Session>> {
         self.0.by_name.lock().get(name).cloned()
     }
@@ -149,7 +160,21 @@ impl Sessions {
     /// A session that is not among them yet.
     pub(super) fn make(&self, name: &SessionName, rights: Arc<Rights>, limits: Limits) -> Arc<Session> {
         let id = SessionId(self.0.last_id.fetch_add(1, Relaxed) + 1);
-        Session::new(id, name.clone(), rights, limits, self.copies().clone())
+        let session = self.make_with_id(id, name, rights, limits);
+        let listed = self.0.access.lock().as_ref().and_then(|access| access.listed(&name.user));
+        session.state.lock().credential = listed;
+        session
+    }
+
+    pub(super) fn make_with_id(
+        &self,
+        id: SessionId,
+        name: &SessionName,
+        rights: Arc<Rights>,
+        limits: Limits,
+    ) -> Arc<Session> {
+        let queue = Queue::new(limits, Occupancy::new(&self.quotas().queue_bytes, &name.user));
+        Session::new(id, name.clone(), rights, queue, self.copies().clone())
     }
 
     pub(super) fn keeper(&self, session: SessionId) -> Option<Keeper> {
@@ -180,7 +205,23 @@ impl Sessions {
         name: SessionName,
         options: SessionOptions,
     ) -> Result<(Attached, Resumed), AttachError> {
-        self.attach_with(client.rights(), name, options).await
+        let is_persistent = !options.expires_after.is_zero();
+        let charge = is_persistent.then(|| self.charge_session(client, &name)).transpose()?;
+        let (attached, resumed) = self.attach_with(client.rights(), name, options).await?;
+        let mut state = attached.session.state.lock();
+        state.session_charge = charge;
+        state.set_credential(Some(client.proof.credential()));
+        drop(state);
+        Ok((attached, resumed))
+    }
+
+    /// Books a persistent session. One that is already booked can always be resumed or replaced.
+    fn charge_session(&self, client: &Client, name: &SessionName) -> Result<Charge, AttachError> {
+        let account = self.quotas().sessions.address(client.user(), client.from);
+        if self.known(name).is_some_and(|session| session.state.lock().session_charge.is_some()) {
+            return Ok(account.charge(1));
+        }
+        account.try_charge(1).map_err(AttachError::Full)
     }
 
     async fn attach_with(
@@ -197,7 +238,7 @@ impl Sessions {
         } else if options.promise == Promise::Written {
             self.bring(&name).await?;
         }
-        let (session, was_there) = self.find_or_make(name, rights, limits)?;
+        let (session, was_there) = self.find_or_make(name, rights, limits);
         let attachment = Arc::<Attachment>::default();
         let mut state = session.state.lock();
         if let Some(earlier) = state.attachment.replace(attachment.clone()) {
@@ -205,6 +246,10 @@ impl Sessions {
             self.connection_ended(&mut state, true);
         }
         state.rights = rights.clone();
+        // Subscriptions and messages may have come from a gateway with another policy.
+        state.policy_generation = 0;
+        let subscriptions = self.quotas().subscriptions.user(rights.user());
+        state.subscription_charge = Some(subscriptions.charge(state.subscriptions.len() as u64));
         state.expires_after = self.allowed_expiry(options.expires_after);
         (state.promise, state.will, state.timer) = (options.promise, options.will.map(Will::named), None);
         state.since = Instant::now();
@@ -237,23 +282,14 @@ impl Sessions {
     }
 
     /// The session of this name, and whether it was there.
-    fn find_or_make(
-        &self,
-        name: SessionName,
-        rights: &Arc<Rights>,
-        limits: Limits,
-    ) -> Result<(Arc<Session>, bool), AttachError> {
+    fn find_or_make(&self, name: SessionName, rights: &Arc<Rights>, limits: Limits) -> (Arc<Session>, bool) {
         let mut by_name = self.0.by_name.lock();
         if let Some(known) = by_name.get(&name) {
-            return Ok((known.clone(), true));
-        }
-        let sessions_max = self.0.node.config().gateway.clients_max.saturating_mul(SESSIONS_A_CLIENT);
-        if by_name.len() >= sessions_max {
-            return Err(AttachError::Full(sessions_max));
+            return (known.clone(), true);
         }
         let session = self.make(&name, rights.clone(), limits);
         by_name.insert(name, session.clone());
-        Ok((session, false))
+        (session, false)
     }
 
     /// Has the disk keep a session that is to outlive the gateway, and no other.
@@ -404,25 +440,6 @@ impl Sessions {
         drop(by_name);
         meant.iter().for_each(|session| self.end_now(session));
         meant.len()
-    }
-
-    /// Ends the subscriptions that the policy does not allow any more.
-    pub(crate) fn recheck(&self) {
-        for session in self.all() {
-            let mut state = session.state.lock();
-            let rights = state.rights.clone();
-            let is_forbidden = |place: &&Place| rights.check(Right::Subscribe, place.0.as_str()).is_err();
-            let places: Vec<Place> = state.subscriptions.keys().filter(is_forbidden).cloned().collect();
-            let forbidden: Vec<Subscribed> =
-                places.iter().filter_map(|place| state.unsubscribe(place)).collect();
-            // Other gateways may have copies that they must not have, and the other way round.
-            state.changed();
-            drop(state);
-            for Subscribed { wanted, interest } in forbidden {
-                tracing::warn!(user = %rights.user(), pattern = %wanted.pattern, "the policy forbids a client's subscription: it ended");
-                self.router().unsubscribe(&session, &wanted, interest);
-            }
-        }
     }
 }
 

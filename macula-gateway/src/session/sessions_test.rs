@@ -47,7 +47,7 @@ impl Gateway {
     }
 
     fn over(node: Node) -> Self {
-        let sessions = Sessions::open(&node);
+        let sessions = Sessions::open(&node, Quotas::new(&node.config().gateway));
         sessions.copies().begin();
         Self { node, sessions }
     }

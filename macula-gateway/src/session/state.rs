@@ -14,14 +14,17 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::copy::CopyState;
 use super::exchanges::{Exchange, Exchanges};
-use super::queue::{Limits, Pushed, Queue};
+use super::queue::{Pushed, Queue};
 use super::start::{Held, StartId, Starts};
 use super::subscriptions::{Place, Subscribed};
-use super::{Delivery, Incoming, Promise, Quality, SessionId, SessionInfo, SessionName, Wanted, Will};
+use super::{
+    Delivery, Incoming, Promise, Quality, SessionId, SessionInfo, SessionName, Wanted, Will, Withdrawn,
+};
+use crate::quota::Charge;
 use crate::router::{Found, Taker};
 use crate::session::copies::{Copies, Note, Of};
 use crate::store::{Keeper, SavedDelivery, SavedSession, SavedSubscription, SavedWill};
-use crate::users::Rights;
+use crate::users::{Credential, Rights};
 
 /// Most messages of a session that its own subscriptions are not to get, and that are on their way to them.
 const OWN_MAX: usize = 1_024;
@@ -38,6 +41,16 @@ pub(super) struct State {
     pub(super) copies: Copies,
     pub(super) copy: CopyState,
     pub(super) rights: Arc<Rights>,
+    /// How its client last authenticated; `None` if this gateway does not know its user.
+    pub(super) credential: Option<Credential>,
+    /// The policy that its subscriptions and queue were last checked against; 0 if they were not.
+    pub(super) policy_generation: u64,
+    /// Subscriptions that the policy ended, until the client is notified.
+    pub(super) withdrawn: BTreeMap<Place, Withdrawn>,
+    /// Its part of the session quota. Replicas count at their owner only.
+    pub(super) session_charge: Option<Charge>,
+    /// Its part of the subscription quota, likewise.
+    pub(super) subscription_charge: Option<Charge>,
     pub(super) queue: Queue,
     pub(super) promise: Promise,
     /// Its part of the disk, if it outlives the gateway.
@@ -71,6 +84,7 @@ pub(super) struct State {
 #[derive(Debug, Default)]
 pub(super) struct Attachment {
     pub(super) filled: Notify,
+    pub(super) withdrawn: Notify,
     pub(super) displaced: CancellationToken,
 }
 
@@ -79,7 +93,7 @@ impl Session {
         id: SessionId,
         name: SessionName,
         rights: Arc<Rights>,
-        limits: Limits,
+        queue: Queue,
         copies: Copies,
     ) -> Arc<Self> {
         let of = name.clone();
@@ -89,7 +103,12 @@ impl Session {
             copies,
             copy: CopyState::default(),
             rights,
-            queue: Queue::new(limits),
+            credential: None,
+            policy_generation: 0,
+            withdrawn: BTreeMap::new(),
+            session_charge: None,
+            subscription_charge: None,
+            queue,
             promise: Promise::Queued,
             keeper: None,
             promised: BTreeMap::new(),
@@ -145,7 +164,7 @@ impl Session {
     /// Its record on the disk; `None`: it need not.
     pub(crate) fn record(&self) -> Option<SavedSession> {
         let state = self.state.lock();
-        state.keeper.as_ref().map(|_| state.head())
+        state.keeper.as_ref().map(|_| SavedSession { credential: state.credential, ..state.head() })
     }
 
     /// Another gateway knows the number of a delivery that must not be given before.
@@ -254,6 +273,7 @@ impl State {
             subscriptions: Vec::new(),
             will: self.will.as_ref().map(SavedWill::of),
             exchanges: self.exchanges.ends().clone(),
+            credential: None,
         }
     }
 
@@ -272,7 +292,7 @@ impl State {
         if self.attachment.is_none() && incoming.quality == Quality::AtMostOnce {
             return;
         }
-        match self.queue.push(incoming) {
+        match self.queue.offer(incoming, self.attachment.is_some()) {
             Pushed::Refused => self.lose(1, Some(message)),
             // It was published again, or comes late. Its publisher hears of it no sooner than of the first copy.
             Pushed::Known => {
@@ -417,6 +437,21 @@ impl State {
         self.promised.remove(&number);
         let Some(taken) = self.queue.taken(number) else { return false };
         self.last_taken = self.last_taken.max(number);
+        self.finish(&taken);
+        true
+    }
+
+    /// Records that a delivery left the queue without reaching the client.
+    pub(super) fn abandon(&mut self, delivery: &Delivery) {
+        if let Some(mut message) = self.promised.remove(&delivery.number) {
+            message.decline();
+        }
+        self.finish(delivery);
+    }
+
+    /// Removes a delivery that has left the queue from the disk and the replicas.
+    fn finish(&mut self, taken: &Delivery) {
+        let number = taken.number;
         if self.promise == Promise::Written {
             let message = taken.message.key();
             let done = self.queue.note_done(message).filter(|_| taken.quality == Quality::ExactlyOnce);
@@ -427,14 +462,25 @@ impl State {
             }
             self.tell(|of| Note::Done { of, message });
         }
-        true
+    }
+
+    pub(super) fn set_credential(&mut self, credential: Option<Credential>) {
+        if std::mem::replace(&mut self.credential, credential) != credential
+            && let Some((keeper, me)) = self.keeper.as_ref().zip(self.me.upgrade())
+        {
+            keeper.changed(&me);
+        }
+    }
+
+    /// Stops counting the session against this gateway's quotas, because it ended or moved to another gateway.
+    pub(super) fn release_quotas(&mut self) {
+        self.session_charge = None;
+        self.subscription_charge = None;
     }
 
     /// What others of a shared subscription may get when the session is over: at QoS 2 nobody may (section 4.8.2).
     pub(super) fn unconfirmed(&self) -> Vec<Delivery> {
-        let may_pass = |(delivery, is_received): &(&Delivery, bool)| {
-            delivery.quality == Quality::AtLeastOnce && !is_received && delivery.message.is_shared()
-        };
+        let may_pass = |(delivery, is_received): &(&Delivery, bool)| !is_received && delivery.may_pass_on();
         let is_here = self.copy.home.is_none();
         let deliveries = self.queue.to_confirm().filter(|delivery| is_here && may_pass(delivery));
         deliveries.map(|(delivery, _)| delivery.clone()).collect()
@@ -442,6 +488,7 @@ impl State {
 
     /// Nobody will get what waits.
     pub(super) fn give_up(&mut self) {
+        self.release_quotas();
         if let Some(keeper) = self.keeper.take() {
             keeper.end();
         }

@@ -47,7 +47,11 @@ impl State {
         if let Some(keeper) = &self.keeper {
             keeper.subscribed(&subscribed.wanted);
         }
-        self.subscriptions.insert(subscribed.wanted.place(), subscribed)
+        let place = subscribed.wanted.place();
+        self.withdrawn.remove(&place);
+        let replaced = self.subscriptions.insert(place, subscribed);
+        self.count_subscriptions();
+        replaced
     }
 
     /// Takes a subscription out, here and on the disk.
@@ -56,7 +60,14 @@ impl State {
         if let Some(keeper) = &self.keeper {
             keeper.unsubscribed(place);
         }
+        self.count_subscriptions();
         Some(removed)
+    }
+
+    fn count_subscriptions(&self) {
+        if let Some(charge) = &self.subscription_charge {
+            charge.set(self.subscriptions.len() as u64);
+        }
     }
 
     /// Tells the gateways with copies that a subscription has begun or ended.

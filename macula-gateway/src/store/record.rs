@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::publish::Outgoing;
 use crate::session::{Ends, Quality, RetainedWanted, SessionName, Wanted, Will};
+use crate::users::Credential;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedSession {
@@ -38,6 +39,9 @@ pub(crate) struct SavedSession {
     /// How often the client's packet identifiers were free again.
     #[serde(default)]
     pub(crate) exchanges: Ends,
+    /// How its client last authenticated. Other gateways are not sent this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) credential: Option<Credential>,
 }
 
 /// What a client subscribes to.

@@ -66,7 +66,7 @@ pub(super) struct Table {
 impl Table {
     pub(super) fn read(text: &str) -> Self {
         let mut table = Self::default();
-        for (at, line) in text.lines().map(str::trim).enumerate() {
+        for (at, line) in text.lines().map(trimmed).enumerate() {
             let fault = match line.split_once(':') {
                 _ if line.is_empty() || line.starts_with('#') => continue,
                 None => "there is no `:` between a name and a password".to_owned(),
@@ -88,6 +88,11 @@ impl Table {
         }
         table
     }
+}
+
+/// Removes surrounding blanks, and the byte order mark that a line starts with where two files were joined.
+fn trimmed(line: &str) -> &str {
+    line.trim_start_matches('\u{feff}').trim()
 }
 
 fn is_name(name: &str) -> bool {
@@ -169,7 +174,7 @@ impl UsersFile {
         // Another process may change the file at the same time.
         let _lock = lock_directory(&self.path);
         let text = self.text()?.unwrap_or_default();
-        let is_other = |line: &&str| line.trim().split_once(':').is_none_or(|(found, _)| found != name);
+        let is_other = |line: &&str| trimmed(line).split_once(':').is_none_or(|(found, _)| found != name);
         let others: Vec<&str> = text.lines().filter(is_other).collect();
         let had = others.len() < text.lines().count();
         if had || line.is_some() {
@@ -216,6 +221,15 @@ mod tests {
             fs::write(&file.path, bytes).unwrap();
             assert_eq!(file.names().unwrap(), ["anna"]);
         }
+    }
+
+    #[test]
+    fn a_user_from_a_joined_file_can_be_found_and_removed() {
+        let (_place, file) = file();
+        fs::write(&file.path, format!("\u{feff}# first\r\n\u{feff}{ANNA}\r\n")).unwrap();
+        assert_eq!(file.names().unwrap(), ["anna"]);
+        assert!(file.remove("anna").unwrap());
+        assert_eq!(file.names().unwrap(), [""; 0]);
     }
 
     #[test]

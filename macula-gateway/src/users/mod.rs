@@ -1,42 +1,37 @@
 //! Users: who they are, how they prove it, and what they may do.
 
+mod access;
 mod authorities;
 mod file;
 #[cfg(feature = "testing")]
 mod fuzzing;
 mod guesses;
 mod password;
-mod proven;
 mod rights;
+mod verifier;
 
 use std::collections::HashMap;
 use std::fs;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use macula::Node;
 use macula_proto::Events;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
-use crate::error::SignInError;
+use crate::error::{GatewayError, SignInError};
 use crate::metrics::Metrics;
+pub(crate) use access::{Access, Credential};
 use authorities::Authorities;
 use file::Table;
 pub use file::{UsersError, UsersFile};
-use guesses::Guesses;
 pub(crate) use password::Hashed;
-use proven::Proven;
 pub(crate) use rights::Rights;
-
-/// Passwords that are hashed at the same time. Each takes a processor.
-const HASHED_AT_ONCE: usize = 2;
-
-/// Clients that wait for that.
-const WAITING_MAX: usize = 1_000;
+use verifier::Verifier;
 
 /// Lines of a file that are named in the log if they are wrong.
 const FAULTS_SHOWN: usize = 5;
@@ -50,32 +45,44 @@ pub(crate) struct Users {
     rights: Mutex<HashMap<Arc<str>, Weak<Rights>>>,
     metrics: Arc<Metrics>,
     events: Events,
-    proven: Proven,
-    guesses: Arc<Guesses>,
-    hashing: Arc<Semaphore>,
-    waiting: Semaphore,
+    verifier: Arc<Verifier>,
 }
 
 /// The file as it was last read.
 #[derive(Default)]
 struct Read {
     stamp: Option<Stamp>,
-    /// `None`: there is no file, and nobody has a password.
+    /// The users as last read successfully; `None` if there has never been a file.
     table: Option<Arc<Table>>,
-    trouble: Option<String>,
+    /// Whether there is a file, or should be one.
+    is_expected: bool,
+    /// Why the file cannot be used. No password is accepted meanwhile.
+    error: Option<Unusable>,
+    /// Lines that were skipped.
+    faults: Option<String>,
+}
+
+/// Why the users file cannot be used.
+#[derive(Clone, PartialEq, Eq)]
+struct Unusable {
+    /// The path and the cause.
+    cause: String,
+    /// Whether the configuration names a path that holds no users file.
+    is_misconfigured: bool,
 }
 
 /// By what it is seen that another file is there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     path: PathBuf,
-    file: Option<(u64, u64, SystemTime)>,
+    /// Inode, length and change time. Unlike the modification time, that also follows `chmod` and `cp -p`.
+    file: Option<(u64, u64, i64, i64)>,
 }
 
 impl Stamp {
     pub(crate) fn of(path: &Path) -> Self {
         let file = fs::metadata(path).ok();
-        let file = file.and_then(|file| Some((file.ino(), file.len(), file.modified().ok()?)));
+        let file = file.map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
         Self { path: path.into(), file }
     }
 }
@@ -87,12 +94,9 @@ impl Users {
             read: Mutex::default(),
             authorities: Authorities::default(),
             rights: Mutex::default(),
+            verifier: Verifier::new(metrics.password_hashes.clone()),
             metrics,
             events,
-            proven: Proven::default(),
-            guesses: Arc::default(),
-            hashing: Arc::new(Semaphore::new(HASHED_AT_ONCE)),
-            waiting: Semaphore::new(WAITING_MAX),
         };
         users.follow();
         users
@@ -104,38 +108,80 @@ impl Users {
         configured.or_else(|| Some(self.node.data_dir()?.join("users"))).map(UsersFile::at)
     }
 
-    /// Reads the files again that have changed, and returns who is no user any more. If the users cannot be read, those that were known count.
-    pub(crate) fn follow(&self) -> Vec<String> {
+    /// Rereads the files that have changed.
+    pub(crate) fn follow(&self) {
         self.authorities.follow(self.node.config().gateway.client_ca_file.as_ref());
+        self.reload();
+    }
+
+    /// Rereads the users file if it has changed or could not be read. This costs one `stat` otherwise.
+    pub(crate) fn reload(&self) {
+        let is_configured = self.node.config().gateway.users_file.is_some();
         let file = self.file();
-        let stamp = file.as_ref().map(|file| Stamp::of(file.path()));
         let mut read = self.read.lock();
-        if read.stamp == stamp && stamp.is_some() {
-            return Vec::new();
+        let stamp = file.as_ref().map(|file| Stamp::of(file.path()));
+        if read.stamp == stamp && read.error.is_none() && (read.is_expected || !is_configured) {
+            return;
         }
-        let table = file.as_ref().map_or(Ok(None), UsersFile::table);
         read.stamp = stamp;
-        let before = read.table.clone();
-        match table {
+        match file.as_ref().map_or(Ok(None), |file| load(file, is_configured)) {
             Ok(table) => {
-                read.trouble = table.as_ref().and_then(|table| faults(table, file.as_ref()?.path()));
-                read.table = table.map(Arc::new);
-                self.guesses.forget();
+                read.error = None;
+                read.is_expected = table.is_some();
+                read.faults = table.as_ref().and_then(|table| faults(table, file.as_ref()?.path()));
+                if let Some(faults) = &read.faults {
+                    tracing::warn!("{faults}");
+                }
+                // Deleting the default file removes its users.
+                read.table = table.or_else(|| read.table.as_ref().map(|_| Table::default())).map(Arc::new);
+                self.verifier.guesses.reset();
             }
-            Err(error) => read.trouble = Some(format!("the users cannot be read: {error}")),
+            Err(error) => {
+                if read.error.as_ref() != Some(&error) {
+                    tracing::error!(
+                        "no password is accepted until the users file can be read: {}",
+                        error.cause
+                    );
+                }
+                read.is_expected = true;
+                read.faults = None;
+                read.error = Some(error);
+            }
         }
-        if let Some(trouble) = &read.trouble {
-            tracing::warn!("{trouble}");
+    }
+
+    /// Returns the credentials that are currently accepted.
+    pub(crate) fn access(&self) -> Access {
+        Access { table: self.read.lock().table.clone(), anonymous: self.node.config().gateway.anonymous }
+    }
+
+    /// Fails if `gateway.users_file` names a path that holds no users file.
+    ///
+    /// Missing permissions do not prevent a start, because they can be fixed while the node runs.
+    pub(crate) fn check_configured(&self) -> Result<(), GatewayError> {
+        match self.read.lock().error.clone() {
+            Some(Unusable { cause, is_misconfigured: true }) => Err(GatewayError::UsersFile { cause }),
+            _ => Ok(()),
         }
-        let is_known =
-            |name: &&String| read.table.as_ref().is_some_and(|table| table.users.contains_key(*name));
-        let names = before.iter().flat_map(|table| table.users.keys());
-        names.filter(|name| !is_known(name)).cloned().collect()
+    }
+
+    /// Returns why the users file cannot be used, and the fix.
+    pub(crate) fn failure(&self) -> Option<(String, String)> {
+        let error = GatewayError::UsersFile { cause: self.read.lock().error.clone()?.cause };
+        Some((error.to_string(), error.hint().to_owned()))
     }
 
     /// What is wrong with the files.
     pub(crate) fn troubles(&self) -> impl Iterator<Item = String> {
-        self.read.lock().trouble.clone().into_iter().chain(self.authorities.trouble())
+        self.read.lock().faults.clone().into_iter().chain(self.authorities.trouble())
+    }
+
+    /// Returns a message and a fix while an address is blocked for guessing passwords.
+    pub(crate) fn guessing_warning(&self) -> Option<(String, String)> {
+        let (from, user) = self.verifier.guesses.blocked(Instant::now())?;
+        let user = user.escape_debug();
+        let message = format!("sign-ins as `{user}` from {from} are refused after too many wrong passwords");
+        Some((message, "find the client at that address; the block ends within a minute".into()))
     }
 
     /// What a user may do.
@@ -153,10 +199,9 @@ impl Users {
         rights
     }
 
-    /// Whether there is a file. Without one, nobody has a password.
+    /// Returns whether a users file exists or is configured. Otherwise no user has a password.
     pub(crate) fn are_known(&self) -> bool {
-        let read = self.read.lock();
-        read.table.is_some() || read.trouble.is_some()
+        self.read.lock().is_expected
     }
 
     /// What a user's password has to be like.
@@ -171,55 +216,27 @@ impl Users {
         password: &[u8],
         from: IpAddr,
     ) -> Result<Arc<Hashed>, SignInError> {
-        let known = self.get(name);
-        if let Some(hashed) = known.as_ref().filter(|hashed| self.proven.is(name, hashed, password)) {
-            return Ok(hashed.clone());
+        if self.read.lock().error.is_some() {
+            return Err(SignInError::UsersFile);
         }
-        if !self.guesses.may_try(Instant::now(), from, name) {
-            return Err(SignInError::TooManyAttempts);
-        }
-        let _place = self.waiting.try_acquire().map_err(|_| SignInError::Unavailable)?;
-        let turn = self.hashing.clone().acquire_owned().await.map_err(|_| SignInError::Unavailable)?;
-        // Others who waited may have been wrong.
-        if !self.guesses.may_try(Instant::now(), from, name) {
-            return Err(SignInError::TooManyAttempts);
-        }
-        let attempt = Attempt { name: name.into(), from, password: password.into(), known: known.clone() };
-        let guesses = self.guesses.clone();
-        // On a thread for that, as it takes a while. It ends, and counts, even if the client does not wait for it.
-        let compared = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            attempt.is_right(&guesses)
-        });
-        let is_right = compared.await.map_err(|_| SignInError::Unavailable)?;
-        let hashed = known.filter(|_| is_right).ok_or(SignInError::Wrong)?;
-        self.proven.remember(name, &hashed, password);
-        Ok(hashed)
+        let hashed = self.get(name);
+        self.verifier.verify(name, hashed.clone(), password, from).await?;
+        hashed.ok_or(SignInError::Wrong)
     }
 }
 
-/// A password that somebody gave.
-struct Attempt {
-    name: String,
-    from: IpAddr,
-    password: Vec<u8>,
-    /// What the user's is like; `None`: there is no such user.
-    known: Option<Arc<Hashed>>,
-}
-
-impl Attempt {
-    /// It takes a fraction of a second. A wrong one is counted.
-    fn is_right(&self, guesses: &Guesses) -> bool {
-        let hashed = self.known.clone().unwrap_or_else(|| Arc::new(Hashed::nobodys()));
-        let is_right = hashed.is(&self.password);
-        if !is_right {
-            let count = guesses.note(Instant::now(), self.from, &self.name);
-            if count.is_power_of_two() {
-                let (from, user) = (self.from, self.name.escape_debug());
-                tracing::warn!(%from, %user, attempts_this_minute = count, "a client gave a wrong user name or password");
-            }
+/// Reads the users file. Only the default file may be missing.
+fn load(file: &UsersFile, is_configured: bool) -> Result<Option<Table>, Unusable> {
+    match file.table() {
+        Ok(None) if is_configured => {
+            let cause = format!("{}: there is no such file", file.path().display());
+            Err(Unusable { cause, is_misconfigured: true })
         }
-        is_right
+        Ok(table) => Ok(table),
+        Err(error) => {
+            let is_denied = matches!(&error, UsersError::File { cause, .. } if cause.kind() == ErrorKind::PermissionDenied);
+            Err(Unusable { cause: error.to_string(), is_misconfigured: is_configured && !is_denied })
+        }
     }
 }
 

@@ -13,6 +13,8 @@ use aws_lc_rs::digest::{Context, SHA512, SHA512_OUTPUT_LEN};
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA512};
 use data_encoding::BASE64;
 
+use crate::router::hash;
+
 /// For new passwords. It takes a processor about 50 ms.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
 
@@ -61,6 +63,12 @@ impl Hashed {
             return Err("its hash is damaged");
         }
         Ok(Self { iterations, salt, hash })
+    }
+
+    /// Returns a number that changes whenever the password is set, even to the same value.
+    pub(crate) fn digest(&self) -> u64 {
+        let iterations = self.iterations.map_or(0, NonZeroU32::get);
+        hash(&[&iterations.to_le_bytes(), &self.hash, &self.salt])
     }
 
     /// Whether this is the password. It may take a fraction of a second.

@@ -72,14 +72,19 @@ impl Rights {
 
     /// Whether the user has a right to a name, or to all names that a pattern matches.
     pub(crate) fn check(&self, right: Right, name: &str) -> Result<(), Forbidden> {
-        let generation = self.node.policy_generation();
-        let is_internal = matches!(right, Right::Call | Right::Register) && name == SESSIONS_PROCEDURE;
-        // There has never been a policy.
-        if !is_internal && (generation == 0 || self.ask(generation, right, name)) {
+        if self.allows(right, name) {
             return Ok(());
         }
         self.note(right, name);
-        Err(Forbidden { user: self.user.clone(), right, name: name.into() })
+        Err(Forbidden { user: self.user.clone(), right, name: name.into(), revocation: None })
+    }
+
+    /// Answers like [`check`](Self::check), without counting or logging a refusal.
+    pub(crate) fn allows(&self, right: Right, name: &str) -> bool {
+        let generation = self.node.policy_generation();
+        let is_internal = matches!(right, Right::Call | Right::Register) && name == SESSIONS_PROCEDURE;
+        // Generation 0 means that there has never been a policy.
+        !is_internal && (generation == 0 || self.ask(generation, right, name))
     }
 
     fn ask(&self, generation: u64, right: Right, name: &str) -> bool {

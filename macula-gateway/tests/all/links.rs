@@ -25,6 +25,7 @@ impl Site {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let users = directory.path().join("users");
+        std::fs::write(&users, "").unwrap();
         let builder = Node::builder().listen("127.0.0.1:0").set("gateway.http", "0");
         let builder = builder.set("gateway.users_file", users.to_str().unwrap());
         Self { node: builder.gateway().start().await.unwrap(), directory }

@@ -433,7 +433,7 @@ schema! {
         anonymous: Anonymous = Kind::Choice(Anonymous::WORDS), Some("local"), Change::Live;
 
         /// The users and their passwords, hashed, in the format of `mosquitto_passwd`; `macula_ctl user add` writes them. It is read again
-        /// when it changes. Unset: `users` in the data directory.
+        /// when it changes, and it is an error if it is missing or unreadable. Unset: `users` in the data directory, which need not exist.
         users_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
         /// The links to other meshes, a table for each. It is read again when it changes. Unset: `links.toml` in the data directory.
@@ -455,8 +455,16 @@ schema! {
         /// node serves itself need not be named.
         origins: Vec<String> = list(rule::ORIGIN, 0, 64), Some(""), Change::Live;
 
-        /// Maximum number of clients that are connected at once. Further ones are refused.
+        /// Maximum number of clients that are connected at once. Further ones are refused. The limit for persistent sessions is ten times
+        /// this number.
         clients_max: usize = count(1, 1_000_000, "clients"), Some("10000"), Change::Live;
+
+        /// Maximum number of subscriptions of all clients together. Further ones are refused.
+        subscriptions_max: usize = count(1, 100_000_000, "subscriptions"), Some("500000"), Change::Live;
+
+        /// The percentage that one user may take of the connections, persistent sessions, subscriptions and queue memory that the other
+        /// users leave free. Lower it if users do not trust each other; 100 reserves nothing for other users.
+        user_share_percent: usize = count(1, 100, "percent"), Some("90"), Change::Live;
 
         /// Maximum number of messages that wait for one client. Past it, the oldest that nobody has to acknowledge are dropped, then the new
         /// ones, and `macula_ctl clients` counts them.
@@ -464,6 +472,10 @@ schema! {
 
         /// Room for the messages that wait for one client. The same goes for it.
         queue_bytes_max: usize = size(1 << 16, 1 << 40), Some("67108864"), Change::Live;
+
+        /// Maximum memory for the queues of all clients together. A message in several queues counts once. Near the limit, long queues
+        /// and those of offline clients drop messages first.
+        queue_total_bytes_max: usize = size(1 << 20, 1 << 40), Some("268435456"), Change::Live;
 
         /// Maximum number of messages that one client may send in a second; after a pause, 5 s worth of them at once. Past it, nothing is read
         /// from its connection for a moment, which does not end it, and single requests by HTTP are refused.

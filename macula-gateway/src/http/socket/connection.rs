@@ -21,6 +21,7 @@ use super::output::{Framing, Output, Sink};
 use super::requests::Requests;
 use super::writer::{Answers, answer, write};
 use crate::client::Client;
+use crate::error::Revocation;
 use crate::http::request::{Credentials, sign_in};
 use crate::http::session::{self, Place, STAYS, Session};
 use crate::http::upgraded::Allowance;
@@ -52,8 +53,10 @@ pub(super) enum End {
     Refused,
     /// There is no room for it.
     Full,
-    /// An operator or a new password had it go.
+    /// An operator disconnected it.
     SignedOut,
+    /// Its credential is no longer accepted.
+    Revoked(Revocation),
     /// It sent something else than text.
     NoText,
     /// It sent too much at once.
@@ -72,6 +75,7 @@ impl End {
             Self::Refused => (1008, "not signed in"),
             Self::Full => (1013, "there is no room: try again later"),
             Self::SignedOut => (1008, "signed out"),
+            Self::Revoked(revocation) => (1008, revocation.reason()),
             Self::NoText => (1003, "messages are JSON texts"),
             Self::TooLong => (1009, "a message has at most 8 MiB, and the first one 64 KiB"),
             Self::Displaced => (4001, "another connection has taken the session over"),
@@ -218,10 +222,17 @@ async fn talk(hub: &Arc<Hub>, guest: Guest, mut output: Output<'_>, reader: &mut
     let (answers, waiting) = Answers::new();
     let (calls, called) = mpsc::channel(CALLS_MAX);
     let requests = Requests::new(hub.clone(), client.clone(), attached.clone(), answers, calls);
-    tokio::select! {
+    let end = tokio::select! {
         end = listen(&client, reader, requests, called) => end,
         end = write(output, &client, &attached, waiting, confirms) => end,
-        () = client.ended().cancelled() => if hub.stop.is_cancelled() { End::Closing } else { End::SignedOut },
+        () = client.ended().cancelled() => End::SignedOut,
+    };
+    // Deleting the session of a client that is being disconnected looks like a takeover to the writer.
+    match client.revocation() {
+        Some(revocation) => End::Revoked(revocation),
+        None if !client.ended().is_cancelled() => end,
+        None if hub.stop.is_cancelled() => End::Closing,
+        None => End::SignedOut,
     }
 }
 

@@ -12,7 +12,7 @@ use super::connection::End;
 use super::output::Output;
 use crate::client::Client;
 use crate::http::message::on_socket;
-use crate::session::Attached;
+use crate::session::{Attached, Withdrawn};
 
 /// Answers that wait in a row for a client that does not read. Further ones wait where they are made.
 const ANSWERS_MAX: usize = 64;
@@ -125,8 +125,9 @@ pub(super) async fn write(
             // Its room is free once it is written.
             Some(Waiting { text, _room }) = answers.recv() => output.send([text]).await,
             _ = pings.tick() => output.heartbeat().await,
+            withdrawn = session.withdrawn() => output.send([written_withdrawn(withdrawn)]).await,
             count = session.next(&mut deliveries, BATCH_MAX) => {
-                if count == 0 {
+                if count == 0 || client.revocation().is_some() {
                     return End::Displaced;
                 }
                 deliveries.iter().for_each(|delivery| client.count_out(delivery.message.payload.bytes.len()));
@@ -142,4 +143,12 @@ pub(super) async fn write(
             return End::Gone;
         }
     }
+}
+
+fn written_withdrawn(withdrawn: Withdrawn) -> String {
+    let Withdrawn { pattern, identifier, error } = withdrawn;
+    let error = Failure::from(error).into_info();
+    written(
+        &json!({ "unsubscribed": { "subscription": identifier, "pattern": pattern.as_str(), "error": error } }),
+    )
 }

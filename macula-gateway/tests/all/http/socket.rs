@@ -200,6 +200,24 @@ async fn a_long_message_has_pings_inside_and_comes_in_parts_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_is_told_which_right_it_lost() {
+    let site = Site::start(&[]).await;
+    let (mut client, _) = Client::connect(site.addr, json!({})).await;
+    client.ask(json!({ "id": 2, "do": "subscribe", "pattern": "secret.#" })).await.unwrap();
+    let own = format!("[node.{}]\npublish = [\"#\"]\nsubscribe = [\"#\"]\n", site.node.node_id());
+    site.node.set_policy(Some(macula::authorization::Policy::parse("test", &own).unwrap()));
+    site.node.publish("secret.code", "4711").await.unwrap();
+    let notice = client.next().await.unwrap()["unsubscribed"].clone();
+    assert_eq!((&notice["subscription"], &notice["error"]["code"]), (&json!(2), &json!("forbidden")));
+
+    site.node.set_config("gateway.anonymous", "never").unwrap();
+    site.node.doors().unwrap().follow().await.unwrap();
+    let closed = timeout(PATIENCE, client.0.next()).await.unwrap();
+    let Some(Ok(Message::Close(Some(frame)))) = closed else { panic!("{closed:?}") };
+    assert_eq!((u16::from(frame.code), frame.reason.as_str()), (1008, "anonymous access was switched off"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_answers_calls_while_the_policy_allows_it() {
     let site = Site::start(&[]).await;
     let (mut client, _) = Client::connect(site.addr, json!({})).await;

@@ -1,5 +1,6 @@
 //! MQTT.
 
+mod access;
 mod beside_mosquitto;
 mod brokers;
 mod endings;

@@ -40,13 +40,19 @@ impl Probe {
         payload: &[u8],
         seen: &mut Vec<String>,
     ) -> Self {
+        let mut probe = Self::begin(port, level, flags, properties, payload).await;
+        probe.packets(1, seen).await;
+        probe
+    }
+
+    /// Sends a CONNECT without reading the answer.
+    pub(crate) async fn begin(port: u16, level: u8, flags: u8, properties: &[u8], payload: &[u8]) -> Self {
         let mut body = text("MQTT");
         body.extend([level, flags, 0, 60]);
         body.extend(block(level, properties));
         body.extend(payload);
         let mut probe = Self { stream: TcpStream::connect(("127.0.0.1", port)).await.unwrap(), level };
         probe.send(0x10, &body).await;
-        probe.packets(1, seen).await;
         probe
     }
 
@@ -105,6 +111,11 @@ impl Probe {
 
     /// The next packet; `None` at the end of the connection.
     pub(crate) async fn packet(&mut self) -> Option<String> {
+        Some(self.bytes().await?.escape_ascii().to_string())
+    }
+
+    /// Returns the next packet as bytes.
+    pub(crate) async fn bytes(&mut self) -> Option<Vec<u8>> {
         let mut packet = vec![self.stream.read_u8().await.ok()?];
         let (mut length, mut shift) = (0, 0);
         loop {
@@ -119,7 +130,7 @@ impl Probe {
         let mut body = vec![0; length];
         self.stream.read_exact(&mut body).await.ok()?;
         packet.extend(body);
-        Some(packet.escape_ascii().to_string())
+        Some(packet)
     }
 }
 

@@ -1,0 +1,127 @@
+//! Applies changes of users and of the policy to existing sessions.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use macula::authorization::Right;
+use macula::{Name, Pattern};
+
+use super::sessions::Sessions;
+use super::state::{Session, State};
+use super::subscriptions::Subscribed;
+use super::{Delivery, Promise};
+use crate::error::{Forbidden, Revocation};
+use crate::router::pass_on;
+use crate::users::Access;
+
+/// A subscription that ended because the policy no longer allows it.
+#[derive(Debug)]
+pub(crate) struct Withdrawn {
+    pub(crate) pattern: Pattern,
+    pub(crate) identifier: Option<u32>,
+    pub(crate) error: Forbidden,
+}
+
+impl Sessions {
+    /// Deletes the sessions of users that lost their access, and drops wills that were set with a password that has changed since.
+    pub(crate) fn enforce_access(&self, access: &Access) {
+        self.set_access(access.clone());
+        for session in self.all() {
+            let user = &session.name.user;
+            let mut state = session.state.lock();
+            let Some(credential) = state.credential else {
+                state.set_credential(access.listed(user));
+                continue;
+            };
+            match access.revocation(user, credential) {
+                None => {}
+                // The user still exists, and resumes the session with the new password.
+                Some(Revocation::PasswordChanged) => {
+                    if state.copy.home.is_none() && state.will.take().is_some() {
+                        state.changed();
+                    }
+                }
+                Some(reason) => {
+                    state.will = None;
+                    let messages = state.queue.len();
+                    drop(state);
+                    self.end_now(&session);
+                    let client = session.name.id.escape_debug();
+                    tracing::info!(user = %user.escape_debug(), %client, messages, %reason, "deleted a session");
+                }
+            }
+        }
+    }
+
+    /// Applies the current policy to all sessions.
+    pub(crate) fn recheck(&self) {
+        for session in self.all() {
+            self.enforce_policy(&session);
+            // The policy also decides which gateways may hold a replica.
+            session.state.lock().changed();
+        }
+    }
+
+    /// Ends the subscriptions that the current policy forbids, and discards the messages that were queued for them.
+    pub(super) fn enforce_policy(&self, session: &Arc<Session>) {
+        let mut state = session.state.lock();
+        state.policy_generation = self.node().policy_generation();
+        let ended = state.end_forbidden_subscriptions();
+        let discarded = state.discard_forbidden_messages(&ended);
+        drop(state);
+        let user = session.name.user.escape_debug();
+        for Subscribed { wanted, interest } in ended {
+            tracing::warn!(%user, pattern = %wanted.pattern, "the policy forbids a client's subscription: it ended");
+            self.router().unsubscribe(session, &wanted, interest);
+        }
+        if !discarded.is_empty() {
+            tracing::warn!(%user, messages = discarded.len(), "discarded queued messages that the policy forbids");
+        }
+        let is_home = session.state.lock().copy.home.is_none();
+        discarded.iter().filter(|delivery| is_home && delivery.may_pass_on()).for_each(pass_on);
+    }
+}
+
+impl State {
+    fn end_forbidden_subscriptions(&mut self) -> Vec<Subscribed> {
+        let mut forbidden = Vec::new();
+        for place in self.subscriptions.keys() {
+            if let Err(error) = self.rights.check(Right::Subscribe, place.0.as_str()) {
+                forbidden.push((place.clone(), error));
+            }
+        }
+        let mut ended = Vec::new();
+        for (place, error) in forbidden {
+            let Some(subscribed) = self.unsubscribe(&place) else { continue };
+            self.tell_subscription(&subscribed.wanted, true);
+            // Only MQTT has such sessions, and it has no packet for this notice.
+            if self.promise != Promise::Written {
+                let identifier = subscribed.wanted.identifier;
+                let withdrawn = Withdrawn { pattern: place.0.clone(), identifier, error };
+                self.withdrawn.insert(place, withdrawn);
+            }
+            ended.push(subscribed);
+        }
+        if let Some(attachment) = self.attachment.as_ref().filter(|_| !ended.is_empty()) {
+            attachment.withdrawn.notify_one();
+        }
+        ended
+    }
+
+    /// Discards the messages that the user may not read, and those that only the `ended` subscriptions match.
+    fn discard_forbidden_messages(&mut self, ended: &[Subscribed]) -> Vec<Delivery> {
+        let is_forbidden = |topic: &Name| {
+            let matches = |subscribed: &Subscribed| subscribed.wanted.pattern.matches(topic);
+            !self.rights.allows(Right::Subscribe, topic.as_str())
+                || (ended.iter().any(matches) && !self.subscriptions.values().any(matches))
+        };
+        let mut decided = HashMap::new();
+        let discarded = self.queue.discard(|delivery| {
+            *decided.entry(delivery.message.topic.clone()).or_insert_with_key(|topic| is_forbidden(topic))
+        });
+        for delivery in discarded.iter().filter(|delivery| delivery.number > 0) {
+            self.abandon(delivery);
+        }
+        discarded
+    }
+}

@@ -1,0 +1,76 @@
+//! Which credentials the gateway currently accepts.
+
+use std::sync::Arc;
+
+use macula::config::Anonymous;
+use serde::{Deserialize, Serialize};
+
+use super::file::Table;
+use crate::client::ANONYMOUS;
+use crate::error::Revocation;
+
+/// How a session's client last authenticated. It is stored with the session and never sent to other gateways, whose users may differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Credential {
+    Anonymous {
+        is_local: bool,
+    },
+    /// `digest` identifies the line of the users file that the password was checked against.
+    Password {
+        digest: u64,
+    },
+    Certificate,
+    /// The client authenticated at another gateway or with an earlier version, and its user was in this gateway's users file.
+    Listed,
+}
+
+/// A snapshot of the users file and of `gateway.anonymous`.
+#[derive(Clone, Debug)]
+pub(crate) struct Access {
+    /// `None` if no users file has been read, in which case no user counts as removed.
+    pub(super) table: Option<Arc<Table>>,
+    pub(super) anonymous: Anonymous,
+}
+
+impl Access {
+    /// Returns why `credential` is no longer accepted for `user`.
+    pub(crate) fn revocation(&self, user: &str, credential: Credential) -> Option<Revocation> {
+        let digest = match credential {
+            Credential::Anonymous { is_local } => {
+                return (!self.admits_anonymous(is_local)).then_some(Revocation::AnonymousDisabled);
+            }
+            Credential::Certificate => return None,
+            Credential::Password { digest } => Some(digest),
+            Credential::Listed => None,
+        };
+        let Some(hashed) = self.table.as_ref()?.users.get(user) else { return Some(Revocation::UserRemoved) };
+        digest.is_some_and(|digest| digest != hashed.digest()).then_some(Revocation::PasswordChanged)
+    }
+
+    /// Returns [`Credential::Listed`] if `user` is in the users file.
+    pub(crate) fn listed(&self, user: &str) -> Option<Credential> {
+        self.table.as_ref()?.users.contains_key(user).then_some(Credential::Listed)
+    }
+
+    /// Returns the users that can sign in without a certificate.
+    pub(crate) fn users(&self) -> impl Iterator<Item = &str> {
+        let listed = self.table.iter().flat_map(|table| table.users.keys().map(String::as_str));
+        listed.chain(self.admits_anonymous(true).then_some(ANONYMOUS))
+    }
+
+    /// Returns whether `user` is one of [`users`](Self::users).
+    pub(crate) fn admits(&self, user: &str) -> bool {
+        if user == ANONYMOUS { self.admits_anonymous(true) } else { self.listed(user).is_some() }
+    }
+
+    /// Returns whether both snapshots come from the same reading of the file and the same setting.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.table.as_ref().map(Arc::as_ptr) == other.table.as_ref().map(Arc::as_ptr)
+            && self.anonymous == other.anonymous
+    }
+
+    fn admits_anonymous(&self, is_local: bool) -> bool {
+        self.anonymous == Anonymous::Always || (self.anonymous == Anonymous::Local && is_local)
+    }
+}
