@@ -205,7 +205,7 @@ pub(crate) fn of_policy(config: &Config, errors: ConfigErrors) -> ConfigErrors {
 }
 
 /// Which of two keys names the file that an error is about; the first if neither does.
-fn named_by(config: &Config, keys: &[&'static str; 2], error: &StartError) -> &'static str {
+pub(crate) fn named_by(config: &Config, keys: &[&'static str; 2], error: &StartError) -> &'static str {
     let file = match error {
         StartError::Identity(IdentityError::File { path, .. } | IdentityError::Content { path, .. })
         | StartError::Bind(BindError::Trust(TrustError::File { path, .. })) => Some(path),

@@ -25,8 +25,8 @@ const LOOKS_A_CHECK: u64 = 10;
 /// Where the node's credentials are.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CredentialFiles {
-    chain: Option<PathBuf>,
-    key: Option<PathBuf>,
+    /// All clones share it, because the paths can be changed while the node runs.
+    own: Arc<Mutex<OwnFiles>>,
     authorities: Option<PathBuf>,
     revoked: Option<PathBuf>,
     /// Those of its mesh, if the configuration names none.
@@ -38,14 +38,30 @@ pub(crate) struct CredentialFiles {
     events: Events,
 }
 
+/// The paths of the node's own certificate chain and private key.
+#[derive(Clone, Debug, Default)]
+struct OwnFiles {
+    chain: Option<PathBuf>,
+    key: Option<PathBuf>,
+}
+
+impl OwnFiles {
+    fn of(config: &Config) -> Self {
+        Self { chain: config.quic.cert_file.clone(), key: config.quic.key_file.clone() }
+    }
+
+    fn shared(self) -> Arc<Mutex<Self>> {
+        Arc::new(Mutex::new(self))
+    }
+}
+
 /// A hash of what is in a file; `None` if it cannot be read. Its length and date do not tell a change: a copy may keep both.
 type Digest = Option<u64>;
 
 impl CredentialFiles {
     pub(crate) fn of(config: &Config) -> Self {
         Self {
-            chain: config.quic.cert_file.clone(),
-            key: config.quic.key_file.clone(),
+            own: OwnFiles::of(config).shared(),
             authorities: config.quic.ca_file.clone(),
             revoked: config.quic.crl_file.clone(),
             ..Self::default()
@@ -56,13 +72,13 @@ impl CredentialFiles {
     pub(crate) fn of_node(config: &Config, data: Option<&DataDir>) -> Self {
         let files = Self::of(config);
         let Some(data) = data.filter(|_| files.configured().is_none()) else { return files };
-        let key = files.key.clone().or_else(|| Some(data.key_file()));
-        Self { key, mesh: Some(MeshFiles::of(data.path())), ..files }
+        files.own.lock().key.get_or_insert_with(|| data.key_file());
+        Self { mesh: Some(MeshFiles::of(data.path())), ..files }
     }
 
     /// The key of the configuration that says which certificate the node shows, or whom it believes.
     pub(crate) fn configured(&self) -> Option<&'static str> {
-        let certificate = self.chain.as_ref().map(|_| "quic.cert_file");
+        let certificate = self.own.lock().chain.as_ref().map(|_| "quic.cert_file");
         certificate.or_else(|| self.authorities.as_ref().map(|_| "quic.ca_file"))
     }
 
@@ -75,7 +91,17 @@ impl CredentialFiles {
     }
 
     fn chain(&self) -> Option<PathBuf> {
-        self.chain.clone().or_else(|| self.joined_mesh().map(MeshFiles::certificate))
+        let configured = self.own.lock().chain.clone();
+        configured.or_else(|| self.joined_mesh().map(MeshFiles::certificate))
+    }
+
+    fn key(&self) -> Option<PathBuf> {
+        self.own.lock().key.clone()
+    }
+
+    /// Follows the certificate and key files that `config` names from now on.
+    pub(crate) fn use_own_files(&self, config: &Config) {
+        *self.own.lock() = OwnFiles::of(config);
     }
 
     fn authorities(&self) -> Option<PathBuf> {
@@ -85,9 +111,13 @@ impl CredentialFiles {
     /// The others, where some are missing: those that these keys of the configuration name.
     pub(crate) fn without(self, missing: &[&str]) -> Self {
         let is_there = |key: &str| !missing.contains(&key);
+        let OwnFiles { chain, key } = self.own.lock().clone();
+        let own = OwnFiles {
+            chain: chain.filter(|_| is_there("quic.cert_file")),
+            key: key.filter(|_| is_there("quic.key_file")),
+        };
         Self {
-            chain: self.chain.filter(|_| is_there("quic.cert_file")),
-            key: self.key.filter(|_| is_there("quic.key_file")),
+            own: own.shared(),
             authorities: self.authorities.filter(|_| is_there("quic.ca_file")),
             revoked: self.revoked.filter(|_| is_there("quic.crl_file")),
             ..Self::default()
@@ -102,7 +132,7 @@ impl CredentialFiles {
     /// Reads or makes the key: see `quic.key_file`.
     pub(crate) fn identity(&self, data: Option<&DataDir>) -> Result<Identity, StartError> {
         data.into_iter().for_each(|data| self.note_lost_key(data));
-        Ok(match (&self.chain(), &self.key, data) {
+        Ok(match (&self.chain(), &self.key(), data) {
             (Some(chain), Some(key), _) => Identity::load(chain, key)?,
             (_, Some(key), _) => Identity::load_or_create(key)?,
             (_, None, Some(data)) => Identity::load_or_create(data.key_file())?,
@@ -112,7 +142,7 @@ impl CredentialFiles {
 
     /// A node that ran before had a key. If there is none where it should be, as with a mistyped path, it becomes another node.
     fn note_lost_key(&self, data: &DataDir) {
-        let key = self.key.clone().unwrap_or_else(|| data.key_file());
+        let key = self.key().unwrap_or_else(|| data.key_file());
         let is_made = !self.are_certified() && !key.exists();
         if is_made && (data.peers_file().exists() || data.groups_file().exists()) {
             tracing::warn!(key_file = %key.display(), "this node ran before, but its key file is missing: it gets a new id");
@@ -196,7 +226,7 @@ impl CredentialFiles {
             let identity = match files.identity(None) {
                 Ok(identity) if identity.id() == id => Ok(identity),
                 Ok(_) => {
-                    let key = files.key.clone().unwrap_or_default();
+                    let key = files.key().unwrap_or_default();
                     Err(format!(
                         "{}: the key is another one, hence another node: restart to become it",
                         key.display()
@@ -307,7 +337,7 @@ impl CredentialFiles {
     /// What is in the files. They are read elsewhere: this thread carries the node's traffic.
     async fn digests(&self) -> Vec<Digest> {
         let closed = self.joined_mesh().map(MeshFiles::closed);
-        let files = [self.chain(), self.key.clone(), self.authorities(), self.revoked.clone(), closed];
+        let files = [self.chain(), self.key(), self.authorities(), self.revoked.clone(), closed];
         let files: Vec<PathBuf> = files.into_iter().flatten().collect();
         let read = tokio::task::spawn_blocking(move || files.iter().map(|file| digest(file)).collect());
         read.await.unwrap_or_default()
@@ -334,8 +364,11 @@ mod tests {
             path
         };
         let files = CredentialFiles {
-            chain: Some(put("node.pem", "node.pem")),
-            key: Some(put("ed25519.key", "node.key")),
+            own: OwnFiles {
+                chain: Some(put("node.pem", "node.pem")),
+                key: Some(put("ed25519.key", "node.key")),
+            }
+            .shared(),
             authorities: Some(put("authority.pem", "authorities.pem")),
             ..CredentialFiles::default()
         };

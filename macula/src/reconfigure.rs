@@ -2,8 +2,14 @@
 
 use std::sync::Arc;
 
+use macula_transport::{CertificateWarning, Identity};
+
 use crate::config::{Config, ConfigError, Entry, Raw};
-use crate::{Node, check, tags};
+use crate::credentials::CredentialFiles;
+use crate::{Node, StartError, check, tags};
+
+/// The keys that name the node's own certificate and private key.
+const OWN_FILES: [&str; 2] = ["quic.cert_file", "quic.key_file"];
 
 /// A change that [`Node::set_configs`] made, and that [`Node::revert_config`] can undo.
 #[derive(Debug)]
@@ -50,7 +56,7 @@ impl Node {
     /// Gives the keys of a change their previous values and sources again.
     ///
     /// # Errors
-    /// [`ConfigError::Invalid`] if these break a rule because other keys have changed since, or if the previous policy file can no longer
+    /// [`ConfigError::Invalid`] if these break a rule because other keys have changed since, or if the previous policy or certificate can no longer
     /// be used. No key has changed then.
     pub fn revert_config(&self, change: ConfigChange) -> Result<(), ConfigError> {
         let _one_at_a_time = self.inner.changing.lock();
@@ -86,10 +92,21 @@ impl Node {
 
     fn apply_config(&self, config: Config, changed: &[Entry]) -> Result<(), ConfigError> {
         let is_changed = |key: &str| changed.iter().any(|entry| entry.key.name == key);
-        // First, because it is the only step that can fail.
+        // The steps that can fail come first.
+        let own_file = OWN_FILES.into_iter().find(|key| is_changed(key));
+        let identity = own_file.map(|key| self.replacement_identity(&config, key)).transpose()?;
         if is_changed("security.policy_file") {
             let used = self.inner.authorization.use_file(config.security.policy_file.as_deref());
             used.map_err(|errors| check::invalid(&config, "security.policy_file", &errors))?;
+        }
+        if let Some(identity) = identity {
+            self.inner.credentials.use_own_files(&config);
+            let _runtime = self.inner.runtime.enter();
+            self.inner
+                .core
+                .transport
+                .reload_identity(identity)
+                .expect("the key was checked to be this node's");
         }
         if is_changed("bootstrap.seeds") {
             self.inner.presence.configured(&config.bootstrap.seeds);
@@ -99,5 +116,26 @@ impl Node {
         }
         self.inner.config.store(Arc::new(config));
         Ok(())
+    }
+
+    /// Reads the certificate and key that `config` names, and checks that the running node can switch to them.
+    fn replacement_identity(&self, config: &Config, changed: &'static str) -> Result<Identity, ConfigError> {
+        if self.config().quic.cert_file.is_none() || config.quic.cert_file.is_none() {
+            let why = "only a configured certificate can be replaced, and only by another one";
+            return Err(ConfigError::Fixed { key: changed, why });
+        }
+        let unusable =
+            |error: StartError| check::invalid(config, check::named_by(config, &OWN_FILES, &error), &error);
+        let files = CredentialFiles::of(config);
+        let identity = files.identity(None).map_err(unusable)?;
+        if identity.id() != self.node_id() {
+            let why = "the key is the node's identity, and this is another one";
+            return Err(ConfigError::Fixed { key: "quic.key_file", why });
+        }
+        let warnings = files.warnings(&identity).map_err(unusable)?;
+        match warnings.iter().find(|warning| matches!(warning, CertificateWarning::Refused { .. })) {
+            Some(refusal) => Err(check::invalid(config, "quic.cert_file", refusal)),
+            None => Ok(identity),
+        }
     }
 }

@@ -174,3 +174,28 @@ fn a_script_with_windows_line_endings_is_refused_with_the_cause() {
     says(&user, "serve job --exec ./dos.sh", 2, &["./dos.sh", "Windows line endings"]);
     says(&user, "lock run job -- ./dos.sh", 2, &["./dos.sh", "Windows line endings"]);
 }
+
+#[test]
+fn a_node_switches_to_other_files_with_its_own_key() {
+    let user = User::new();
+    let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../macula-transport/src/credential/samples");
+    let copy = |sample: &str, name: &str| fs::copy(samples.join(sample), user.home().join(name)).unwrap();
+    for name in ["old", "new"] {
+        copy("node.pem", &format!("{name}.pem"));
+        copy("ed25519.key", &format!("{name}.key"));
+    }
+    let other = macula_transport::Identity::generate();
+    fs::write(user.home().join("other.pem"), other.chain_pem() + &other.key_pem()).unwrap();
+    let config = user.home().join("node.toml");
+    fs::write(&config, "[quic]\ncert_file = 'old.pem'\nkey_file = 'old.key'\n").unwrap();
+    let _node = user.start("node", &["--config", config.to_str().unwrap()]);
+
+    says(&user, "config set quic.cert_file other.pem", 2, &["other.pem", "for this node's key"]);
+    says(&user, "config set quic.cert_file other.pem quic.key_file other.pem", 2, &["identity", "restart"]);
+    says(&user, "config set quic.cert_file ''", 2, &["restart"]);
+    says(&user, "config set quic.cert_file new.pem quic.key_file new.key", 0, &["new.pem"]);
+    copy("request.csr", "new.pem");
+    user.until("the new file is followed", || {
+        user.ctl(&["health", "-o", "json"]).stdout().contains("new.pem")
+    });
+}

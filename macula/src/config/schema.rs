@@ -150,12 +150,14 @@ schema! {
         alpn: Vec<String> = list(rule::ALPN, 1, 8), Some("macula/1"), SOCKET;
 
         /// The certificate chain to show. Unset: a self-signed one is made from the key. This file and the next
-        /// three are read again when they change. docs/CERTIFICATES.md shows how to make them.
-        cert_file: Option<PathBuf> = Kind::Path, None, SOCKET;
+        /// three are read again when they change. docs/CERTIFICATES.md shows how to make them. Setting or unsetting
+        /// it needs a restart; changing it to another file does not.
+        cert_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
         /// The node's private key (Ed25519, PKCS#8). If no certificate is configured, a missing file is made at the
-        /// first start. Unset: `node.key` in the data directory.
-        key_file: Option<PathBuf> = Kind::Path, None, IDENTITY;
+        /// first start. Unset: `node.key` in the data directory. A running node with `cert_file` can switch to another
+        /// file with the same key. Another key is another node, and needs a restart.
+        key_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
         /// The certificates of the authorities. Every peer's chain must lead to one of them. Unset: open mode, in
         /// which any peer that proves its own key may connect.
