@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use macula_proto::{NodeId, Realm};
 
+use super::ip_range::IpRange;
 use super::rule::http_addr;
 use super::tag::Tag;
 use super::value::Value;
@@ -132,6 +133,18 @@ words! {
     }
 }
 
+words! {
+    /// `security.forwarded_header`: the header in which trusted proxies report their client's address.
+    ForwardedHeader {
+        /// A list of addresses, to which each proxy appends one.
+        XForwardedFor = "x-forwarded-for",
+        /// The `for` parameters of RFC 7239.
+        Forwarded = "forwarded",
+        /// A single address.
+        XRealIp = "x-real-ip",
+    }
+}
+
 impl Field for Duration {
     fn from_value(value: &Value) -> Option<Self> {
         match value {
@@ -236,7 +249,7 @@ macro_rules! lists {
     )+};
 }
 
-lists!(String SocketAddr Realm Seed Tag NodeId);
+lists!(String SocketAddr Realm Seed Tag NodeId IpRange);
 
 fn text(value: &Value) -> Option<&str> {
     match value {

@@ -13,6 +13,7 @@
 mod error;
 mod field;
 mod hint;
+mod ip_range;
 mod key;
 mod path;
 mod quantity;
@@ -25,10 +26,12 @@ mod tag;
 mod text;
 mod value;
 mod variable;
+mod web_origin;
 
 pub use error::{ConfigError, ConfigErrors, Origin};
-pub use field::{Anonymous, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy};
+pub use field::{Anonymous, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy};
 pub(crate) use hint::{edits, nearest};
+pub use ip_range::{IpRange, IpRangeError};
 pub use key::{Change, Key};
 pub use path::expanded;
 pub use raw::RawConfig;

@@ -4,8 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use macula_proto::{NodeId, Realm};
 
+use super::ip_range::IpRange;
 use super::tag::Tag;
 use super::value::Rule;
+use super::web_origin;
 use crate::bootstrap::Seed;
 use crate::mesh::Ticket;
 
@@ -70,25 +72,24 @@ pub(super) fn http_addr(text: &str) -> Option<SocketAddr> {
 
 pub(crate) const ORIGIN: Rule = Rule {
     expects: "the origin of web pages, as in `https://home.example.org` or `http://192.0.2.7:8123`, or `*`",
-    check: |text| {
-        let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
-        let is_host = |host: &str| !host.is_empty() && !host.contains(['/', '?', '#', '@', ' ', '*']);
-        match host {
-            _ if text == "*" => Ok(()),
-            Some(host) if is_host(host) => Ok(()),
-            Some(host) if host.contains('/') => Err(format!("`{text}` has a path: leave that out")),
-            _ => Err(format!("`{text}` is none")),
-        }
-    },
+    check: |text| if text == "*" { Ok(()) } else { web_origin::normalised(text).map(drop) },
 };
 
 pub(crate) const HOST: Rule = Rule {
     expects: "a host name without a port, as in `macula.example.org`",
-    check: |text| {
-        let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
-        let is_one = (1..=253).contains(&text.len()) && text.chars().all(allowed);
-        if is_one { Ok(()) } else { Err(format!("`{text}` is none")) }
-    },
+    check: |text| if is_host_name(text) { Ok(()) } else { Err(format!("`{text}` is none")) },
+};
+
+/// Returns whether `text` is an ASCII host name, with or without a final dot.
+pub(super) fn is_host_name(text: &str) -> bool {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    let mut labels = text.strip_suffix('.').unwrap_or(text).split('.');
+    text.len() <= 253 && labels.all(|label| !label.is_empty() && label.chars().all(allowed))
+}
+
+pub(crate) const IP_RANGE: Rule = Rule {
+    expects: "an IP address or a network, as in `127.0.0.1` or `10.0.0.0/8`",
+    check: |text| text.parse::<IpRange>().map(drop).map_err(|error| error.to_string()),
 };
 
 pub(crate) const REALM: Rule = Rule {

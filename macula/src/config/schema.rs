@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use macula_proto::{NodeId, Realm};
 
-use super::field::{Anonymous, Field, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy};
+use super::field::{
+    Anonymous, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy,
+};
+use super::ip_range::IpRange;
 use super::key::{Change, Key};
 use super::rule;
 use super::tag::Tag;
@@ -335,6 +338,15 @@ schema! {
         /// A file whose first line is the passphrase under which this node keeps the authority's key, if it holds that.
         /// Without it, `macula_ctl cert unlock` asks for the passphrase after each start.
         passphrase_file: Option<PathBuf> = Kind::Path, None, LAYER;
+
+        /// The reverse proxies in front of the gateway and the admin API: addresses or networks, as in `127.0.0.1` or
+        /// `10.0.0.0/8`. Limits, logs and client lists use the client address that these proxies report. A connection
+        /// from one of them never counts as local.
+        trusted_proxies: Vec<IpRange> = list(rule::IP_RANGE, 0, 64), Some(""), Change::Live;
+
+        /// The header in which trusted proxies report the client's address. The proxy must set it or append to it.
+        /// The other headers are not read, because proxies pass them on as the client sent them.
+        forwarded_header: ForwardedHeader = Kind::Choice(ForwardedHeader::WORDS), Some("x-forwarded-for"), Change::Live;
     }
 
     /// How a node finds its first peers.
@@ -399,8 +411,9 @@ schema! {
         /// one. Unset: nowhere, until `macula_ctl console` is used. docs/CONSOLE.md tells who gets in.
         http: Option<SocketAddr> = Kind::Text(rule::HTTP), None, Change::Live;
 
-        /// The host names by which browsers reach it, as in `macula.example.org`; `localhost` and addresses need none.
-        /// Requests for other names are refused: any web page can have a name of its own lead to this machine.
+        /// The host names by which browsers reach the console and the gateway, as in `macula.example.org`; `localhost`
+        /// and addresses need none. Requests for other names need a token, password or certificate, because any web
+        /// page can make its own name resolve to this machine.
         http_names: Vec<String> = list(rule::HOST, 0, 16), Some(""), Change::Live;
 
         /// The certificate chain that HTTPS shows (PEM or DER). It is read again when it changes. Unset: the node makes one
