@@ -1,6 +1,6 @@
 //! The production checklist: judges a node's [`Setup`], without I/O.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::judge::{count, listed};
 use super::setup::{BUFFER_BYTES, Disk, Medium, Renewal, Setup};
@@ -181,15 +181,17 @@ fn seeds(seeds: usize, has_multicast: bool) -> Check {
     )
 }
 
-/// Ports of the loopback are no concern: only this machine reaches them.
+/// Other machines reach a loopback port only through a proxy.
 fn gateway(setup: &Setup, config: &Config) -> Vec<Check> {
+    if setup.doors.is_empty() {
+        return vec![Check::ok(Subject::Gateway, "no port for clients is open")];
+    }
     let exposed = setup.doors.iter().filter(|door| is_exposed(door.addr)).map(|door| door.key);
     let (encrypted, plain): (Vec<_>, Vec<_>) = exposed.partition(|key| key.ends_with("_tls"));
-    if encrypted.is_empty() && plain.is_empty() {
-        return vec![Check::ok(Subject::Gateway, "no port for clients is open to other machines")];
-    }
+    let is_open_to_others = !encrypted.is_empty() || !plain.is_empty();
+    let has_local_proxy = has_local_proxy(config);
     let mut checks = Vec::new();
-    if config.gateway.anonymous == Anonymous::Always {
+    if config.gateway.anonymous == Anonymous::Always && (is_open_to_others || has_local_proxy) {
         let found = "clients on other machines need no password";
         let mend = "set `gateway.anonymous` to `never`; `macula_ctl user add NAME` gives a client a password";
         // A policy may leave them little to do.
@@ -211,14 +213,40 @@ fn gateway(setup: &Setup, config: &Config) -> Vec<Check> {
             "name one that they trust in `gateway.cert_file`",
         ));
     }
+    // The node cannot tell a proxy that adds no headers, or one that forwards TCP, from a local program.
+    let proxy_hides_clients = match config.gateway.anonymous {
+        Anonymous::Local => !has_local_proxy,
+        Anonymous::Always => !has_local_proxy && !is_open_to_others,
+        Anonymous::Never => false,
+    };
+    if proxy_hides_clients {
+        let found = "local clients need no password, and a proxy on this machine can make others look local";
+        let mend = "set `gateway.anonymous` to `never`, or name the proxy in `security.trusted_proxies`";
+        checks.push(Check::warning(Subject::Gateway, found, mend));
+    }
     if checks.is_empty() {
-        checks.push(Check::ok(Subject::Gateway, "clients on other machines sign in over TLS"));
+        let found = if is_open_to_others {
+            "clients on other machines sign in over TLS"
+        } else {
+            "all clients sign in, and only this machine or a proxy on it reaches the ports"
+        };
+        checks.push(Check::ok(Subject::Gateway, found));
     }
     checks
 }
 
+/// Returns whether a proxy on this machine is trusted.
+fn has_local_proxy(config: &Config) -> bool {
+    let loopback: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    config.security.trusted_proxies.iter().any(|proxy| loopback.iter().any(|ip| proxy.contains(*ip)))
+}
+
 fn admin(config: &Config) -> Check {
     match (config.admin.http.filter(|addr| is_exposed(*addr)), &config.admin.https_cert_file) {
+        (None, _) if config.admin.http.is_some() => Check::ok(
+            Subject::Admin,
+            "operators sign in, and only this machine or a proxy on it reaches the port",
+        ),
         (None, _) => Check::ok(Subject::Admin, "only this machine reaches the admin API"),
         (Some(addr), Some(_)) => Check::ok(Subject::Admin, format!("operators sign in over HTTPS at {addr}")),
         (Some(addr), None) => {

@@ -125,12 +125,19 @@ fn no_single_machine_or_seed_is_relied_on() {
 #[test]
 fn ports_that_other_machines_reach_need_passwords_and_tls() {
     let (anonymous, certified) = (("gateway.anonymous", "always"), ("gateway.cert_file", "cert.pem"));
-    assert_eq!(findings(&with_door("gateway.mqtt", "127.0.0.1:1883"), &[anonymous]), []);
-    finds(&with_door("gateway.mqtt_ws", "[::]:1883"), &[], Subject::Gateway, Warning, "gateway.mqtt_tls");
+    let never = ("gateway.anonymous", "never");
+    assert_eq!(findings(&with_door("gateway.mqtt", "127.0.0.1:1883"), &[never]), []);
+    finds(
+        &with_door("gateway.mqtt_ws", "[::]:1883"),
+        &[never],
+        Subject::Gateway,
+        Warning,
+        "gateway.mqtt_tls",
+    );
 
     let encrypted = || with_door("gateway.mqtt_tls", "0.0.0.0:8883");
-    assert_eq!(findings(&encrypted(), &[certified]), []);
-    finds(&encrypted(), &[], Subject::Gateway, Warning, "gateway.cert_file");
+    assert_eq!(findings(&encrypted(), &[certified, never]), []);
+    finds(&encrypted(), &[never], Subject::Gateway, Warning, "gateway.cert_file");
     finds(&encrypted(), &[certified, anonymous], Subject::Gateway, Warning, "gateway.anonymous");
     let unchecked = findings(&Setup { policy_rules: None, ..encrypted() }, &[certified, anonymous]);
     assert_eq!((unchecked[1].subject, unchecked[1].verdict), (Subject::Gateway, Failure));
@@ -142,12 +149,26 @@ fn ports_that_other_machines_reach_need_passwords_and_tls() {
 }
 
 #[test]
+fn a_loopback_port_is_not_ok_if_a_proxy_could_let_in_anonymous_clients() {
+    let setup = with_door("gateway.http", "127.0.0.1:8081");
+    let always = ("gateway.anonymous", "always");
+    let local_proxy = ("security.trusted_proxies", "127.0.0.0/8");
+    for keys in [&[][..], &[always], &[("security.trusted_proxies", "192.0.2.1")]] {
+        finds(&setup, keys, Subject::Gateway, Warning, "security.trusted_proxies");
+    }
+    assert_eq!(findings(&setup, &[local_proxy]), []);
+    let unchecked = findings(&Setup { policy_rules: None, ..setup }, &[local_proxy, always]);
+    assert_eq!((unchecked[1].subject, unchecked[1].verdict), (Subject::Gateway, Failure));
+}
+
+#[test]
 fn limits_of_the_system_are_compared_with_what_the_node_needs() {
     assert_eq!(findings(&Setup { files_max: Some(1024), ..sound() }, &[]), []);
     finds(&Setup { files_max: Some(256), ..sound() }, &[], Subject::Files, Warning, "ulimit -n 1024");
     let gateway = Setup { files_max: Some(4096), ..with_door("gateway.mqtt", "127.0.0.1:1883") };
-    finds(&gateway, &[], Subject::Files, Warning, "LimitNOFILE=11024");
-    assert_eq!(findings(&gateway, &[("gateway.clients_max", "3000")]), []);
+    let never = ("gateway.anonymous", "never");
+    finds(&gateway, &[never], Subject::Files, Warning, "LimitNOFILE=11024");
+    assert_eq!(findings(&gateway, &[never, ("gateway.clients_max", "3000")]), []);
 
     finds(
         &Setup { buffer_bytes: Some(425_984), ..sound() },
