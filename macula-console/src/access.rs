@@ -63,6 +63,7 @@ pub(crate) async fn sign_in(request: Request, Body(asked): Body<api::SignIn>) ->
 pub(crate) async fn sign_out(request: Request) -> Document<()> {
     if let Some(cookie) = request.session_cookie() {
         request.shared.door.sessions.end(&cookie);
+        request.shared.door.streams.recheck();
     }
     done()
 }
@@ -94,7 +95,11 @@ pub(crate) async fn revoke_tokens(
     request: Request,
     Which(api::RevokeTokens { token }): Which<api::RevokeTokens>,
 ) -> Document<Vec<api::Token>> {
-    json(request.shared.door.tokens.revoke(&token)?)
+    let door = &request.shared.door;
+    // A revocation that could not be saved is in force too.
+    let revoked = door.tokens.revoke(&token);
+    door.streams.recheck();
+    json(revoked?)
 }
 
 /// Signs out all browsers, and closes the port that is open for them alone.

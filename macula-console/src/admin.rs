@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use axum::Extension;
 use macula::Node;
-use macula_http::LAST_WORDS;
+use macula_http::{LAST_WORDS, serve_local};
 use tokio::net::UnixListener;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::caller::Caller;
-use crate::listener::{Admission, Listening};
+use crate::listener::Listening;
 use crate::routes::Shared;
 use crate::socket::{SocketFile, listen};
 use crate::{links, routes};
@@ -120,32 +122,21 @@ impl Admin {
     pub async fn serve(self) {
         let Self { listener, file, shared, closed, keeps: _keeps } = self;
         let router = routes::router(shared.clone()).layer(Extension(Caller::local()));
-        let router = router.into_make_service_with_connect_info::<Admission>();
         let (following, followed) = (shared.clone(), closed.clone());
         tokio::spawn(async move { following.door.follow(&following, followed).await });
-        let late = {
-            let closed = closed.clone();
-            async move {
-                closed.cancelled().await;
-                tokio::time::sleep(LAST_WORDS).await;
-            }
-        };
-        let served = axum::serve(Listening::new(listener, file.0.clone()), router)
-            .with_graceful_shutdown(async move { closed.cancelled().await });
-        let served = async {
-            let served = served.into_future().await;
-            // Those who came over HTTP have as much time.
-            shared.door.until_empty().await;
-            served
-        };
-        let served = tokio::select! {
-            served = served => served,
-            // A client that does not read must not keep the process.
-            () = late => Ok(()),
-        };
-        if let Err(error) = served {
-            tracing::error!(socket = %file.0.path.display(), %error, "the admin socket failed");
+        let mut listening = Listening::new(listener, file.0.clone());
+        let connections = TaskTracker::new();
+        while let Some((stream, admission)) = closed.run_until_cancelled(listening.accept()).await {
+            connections.spawn(serve_local(Box::new(stream), admission, router.clone(), closed.clone()));
         }
+        drop(listening);
+        connections.close();
+        let drained = async {
+            connections.wait().await;
+            shared.door.until_empty().await;
+        };
+        // A client that does not read must not keep the process.
+        let _ = timeout(LAST_WORDS, drained).await;
     }
 }
 

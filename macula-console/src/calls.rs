@@ -16,6 +16,9 @@ use crate::input::{Body, Path, Query};
 use crate::request::{Request, micros, millis, texts};
 
 pub(crate) async fn call(request: Request, Body(asked): Body<api::Call>) -> Document<api::CallResult> {
+    if asked.parts {
+        return Err(Failure::invalid("`parts` applies only to `POST /v1/call-stream`"));
+    }
     let call = call_request(&request, &asked)?;
     let started = Instant::now();
     let reply = match &asked.leader_of {
@@ -127,6 +130,10 @@ impl From<ProviderInfo> for api::Provider {
 }
 
 pub(crate) fn call_request(request: &Request, asked: &api::Call) -> Result<CallRequest, Failure> {
+    request.cancel_if_client_leaves();
+    if asked.leader_of.is_some() && (asked.to.is_some() || asked.strategy.is_some()) {
+        return Err(Failure::invalid("`leader_of` chooses the provider: leave out `to` and `strategy`"));
+    }
     let (bytes, content_type) = asked.payload.to_bytes().map_err(Failure::invalid)?;
     let procedure: Name =
         asked.procedure.parse().map_err(|error| Failure::from(macula::Error::Name(error)))?;

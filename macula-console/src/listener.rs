@@ -1,16 +1,13 @@
 //! Lets clients in, also when the process has no file descriptor left.
 
-use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-use axum::extract::connect_info::Connected;
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::Request;
 use axum::http::HeaderValue;
 use axum::http::header::CONNECTION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use axum::serve::{IncomingStream, Listener};
 use macula::descriptors;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
@@ -100,13 +97,9 @@ impl Listening {
             );
         }
     }
-}
 
-impl Listener for Listening {
-    type Io = UnixStream;
-    type Addr = Admission;
-
-    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
+    /// Waits for the next client. Cancel-safe.
+    pub(crate) async fn accept(&mut self) -> (UnixStream, Admission) {
         loop {
             let Ok(accepted) = timeout(WATCH, self.listener.accept()).await else {
                 self.keep_file();
@@ -130,22 +123,12 @@ impl Listener for Listening {
             }
         }
     }
-
-    fn local_addr(&self) -> io::Result<Self::Addr> {
-        Ok(Admission::Free)
-    }
-}
-
-impl Connected<IncomingStream<'_, Listening>> for Admission {
-    fn connect_info(stream: IncomingStream<'_, Listening>) -> Self {
-        *stream.remote_addr()
-    }
 }
 
 /// Refuses what would keep the last file descriptor, and gives it back after each answer.
 pub(crate) async fn spare_reserve(request: Request, next: Next) -> Response {
-    let admission = request.extensions().get::<ConnectInfo<Admission>>();
-    if admission.is_none_or(|ConnectInfo(admission)| *admission == Admission::Free) {
+    let admission = request.extensions().get::<Admission>();
+    if admission.is_none_or(|admission| *admission == Admission::Free) {
         return next.run(request).await;
     }
     let path = request.uri().path();

@@ -110,6 +110,7 @@ pub(crate) async fn revoke(
 ) -> Document<api::Revoked> {
     let (id, mesh) = (node.parse().map_err(Failure::invalid)?, request.node.mesh());
     let holds_key = if undo { mesh.readmit(id).await.map(|()| false)? } else { mesh.revoke(id).await? };
+    request.shared.door.streams.recheck();
     json(api::Revoked { node, revoked: !undo, holds_key })
 }
 

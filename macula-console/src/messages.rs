@@ -35,7 +35,7 @@ pub(crate) async fn publish_retained(
     request: Request,
     Body(asked): Body<api::Publish>,
 ) -> Document<api::Sent<api::Retained>> {
-    let retained = request.node.publish_retained(message(&request, &asked)?).await?;
+    let retained = request.node.publish_retained(retained_message(&request, &asked)?).await?;
     let macula::Retained { published, holders } = retained;
     let silent = silent(&request, &asked, &published)?;
     json(api::Sent { published: api::Retained { holders, published: handed(published) }, silent })
@@ -132,7 +132,16 @@ pub(crate) async fn publish_acknowledged(
     })
 }
 
+/// Builds a message that is not retained.
 pub(crate) fn message(request: &Request, asked: &api::Publish) -> Result<Publish, Failure> {
+    if asked.for_ms.is_some() {
+        return Err(Failure::invalid("`for_ms` applies only to retained messages")
+            .hint(Some("leave it out, or use `POST /v1/publish-retained`")));
+    }
+    retained_message(request, asked)
+}
+
+fn retained_message(request: &Request, asked: &api::Publish) -> Result<Publish, Failure> {
     let (bytes, content_type) = asked.payload.to_bytes().map_err(Failure::invalid)?;
     let mut message = Publish::new(&asked.topic, (bytes, content_type))?;
     message = message.realm(request.realm(asked.realm.as_deref())?);

@@ -121,10 +121,10 @@ pub(crate) struct Sought {
 pub(crate) async fn lookup(request: Request, Query(sought): Query<Sought>) -> Document<api::Lookup> {
     let node = &request.node;
     let key: Key = match sought {
-        Sought { key: Some(key), .. } => key.parse().map_err(Failure::invalid)?,
-        Sought { topic: Some(topic), .. } => node.topic_key(&topic)?,
-        Sought { procedure: Some(procedure), .. } => node.procedure_key(&procedure)?,
-        _ => return Err(Failure::invalid("say what to look up: key, topic or procedure")),
+        Sought { key: Some(key), topic: None, procedure: None } => key.parse().map_err(Failure::invalid)?,
+        Sought { key: None, topic: Some(topic), procedure: None } => node.topic_key(&topic)?,
+        Sought { key: None, topic: None, procedure: Some(procedure) } => node.procedure_key(&procedure)?,
+        _ => return Err(Failure::invalid("exactly one of `key`, `topic` and `procedure` is needed")),
     };
     let (trace, found) = node.lookup(key).await?;
     let questions = trace.steps.iter().map(|step| api::LookupQuestion {

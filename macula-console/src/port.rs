@@ -15,7 +15,7 @@ mod sessions;
 mod tokens;
 
 pub(crate) use door::Door;
-pub(crate) use guard::{Cookie, cookie, new_cookie};
+pub(crate) use guard::{Cookie, StillAdmitted, cookie, new_cookie};
 pub(crate) use sessions::{LIFETIME as SESSION_LIFETIME, Proof};
 
 #[cfg(test)]

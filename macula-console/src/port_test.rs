@@ -62,7 +62,7 @@ impl Served {
 
     async fn status(&self, line: &str, headers: &[&str]) -> u16 {
         let hello = json!({ "topic": "home.door", "encoding": "text", "payload": "open" });
-        self.ask(line, headers, &hello).await.status
+        self.ask(line, headers, if line == PUBLISH { &hello } else { &Value::Null }).await.status
     }
 }
 
@@ -110,6 +110,9 @@ async fn tokens_let_in_whom_they_name_and_no_further_than_their_role_and_the_pol
     assert_eq!((served.status(STATUS, &[&ben]).await, served.status(PUBLISH, &[&ben]).await), (200, 200));
     let taking = "GET /v1/subscribe?pattern=home.door&group=workers";
     assert_eq!(served.status(taking, &[&anna]).await, 403, "it would take messages from others");
+
+    assert_eq!(served.status("GET /v1/mesh/tickets", &[&anna]).await, 403);
+    assert_eq!(served.status("GET /v1/mesh/tickets", &[&ben]).await, 200);
 
     let trace = async |dry_run: bool| {
         let asked =
@@ -160,7 +163,7 @@ async fn a_browser_signs_in_with_a_code_and_pages_from_elsewhere_get_nothing() {
     assert!(cookie.contains("httponly") && cookie.contains("samesite=strict"), "{cookie}");
     // The value is as it was, since `head` is in small letters.
     let (value, _) = served.shared.door.sessions.begin(super::Proof::Code, ClientUser::Unknown);
-    let cookie = format!("cookie: a=b; {}={value}", cookie.split('=').next().unwrap());
+    let cookie = format!("cookie: a=René; {}={value}", cookie.split('=').next().unwrap());
     let session = served.ask("GET /v1/session", &[&cookie], &Value::Null).await;
     assert_eq!((session.status, &session.body["by"]), (200, &json!("code")));
     assert_eq!(served.status(STATUS, &[&cookie, "authorization: Basic cHJveHk6cHJveHk="]).await, 200);
@@ -181,6 +184,99 @@ async fn a_browser_signs_in_with_a_code_and_pages_from_elsewhere_get_nothing() {
     }
     assert_eq!(served.status("DELETE /v1/session", &[&cookie]).await, 200);
     assert_eq!(served.status(STATUS, &[&cookie]).await, 401);
+    served.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn host_and_origin_are_checked_on_every_route() {
+    let served = Served::start().await;
+    let token = served.token("anna", Role::Operator);
+    let host = "host: page.test";
+    for route in crate::routes::sections().iter().flat_map(|section| &section.routes) {
+        let line = format!("{} {}", route.method, route.path.replace(['{', '}'], ""));
+        for page in [&[&*token, host, "origin: http://page.test"][..], &[&*token, "origin: http://page.test"]]
+        {
+            assert_eq!(served.status(&line, page).await, 403, "{line} {page:?}");
+        }
+        let is_public = route.users.is_none() && !route.path.starts_with("/v1/");
+        assert_eq!(served.status(&line, &[host]).await == 403, !is_public, "{line}");
+    }
+    assert_eq!(served.status("GET /", &[host]).await, 403);
+    assert_eq!(served.status("GET /metrics", &[&token, host]).await, 200, "a program may use any name");
+    served.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_of_a_proxy_are_remote_and_have_their_own_limits() {
+    let served = Served::start().await;
+    served.node.set_config("security.trusted_proxies", "127.0.0.1").unwrap();
+    let link = served.shared.door.link(&served.shared, &served.node, true).unwrap().url;
+    let code = json!({ "code": link.split_once("code=").unwrap().1 });
+    assert_eq!(served.ask("POST /v1/session", &["via: 1.1 proxy"], &code).await.status, 401);
+    assert_eq!(served.ask("POST /v1/session", &[], &code).await.status, 200);
+
+    let guess = async |from: &str| {
+        served.status(STATUS, &["authorization: Bearer guess", &format!("x-forwarded-for: {from}")]).await
+    };
+    for forged in 0..10 {
+        assert_eq!(guess(&format!("198.51.100.{forged}, 192.0.2.1")).await, 401);
+    }
+    assert_eq!((guess("192.0.2.1").await, guess("192.0.2.2").await), (429, 401));
+    served.node.shutdown().await;
+}
+
+/// Sends the head of a request, and reads until `expected` has arrived.
+async fn begin(served: &Served, line: &str, headers: &str, expected: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(served.host()).await.unwrap();
+    let head = format!("{line} HTTP/1.1\r\nconnection: close\r\n{headers}\r\n\r\n");
+    stream.write_all(head.as_bytes()).await.unwrap();
+    let mut read = Vec::new();
+    while !read.ends_with(expected.as_bytes()) {
+        read.push(stream.read_u8().await.unwrap());
+    }
+    stream
+}
+
+async fn rest_of(mut stream: TcpStream) -> String {
+    let mut rest = String::new();
+    let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_string(&mut rest));
+    read.await.expect("the response ends").unwrap();
+    rest
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_streamed_once_a_revocation_has_returned() {
+    let served = Served::start().await;
+    let operator = served.token("ben", Role::Operator);
+    let cookie = || {
+        let (value, _) = served.shared.door.sessions.begin(super::Proof::Code, ClientUser::Unknown);
+        format!("cookie: macula-{}={value}", served.node.node_id().short())
+    };
+    let signed_out = cookie();
+    for (reader, revoker, revocation) in [
+        (&served.token("anna", Role::Viewer), &operator, "DELETE /v1/tokens?token=anna"),
+        (&signed_out, &signed_out, "DELETE /v1/session"),
+        (&cookie(), &operator, "DELETE /v1/console"),
+    ] {
+        let stream = begin(&served, "GET /v1/subscribe?pattern=door", reader, "subscribed").await;
+        assert_eq!(served.status(revocation, &[revoker]).await, 200);
+        served.node.publish("door", "secret").await.unwrap();
+        assert!(!rest_of(stream).await.contains("secret"), "{revocation}");
+    }
+    served.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_is_refused_if_its_token_is_revoked_before_the_body_arrives() {
+    let served = Served::start().await;
+    let body = r#"{"name":"again","role":"operator"}"#;
+    let token = served.token("anna", Role::Operator);
+    let headers = format!("{token}\r\nexpect: 100-continue\r\ncontent-length: {}", body.len());
+    let mut stream = begin(&served, "POST /v1/tokens", &headers, "Continue\r\n\r\n").await;
+    served.shared.door.tokens.revoke("anna").unwrap();
+    stream.write_all(body.as_bytes()).await.unwrap();
+    assert!(rest_of(stream).await.starts_with("HTTP/1.1 401"));
+    assert!(served.shared.door.tokens.list().is_empty());
     served.node.shutdown().await;
 }
 

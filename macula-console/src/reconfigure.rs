@@ -12,6 +12,7 @@ pub(crate) const LOG_LEVEL: &str = "log.level";
 
 const ADMIN_HTTP: &str = "admin.http";
 const POLICY_FILE: &str = "security.policy_file";
+const TRUSTED_PROXIES: &str = "security.trusted_proxies";
 const GATEWAY_PREFIX: &str = "gateway.";
 
 /// The keys that name a certificate and its private key.
@@ -37,6 +38,8 @@ pub(crate) async fn set(request: &Request, values: Vec<(String, String)>) -> Res
         let _ = apply(request, &keys, &known).await;
         return Err(advise(failure));
     }
+    // A new policy or host name can take rights away.
+    request.shared.door.streams.recheck();
     Ok(change.entries().to_vec())
 }
 
@@ -70,7 +73,9 @@ async fn apply(request: &Request, keys: &[&str], known: &[(String, String)]) -> 
         result = result.and(shared.door.follow_certificate().map_err(admin_failure));
     }
     // The gateway uses the admin port's certificate unless it has its own.
-    if is_admin_certificate || keys.iter().any(|key| key.starts_with(GATEWAY_PREFIX)) {
+    if is_admin_certificate
+        || keys.iter().any(|key| key.starts_with(GATEWAY_PREFIX) || *key == TRUSTED_PROXIES)
+    {
         result = result.and(apply_to_gateway(node, keys, known).await);
     } else if let Some(doors) = node.doors().filter(|_| keys.contains(&POLICY_FILE)) {
         // Ends the subscriptions that the new policy forbids. The gateway's troubles have other causes.

@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::listener::spare_reserve;
 use crate::live::{self, Sources};
 use crate::numbered::Numbered;
-use crate::port::Door;
+use crate::port::{Door, StillAdmitted};
 use crate::request::Request;
 use crate::serve::{self, Server};
 use crate::{
@@ -293,7 +293,7 @@ fn of_access() -> Vec<Route> {
         post("/v1/mesh/unlock", OPERATOR, mesh::unlock, "Has a locked authority's key certify nodes again."),
         get(
             "/v1/mesh/tickets",
-            VIEWER,
+            OPERATOR,
             mesh::tickets,
             "Lists the tickets of this node, without their secrets.",
         ),
@@ -341,7 +341,12 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
         async move {
             let caller = request.extensions().get::<Caller>().cloned().unwrap_or_else(Caller::nobody);
             caller.check(level)?;
-            Request::receive(request, caller, shared).await
+            let request = Request::receive(request, caller, shared).await?;
+            // The client may have taken a minute to send the body.
+            if let Some(admitted) = request.head.extensions.get::<StillAdmitted>() {
+                admitted.check()?;
+            }
+            Ok(request)
         }
     };
     macula_http::router(routes, admit)
@@ -353,3 +358,7 @@ pub(crate) fn router(shared: Arc<Shared>) -> Router {
 async fn unknown() -> Failure {
     Failure::not_found("the admin API has no such page")
 }
+
+#[cfg(test)]
+#[path = "routes_test.rs"]
+mod tests;

@@ -16,6 +16,7 @@ use axum::http::header::{
 use axum::response::{IntoResponse as _, Response};
 
 use crate::failure::Failure;
+use crate::input::IgnoredQuery;
 use crate::request::Request;
 
 /// A file's name below `web`, and its content.
@@ -32,14 +33,14 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// The document.
-pub(crate) async fn index(_: Request) -> Result<Response, Failure> {
+pub(crate) async fn index(_: Request, _: IgnoredQuery) -> Result<Response, Failure> {
     let document = read("index.html").ok_or_else(missing)?;
     let document = String::from_utf8_lossy(&document).replace("\"web/", &format!("\"web/{}/", hash()));
     Ok(answer("index.html", document.into_bytes().into(), "no-cache"))
 }
 
 /// What the document loads.
-pub(crate) async fn file(mut request: Request) -> Result<Response, Failure> {
+pub(crate) async fn file(mut request: Request, _: IgnoredQuery) -> Result<Response, Failure> {
     let (asked, name): (String, String) = request.path().await?;
     let content = read(&name).ok_or_else(missing)?;
     // A page of another release gets this one's files, but must not keep them under its address.

@@ -125,6 +125,11 @@ pub(crate) enum SignInError {
     /// It gave no name, and `gateway.anonymous` does not let it in without one.
     #[error("a user name and a password are needed")]
     PasswordNeeded,
+    /// It would be anonymous, but its request names a host that may belong to a web page.
+    #[error(
+        "this node is not known by the host name in the request: add the name to `admin.http_names`, or sign in as a user"
+    )]
+    UnknownHost,
     /// It gave no name, and its certificate does not count.
     #[error("the certificate does not count: {0}")]
     Certificate(Unfit),

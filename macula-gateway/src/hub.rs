@@ -121,6 +121,10 @@ impl Hub {
             self.users.reload();
         }
         let (user, proof) = self.identify(login).await?;
+        // Any web page can make its own host name resolve to this machine, and send any user name.
+        if login.line.has_unknown_host() && matches!(proof, Proof::Nothing { .. }) {
+            return Err(SignInError::UnknownHost);
+        }
         let rights = self.users.rights(&user);
         let connection =
             self.quotas.connections.user(rights.user()).try_charge(1).map_err(SignInError::Full)?;
@@ -192,7 +196,15 @@ impl Hub {
         self.quotas.configure(&config.gateway, has_several_users);
         // Connections come first: a client whose session is deleted must already know the reason.
         for client in self.clients.all() {
-            if client.revocation().is_none() && !self.counts(client.user(), &client.proof) {
+            // A client stops being local when its address becomes that of a trusted proxy.
+            let is_proxy = config.security.trusted_proxies.iter().any(|proxy| proxy.contains(client.from));
+            let remote = Proof::Nothing { is_local: false };
+            let proof = if is_proxy && matches!(client.proof, Proof::Nothing { .. }) {
+                &remote
+            } else {
+                &client.proof
+            };
+            if client.revocation().is_none() && !self.counts(client.user(), proof) {
                 self.revoke(&client);
             }
         }

@@ -83,7 +83,7 @@ impl Metrics {
     /// A client was not let in.
     pub(crate) fn note_refusal(&self, error: &SignInError) {
         self.note(match error {
-            SignInError::PasswordNeeded => "no_password",
+            SignInError::PasswordNeeded | SignInError::UnknownHost => "no_password",
             SignInError::Certificate(_) => "certificate",
             SignInError::Wrong => "wrong_password",
             SignInError::TooManyAttempts => "too_many_attempts",

@@ -35,13 +35,20 @@ pub fn credentials<'h>(sent: &'h str, scheme: &str) -> Option<&'h str> {
 /// # Errors
 /// The request is for a host that is neither an address, nor `localhost`, nor one of `names`.
 pub fn check_host(headers: &HeaderMap, names: &[String]) -> Result<(), Failure> {
-    let host = host(text(headers, "host").unwrap_or_default());
-    if host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok() || is_named(host, names) {
-        return Ok(());
+    // Simple HTTP/1.0 clients send no such header. Browsers always do.
+    for value in headers.get_all("host") {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        let host = host(&value);
+        if !(host.eq_ignore_ascii_case("localhost")
+            || host.parse::<IpAddr>().is_ok()
+            || is_named(host, names))
+        {
+            let why = format!("this node is not known as `{}`", host.escape_debug());
+            return Err(Failure::new(ErrorCode::Forbidden, why)
+                .hint(Some("the key `admin.http_names` lists the names by which browsers may reach it")));
+        }
     }
-    let why = format!("this node is not known as `{}`", host.escape_debug());
-    Err(Failure::new(ErrorCode::Forbidden, why)
-        .hint(Some("the key `admin.http_names` lists the names by which browsers may reach it")))
+    Ok(())
 }
 
 /// Any page can send requests to other sites. Browsers tell.
@@ -49,25 +56,44 @@ pub fn check_host(headers: &HeaderMap, names: &[String]) -> Result<(), Failure> 
 /// # Errors
 /// The request is from a page that came neither from here nor from one of `names`.
 pub fn check_origin(headers: &HeaderMap, names: &[String]) -> Result<(), Failure> {
-    let Some(origin) = text(headers, "origin") else { return Ok(()) };
-    if let Some((scheme, page)) = origin.split_once("://") {
-        // Browsers leave out the port that belongs to the scheme, and some proxies add it.
-        let port = if scheme == "https" { ":443" } else { ":80" };
-        let asked = text(headers, "host").unwrap_or_default();
-        let asked = asked.strip_suffix(port).unwrap_or(asked);
-        // Behind a proxy, the request may name the proxy's idea of this node.
-        if page.eq_ignore_ascii_case(asked) || is_named(host(page), names) {
-            return Ok(());
+    let requested = text(headers, "host").unwrap_or_default();
+    for origin in headers.get_all("origin") {
+        let origin = String::from_utf8_lossy(origin.as_bytes());
+        let is_own = origin.split_once("://").is_some_and(|(scheme, page)| {
+            // Browsers leave out the port that belongs to the scheme. Some proxies and libraries add it.
+            let port = if scheme == "https" { ":443" } else { ":80" };
+            let requested = requested.strip_suffix(port).unwrap_or(requested);
+            let page = page.strip_suffix(port).unwrap_or(page);
+            // Behind a proxy, the request may name the proxy's idea of this node.
+            page.eq_ignore_ascii_case(requested) || is_named(host(page), names)
+        });
+        if !is_own {
+            let why = format!("a page of `{}` may not use this node", origin.escape_debug());
+            return Err(Failure::new(ErrorCode::Forbidden, why).hint(Some(
+                "behind a proxy, name the host by which browsers reach it in `admin.http_names`; docs/CONSOLE.md has an example",
+            )));
         }
     }
-    let why = format!("a page of `{}` may not use this node", origin.escape_debug());
-    Err(Failure::new(ErrorCode::Forbidden, why).hint(Some(
-        "behind a proxy, name the host by which browsers reach it in `admin.http_names`; docs/CONSOLE.md has an example",
-    )))
+    Ok(())
+}
+
+/// Refuses requests from pages of other sites, whatever credentials they carry. That includes a page that has made its
+/// own host name resolve to this machine (DNS rebinding), if `is_local` says that the browser runs here.
+///
+/// Remote programs may use any name, and some WebSocket libraries repeat it as `Origin`. The caller must therefore also
+/// require credentials from each request that fails [`check_host`].
+///
+/// # Errors
+/// The request is from such a page.
+pub fn check_page(headers: &HeaderMap, names: &[String], is_local: bool) -> Result<(), Failure> {
+    if is_local && headers.contains_key("origin") {
+        check_host(headers, names)?;
+    }
+    check_origin(headers, names)
 }
 
 fn is_named(host: &str, names: &[String]) -> bool {
-    names.iter().any(|name| name.eq_ignore_ascii_case(host))
+    names.iter().any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host))
 }
 
 /// A host without its port, and without the dot at the end of a name that is whole.
@@ -91,7 +117,7 @@ mod tests {
     fn is_admitted(host: &str, origin: Option<&str>) -> bool {
         let mut headers = HeaderMap::new();
         headers.insert("host", host.parse().unwrap());
-        origin.map(|origin| headers.insert("origin", origin.parse().unwrap()));
+        origin.map(|origin| headers.insert("origin", HeaderValue::from_bytes(origin.as_bytes()).unwrap()));
         let names = ["macula.example.org".into()];
         check_host(&headers, &names).and_then(|()| check_origin(&headers, &names)).is_ok()
     }
@@ -119,7 +145,9 @@ mod tests {
         assert!(is_admitted("127.0.0.1:8080", Some("https://macula.example.org")), "a proxy");
         assert!(is_admitted("192.0.2.7:443", Some("https://192.0.2.7")), "a proxy that names the port");
         assert!(!is_admitted("192.0.2.7:443", Some("http://192.0.2.7")), "that is port 80");
-        for origin in ["http://127.0.0.1:9999", "http://127.0.0.1", "https://evil.example", "null"] {
+        for origin in
+            ["http://127.0.0.1:9999", "http://127.0.0.1", "https://evil.example", "http://é.example", "null"]
+        {
             assert!(!is_admitted("127.0.0.1:8080", Some(origin)), "{origin}");
         }
     }

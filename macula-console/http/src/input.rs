@@ -28,6 +28,19 @@ pub struct Body<B>(pub B);
 /// Which one is meant: see [`Received::which`].
 pub struct Which<W>(pub W);
 
+/// Accepts any query without reading it. For web pages, to whose addresses browsers and other sites add parameters.
+pub struct IgnoredQuery;
+
+impl Input for IgnoredQuery {
+    async fn read(_: &mut Received) -> Result<Self, Failure> {
+        Ok(Self)
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.ignores_query();
+    }
+}
+
 impl<P: DeserializeOwned + JsonSchema + Send + 'static> Input for Path<P> {
     async fn read(request: &mut Received) -> Result<Self, Failure> {
         request.path().await.map(Self)

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   a client ──► Port ── a place, TLS or not ──► Line, and a stream ──► serve_http, or another protocol
-//!                 │ places, tls                                          │
+//!                 │ places, tls                                          │ connection, proxy
 //!                 │ guesses: wrong passwords                             ▼
 //!                                           headers ── who asks? ──► router ──► a Route's handler
-//!                                                                                │ input, received
+//!                                                                                │ strict, input, received
 //!                                                                                │ answer, payload, failure
 //!                                                                                └ openapi: what it says about itself
 //! ```
@@ -13,6 +13,7 @@
 //! This crate must not know what is served: neither the routes of an API nor who may use them.
 
 pub mod answer;
+mod connection;
 pub mod failure;
 mod guesses;
 pub mod headers;
@@ -23,16 +24,19 @@ pub mod openapi;
 mod payload;
 mod places;
 mod port;
+mod proxy;
 mod received;
 pub mod route;
 pub mod state;
+mod strict;
 mod tls;
 mod whole;
 mod written;
 
+pub use connection::serve_local;
 pub use failure::{ErrorBody, ErrorCode, ErrorInfo, Failure};
 pub use guesses::{Guesses, TooMany, source};
-pub use lasting::lasting;
+pub use lasting::{OpenStreams, lasting};
 pub use macula::file::replace_own as replace;
 pub use neighbour::ClientUser;
 pub use openapi::Operation;
@@ -41,5 +45,6 @@ pub use places::Places;
 pub use port::{LAST_WORDS, Line, Plain, Port, Stream, serve_http};
 pub use received::Received;
 pub use route::{Route, Section, router};
+pub use strict::JsonObject;
 pub use tls::{Certificates, Tls};
 pub use whole::{Whole, whole, whole_if_any};

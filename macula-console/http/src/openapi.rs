@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::failure::ErrorBody;
 use crate::route::{Route, Section};
+use crate::strict::{Accepted, AcceptedBody};
 
 /// Where schemas are found.
 const SCHEMAS: &str = "#/components/schemas/";
@@ -129,17 +130,31 @@ pub struct Operation<'d> {
     parameters: Vec<Value>,
     body: Option<Value>,
     answers: Map<String, Value>,
+    accepted: Accepted,
 }
 
 impl<'d> Operation<'d> {
+    fn new(schemas: &'d mut Schemas, path: &'static str) -> Self {
+        let accepted = Accepted::default();
+        Self { schemas, path, parameters: Vec::new(), body: None, answers: Map::new(), accepted }
+    }
+
+    /// Returns the inputs that `describe` declares.
+    pub(crate) fn accepted(describe: fn(&mut Operation<'_>)) -> Accepted {
+        let mut schemas = Schemas::new();
+        let mut operation = Operation::new(&mut schemas, "");
+        describe(&mut operation);
+        let accepted = operation.accepted;
+        Accepted { definitions: schemas.sent.take_definitions(true), ..accepted }
+    }
+
     fn describe<R, U>(
         route: &Route<R, U>,
         section: &str,
         users: Option<&str>,
         schemas: &'d mut Schemas,
     ) -> Value {
-        let (parameters, body) = (Vec::new(), None);
-        let mut operation = Self { schemas, path: route.path, parameters, body, answers: Map::new() };
+        let mut operation = Self::new(schemas, route.path);
         (route.describe)(&mut operation);
         let failure = operation.schemas.answered.subschema_for::<ErrorBody>();
         let mut answers = operation.answers;
@@ -185,6 +200,7 @@ impl<'d> Operation<'d> {
         let Some(Value::Object(fields)) = schema.remove("properties") else { return };
         for (name, mut schema) in fields {
             let is_required = required.as_array().is_some_and(|names| names.contains(&name.as_str().into()));
+            self.accepted.parameters.insert(name.clone(), schema["type"] == "array");
             let about = schema.as_object_mut().and_then(|schema| schema.remove("description"));
             let mut parameter =
                 json!({ "in": "query", "name": name, "required": is_required, "schema": never_null(schema) });
@@ -195,9 +211,14 @@ impl<'d> Operation<'d> {
         }
     }
 
+    pub(crate) fn ignores_query(&mut self) {
+        self.accepted.ignores_query = true;
+    }
+
     /// A JSON document.
     pub fn takes_body<B: JsonSchema>(&mut self) {
         let schema = self.schemas.sent.subschema_for::<B>();
+        self.accepted.body = AcceptedBody::Json(schema.clone().to_value());
         self.body =
             Some(json!({ "required": true, "content": { "application/json": { "schema": schema } } }));
     }
@@ -207,6 +228,7 @@ impl<'d> Operation<'d> {
         let others = self.parameters.len();
         self.takes_query::<W>();
         self.takes_body::<W>();
+        self.accepted.takes_either = true;
         for either in self.parameters[others..].iter_mut().chain(&mut self.body) {
             either["required"] = false.into();
         }
@@ -225,6 +247,7 @@ impl<'d> Operation<'d> {
 
     /// Anything, of any media type.
     pub fn takes_anything(&mut self) {
+        self.accepted.body = AcceptedBody::Anything;
         self.body = Some(json!({ "content": { "*/*": { "schema": {} } } }));
     }
 

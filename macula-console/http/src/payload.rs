@@ -53,8 +53,8 @@ pub enum Encoding {
 
 /// Why a payload could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a payload with encoding `{0:?}` must be text of that encoding")]
-pub struct PayloadError(Encoding);
+#[error("{0}")]
+pub struct PayloadError(String);
 
 /// Content type of JSON payloads.
 pub const JSON: &str = "application/json";
@@ -104,7 +104,12 @@ impl Payload {
     /// # Errors
     /// [`PayloadError`] if one encoding is announced and something else is there.
     pub fn to_bytes(&self) -> Result<(Bytes, &'static str), PayloadError> {
-        let wrong = || PayloadError(self.encoding);
+        let encoding = self.encoding;
+        let wrong =
+            || PayloadError(format!("a payload with encoding `{encoding:?}` must be text of that encoding"));
+        if self.text.is_some() && encoding != Encoding::Json {
+            return Err(PayloadError("`text` applies only to the encoding `json`: use `payload`".into()));
+        }
         match self.encoding {
             Encoding::Json => match &self.text {
                 Some(text) if !is_json(text) => Err(wrong()),

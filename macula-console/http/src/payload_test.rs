@@ -18,11 +18,11 @@ fn payloads_show_what_they_hold_and_go_back_to_the_same_bytes() {
 #[test]
 fn a_payload_of_the_wrong_shape_is_refused() {
     let payload = Payload { encoding: Encoding::Text, payload: Value::from(1), text: None };
-    assert_eq!(payload.to_bytes(), Err(PayloadError(Encoding::Text)));
+    assert!(payload.to_bytes().unwrap_err().to_string().contains("`Text`"));
     let payload = Payload { encoding: Encoding::Base64, payload: "no base64!".into(), text: None };
-    assert_eq!(payload.to_bytes(), Err(PayloadError(Encoding::Base64)));
+    assert!(payload.to_bytes().unwrap_err().to_string().contains("`Base64`"));
     let payload = Payload { encoding: Encoding::Json, payload: Value::Null, text: Some("no JSON!".into()) };
-    assert_eq!(payload.to_bytes(), Err(PayloadError(Encoding::Json)));
+    assert!(payload.to_bytes().unwrap_err().to_string().contains("`Json`"));
 }
 
 #[test]

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use macula::config::Config;
+use macula::{Node, WeakNode};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -12,6 +14,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Notify;
 
 use crate::guesses::source;
+use crate::proxy;
 
 /// The connections that a port, or several together, may have.
 #[derive(Clone, Debug)]
@@ -22,6 +25,8 @@ pub struct Places {
     open: Gauge,
     opened: Counter,
     refused: Counter,
+    /// The node whose configuration names the trusted proxies.
+    node: Option<WeakNode>,
 }
 
 #[derive(Debug, Default)]
@@ -38,15 +43,65 @@ struct Taken {
 pub(crate) struct Place {
     places: Places,
     source: IpAddr,
+    /// A proxy's client counts for its address only: the total includes the proxy's connection already.
+    is_forwarded: bool,
+}
+
+impl Place {
+    /// Returns the configuration that names the trusted proxies.
+    pub(crate) fn config(&self) -> Option<Arc<Config>> {
+        self.places.config()
+    }
+
+    /// Counts this connection of a proxy for the client that now uses it. Returns `None` if that client has too many.
+    pub(crate) fn take_forwarded(&self, client: IpAddr) -> Option<Self> {
+        let is_exempt = self.places.is_exempt(client);
+        let mut taken = self.places.taken.lock();
+        if !taken.add_source(source(client), is_exempt) {
+            self.places.refused.inc();
+            taken.last_refusal = Some((client, Instant::now()));
+            return None;
+        }
+        Some(Self { places: self.places.clone(), source: source(client), is_forwarded: true })
+    }
+}
+
+impl Taken {
+    /// Counts a connection of `source`, unless it has too many.
+    fn add_source(&mut self, source: IpAddr, is_exempt: bool) -> bool {
+        let own = self.by_source.get(&source).copied().unwrap_or_default();
+        if own >= self.max_of_one && !is_exempt {
+            return false;
+        }
+        self.by_source.insert(source, own + 1);
+        true
+    }
 }
 
 impl Places {
     /// At most `max`, of which one other machine, or one proxy, gets `max_of_one`.
     pub fn new(max: usize, max_of_one: usize) -> Self {
         let (taken, vacated, open, opened, refused) = Default::default();
-        let places = Self { taken, vacated, open, opened, refused };
+        let places = Self { taken, vacated, open, opened, refused, node: None };
         places.resize(max, max_of_one);
         places
+    }
+
+    /// Applies the node's `security.trusted_proxies` to these connections. The limit for one machine then applies to each
+    /// client of such a proxy, and not to the proxy.
+    #[must_use]
+    pub fn with_trusted_proxies(self, node: &Node) -> Self {
+        Self { node: Some(node.downgrade()), ..self }
+    }
+
+    fn config(&self) -> Option<Arc<Config>> {
+        Some(self.node.as_ref()?.upgrade()?.config())
+    }
+
+    /// Returns whether the limit for one machine does not apply to an address.
+    fn is_exempt(&self, from: IpAddr) -> bool {
+        from.to_canonical().is_loopback()
+            || self.config().is_some_and(|config| proxy::is_trusted(&config.security, from))
     }
 
     /// Has other limits count from now on. Nobody loses a place.
@@ -81,9 +136,9 @@ impl Places {
     /// `None` if there is no room.
     pub(crate) fn take(&self, from: IpAddr) -> Option<Place> {
         let source = source(from);
+        let is_exempt = self.is_exempt(from);
         let mut taken = self.taken.lock();
-        let own = taken.by_source.get(&source).copied().unwrap_or_default();
-        if taken.all >= taken.max || (own >= taken.max_of_one && !from.to_canonical().is_loopback()) {
+        if taken.all >= taken.max || !taken.add_source(source, is_exempt) {
             self.refused.inc();
             taken.last_refusal = Some((from.to_canonical(), Instant::now()));
             return None;
@@ -91,16 +146,17 @@ impl Places {
         self.open.inc();
         self.opened.inc();
         taken.all += 1;
-        taken.by_source.insert(source, own + 1);
-        Some(Place { places: self.clone(), source })
+        Some(Place { places: self.clone(), source, is_forwarded: false })
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
         let mut taken = self.places.taken.lock();
-        self.places.open.dec();
-        taken.all -= 1;
+        if !self.is_forwarded {
+            self.places.open.dec();
+            taken.all -= 1;
+        }
         if taken.all == 0 {
             self.places.vacated.notify_waiters();
         }
@@ -114,6 +170,18 @@ impl Drop for Place {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_client_of_a_proxy_has_its_own_limit() {
+        let places = Places::new(2, 1);
+        let proxy = places.take("127.0.0.1".parse().unwrap()).unwrap();
+        let forward = |client: &str| proxy.take_forwarded(client.parse().unwrap());
+        let held = forward("192.0.2.1").unwrap();
+        assert!(forward("192.0.2.1").is_none() && forward("192.0.2.2").is_some());
+        assert_eq!(places.taken.lock().all, 1);
+        drop(held);
+        assert!(forward("192.0.2.1").is_some());
+    }
 
     #[test]
     fn one_machine_cannot_take_all_places_and_gives_back_what_it_took() {

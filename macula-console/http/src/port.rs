@@ -1,16 +1,15 @@
 //! Connections: from whom, encrypted or not, and for how long.
 
 use std::net::{IpAddr, SocketAddr};
-use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::{Duration, Instant};
 
 use axum::Router;
-use axum::http::Request;
+use axum::http::{HeaderMap, Request, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioTimer;
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -18,11 +17,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use tower::ServiceExt as _;
 
+use crate::failure::{ErrorCode, Failure};
 use crate::neighbour::{self, ClientUser};
 use crate::places::{Place, Places};
 use crate::tls::Tls;
+use crate::{connection, proxy};
 
 /// How long clients may take to read their last answer once the node is closed.
 pub const LAST_WORDS: Duration = Duration::from_secs(1);
@@ -56,32 +56,98 @@ const TLS: u8 = 0x16;
 /// How a client is connected.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// Its address, or that of its proxy.
+    /// The client's address. Behind a proxy that is not trusted, the proxy's address.
     pub from: IpAddr,
-    /// Whether it is on this machine.
+    /// Whether the client is on this machine. A proxy and its clients never are.
     pub is_local: bool,
     /// Whether it came over TLS.
     pub is_encrypted: bool,
     /// The certificates that the client showed, and whose key it has.
     pub chain: Arc<[CertificateDer<'static>]>,
-    /// The client's end and this one.
+    /// The client's end and this one, if both are on this machine.
     ends: Option<(SocketAddr, SocketAddr)>,
     /// Once it was asked for.
     user: Arc<OnceLock<ClientUser>>,
     /// The connection counts as one for as long as there is a clone of this.
-    _place: Arc<Place>,
+    place: Arc<Place>,
+    /// The same for the client of a trusted proxy.
+    forwarded_place: Option<Arc<Place>>,
+    has_unknown_host: bool,
 }
 
 impl Line {
+    fn new(peer: SocketAddr, local: Option<SocketAddr>, place: Place) -> Self {
+        let from = peer.ip().to_canonical();
+        let is_on_this_machine = from.is_loopback() || local.is_some_and(|local| local.ip() == peer.ip());
+        let is_proxy = place.config().is_some_and(|config| proxy::is_trusted(&config.security, from));
+        Self {
+            from,
+            is_local: is_on_this_machine && !is_proxy,
+            is_encrypted: false,
+            chain: Arc::default(),
+            ends: local.filter(|_| is_on_this_machine).map(|local| (peer, local)),
+            user: Arc::default(),
+            place: Arc::new(place),
+            forwarded_place: None,
+            has_unknown_host: false,
+        }
+    }
+
+    /// Returns the line of one request on this connection. A proxy may send each for a different client.
+    fn for_request(&self, headers: &HeaderMap) -> Result<Self, Failure> {
+        let mut line = self.clone();
+        let config = self.place.config().filter(|config| proxy::is_trusted(&config.security, self.from));
+        let is_forwarded = proxy::is_forwarded(headers);
+        if is_forwarded || config.is_some() {
+            line.is_local = false;
+        }
+        if !is_forwarded {
+            return Ok(line);
+        }
+        line.ends = None;
+        line.user = Arc::default();
+        let Some(config) = config else {
+            if self.is_local {
+                warn_of_untrusted_proxy(self.from);
+            }
+            return Ok(line);
+        };
+        line.from = proxy::client_address(&config.security, self.from, headers);
+        let place = self.place.take_forwarded(line.from).ok_or_else(|| {
+            Failure::new(ErrorCode::Overloaded, format!("{} has too many open connections", line.from))
+                .hint(Some("close some of them"))
+                .status(StatusCode::TOO_MANY_REQUESTS)
+        })?;
+        line.forwarded_place = Some(Arc::new(place));
+        Ok(line)
+    }
+
+    /// Records that the request failed [`check_host`](crate::headers::check_host).
+    pub fn note_unknown_host(&mut self) {
+        self.has_unknown_host = true;
+    }
+
+    /// Returns whether the request named an unknown host. Such a client may be a web page, and needs credentials.
+    pub fn has_unknown_host(&self) -> bool {
+        self.has_unknown_host
+    }
+
     /// Whose process the client is.
     pub fn user(&self) -> ClientUser {
-        *self.user.get_or_init(|| match self.ends.filter(|_| self.is_local) {
+        *self.user.get_or_init(|| match self.ends {
             None => ClientUser::Elsewhere,
             Some((client, here)) => {
                 neighbour::user(client, here).map_or(ClientUser::Unknown, ClientUser::Known)
             }
         })
     }
+}
+
+fn warn_of_untrusted_proxy(proxy: IpAddr) {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        tracing::warn!(%proxy, "a proxy forwards requests, but is not in `security.trusted_proxies`: its clients share its address and its limits");
+    });
 }
 
 /// Bytes from and to a client, encrypted on their way or not.
@@ -170,10 +236,8 @@ impl Port {
         let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(SILENCE_MAX));
         let mut first = [0];
         timeout(PATIENCE, stream.peek(&mut first)).await.ok()?.ok()?;
-        let is_local = from.ip().to_canonical().is_loopback()
-            || stream.local_addr().is_ok_and(|own| own.ip() == from.ip());
-        let ends = stream.local_addr().ok().map(|here| (from, here));
-        let (from, place) = (from.ip().to_canonical(), Arc::new(place));
+        let line = Line::new(from, stream.local_addr().ok(), place);
+        let from = line.from;
         if first == [TLS] {
             let tls = self.tls.config();
             let tls = tls.inspect_err(|error| tracing::warn!(%error, "TLS has no certificate")).ok()?;
@@ -181,58 +245,38 @@ impl Port {
             // The client is told by an alert, which has no room for more than a number.
             let stream = accepted.inspect_err(|error| self.tls.note_failure(from, error)).ok()?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-            let line = Line {
-                from,
-                is_local,
-                is_encrypted: true,
-                chain: chain.to_vec().into(),
-                ends,
-                user: Arc::default(),
-                _place: place,
-            };
+            let line = Line { is_encrypted: true, chain: chain.to_vec().into(), ..line };
             return Some((Box::new(stream), line));
         }
         match self.plain {
             Plain::Everybody => {}
-            Plain::ThisMachine if is_local => {}
+            Plain::ThisMachine if line.ends.is_some() => {}
             Plain::ThisMachine => {
                 refuse(&mut stream).await;
                 return None;
             }
             Plain::Nobody => return None,
         }
-        Some((
-            Box::new(stream),
-            Line {
-                from,
-                is_local,
-                is_encrypted: false,
-                chain: Arc::default(),
-                ends,
-                user: Arc::default(),
-                _place: place,
-            },
-        ))
+        Some((Box::new(stream), line))
     }
 }
 
 /// Answers HTTP requests until the client goes away, or until `stop` and the answer that is on its way. Each request has the [`Line`] among
 /// its extensions. A connection that becomes a WebSocket is its handler's.
 pub async fn serve_http(stream: Box<dyn Stream>, line: Line, router: Router, stop: CancellationToken) {
-    let answer = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(line.clone());
-        router.clone().oneshot(request)
-    });
+    // Keeps the latest request counted for its client while the response is sent.
+    let latest = Mutex::new(None);
+    let prepare = move |request: &mut Request<Incoming>| {
+        let mut latest = latest.lock();
+        *latest = None;
+        let line = line.for_request(request.headers())?;
+        *latest = line.forwarded_place.clone();
+        request.extensions_mut().insert(line);
+        Ok(())
+    };
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(PATIENCE).max_buf_size(BUFFER_BYTES_MAX);
-    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), answer).with_upgrades());
-    tokio::select! {
-        // Why a client went away is its own business.
-        _ = connection.as_mut() => return,
-        () = stop.cancelled() => {}
-    }
-    connection.as_mut().graceful_shutdown();
-    let _ = timeout(LAST_WORDS, connection).await;
+    connection::serve(http, stream, prepare, router, stop).await;
 }
 
 /// Tells a browser that it has to begin with `https://`.

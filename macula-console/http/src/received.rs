@@ -8,7 +8,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::{FromRequest as _, FromRequestParts as _, Path, Query, Request};
 use axum::http::StatusCode;
-use axum::http::header::{AsHeaderName, CONTENT_ENCODING};
+use axum::http::header::AsHeaderName;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
@@ -16,7 +16,9 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
+use crate::connection::Connection;
 use crate::failure::Failure;
+use crate::strict::check_encodings;
 use crate::whole::with_whole_numbers;
 use crate::written::with_written_numbers;
 
@@ -82,6 +84,27 @@ impl Received {
         self.head.headers.get(name)?.to_str().ok()
     }
 
+    /// Has the handler cancelled if the client goes away before the response. Other handlers run to completion.
+    pub fn cancel_if_client_leaves(&self) {
+        if let Some(connection) = self.head.extensions.get::<Connection>() {
+            connection.begin_call();
+        }
+    }
+
+    /// Returns the body without a byte order mark, which some editors add and which is not JSON (RFC 8259 §8.1).
+    pub(crate) fn document(&self) -> &[u8] {
+        self.body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&self.body)
+    }
+
+    /// Returns whether the body says anything. Clients that always send JSON send `null` or `{}` for nothing.
+    pub(crate) fn has_body(&self) -> bool {
+        match self.document().trim_ascii() {
+            b"" | b"null" => false,
+            [b'{', members @ .., b'}'] => !members.trim_ascii().is_empty(),
+            _ => true,
+        }
+    }
+
     /// The variable parts of the path.
     ///
     /// # Errors
@@ -105,12 +128,8 @@ impl Received {
     /// # Errors
     /// It is no JSON, or not of this type.
     pub fn json<B: DeserializeOwned>(&self) -> Result<B, Failure> {
-        if self.header(CONTENT_ENCODING).is_some_and(|encoding| !encoding.eq_ignore_ascii_case("identity")) {
-            let why = "send the document as it is, without `Content-Encoding`";
-            return Err(refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
-        }
-        // Some editors begin each file with this mark, which belongs to no document (RFC 8259 §8.1).
-        let body = self.body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&self.body);
+        check_encodings(self)?;
+        let body = self.document();
         let exact = with_written_numbers(body);
         let body = exact.as_deref().map_or(body, str::as_bytes);
         let read = Json::<B>::from_bytes(body).or_else(|error| {
@@ -125,7 +144,7 @@ impl Received {
     /// # Errors
     /// Neither is of this type.
     pub fn which<W: DeserializeOwned>(&self) -> Result<W, Failure> {
-        if self.body.is_empty() { self.query() } else { self.json() }
+        if self.has_body() { self.json() } else { self.query() }
     }
 }
 
@@ -137,7 +156,7 @@ mod tests {
 
     /// What is read of a request.
     fn which(query: &str, encoding: &str, body: &[u8]) -> Option<String> {
-        let head = Request::delete(format!("/v1/tokens?{query}")).header(CONTENT_ENCODING, encoding);
+        let head = Request::delete(format!("/v1/tokens?{query}")).header("content-encoding", encoding);
         let (head, body) = (head.body(()).unwrap().into_parts().0, Bytes::copy_from_slice(body));
         Received { head, body }.which::<BTreeMap<String, String>>().ok()?.remove("token")
     }

@@ -15,6 +15,7 @@ use crate::failure::Failure;
 use crate::input::Input;
 use crate::openapi::Operation;
 use crate::received::Received;
+use crate::strict::Accepted;
 
 /// A route of an API. Router and description are both made of it, so they cannot differ.
 ///
@@ -48,6 +49,8 @@ type Page<R> = Arc<dyn Fn(R) -> Answering + Send + Sync>;
 pub type Answering = Pin<Box<dyn Future<Output = Result<Response, Failure>> + Send>>;
 
 /// An `async fn` that takes a request and up to three [`Input`]s, and returns an [`Answer`] or a [`Failure`].
+///
+/// A request with a query parameter, JSON key or body that the inputs do not describe is refused before the function runs.
 pub trait Handler<R, Inputs, A>: Copy + Send + Sync + 'static {
     /// Calls it.
     fn answer(self, request: R) -> Answering;
@@ -69,6 +72,7 @@ macro_rules! handlers {
             #[allow(unused_mut, reason = "it is read where there are inputs")]
             fn answer(self, mut request: R) -> Answering {
                 Box::pin(async move {
+                    Accepted::of::<F>(<Self as Handler<R, ($($Input,)*), A>>::describe).check(&request)?;
                     $(let $input = $Input::read(&mut request).await?;)*
                     self(request, $($input),*).await.map(Answer::respond)
                 })

@@ -117,8 +117,15 @@ pub async fn delete(node: &Node, asked: &StatePlace, keepers: usize) -> Result<S
         Some((field, path)) => {
             let map = StatePlace { path: path.to_vec(), kind: None, ..asked.clone() };
             let map = Place::find(node, &map, &[Kind::Map]).await?;
-            if kinds_in(&map.shared, &map.fields, field).is_empty() {
+            let there = kinds_in(&map.shared, &map.fields, field);
+            let chosen = chosen(asked)?;
+            if there.is_empty() || chosen.is_some_and(|kind| !there.contains(&kind)) {
                 return Err(missing(asked));
+            }
+            if chosen.is_some() && there.len() > 1 {
+                let message =
+                    format!("`{field}` is {}, which can only be deleted together", listing(&there, " and "));
+                return Err(Failure::new(ErrorCode::Conflict, message).hint(Some("leave out the kind")));
             }
             map.edit(Edit::RemoveFields(vec![field.clone()]), keepers).await?;
             map

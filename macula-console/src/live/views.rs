@@ -64,7 +64,7 @@ pub(super) fn rows<K: ToString, R: Serialize>(
 pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure> {
     let (name, arguments) = asked.split_once(' ').unwrap_or((asked, ""));
     let (times, history) = (TimesOfDay::default(), history.clone());
-    Ok(match name {
+    let view = match name {
         "node" => view(move |node| {
             let start_ms = times.start_ms(&node);
             async move {
@@ -104,8 +104,10 @@ pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure
             rows(node.registrations().into_iter().map(|info| (key(&info), api::Registration::from(info))))
         }),
         "events" => {
-            let last = arguments.parse().unwrap_or(usize::MAX);
-            view(move |node| async move { rows(latest_events(&node, last)) })
+            let last = if arguments.is_empty() { Ok(usize::MAX) } else { arguments.parse() };
+            let last =
+                last.map_err(|_| Failure::invalid("the view `events` takes a number, as in `events 100`"))?;
+            return Ok(view(move |node| async move { rows(latest_events(&node, last)) }));
         }
         "health" => view(|node| async move {
             let report = node.health_report().await;
@@ -115,7 +117,7 @@ pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure
             let metrics = history.metrics();
             async move { rows(metrics) }
         }),
-        "history" => over_time(history, arguments),
+        "history" => return Ok(over_time(history, arguments)),
         "groups" => view(|node| async move {
             let groups = node.groups();
             rows(groups.iter().map(|status| (&status.realm, group(&node, status))))
@@ -124,7 +126,11 @@ pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure
             let unknown = || Failure::not_found(format!("there is no live view `{name}`"));
             return realm::named(name, arguments)?.ok_or_else(unknown);
         }
-    })
+    };
+    if !arguments.is_empty() {
+        return Err(Failure::invalid(format!("the view `{name}` takes no arguments")));
+    }
+    Ok(view)
 }
 
 /// A document without its age, which changes each second.

@@ -10,7 +10,7 @@ use axum::middleware::from_fn_with_state;
 use macula::Node;
 use macula::file::is_pipe;
 use macula::tls_files::certified_key;
-use macula_http::{Certificates, Guesses, Places, Plain, Port, Tls, TooMany, serve_http};
+use macula_http::{Certificates, Guesses, OpenStreams, Places, Plain, Port, Tls, TooMany, serve_http};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::net::TcpListener;
@@ -35,7 +35,7 @@ const RELEASES_MAX: usize = 50;
 /// A browser tab takes one or two connections.
 const CONNECTIONS_MAX: usize = 256;
 
-/// Of these, so many for one other machine, or one proxy.
+/// Maximum number of connections of one other machine, or of one client of a trusted proxy.
 const CONNECTIONS_OF_ONE_MAX: usize = 64;
 
 /// What the port is called in the log.
@@ -44,6 +44,8 @@ const NAME: &str = "the web console";
 pub(crate) struct Door {
     pub(crate) tokens: Tokens,
     pub(crate) sessions: Sessions,
+    /// Must be rechecked after each change that takes a right away.
+    pub(crate) streams: OpenStreams,
     guesses: Guesses,
     pub(super) tls: Arc<Tls>,
     open: Mutex<Option<Open>>,
@@ -84,11 +86,12 @@ impl Door {
         Self {
             tokens: Tokens::open(node.data_dir()),
             sessions: Sessions::open(node.data_dir()),
+            streams: OpenStreams::default(),
             guesses: Guesses::new(NAME),
             tls: Tls::new(node, certificates),
             open: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
-            places: Places::new(CONNECTIONS_MAX, CONNECTIONS_OF_ONE_MAX),
+            places: Places::new(CONNECTIONS_MAX, CONNECTIONS_OF_ONE_MAX).with_trusted_proxies(node),
             signed_in: Counter::default(),
         }
     }
@@ -124,6 +127,7 @@ impl Door {
         while closed.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
             let Some(node) = shared.node.upgrade() else { return };
             self.tokens.save_again();
+            self.streams.recheck();
             let port = self.change(shared, &node).await;
             let now = match port.and(self.follow_certificate()) {
                 Ok(()) => String::new(),
@@ -247,6 +251,7 @@ impl Door {
     /// Ends all sessions, and closes a port that nobody configured.
     pub(crate) fn sign_out_all(&self) {
         self.sessions.end_all();
+        self.streams.recheck();
         let mut open = self.open.lock();
         if open.as_ref().is_some_and(|open| open.wanted.is_none()) {
             *open = None;

@@ -10,26 +10,27 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use macula::authorization::{AdminLevel, Principal};
 use macula::{Error, Node};
-use macula_http::headers::{check_host, check_origin, credentials, harmless, text};
-use macula_http::{Line, lasting};
+use macula_http::Line;
+use macula_http::headers::{check_host, check_page, credentials, harmless, text};
 
 use super::sessions::Proof;
 use crate::access::{of_code, of_token};
 use crate::api::SignedInBy;
-use crate::caller::{Caller, level};
+use crate::caller::{Caller, level, unknown};
 use crate::failure::Failure;
 use crate::routes::Shared;
 
 /// Finds out who asks, and leaves the rest to the route.
 pub(super) async fn guard(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
-    let mut response = match admit(&shared, &head) {
+    let mut response = match admit(&shared, &head, Attempt::First) {
         Ok(caller) => {
-            let (asked, level) = (head.clone(), caller.level);
+            let admitted =
+                StillAdmitted { shared: shared.clone(), head: Arc::new(head.clone()), level: caller.level };
             head.extensions.insert(caller);
+            head.extensions.insert(admitted.clone());
             let response = next.run(Request::from_parts(head, body)).await;
-            let may_go_on = move || admit(&shared, &asked).is_ok_and(|caller| caller.level >= level);
-            response.map(|body| lasting(body, may_go_on))
+            response.map(|body| shared.door.streams.track(body, move || admitted.check().is_ok()))
         }
         Err(failure) => failure.into_response(),
     };
@@ -41,31 +42,68 @@ pub(super) async fn guard(State(shared): State<Arc<Shared>>, request: Request, n
     response
 }
 
-fn admit(shared: &Shared, head: &Parts) -> Result<Caller, Failure> {
+/// Checks again that the sender of a request has the access level with which it was admitted.
+#[derive(Clone)]
+pub(crate) struct StillAdmitted {
+    shared: Arc<Shared>,
+    head: Arc<Parts>,
+    level: Option<AdminLevel>,
+}
+
+impl StillAdmitted {
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        admit(&self.shared, &self.head, Attempt::Recheck)?.check(self.level)
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Attempt {
+    First,
+    /// A failure is not logged or counted as a guess.
+    Recheck,
+}
+
+/// Paths that reveal nothing, and that probes and tools request under any host name.
+const PUBLIC_PATHS: [&str; 3] = ["/health/live", "/health/ready", "/openapi.json"];
+
+fn admit(shared: &Shared, head: &Parts, attempt: Attempt) -> Result<Caller, Failure> {
     let node = shared.node.upgrade().ok_or(Error::Closed)?;
     let headers = &head.headers;
     let line = head.extensions.get::<Line>().ok_or(Error::Closed)?;
+    let config = node.config();
+    check_page(headers, &config.admin.http_names, line.is_local)?;
     // A password is for a proxy, which may pass it on.
     let sent = text(headers, "authorization").filter(|sent| credentials(sent, "basic").is_none());
     if let Some(sent) = sent {
         let wrong = || Failure::invalid("the header looks like `Authorization: Bearer TOKEN`");
         let token = credentials(sent, "bearer").ok_or_else(wrong)?;
-        return Ok(of_token(&node, &shared.door.user_of(token, line.from)?));
-    }
-    // What else there is, such as `/health/live`, is also asked for by machines that call this one what they like.
-    if head.uri.path().starts_with("/v1/") {
-        let config = node.config();
-        check_host(headers, &config.admin.http_names)?;
-        check_origin(headers, &config.admin.http_names)?;
+        let token = match attempt {
+            Attempt::First => shared.door.user_of(token, line.from)?,
+            Attempt::Recheck => shared
+                .door
+                .tokens
+                .check(token)
+                .ok_or_else(|| unknown("this token was revoked or has expired"))?,
+        };
+        return Ok(of_token(&node, &token));
     }
     // Browsers show certificates and cookies whoever has them ask, and take pages of other ports for the same site.
-    if text(headers, "sec-fetch-site").is_some_and(|site| !matches!(site, "same-origin" | "none")) {
+    let is_other_site =
+        text(headers, "sec-fetch-site").is_some_and(|site| !matches!(site, "same-origin" | "none"));
+    let certified = if is_other_site { None } else { of_certificate(&node, line) };
+    if let Err(failure) = check_host(headers, &config.admin.http_names) {
+        let path = head.uri.path();
+        return match certified {
+            // Monitoring systems use names of their own.
+            Some(caller) if !path.starts_with("/v1/") => Ok(caller),
+            _ if PUBLIC_PATHS.contains(&path) => Ok(Caller::nobody()),
+            _ => Err(failure),
+        };
+    }
+    if is_other_site {
         return Ok(Caller::nobody());
     }
-    if let Some(caller) = of_certificate(&node, line) {
-        return Ok(caller);
-    }
-    Ok(of_session(shared, &node, (headers, line)).unwrap_or_else(Caller::nobody))
+    Ok(certified.or_else(|| of_session(shared, &node, (headers, line))).unwrap_or_else(Caller::nobody))
 }
 
 /// A node of the mesh, by the certificate that the connection showed. Without a policy, its role is that of the same name.
@@ -99,8 +137,10 @@ pub(crate) type Cookie = HeaderValue;
 /// The session that a browser names.
 pub(crate) fn cookie(headers: &HeaderMap, node: &Node) -> Option<String> {
     let name = cookie_name(node);
-    let pairs = headers.get_all("cookie").iter().filter_map(|header| header.to_str().ok());
-    let mut pairs = pairs.flat_map(|header| header.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    // The header also has the cookies of other applications on this host, which may contain any bytes.
+    let pairs =
+        headers.get_all("cookie").iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
+    let mut pairs = pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().split_once('='));
     pairs.find(|(found, _)| *found == name).map(|(_, value)| value.to_owned())
 }
 

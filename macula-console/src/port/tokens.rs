@@ -84,10 +84,13 @@ impl Tokens {
         Ok(api::NewToken { token, id, kept: self.file.is_some() })
     }
 
-    /// Revokes all tokens of a name, or the one whose id begins like this.
+    /// Revokes all tokens of a name, the one whose id begins like this, or the token itself.
     pub(crate) fn revoke(&self, which: &str) -> Result<Vec<api::Token>, Failure> {
         let mut all = self.all.lock();
         let is_named = all.iter().any(|kept| kept.about.name == which);
+        // Errors show the id of a token, never its secret.
+        let hash = secret::hash(which);
+        let which = if !is_named && secret::is_secret(which) { &hash[..ID_CHARS] } else { which };
         let is_meant = |kept: &Kept| match is_named {
             true => kept.about.name == which,
             false => !which.is_empty() && kept.about.id.starts_with(which),
@@ -197,6 +200,9 @@ mod tests {
         assert!(again.revoke("anna").is_err(), "there is none");
         assert_eq!(Tokens::open(Some(place.path())).check(&made.token), None);
         assert!(again.check(&other.token).is_some());
+        assert_eq!(again.revoke(&other.token).unwrap()[0].id, other.id);
+        let unknown = again.revoke(&other.token).unwrap_err().into_info().message;
+        assert!(!unknown.contains(&other.token), "{unknown}");
     }
 
     #[test]

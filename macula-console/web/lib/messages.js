@@ -27,6 +27,7 @@ export function messages(pattern, context) {
   /** @type {Received[]} newest first */
   let received = [];
   let [isPaused, came, lost, number] = [false, 0, 0, 0];
+  let streams = 0;
   const note = h('div', { class: 'about' });
   const list = messageTable(pattern, [filterField(pattern, context), realmChoice('topics', context),
     button('Pause', (event) => {
@@ -36,17 +37,20 @@ export function messages(pattern, context) {
     }),
     button('Clear', () => {
       [received, came, lost] = [[], 0, 0];
+      streams = Math.min(streams, 1);
       list.update(received);
       show();
     })]);
   const show = () => {
     if (!isPaused) list.update(received);
     draw(note, isPaused ? 'Paused: what arrives is kept, and not shown. ' : 'Listening. ', count(came, 'message'), ' so far',
-      lost > 0 && `, and ${count(lost, 'message')} lost, as this page reads too slowly`, '.');
+      lost > 0 && `, and ${count(lost, 'message')} lost, as this page reads too slowly`, '.',
+      streams > 1 && ' The subscription was interrupted: messages published in the meantime are missing.');
   };
   draw(note, 'Subscribing…');
   const query = { pattern, realm: params.get('realm'), filter: params.get('filter'), retained: true, queue: KEPT_MAX, look: true };
   follow('/v1/subscribe', query, {
+    begin: () => (streams += 1),
     take(events) {
       const at = Date.now();
       for (const event of events) {

@@ -33,8 +33,11 @@ pub(super) struct Content(pub(super) Payload);
 impl Input for Content {
     async fn read(request: &mut Received) -> Result<Self, Failure> {
         let mut payload = Payload::new(request.body.clone());
-        let content_type = request.header(CONTENT_TYPE).filter(|kind| !kind.starts_with(FORM));
-        payload = payload.content_type(content_type.unwrap_or_default());
+        let content_type = request.head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+        let content_type = String::from_utf8_lossy(content_type.unwrap_or_default());
+        if !content_type.starts_with(FORM) {
+            payload = payload.content_type(&*content_type);
+        }
         for (name, value) in &request.head.headers {
             if let Some(name) = name.as_str().strip_prefix(PREFIX) {
                 payload = payload.header(name, Bytes::copy_from_slice(value.as_bytes()));

@@ -17,6 +17,7 @@ impl From<SignInError> for Failure {
             SignInError::PasswordNeeded | SignInError::Certificate(_) | SignInError::Wrong => {
                 (ErrorCode::Forbidden, StatusCode::UNAUTHORIZED)
             }
+            SignInError::UnknownHost => (ErrorCode::Forbidden, StatusCode::FORBIDDEN),
             SignInError::TooManyAttempts => (ErrorCode::Forbidden, StatusCode::TOO_MANY_REQUESTS),
             SignInError::Full(_)
             | SignInError::UsersFile

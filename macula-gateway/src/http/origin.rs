@@ -11,19 +11,27 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use macula_http::Failure;
-use macula_http::headers::{check_origin, harmless, text};
+use macula_http::headers::{check_host, check_origin, check_page, harmless, text};
+use macula_http::{Failure, Line};
 
 use crate::hub::Hub;
 
 /// How long a browser may remember, in seconds, what it was allowed.
 const REMEMBERED: &str = "600";
 
-/// Refuses what pages of others send, unless the configuration names them.
-pub(super) async fn guard(State(hub): State<Arc<Hub>>, request: Request, next: Next) -> Response {
+/// Refuses what pages of others send, unless the configuration names them, and marks requests for unknown hosts.
+pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, next: Next) -> Response {
+    let is_host_known = check_host(request.headers(), &hub.node.config().admin.http_names).is_ok();
+    let Some(line) = request.extensions_mut().get_mut::<Line>() else {
+        return Failure::from(macula::Error::Closed).into_response();
+    };
+    if !is_host_known {
+        line.note_unknown_host();
+    }
+    let is_local = line.is_local;
     let asks_first =
         request.method() == Method::OPTIONS && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-    let (page, mut response) = match page(&hub, request.headers()) {
+    let (page, mut response) = match page(&hub, request.headers(), is_local) {
         Ok(page) if page.is_some() && asks_first => (page, allowed(request.headers())),
         Ok(page) => (page, next.run(request).await),
         Err(failure) => (None, failure.into_response()),
@@ -43,12 +51,11 @@ pub(super) async fn guard(State(hub): State<Arc<Hub>>, request: Request, next: N
 }
 
 /// The site of the page that asks, if it is another one and may; `None`: no page of another site asks.
-fn page(hub: &Hub, headers: &HeaderMap) -> Result<Option<HeaderValue>, Failure> {
+fn page(hub: &Hub, headers: &HeaderMap, is_local: bool) -> Result<Option<HeaderValue>, Failure> {
     let Some(origin) = headers.get(ORIGIN) else { return Ok(None) };
     let config = hub.node.config();
     let named = text(headers, ORIGIN.as_str()).unwrap_or_default();
-    let is_meant = |known: &String| known == "*" || known.trim_end_matches('/').eq_ignore_ascii_case(named);
-    if config.gateway.origins.iter().any(is_meant) {
+    if config.gateway.allows_origin(named) {
         return Ok(Some(origin.clone()));
     }
     let checked = check_origin(headers, &config.admin.http_names);
@@ -57,6 +64,7 @@ fn page(hub: &Hub, headers: &HeaderMap) -> Result<Option<HeaderValue>, Failure> 
             "the key `gateway.origins` lists the sites whose pages may, as in https://example.org",
         ))
     })?;
+    check_page(headers, &config.admin.http_names, is_local)?;
     Ok(None)
 }
 

@@ -51,6 +51,7 @@ pub(super) async fn call(
     Query(how): Query<How>,
     Content(payload): Content,
 ) -> Result<Content, Failure> {
+    request.cancel_if_client_leaves();
     let reply = how.call(&request.hub, request.client()?, &procedure, payload).await?;
     let content = Payload::new(reply.payload).content_type(&reply.content_type);
     let headers = reply.headers.into_iter();

@@ -9,7 +9,7 @@ use axum::http::header::CONTENT_LENGTH;
 use axum::http::{HeaderMap, StatusCode};
 use data_encoding::BASE64;
 use macula::{Error, Name, Pattern};
-use macula_http::headers::{check_host, credentials, text};
+use macula_http::headers::credentials;
 use macula_http::{ErrorCode, Failure, Line, Received};
 
 use crate::client::Client;
@@ -75,7 +75,7 @@ impl Request {
             Users::Clients => {
                 let line = request.extensions().get::<Line>().ok_or(Error::Closed)?;
                 let given = Credentials::of(request.headers())?;
-                let client = sign_in(&hub, line, request.headers(), &given, Protocol::Http).await?;
+                let client = sign_in(&hub, line, &given, Protocol::Http).await?;
                 hub.clients.requesters.check(&client, Instant::now()).map_err(|wait| too_fast(&hub, wait))?;
                 Some(client)
             }
@@ -117,7 +117,8 @@ pub(super) struct Credentials {
 impl Credentials {
     /// Those of the header `Authorization`, if it is there.
     pub(super) fn of(headers: &HeaderMap) -> Result<Self, Failure> {
-        let Some(sent) = text(headers, "authorization") else { return Ok(Self::default()) };
+        let Some(sent) = headers.get("authorization") else { return Ok(Self::default()) };
+        let sent = sent.to_str().unwrap_or_default();
         let decoded = credentials(sent, "basic").and_then(|sent| BASE64.decode(sent.trim().as_bytes()).ok());
         let decoded = decoded.and_then(|sent| String::from_utf8(sent).ok());
         let (user, password) = decoded.as_deref().and_then(|sent| sent.split_once(':')).ok_or_else(|| {
@@ -133,14 +134,9 @@ impl Credentials {
 pub(super) async fn sign_in(
     hub: &Hub,
     line: &Line,
-    headers: &HeaderMap,
     given: &Credentials,
     protocol: Protocol,
 ) -> Result<Arc<Client>, Failure> {
-    if given.user.is_none() {
-        // A page of any site could have its own name lead to this machine, and then do what local programs may.
-        check_host(headers, &hub.node.config().admin.http_names)?;
-    }
     let password = given.password.as_deref().map(str::as_bytes);
     let login = Login { name: given.user.as_deref(), password, line, protocol, client_id: "" };
     Ok(hub.sign_in(login).await?)

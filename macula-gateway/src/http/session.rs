@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
 use macula_http::Failure;
+use sha2::{Digest as _, Sha256};
 
 use crate::client::Client;
 use crate::hub::Hub;
@@ -40,7 +41,7 @@ pub(super) async fn resume(
 ) -> Result<Session, Failure> {
     let place = place.filter(|place| is_token(&place.token));
     let attach = |token: &str| {
-        let name = SessionName { user: client.user().clone(), id: token.into() };
+        let name = SessionName { user: client.user().clone(), id: session_id(token).into() };
         let options =
             SessionOptions { starts_clean: false, expires_after: STAYS, promise, in_flight_max, will: None };
         hub.sessions.attach(client, name, options)
@@ -57,6 +58,11 @@ pub(super) async fn resume(
     let token = new_token();
     let (attached, _) = attach(&token).await?;
     Ok(Session { token, attached: Arc::new(attached), is_resumed: false })
+}
+
+/// Derives the id that client lists and logs show. The token itself would let their readers take the session over.
+fn session_id(token: &str) -> String {
+    BASE64URL_NOPAD.encode(&Sha256::digest(token)[..16])
 }
 
 /// Nobody guesses it.

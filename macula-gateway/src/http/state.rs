@@ -42,14 +42,25 @@ pub(super) struct How {
     kind: Option<String>,
 }
 
+/// Selects one of several objects that share a name.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct WhichKind {
+    /// `lww`, `mv`, `counter`, `set` or `map`. Needed only where several objects have this name.
+    kind: Option<String>,
+}
+
 /// The object that a request is about, if its client may use it.
 fn place(request: &Request, name: String, kind: Option<String>) -> Result<StatePlace, Failure> {
     request.client()?.may(Right::State, &name)?;
     Ok(StatePlace { name, kind, ..StatePlace::default() })
 }
 
-pub(super) async fn read(request: Request, Path(name): Path<String>) -> Document<StateObject> {
-    let place = place(&request, name, None)?;
+pub(super) async fn read(
+    request: Request,
+    Path(name): Path<String>,
+    Query(which): Query<WhichKind>,
+) -> Document<StateObject> {
+    let place = place(&request, name, which.kind)?;
     json(state::get(&request.hub.node, place).await?)
 }
 
@@ -60,13 +71,17 @@ pub(super) async fn change(
     Content(payload): Content,
 ) -> Document<StateChanged> {
     let place = place(&request, name, how.kind)?;
+    if let Some((name, _)) = payload.headers.iter().next() {
+        return Err(Failure::invalid(format!("shared state has no headers: leave out `Macula-{name}`")));
+    }
     let bytes = payload.bytes;
     let (kinds, edit): (&[Kind], _) = match (how.change, how.for_ms) {
         (Change::Set, None) => (&[Kind::Lww, Kind::Mv], Edit::Write(bytes)),
         (Change::Set, Some(millis)) => (&[Kind::Lww], Edit::WriteFor(bytes, Duration::from_millis(millis))),
-        (Change::Add, _) => (&[Kind::Set], Edit::Insert(vec![bytes])),
-        (Change::Remove, _) => (&[Kind::Set], Edit::Remove(vec![bytes])),
-        (Change::Incr, _) => {
+        (_, Some(_)) => return Err(Failure::invalid("`for_ms` applies only to `change=set`")),
+        (Change::Add, None) => (&[Kind::Set], Edit::Insert(vec![bytes])),
+        (Change::Remove, None) => (&[Kind::Set], Edit::Remove(vec![bytes])),
+        (Change::Incr, None) => {
             let by = std::str::from_utf8(&bytes).ok().and_then(|text| text.trim().parse().ok());
             let by = by.ok_or_else(|| Failure::invalid("a counter takes a whole number, as in `-1`"))?;
             (&[Kind::Counter], Edit::Count(by))
@@ -75,7 +90,11 @@ pub(super) async fn change(
     json(state::edit(&request.hub.node, &place, kinds, edit, 0).await?)
 }
 
-pub(super) async fn delete(request: Request, Path(name): Path<String>) -> Document<StateChanged> {
-    let place = place(&request, name, None)?;
+pub(super) async fn delete(
+    request: Request,
+    Path(name): Path<String>,
+    Query(which): Query<WhichKind>,
+) -> Document<StateChanged> {
+    let place = place(&request, name, which.kind)?;
     json(state::delete(&request.hub.node, &place, 0).await?)
 }

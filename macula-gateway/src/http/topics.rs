@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use axum::http::HeaderValue;
 use axum::response::{IntoResponse as _, Response};
 use macula::Payload;
 use macula::authorization::Right;
@@ -49,6 +50,10 @@ impl From<Reached> for Sent {
 impl How {
     /// The message to publish.
     pub(super) fn message(&self, topic: &str, payload: Payload) -> Result<Outgoing, Failure> {
+        if self.for_ms.is_some() && !self.retain {
+            return Err(Failure::invalid("`for_ms` applies only to retained messages")
+                .hint(Some("add `retain`, or leave it out")));
+        }
         let (topic, lifetime) = (name(topic)?, self.for_ms.map(Duration::from_millis));
         let quality = if self.acknowledged { Quality::AtLeastOnce } else { Quality::AtMostOnce };
         Ok(Outgoing { topic, payload, retain: self.retain, lifetime, quality, session: None })
@@ -107,8 +112,15 @@ pub(super) async fn read(
     Path(topic): Path<String>,
     subscribe: Subscribe,
 ) -> Result<Read, Failure> {
-    if request.header("accept").is_some_and(|accepted| accepted.contains("text/event-stream")) {
+    let names_events = |types: &HeaderValue| {
+        types.to_str().is_ok_and(|types| types.to_ascii_lowercase().contains("text/event-stream"))
+    };
+    if request.head.headers.get_all("accept").iter().any(names_events) {
         return events::subscribe(request, &topic, subscribe).await.map(Read::Messages);
+    }
+    if subscribe != Subscribe::default() {
+        return Err(Failure::invalid("`also` and `retained` apply only to event streams")
+            .hint(Some("send the header `Accept: text/event-stream`, or leave them out")));
     }
     let pattern = pattern(&topic)?;
     request.client()?.may(Right::Subscribe, pattern.as_str())?;

@@ -247,7 +247,7 @@ fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
 
 fn places(node: &Node) -> Places {
     let (max, of_one) = room(node);
-    Places::new(max, of_one)
+    Places::new(max, of_one).with_trusted_proxies(node)
 }
 
 /// How many connections there may be, and how many from one other machine or proxy.

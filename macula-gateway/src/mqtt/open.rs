@@ -105,6 +105,7 @@ async fn sign_in(
         Login { name: connect.user, password: connect.password, line, protocol: Protocol::Mqtt, client_id };
     let client = hub.sign_in(login).await.map_err(|error| match error {
         SignInError::PasswordNeeded => Fault { reason: Reason::NotAuthorized, why: "no user name" },
+        SignInError::UnknownHost => Fault { reason: Reason::NotAuthorized, why: "unknown host name" },
         SignInError::Certificate(unfit) => Fault { reason: Reason::NotAuthorized, why: unfit.why() },
         SignInError::Wrong => Fault { reason: Reason::NotAuthorized, why: "wrong user name or password" },
         SignInError::TooManyAttempts => {

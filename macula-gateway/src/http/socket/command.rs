@@ -1,9 +1,9 @@
 //! One message of a client, taken apart: what it wants, and the rest of its fields.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use macula::Payload;
-use macula_http::{Failure, Whole};
+use macula_http::{Failure, JsonObject, Whole};
 use serde::Deserialize;
 use serde::de::value::MapDeserializer;
 use serde_json::value::RawValue;
@@ -18,6 +18,8 @@ pub(super) struct Command<'a> {
     /// `publish` and so on.
     pub(super) what: String,
     fields: Fields<'a>,
+    /// A key that is given more than once. It is reported with the other fields' errors, which carry the id.
+    repeated: Option<String>,
 }
 
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
@@ -25,7 +27,16 @@ type Fields<'a> = BTreeMap<String, &'a RawValue>;
 impl<'a> Command<'a> {
     pub(super) fn read(text: &'a str) -> Result<Self, Failure> {
         let wrong = |error: serde_json::Error| Failure::invalid(format!("this is no JSON object: {error}"));
-        let mut fields: Fields<'_> = serde_json::from_str(text).map_err(wrong)?;
+        let JsonObject(members) = serde_json::from_str(text).map_err(wrong)?;
+        let mut fields = Fields::new();
+        let mut repeated = None;
+        for (key, value) in members {
+            if fields.contains_key(&key) {
+                repeated = Some(key);
+            } else {
+                fields.insert(key, value);
+            }
+        }
         let id = fields.remove("id").map(|id| {
             let id = serde_json::from_str(id.get()).ok().and_then(|Whole(id)| u32::try_from(id).ok());
             let id = id.filter(|id| *id > 0);
@@ -34,7 +45,7 @@ impl<'a> Command<'a> {
         let what = fields.remove("do").and_then(|what| serde_json::from_str(what.get()).ok());
         let what =
             what.ok_or_else(|| Failure::invalid("`do` says what is wanted, as in {\"do\":\"publish\"}"))?;
-        Ok(Self { id: id.transpose()?, what, fields })
+        Ok(Self { id: id.transpose()?, what, fields, repeated })
     }
 
     /// Takes a field that has to be there.
@@ -44,16 +55,35 @@ impl<'a> Command<'a> {
         serde_json::from_str(value.get()).map_err(|error| Failure::invalid(format!("`{name}`: {error}")))
     }
 
+    /// Returns whether any field of the content is present.
+    pub(super) fn has_content(&self) -> bool {
+        Given::FIELDS.iter().any(|name| self.fields.get(*name).is_some_and(|value| value.get() != "null"))
+    }
+
     /// Takes the content out of its fields.
     pub(super) fn content(&mut self) -> Result<Payload, Failure> {
+        let headers = self.fields.get("headers").and_then(|headers| serde_json::from_str(headers.get()).ok());
+        if let Some(JsonObject(headers)) = headers {
+            let mut names = BTreeSet::new();
+            if let Some((name, _)) = headers.iter().find(|(name, _)| !names.insert(name.clone())) {
+                return Err(repeated_key(name));
+            }
+        }
         let fields = Given::FIELDS.iter().filter_map(|name| self.fields.remove_entry(*name)).collect();
         read::<Given<'_>>(fields)?.into_payload()
     }
 
     /// All other fields. None may be left.
     pub(super) fn rest<T: Deserialize<'a>>(self) -> Result<T, Failure> {
-        read(self.fields)
+        match self.repeated {
+            Some(key) => Err(repeated_key(&key)),
+            None => read(self.fields),
+        }
     }
+}
+
+fn repeated_key(key: &str) -> Failure {
+    Failure::invalid(format!("the key `{}` is given more than once", key.escape_debug()))
 }
 
 fn read<'a, T: Deserialize<'a>>(fields: Fields<'a>) -> Result<T, Failure> {

@@ -193,9 +193,12 @@ async fn hello(
     let Hello { user, password, confirm, resume } = command.rest()?;
     let given = match user {
         Some(_) => Credentials { user, password },
+        None if password.as_ref().is_some_and(|password| !password.is_empty()) => {
+            return Err(Failure::invalid("`password` needs `user`"));
+        }
         None => Credentials::of(headers)?,
     };
-    let client = sign_in(hub, line, headers, &given, Protocol::WebSocket).await?;
+    let client = sign_in(hub, line, &given, Protocol::WebSocket).await?;
     let after = resume.as_ref().map_or(0, |resume| resume.after);
     let place = resume.map(|resume| Place { token: resume.session, after: resume.after });
     // Whoever does not confirm must not hold up publishers that wait for it.

@@ -61,7 +61,7 @@ pub(super) async fn open(
 pub(super) async fn open_link(mut request: Request) -> Result<Switched, Failure> {
     let (upgrade, upgraded, line) = upgrade(&mut request)?;
     let (hub, headers) = (request.hub.clone(), &request.head.headers);
-    let client = sign_in(&hub, &line, headers, &Credentials::of(headers)?, Protocol::WebSocket).await?;
+    let client = sign_in(&hub, &line, &Credentials::of(headers)?, Protocol::WebSocket).await?;
     let serve = move |socket, progress| upgraded.run(links::accept(hub, client, socket, progress));
     Ok(Switched(upgrade.on_upgrade(serve)))
 }

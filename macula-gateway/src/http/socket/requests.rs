@@ -125,14 +125,20 @@ impl Requests {
                 Ok(())
             }
             "answer" => {
+                let has_content = command.has_content();
                 let payload = command.content()?;
                 let Answer { call, error } = command.rest()?;
+                if has_content && error.is_some() {
+                    return Err(Failure::invalid("an answer has a payload or an `error`, not both"));
+                }
                 let outcome = error.map_or_else(|| Ok(reply(payload)), |error| Err(HandlerError::new(error)));
                 self.served.answer(call, outcome);
                 Ok(())
             }
             "cancel" => {
-                if let Some(call) = command.id.and_then(|id| self.calls.remove(&id)) {
+                let id = needed(command.id)?;
+                let Nothing {} = command.rest()?;
+                if let Some(call) = self.calls.remove(&id) {
                     call.abort();
                 }
                 Ok(())
@@ -169,6 +175,9 @@ impl Requests {
     async fn subscribe(&mut self, command: Command<'_>) -> Result<(), Failure> {
         let id = needed(command.id)?;
         let Subscribe { pattern: wanted, group, retained } = command.rest()?;
+        if retained && group.is_some() {
+            return Err(macula::Error::Subscribe(macula::SubscribeError::RetainedInGroup).into());
+        }
         let wanted = Wanted {
             pattern: pattern(&wanted)?,
             group: group.map(Into::into),

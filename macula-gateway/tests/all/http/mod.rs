@@ -2,6 +2,9 @@
 
 mod access;
 mod pages;
+mod proxies;
 mod requests;
+mod resume;
 mod site;
 mod socket;
+mod strict;

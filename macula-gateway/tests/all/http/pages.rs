@@ -1,7 +1,11 @@
 //! Who may use the gateway from a browser, and who may at all.
 
+use futures_util::{SinkExt as _, StreamExt as _};
 use macula::authorization::Policy;
 use serde_json::json;
+use tokio_tungstenite::connect_async;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 use super::site::Site;
 
@@ -52,4 +56,45 @@ async fn whoever_needs_a_password_is_told_how_to_give_it() {
     let wrong = site.ask("GET /v1/topics/home.light", &["authorization: Basic YW5uYTp4"], b"").await;
     assert_eq!((wrong.status, wrong.json()["error"]["code"].clone()), (401, json!("forbidden")));
     assert_eq!(site.ask("GET /openapi.json", &[], b"").await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_page_under_another_host_name_gets_in_nowhere() {
+    let data = tempfile::tempdir().unwrap();
+    let users = data.path().join("users");
+    std::fs::write(&users, "").unwrap();
+    let site =
+        Site::start(&[("gateway.mqtt_ws", "0"), ("gateway.users_file", users.to_str().unwrap())]).await;
+    let host = "host: page.test";
+    let origin = "origin: http://page.test";
+    let publish = async |headers: &[&str]| site.ask("POST /v1/topics/light", headers, b"on").await.status;
+    // `:` and `x:y`
+    for user in ["authorization: Basic Og==", "authorization: Basic eDp5"] {
+        assert!(matches!(publish(&[host, user]).await, 401 | 403), "{user}");
+    }
+
+    let mqtt_ws = site.node.doors().unwrap().open()[1].addr;
+    let hello = Message::text(r#"{"id":1,"do":"hello","user":""}"#);
+    let connect = Message::binary(&b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01a"[..]);
+    for (url, first, refusal) in [
+        (format!("ws://{}/v1/socket", site.addr), hello, &b"forbidden"[..]),
+        (format!("ws://{}/mqtt", site.addr), connect.clone(), &b"\x20\x02\0\x05"[..]),
+        (format!("ws://{mqtt_ws}/"), connect, &b"\x20\x02\0\x05"[..]),
+    ] {
+        let mut request = url.as_str().into_client_request().unwrap();
+        request.headers_mut().insert("host", "page.test".parse().unwrap());
+        let (mut socket, _) = connect_async(request.clone()).await.unwrap();
+        socket.send(first).await.unwrap();
+        let answer = socket.next().await.unwrap().unwrap().into_data();
+        assert!(answer.windows(refusal.len()).any(|part| part == refusal), "{url}: {answer:?}");
+        request.headers_mut().insert("origin", "http://page.test".parse().unwrap());
+        assert!(connect_async(request).await.is_err(), "{url}");
+    }
+
+    site.node.doors().unwrap().set_user("anna", Some("x")).unwrap();
+    let anna = "authorization: Basic YW5uYTp4";
+    assert_eq!(publish(&[host, anna]).await, 200, "a program may use any name");
+    assert_eq!(publish(&[host, origin, anna]).await, 403);
+    site.node.set_config("admin.http_names", "Page.Test.").unwrap();
+    assert_eq!(publish(&[host, origin]).await, 200);
 }

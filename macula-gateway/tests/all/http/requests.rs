@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use macula::{Call, HandlerError, Payload, Publish, Reply as Answer};
 use serde_json::json;
-use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
-use super::site::{PATIENCE, Site, begin};
+use super::site::{PATIENCE, Site, begin, read_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn content_arrives_at_another_node_as_it_was_sent() {
@@ -100,21 +99,10 @@ async fn a_call_is_answered_by_another_node_and_stops_with_its_caller() {
     under_way(0).await;
     let leaving = begin(a.addr, &format!("{path}?timeout_ms=600000"), &[], b"wait").await;
     under_way(1).await;
+    // A reset tells the gateway at once that this is not a half-close.
+    leaving.set_zero_linger().unwrap();
     drop(leaving);
     under_way(0).await;
-}
-
-/// Reads until a text has come, and not further: what follows is for the next one who reads.
-async fn read_until(stream: &mut tokio::net::TcpStream, text: &str) -> String {
-    let mut read = Vec::new();
-    let reading = async {
-        while !read.ends_with(text.as_bytes()) {
-            let next = stream.read_u8().await;
-            read.push(next.unwrap_or_else(|_| panic!("it ended: {}", String::from_utf8_lossy(&read))));
-        }
-    };
-    timeout(PATIENCE, reading).await.unwrap_or_else(|_| panic!("no {text}"));
-    String::from_utf8(read).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -173,11 +161,10 @@ async fn events_that_a_dead_line_swallowed_come_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_gives_up_before_the_first_event_leaves_nothing() {
+async fn a_refused_stream_leaves_no_session() {
     let site = Site::start(&[]).await;
-    let mut events = begin(site.addr, "GET /v1/topics/count", &["accept: text/event-stream"], b"").await;
-    read_until(&mut events, "subscribed").await;
-    drop(events);
+    let refused = site.ask("GET /v1/topics/count?also=a..b", &["accept: text/event-stream"], b"").await;
+    assert_eq!(refused.status, 400);
     let is_gone = async {
         while !site.node.doors().unwrap().clients().is_empty() {
             // tidy: allow(sleep): nothing tells of it, so the test looks again

@@ -86,3 +86,16 @@ async fn ask(addr: SocketAddr, line: &str, headers: &[&str], body: &[u8]) -> Rep
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
     Reply { status, head, body: answer.split_off(end + 4) }
 }
+
+/// Reads until a text has come, and not further: what follows is for the next one who reads.
+pub(super) async fn read_until(stream: &mut TcpStream, text: &str) -> String {
+    let mut read = Vec::new();
+    let reading = async {
+        while !read.ends_with(text.as_bytes()) {
+            let next = stream.read_u8().await;
+            read.push(next.unwrap_or_else(|_| panic!("it ended: {}", String::from_utf8_lossy(&read))));
+        }
+    };
+    timeout(PATIENCE, reading).await.unwrap_or_else(|_| panic!("no {text}"));
+    String::from_utf8(read).unwrap()
+}

@@ -64,6 +64,41 @@ impl Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn every_command_refuses_unknown_repeated_and_inapplicable_keys() {
+    let site = Site::start(&[]).await;
+    let (mut client, _) = Client::connect(site.addr, json!({})).await;
+    let mut refused = Vec::new();
+    for command in [
+        r#""do":"publish","topic":"a""#,
+        r#""do":"subscribe","pattern":"a""#,
+        r#""do":"unsubscribe","pattern":"a""#,
+        r#""do":"call","procedure":"a""#,
+        r#""do":"cancel""#,
+        r#""do":"serve","procedure":"a""#,
+        r#""do":"unserve","procedure":"a""#,
+        r#""do":"answer","call":1"#,
+        r#""do":"taken","number":1"#,
+        r#""do":"ping""#,
+    ] {
+        refused.push((format!(r#"{command},"surplus":1"#), "`surplus`"));
+        refused.push((format!("{command},{command}"), "more than once"));
+    }
+    refused.extend([
+        (r#""do":"publish","topic":"a","for_ms":5"#.into(), "`for_ms`"),
+        (r#""do":"publish","topic":"a","headers":{"b":"1","b":"2"}"#.into(), "more than once"),
+        (r#""do":"subscribe","pattern":"a","group":"b","retained":true"#.into(), "queue groups"),
+        (r#""do":"answer","call":1,"payload":1,"error":"no""#.into(), "not both"),
+    ]);
+    for (members, cause) in refused {
+        client.0.send(Message::text(format!(r#"{{"id":2,{members}}}"#))).await.unwrap();
+        let answer = client.next().await.unwrap();
+        assert!(answer["id"] == 2 && answer["error"].to_string().contains(cause), "{members}: {answer}");
+    }
+    let mut nameless = Client::open(site.addr).await;
+    assert!(nameless.ask(json!({ "id": 1, "do": "hello", "password": "x" })).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn clients_of_two_nodes_publish_subscribe_and_call_each_other() {
     let [a, b] = Site::two().await;
     let (mut anna, welcome) = Client::connect(a.addr, json!({})).await;

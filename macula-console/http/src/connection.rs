@@ -1,0 +1,363 @@
+//! Serves HTTP/1 on one connection, and notices when the client has gone.
+//!
+//! A complete request is carried out even if the client has closed the connection, and a client that closed only its
+//! sending side (`nc -N`, socat) gets the response. Calls and streams must still end when their client has gone. TCP
+//! shows both as end of file, and only a write tells them apart. So after end of file the connection is probed with
+//! bytes that do not change the response: padding within a stream, or the first bytes of a status line that is to come.
+
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Response};
+use hyper::body::{Body as HttpBody, Frame, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt as _;
+
+use crate::failure::Failure;
+use crate::port::{LAST_WORDS, Stream};
+
+/// An end of file that arrives this soon after a call began was most likely sent with the request.
+const WITH_REQUEST: Duration = Duration::from_millis(250);
+
+/// How long such a call runs before its client is probed. It exceeds the default call timeout, because simple clients
+/// expect the status line in one piece.
+const CALL_GRACE: Duration = Duration::from_secs(6);
+
+/// Bounds of the interval between probes, which doubles each time.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(2);
+
+/// Number of probes after end of file before a stream continues, so that no message is spent on a closed connection.
+const PROBES_BEFORE_DATA: usize = 3;
+
+/// The bytes that every response begins with.
+const STATUS_LINE_START: &[u8] = b"HTTP/1.";
+
+/// Maximum number of bytes that are read ahead while looking for the end of file.
+const READ_AHEAD_BYTES_MAX: usize = 4_096;
+
+/// Answers requests on a connection that is not from a [`Port`](crate::Port), such as a Unix socket's, until the client
+/// goes away or `stop` is cancelled. Each request has `extension` among its extensions.
+pub async fn serve_local<E: Clone + Send + Sync + 'static>(
+    stream: Box<dyn Stream>,
+    extension: E,
+    router: Router,
+    stop: CancellationToken,
+) {
+    let mut http = http1::Builder::new();
+    http.header_read_timeout(None);
+    let prepare = move |request: &mut Request<Incoming>| {
+        request.extensions_mut().insert(extension.clone());
+        Ok(())
+    };
+    serve(http, stream, prepare, router, stop).await;
+}
+
+/// Answers requests until the client goes away, or until `stop` and the response in progress. `prepare` sees each request
+/// before the router does.
+pub(crate) async fn serve(
+    mut http: http1::Builder,
+    stream: Box<dyn Stream>,
+    prepare: impl Fn(&mut Request<Incoming>) -> Result<(), Failure> + Send + 'static,
+    router: Router,
+    stop: CancellationToken,
+) {
+    let connection = Connection::new(stream);
+    let shared = connection.clone();
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        let prepared = prepare(&mut request);
+        request.extensions_mut().insert(shared.clone());
+        let connection = shared.clone();
+        let router = router.clone();
+        async move {
+            let response = match prepared {
+                Ok(()) => router.oneshot(request).await?,
+                Err(failure) => failure.into_response(),
+            };
+            Ok::<_, Infallible>(connection.begin_response(response))
+        }
+    });
+    let io = TokioIo::new(connection.clone());
+    let mut served = pin!(http.half_close(true).serve_connection(io, service).with_upgrades());
+    tokio::select! {
+        // hyper goes first, so that a probe never overtakes a response.
+        biased;
+        _ = served.as_mut() => {}
+        () = connection.client_gone() => {}
+        () = stop.cancelled() => {
+            served.as_mut().graceful_shutdown();
+            let _ = timeout(LAST_WORDS, served).await;
+        }
+    }
+    connection.enter(Phase::Upgraded);
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// Requests run to completion, whatever the client does.
+    Requests,
+    /// The handler is cancelled if the client has gone.
+    Call,
+    /// A response of unknown length is being sent.
+    Streaming,
+    /// The connection has ended or speaks another protocol.
+    Upgraded,
+}
+
+/// A client's byte stream, shared by hyper and by the code that watches for the client's departure.
+#[derive(Clone)]
+pub(crate) struct Connection(Arc<Shared>);
+
+struct Shared {
+    io: Mutex<Io>,
+    phase: watch::Sender<Phase>,
+}
+
+struct Io {
+    stream: Box<dyn Stream>,
+    /// Bytes of the next request that hyper has not read yet.
+    read_ahead: Vec<u8>,
+    /// Number of bytes of the next response that were already sent as probes.
+    sent_ahead: usize,
+    /// Whether all earlier responses have been written.
+    is_flushed: bool,
+    /// The streaming response sends padding next.
+    is_probe_due: bool,
+    /// The streaming response sends nothing but padding.
+    is_data_held: bool,
+}
+
+impl Connection {
+    fn new(stream: Box<dyn Stream>) -> Self {
+        let io = Io {
+            stream,
+            read_ahead: Vec::new(),
+            sent_ahead: 0,
+            is_flushed: true,
+            is_probe_due: false,
+            is_data_held: false,
+        };
+        Self(Arc::new(Shared { io: Mutex::new(io), phase: watch::Sender::new(Phase::Requests) }))
+    }
+
+    /// Has the current handler cancelled if the client goes away.
+    pub(crate) fn begin_call(&self) {
+        self.enter(Phase::Call);
+    }
+
+    fn enter(&self, phase: Phase) {
+        self.0.phase.send_if_modified(|current| std::mem::replace(current, phase) != phase);
+    }
+
+    fn begin_response(&self, response: Response) -> Response {
+        if response.body().size_hint().exact().is_some() {
+            self.enter(Phase::Requests);
+            return response;
+        }
+        // A comment between server-sent events, or white space before the next JSON document.
+        let content_type = response.headers().get("content-type");
+        let padding = if content_type.is_some_and(|kind| kind == "text/event-stream") { ":\n" } else { " " };
+        self.enter(Phase::Streaming);
+        response.map(|body| Body::new(ProbedBody { body, padding, connection: self.clone() }))
+    }
+
+    /// Resolves when a call or stream is in progress and its client has gone.
+    async fn client_gone(&self) {
+        let mut phases = self.0.phase.subscribe();
+        loop {
+            let phase = *phases.borrow_and_update();
+            let gone = async {
+                match phase {
+                    Phase::Call => self.watch_call().await,
+                    Phase::Streaming => self.watch_stream().await,
+                    Phase::Requests | Phase::Upgraded => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                _ = phases.changed() => {}
+                _ = gone => return,
+            }
+        }
+    }
+
+    async fn watch_call(&self) -> io::Result<Infallible> {
+        sleep(WITH_REQUEST).await;
+        let is_early = timeout(Duration::ZERO, self.end_of_file()).await.is_ok();
+        self.end_of_file().await;
+        let began = Instant::now();
+        while is_early && began.elapsed() < CALL_GRACE {
+            poll_fn(|context| self.poll_probe_call(context, false)).await?;
+            sleep(WITH_REQUEST).await;
+        }
+        let mut interval = PROBE_INTERVAL_MIN;
+        loop {
+            poll_fn(|context| self.poll_probe_call(context, true)).await?;
+            sleep(interval).await;
+            interval = PROBE_INTERVAL_MAX.min(interval * 2);
+        }
+    }
+
+    /// Fails if the connection is known to be closed. `may_send` allows the next byte of the status line to be sent.
+    fn poll_probe_call(&self, context: &mut Context<'_>, may_send: bool) -> Poll<io::Result<()>> {
+        let may_send = may_send && *self.0.phase.borrow() == Phase::Call;
+        let mut io = self.0.io.lock();
+        // Even an empty write fails on a closed Unix socket, and on a TCP connection that was reset.
+        let next = STATUS_LINE_START.get(io.sent_ahead..=io.sent_ahead);
+        let probe = next.filter(|_| may_send && io.is_flushed).unwrap_or_default();
+        let written = ready!(Pin::new(&mut *io.stream).poll_write(context, probe))?;
+        io.sent_ahead += written;
+        Pin::new(&mut *io.stream).poll_flush(context)
+    }
+
+    /// Never resolves: hyper ends the connection when it cannot write a probe.
+    async fn watch_stream(&self) -> io::Result<Infallible> {
+        self.end_of_file().await;
+        let mut interval = PROBE_INTERVAL_MIN;
+        let mut probes = 0;
+        loop {
+            probes += 1;
+            {
+                let mut io = self.0.io.lock();
+                io.is_probe_due = true;
+                io.is_data_held = probes <= PROBES_BEFORE_DATA;
+            }
+            // hyper runs in this task, and polls the body when the task wakes.
+            tokio::task::yield_now().await;
+            sleep(interval).await;
+            interval = PROBE_INTERVAL_MAX.min(interval * 2);
+        }
+    }
+
+    /// Resolves when nothing more can be read. Cancel-safe.
+    async fn end_of_file(&self) {
+        poll_fn(|context| {
+            let mut io = self.0.io.lock();
+            while io.read_ahead.len() < READ_AHEAD_BYTES_MAX {
+                let mut bytes = [0; 256];
+                let mut read = ReadBuf::new(&mut bytes);
+                let result = ready!(Pin::new(&mut *io.stream).poll_read(context, &mut read));
+                // TLS reports an end of file without `close_notify` as an error.
+                if result.is_err() || read.filled().is_empty() {
+                    return Poll::Ready(());
+                }
+                io.read_ahead.extend_from_slice(read.filled());
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Hides a write error between requests, so that those which the client sent before it left are still carried out.
+    fn unless_between_requests<T>(&self, error: io::Error, success: T) -> io::Result<T> {
+        if *self.0.phase.borrow() == Phase::Requests { Ok(success) } else { Err(error) }
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut io = self.0.io.lock();
+        if io.read_ahead.is_empty() {
+            return Pin::new(&mut *io.stream).poll_read(context, into);
+        }
+        let count = io.read_ahead.len().min(into.remaining());
+        into.put_slice(io.read_ahead.drain(..count).as_slice());
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let length = || parts.iter().map(|part| part.len()).sum::<usize>();
+        let mut io = self.0.io.lock();
+        io.is_flushed = false;
+        if io.sent_ahead > 0 {
+            let skipped = io.sent_ahead.min(length());
+            io.sent_ahead -= skipped;
+            return Poll::Ready(Ok(skipped));
+        }
+        let written = ready!(Pin::new(&mut *io.stream).poll_write_vectored(context, parts));
+        Poll::Ready(written.or_else(|error| self.unless_between_requests(error, length())))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.io.lock().stream.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut io = self.0.io.lock();
+        let flushed = ready!(Pin::new(&mut *io.stream).poll_flush(context));
+        io.is_flushed = true;
+        Poll::Ready(flushed.or_else(|error| self.unless_between_requests(error, ())))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.io.lock().stream).poll_shutdown(context)
+    }
+}
+
+/// A streaming response that sends padding when its connection is probed.
+struct ProbedBody {
+    body: Body,
+    padding: &'static str,
+    connection: Connection,
+}
+
+impl HttpBody for ProbedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        {
+            let mut io = self.connection.0.io.lock();
+            if std::mem::take(&mut io.is_probe_due) {
+                return Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(self.padding.as_bytes())))));
+            }
+            if io.is_data_held {
+                return Poll::Pending;
+            }
+        }
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+}
+
+impl Drop for ProbedBody {
+    fn drop(&mut self) {
+        self.connection.0.io.lock().is_probe_due = false;
+        self.connection.enter(Phase::Requests);
+    }
+}
+
+#[cfg(test)]
+#[path = "connection_test.rs"]
+mod tests;
