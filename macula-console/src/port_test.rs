@@ -319,7 +319,8 @@ async fn browsers_find_a_restarted_node_where_it_was() {
     let link = shared.door.link(&shared, &node, false).unwrap().url;
     let (cookie, _) = shared.door.sessions.begin(super::Proof::Code, ClientUser::Unknown);
     node.shutdown().await;
-    drop((node, shared));
+    // `Admin` does this as part of the shutdown.
+    shared.door.close();
     let host = link.split('/').nth(2).unwrap();
 
     let (node, shared) = start().await;

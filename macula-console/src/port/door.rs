@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -63,15 +63,17 @@ struct Open {
     wanted: Option<SocketAddr>,
     at: SocketAddr,
     stop: CancellationToken,
-    /// A second handle to the listener that the accept task owns.
-    listener: socket2::Socket,
+    /// A second handle to the listener. The accept task owns both.
+    listener: Weak<socket2::Socket>,
 }
 
 impl Drop for Open {
     fn drop(&mut self) {
         self.stop.cancel();
         // On Linux this frees the port at once. Other systems refuse it, and free the port when the accept task ends.
-        let _ = self.listener.shutdown(std::net::Shutdown::Both);
+        if let Some(listener) = self.listener.upgrade() {
+            let _ = listener.shutdown(std::net::Shutdown::Both);
+        }
     }
 }
 
@@ -206,7 +208,8 @@ impl Door {
         }
         let listener = std::net::TcpListener::bind(addr).map_err(failed)?;
         listener.set_nonblocking(true).map_err(failed)?;
-        let handle = listener.try_clone().map_err(failed)?.into();
+        let handle = Arc::new(socket2::Socket::from(listener.try_clone().map_err(failed)?));
+        let weak_handle = Arc::downgrade(&handle);
         let listener = TcpListener::from_std(listener).map_err(failed)?;
         let (at, stop) = (listener.local_addr().map_err(failed)?, node.closed().child_token());
         let router = routes::router(shared.clone()).layer(from_fn_with_state(shared.clone(), guard));
@@ -214,11 +217,13 @@ impl Door {
         shared.sources.history.begin(&shared.node);
         let (tls, places, closing) = (self.tls.clone(), self.places.clone(), stop.clone());
         let port = Port { name: NAME, plain: Plain::ThisMachine, tls, places, stop: stop.clone() };
-        tokio::spawn(
-            port.run(listener, move |stream, line| serve_http(stream, line, router.clone(), closing.clone())),
-        );
+        tokio::spawn(async move {
+            port.run(listener, move |stream, line| serve_http(stream, line, router.clone(), closing.clone()))
+                .await;
+            drop(handle);
+        });
         tracing::info!(%at, "the web console and the admin API are served over HTTP");
-        Ok(Open { wanted, at, stop, listener: handle })
+        Ok(Open { wanted, at, stop, listener: weak_handle })
     }
 
     /// Whose token this is.
