@@ -3,6 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use macula::authorization::Right;
 use macula::{
     CoordinationError, ElectionView, Error, FencingToken, Foreign, Kinship, Leader, LockGuard, LockMode,
     LogOffset, NameError, Node, NodeId, Realm, RealmStatus, Refusal, Retention, VoterId,
@@ -15,6 +16,7 @@ use crate::api::{self, ElectionEvent, ErrorCode, LockEvent, TailLine};
 use crate::failure::Failure;
 use crate::input::{Body, Query};
 use crate::request::{Request, millis};
+use crate::required_right::RequiredRight;
 
 /// How long a client waits for a lock if it does not say.
 const LOCK_WAIT: Duration = Duration::from_secs(3_600);
@@ -243,6 +245,7 @@ pub(crate) async fn campaign(
         return Err(Failure::new(ErrorCode::Conflict, "this node is a candidate in that election already")
             .hint(Some("`election observe` shows who leads; `election resign` ends its candidacy")));
     }
+    let right = RequiredRight::new(&request.node, &request.realm(realm.as_deref())?, Right::Elect, &name);
     let (lines, response) = lines(LINES_MAX);
     let (me, down) = (request.node.node_id(), request.node.closed());
     tokio::spawn(async move {
@@ -260,7 +263,7 @@ pub(crate) async fn campaign(
                     // The next candidacy is somebody else's.
                     return;
                 }
-                _ = tell(&election, &lines, me) => {}
+                _ = right.guard(&lines, tell(&election, &lines, me)) => {}
                 () = lines.closed() => {}
                 () = down.cancelled() => {}
             }

@@ -61,6 +61,7 @@ mod openapi;
 mod port;
 mod reconfigure;
 mod request;
+mod required_right;
 mod routes;
 mod serve;
 mod socket;

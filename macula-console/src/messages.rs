@@ -5,6 +5,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula::authorization::Right;
 use macula::{Error, Message, Publish, SubscribeOptions, Subscription};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -16,6 +17,7 @@ use crate::api::{self, SubscribeEvent};
 use crate::failure::Failure;
 use crate::input::{Body, Query};
 use crate::request::{Request, millis, texts};
+use crate::required_right::RequiredRight;
 
 /// How long a new subscription waits for its node to join the mesh.
 const JOINING_MAX: Duration = Duration::from_secs(5);
@@ -207,6 +209,7 @@ pub(crate) async fn subscribe(request: Request, Query(asked): Query<Subscribe>) 
     let (realm, options) = (request.realm(asked.realm.as_deref())?, asked.options()?);
     // A client that is told that it has subscribed expects the mesh to know. A mesh that cannot be joined is no reason not to listen.
     let _ = timeout(JOINING_MAX, node.arrived()).await;
+    let right = RequiredRight::new(node, &realm, Right::Subscribe, &asked.pattern);
     let subscription = match asked.retained {
         true => node.subscribe_with_retained(realm, &asked.pattern, options).await?,
         false => node.subscribe_in(realm, &asked.pattern, options).await?,
@@ -224,7 +227,7 @@ pub(crate) async fn subscribe(request: Request, Query(asked): Query<Subscribe>) 
     };
     request.stream(LINES_MAX, |lines| async move {
         send(&lines, &first).await?;
-        forward(subscription, &lines).await
+        right.guard(&lines, forward(subscription, &lines)).await
     })
 }
 

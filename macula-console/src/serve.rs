@@ -4,11 +4,13 @@
 //! line of the stream, each reply a `POST /v1/serve/{id}`. The parts of a streamed request are a stream of their own.
 
 use std::collections::HashMap;
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use data_encoding::BASE64;
+use macula::authorization::Right;
 use macula::{Call, HandlerError, RegisterOptions, Reply, RequestParts};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -20,6 +22,7 @@ use crate::api::{Payload, ServeEvent, ServePart, ServeReply};
 use crate::failure::Failure;
 use crate::input::{Body, Path, Query};
 use crate::request::{Request, millis};
+use crate::required_right::RequiredRight;
 
 /// Maximum number of parts of a request that wait for the client, each of at most 1 MiB: behind them its caller is held up.
 const PARTS_WAITING_MAX: usize = 4;
@@ -73,10 +76,12 @@ pub(crate) async fn serve(request: Request, Query(offer): Query<Offer>) -> Strea
     let entry = request.shared.servers.add(server.clone());
     // The client replies under this number, and calls may come before the registration returns: this is the first line.
     send(&server.lines, &ServeEvent::Registered { id: entry.id, procedure: offer.procedure.clone() }).await;
+    let right = RequiredRight::new(&request.node, &realm, Right::Register, &offer.procedure);
     let registration = request.node.register_in(realm, &offer.procedure, options, handler).await?;
     let down = request.node.closed();
     tokio::spawn(async move {
         tokio::select! {
+            _ = right.guard(&server.lines, pending()) => {}
             () = server.lines.closed() => {}
             () = down.cancelled() => {}
         }

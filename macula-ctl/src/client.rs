@@ -241,11 +241,15 @@ impl Lines {
         Self { body: response.into_body(), rest: BytesMut::new() }
     }
 
-    /// The next document; `None` when the node ended the stream.
+    /// The next document; `None` when the node ended the stream, or the error with which it did.
     pub(crate) async fn next<A: DeserializeOwned>(&mut self) -> Result<Option<A>, CliError> {
         loop {
             if let Some(end) = self.rest.iter().position(|byte| *byte == b'\n') {
-                return read(&self.rest.split_to(end + 1)).map(Some);
+                let line = self.rest.split_to(end + 1);
+                if line.starts_with(br#"{"error":{"#) {
+                    return Err(CliError::Node(read::<ErrorBody>(&line)?.error));
+                }
+                return read(&line).map(Some);
             }
             if self.rest.len() > ANSWER_BYTES_MAX {
                 return Err(CliError::broken("a line without end"));

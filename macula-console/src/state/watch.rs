@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use macula::authorization::Right;
 use macula::{Kind, Shared, View};
 use macula_http::state::{chosen, content, objects, shown};
 use tokio::task::JoinSet;
@@ -9,6 +10,7 @@ use tokio::task::JoinSet;
 use crate::answer::{LINES_MAX, LineSender, Stream, send};
 use crate::api::{StateLine, StateNews, StatePlace};
 use crate::request::Request;
+use crate::required_right::RequiredRight;
 
 /// The names of the fields that lead to something, and its kind.
 type Path = (Vec<String>, Kind);
@@ -19,6 +21,8 @@ type Places = BTreeMap<Path, View>;
 /// Watches all objects of a name, unless one kind is chosen: there need not be any yet.
 pub(crate) async fn watch(request: Request, asked: StatePlace) -> Stream<StateLine> {
     let chosen = chosen(&asked)?;
+    let realm = request.realm(asked.realm.as_deref())?;
+    let right = RequiredRight::new(&request.node, &realm, Right::State, &asked.name);
     let mut objects = objects(&request.node, &asked).await?;
     match (&*asked.path, chosen) {
         ([], None) => {}
@@ -31,11 +35,14 @@ pub(crate) async fn watch(request: Request, asked: StatePlace) -> Stream<StateLi
             let (path, lines) = (asked.path.clone(), lines.clone());
             watching.spawn(async move { follow(&object, &path, &lines).await });
         }
-        while let Some(ended) = watching.join_next().await {
-            // The client is gone.
-            ended.ok().flatten()?;
-        }
-        Some(())
+        let all = async {
+            while let Some(ended) = watching.join_next().await {
+                // The client is gone.
+                ended.ok().flatten()?;
+            }
+            Some(())
+        };
+        right.guard(&lines, all).await
     })
 }
 

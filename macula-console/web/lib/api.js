@@ -126,11 +126,14 @@ export async function textLines(path, query, onLine, signal) {
 }
 
 /**
- * The same for lines that are JSON, as `/v1/subscribe` has them.
+ * The same for lines that are JSON, as `/v1/subscribe` has them. Throws the error with which the node ends a stream.
  * @param {string} path
  * @param {Record<string, any>} query
  * @param {(document: any) => unknown} onLine
  * @param {AbortSignal} [signal]
  */
 export const lines = (path, query, onLine, signal) =>
-  textLines(path, query, (line) => line && onLine(JSON.parse(line)), signal);
+  textLines(path, query, (line) => {
+    if (line.startsWith('{"error":{')) throw new ApiError(JSON.parse(line).error, 0);
+    return line && onLine(JSON.parse(line));
+  }, signal);
