@@ -267,6 +267,7 @@ impl Drop for Temporary {
     }
 }
 
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 #[path = "file_test.rs"]
 mod tests;

@@ -25,7 +25,7 @@ fn every_released_key_and_variable_takes_what_it_took() {
         let (key, rest) = line.split_once(' ').unwrap();
         let (variable, value) = rest.split_once(' ').unwrap();
         let (section, _) = variable["MACULA_".len()..].split_once('_').unwrap();
-        let related = || FILES.iter().filter(|name| name.starts_with(&format!("MACULA_{section}_")));
+        let related = || FILES.into_iter().filter(|name| name.starts_with(&format!("MACULA_{section}_")));
         let files = || RawConfig::new().env_from(related().map(|name| (name.into(), "/a/path".into())));
         let from_program = files().set(key, value).build();
         let from_environment = files().env_from([(variable.into(), value.into())]).build();

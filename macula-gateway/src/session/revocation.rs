@@ -37,7 +37,9 @@ impl Sessions {
                 None => {}
                 // The user still exists, and resumes the session with the new password.
                 Some(Revocation::PasswordChanged) => {
-                    if state.copy.home.is_none() && state.will.take().is_some() {
+                    let is_owned_here = state.copy.home.is_none();
+                    let discarded_will = state.will.take_if(|_| is_owned_here);
+                    if discarded_will.is_some() {
                         state.changed();
                     }
                 }

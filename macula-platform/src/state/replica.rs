@@ -390,7 +390,7 @@ impl Replica {
                 self.on_summary(from, id, life, context, &digests, is_question);
             }
             Message::Pull { id, number, buckets, after } => {
-                self.on_pull(now, from, id, number, buckets, after)
+                self.on_pull(now, from, id, number, buckets, after);
             }
             Message::Rows { id, number, change } => self.on_rows(now, from, id, number, &change),
             // Whoever knows what the sender may see answers, and whoever asked takes the answer, before these come here.

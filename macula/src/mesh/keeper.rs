@@ -140,13 +140,13 @@ impl Keeper {
     fn read_keys(&self, file: Option<&Path>) -> Result<Option<Keys>, MeshError> {
         let Some(file) = file else { return self.files.keys() };
         let unlocked = passphrase::in_file(file).and_then(|passphrase| self.files.unlock(&passphrase));
-        unlocked.or_else(|error| match self.files.keys() {
+        unlocked.map_err(|error| match self.files.keys() {
             Err(MeshError::Locked) => {
                 tracing::warn!(%error, "the configured passphrase does not help to read the authority's key");
-                Err(MeshError::Locked)
+                MeshError::Locked
             }
             // Starting anyway would leave the key, or one that arrives later, on the disk unencrypted.
-            _ => Err(error),
+            _ => error,
         })
     }
 

@@ -170,7 +170,8 @@ async fn the_last_node_has_everything_after_the_others_stop_or_leave() {
     others[0].leave().await.unwrap();
     others[1].shutdown().await;
     let mut stops = tokio::task::JoinSet::new();
-    for other in others[2..].iter().cloned() {
+    for other in &others[2..] {
+        let other = other.clone();
         stops.spawn(async move { other.shutdown().await });
     }
     stops.join_all().await;
