@@ -317,11 +317,9 @@ impl Node {
     pub fn leave(&self) -> Answer<()> {
         let node = self.clone();
         self.on_node(async move {
+            let _resume = ResumeReplication(node.clone());
             node.hand_over_state().await;
             node.inner.presence.leave().await;
-            if !node.is_shutting_down() {
-                node.end_state_handover();
-            }
             Ok(())
         })
     }
@@ -512,6 +510,17 @@ impl Node {
         match argument {
             Ok(argument) => self.on_node(work(argument)),
             Err(error) => Answer::new(ready(Err(error.into()))),
+        }
+    }
+}
+
+/// Ends the handover of [`Node::leave`] on drop, because the caller may cancel it and keep using the node.
+struct ResumeReplication(Node);
+
+impl Drop for ResumeReplication {
+    fn drop(&mut self) {
+        if !self.0.is_shutting_down() {
+            self.0.end_state_handover();
         }
     }
 }
