@@ -81,6 +81,11 @@ impl Guesses {
         Err(SignInError::TooManyAttempts)
     }
 
+    /// Returns whether the user has signed in from this address before.
+    pub(super) fn is_familiar(&self, attempt: &Attempt) -> bool {
+        self.state.lock().familiar.contains(&self.of_user(attempt))
+    }
+
     pub(super) fn note_success(&self, attempt: &Attempt) {
         insert_bounded(&mut self.state.lock().familiar, self.of_user(attempt));
     }

@@ -84,6 +84,11 @@ impl Verifier {
         hashed: Arc<Hashed>,
         password: &[u8],
     ) -> Result<(), SignInError> {
+        // Guesses count only once they are hashed. A cached password must not overtake those that came before it from the same address.
+        let is_right = self.right.lock().contains(&attempt.fingerprint);
+        if is_right && !self.guesses.is_familiar(&attempt) {
+            drop(self.sources.acquire(source(attempt.from)).await);
+        }
         // Each wait may have produced the result, or used up the address's attempts.
         if let Some(result) = self.without_hashing(&attempt) {
             return result;
@@ -205,6 +210,19 @@ mod tests {
             assert_eq!(result, if n % 2 == 0 { Err(SignInError::Wrong) } else { Ok(()) }, "{n}");
         }
         assert_eq!(verifier.hashes.get(), 2);
+    }
+
+    #[tokio::test]
+    async fn parallel_guesses_cannot_use_the_cache_to_get_past_the_limit() {
+        let verifier = Verifier::new(Counter::default());
+        let hashed = Arc::new(Hashed::new(b"19"));
+        assert_eq!(verifier.verify("anna", Some(hashed.clone()), b"19", HOME).await, Ok(()));
+        let stranger = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
+        let guesses: Vec<String> = (0..20_u32).map(|n| n.to_string()).collect();
+        let attempts = guesses
+            .iter()
+            .map(|guess| verifier.verify("anna", Some(hashed.clone()), guess.as_bytes(), stranger));
+        assert_eq!(join_all(attempts).await.pop(), Some(Err(SignInError::TooManyAttempts)));
     }
 
     #[tokio::test]
