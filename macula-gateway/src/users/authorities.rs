@@ -15,6 +15,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error, RootCertStore};
 
+use super::Stamp;
 use crate::error::Unfit;
 
 /// How often the log tells of certificates that do not count.
@@ -32,6 +33,7 @@ pub(crate) struct Authorities {
 struct Read {
     /// The file, and the digest of its content.
     source: Option<(PathBuf, Option<u64>)>,
+    stamp: Option<Stamp>,
     certificates: Arc<[Vec<u8>]>,
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     trouble: Option<String>,
@@ -41,8 +43,12 @@ impl Authorities {
     /// Reads the file again if it has changed. While it cannot be used, no certificate counts.
     pub(super) fn follow(&self, file: Option<&PathBuf>) {
         let source = file.map(|path| (path.clone(), digest(path)));
+        let stamp = file.map(|path| Stamp::of(path));
         let mut read = self.read.lock();
-        if read.source == source {
+        // An untouched file that cannot be opened means that the process is out of descriptors. That must not revoke any client.
+        let is_out_of_reach = matches!(source, Some((_, None))) && read.stamp == stamp;
+        if read.source == source || is_out_of_reach {
+            read.stamp = stamp;
             return;
         }
         *read = match file.map(|path| authorities(path)) {
@@ -57,6 +63,7 @@ impl Authorities {
             }
         };
         read.source = source;
+        read.stamp = stamp;
     }
 
     /// In DER. They are the same object until the file changes.
