@@ -39,7 +39,8 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// Like [`replace`], for a file that only this program maintains. If the file belongs to another user and is not writable, this process
-/// becomes its owner: a file that was restored with `sudo cp` must not stop a node from saving its state.
+/// becomes its owner: a file that was restored with `sudo cp` must not stop a node from saving its state. A group that has no rights
+/// of its own to the file is given up if keeping it would mean overwriting the file in place.
 ///
 /// # Errors
 /// The system's error.
@@ -139,7 +140,12 @@ fn write(path: &Path, content: &[u8], foreign: ForeignOwner) -> io::Result<()> {
     match &old {
         None => adopt(&temporary.path),
         Some(old) => {
-            if let Err(refusal) = copy_owner(old, &temporary.file) {
+            // After `chown -R USER`, files often have a group that USER is not in. Saving state must stay atomic then.
+            let may_change_group =
+                foreign == ForeignOwner::TakeOver && is_group_irrelevant(old, &temporary.file);
+            if let Err(refusal) = copy_owner(old, &temporary.file)
+                && !may_change_group
+            {
                 match overwrite(&path, content) {
                     Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
                     written => return written,
@@ -214,6 +220,20 @@ fn copy_owner(old: &Metadata, new: &File) -> io::Result<()> {
 #[cfg(not(unix))]
 fn copy_owner(_old: &Metadata, _new: &File) -> io::Result<()> {
     Ok(())
+}
+
+/// Returns whether both files have the same owner, and the old one gives its group the same rights as all other users.
+#[cfg(unix)]
+fn is_group_irrelevant(old: &Metadata, new: &File) -> bool {
+    use std::os::unix::fs::MetadataExt as _;
+    let group_rights = (old.mode() >> 3) & 0o7;
+    let other_rights = old.mode() & 0o7;
+    group_rights == other_rights && new.metadata().is_ok_and(|created| created.uid() == old.uid())
+}
+
+#[cfg(not(unix))]
+fn is_group_irrelevant(_old: &Metadata, _new: &File) -> bool {
+    false
 }
 
 /// Copies the extended attributes that this process may read and set. They include the ACL, which may be how a service reads the file.
