@@ -20,8 +20,13 @@ const ADMIN_PAIR: [&str; 2] = ["admin.https_cert_file", "admin.https_key_file"];
 const GATEWAY_PAIR: [&str; 2] = ["gateway.cert_file", "gateway.key_file"];
 
 /// Changes the keys, and waits until the log and the listeners use the new values.
-pub(crate) async fn set(request: &Request, values: Vec<(String, String)>) -> Result<Vec<Entry>, Failure> {
+pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) -> Result<Vec<Entry>, Failure> {
     let node = &request.node;
+    // Deleted sessions cannot be restored, so the gateway enforces nothing until the outcome is known.
+    let _deferral = node.doors().map(|doors| doors.defer_revocations());
+    // A policy ends subscriptions as soon as it is set, so it comes after all steps that can fail.
+    let policy_index = values.iter().position(|(key, _)| key == POLICY_FILE);
+    let policy = policy_index.map(|index| (index, values.remove(index)));
     let keys: Vec<&str> = values.iter().map(|(key, _)| key.as_str()).collect();
     let advise = |failure: Failure| match half_of_pair(&keys) {
         Some(advice) => failure.hint(Some(advice.as_str())),
@@ -32,15 +37,25 @@ pub(crate) async fn set(request: &Request, values: Vec<(String, String)>) -> Res
         ConfigError::Invalid { key, .. } if is_of_pair(key) => advise(error.into()),
         error => error.into(),
     })?;
-    if let Err(failure) = apply(request, &keys, &known).await {
+    let mut entries = change.entries().to_vec();
+    let mut result = apply(request, &keys, &known).await.map_err(advise);
+    if result.is_ok()
+        && let Some((index, value)) = policy
+    {
+        match node.set_configs([value]) {
+            Ok(policy_change) => entries.insert(index, policy_change.entries()[0].clone()),
+            Err(error) => result = Err(error.into()),
+        }
+    }
+    if let Err(failure) = result {
         node.revert_config(change)?;
         // If the old values fail too, the listeners keep retrying them.
         let _ = apply(request, &keys, &known).await;
-        return Err(advise(failure));
+        return Err(failure);
     }
     // A new policy or host name can take rights away.
     request.shared.door.streams.recheck();
-    Ok(change.entries().to_vec())
+    Ok(entries)
 }
 
 fn is_of_pair(key: &str) -> bool {
@@ -77,9 +92,6 @@ async fn apply(request: &Request, keys: &[&str], known: &[(String, String)]) -> 
         || keys.iter().any(|key| key.starts_with(GATEWAY_PREFIX) || *key == TRUSTED_PROXIES)
     {
         result = result.and(apply_to_gateway(node, keys, known).await);
-    } else if let Some(doors) = node.doors().filter(|_| keys.contains(&POLICY_FILE)) {
-        // Ends the subscriptions that the new policy forbids. The gateway's troubles have other causes.
-        let _ = doors.follow().await;
     }
     result
 }

@@ -97,6 +97,13 @@ impl Doors for Front {
         })
     }
 
+    fn defer_revocations(&self) -> Box<dyn Send> {
+        if let Some(hub) = self.hub.upgrade() {
+            hub.defer();
+        }
+        Box::new(Deferral { hub: self.hub.clone(), runtime: self.runtime.clone() })
+    }
+
     fn users(&self) -> Result<Vec<String>, UserError> {
         let Some(hub) = self.hub.upgrade() else { return Ok(Vec::new()) };
         // `macula_ctl user --file` relies on this to put its change into force at once.
@@ -127,6 +134,21 @@ impl Doors for Front {
             }
             self.over.cancelled().await;
         })
+    }
+}
+
+/// The guard of [`Doors::defer_revocations`].
+struct Deferral {
+    hub: Weak<Hub>,
+    runtime: Handle,
+}
+
+impl Drop for Deferral {
+    fn drop(&mut self) {
+        let _runtime = self.runtime.enter();
+        if let Some(hub) = self.hub.upgrade() {
+            hub.resume();
+        }
     }
 }
 

@@ -48,6 +48,8 @@ pub(crate) struct Hub {
 struct Enforced {
     access: Option<Access>,
     policy_generation: u64,
+    /// Number of configuration changes in progress that may still be undone.
+    deferrals: usize,
 }
 
 /// What a client says of itself.
@@ -187,7 +189,32 @@ impl Hub {
 
     /// Applies changes of the limits, the users and the policy to connections and sessions. They are in force when this returns.
     pub(crate) fn follow(&self) {
+        self.enforce(&mut self.enforced.lock());
+    }
+
+    /// Like [`follow`](Self::follow), but only rereads the files between [`defer`](Self::defer) and [`resume`](Self::resume).
+    pub(crate) fn follow_unless_deferred(&self) {
         let mut enforced = self.enforced.lock();
+        if enforced.deferrals > 0 {
+            self.users.follow();
+        } else {
+            self.enforce(&mut enforced);
+        }
+    }
+
+    /// Marks the start of a configuration change that may still be undone.
+    pub(crate) fn defer(&self) {
+        self.enforced.lock().deferrals += 1;
+    }
+
+    /// Marks the end of that change, and enforces its outcome.
+    pub(crate) fn resume(&self) {
+        let mut enforced = self.enforced.lock();
+        enforced.deferrals -= 1;
+        self.enforce(&mut enforced);
+    }
+
+    fn enforce(&self, enforced: &mut Enforced) {
         let config = self.node.config();
         self.clients.allow(Rate::of(&config.gateway));
         self.users.follow();

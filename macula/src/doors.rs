@@ -49,6 +49,12 @@ pub trait Doors: Send + Sync + 'static {
     /// What does not work any more. It is tried again later.
     fn follow(&self) -> BoxFuture<'_, Result<(), String>>;
 
+    /// Keeps [`follow`](Self::follow) from ending connections and sessions while a change of the configuration may still be undone.
+    /// Dropping the returned guard enforces the configuration that is current then.
+    fn defer_revocations(&self) -> Box<dyn Send> {
+        Box::new(())
+    }
+
     /// The names of those who have a password.
     ///
     /// # Errors

@@ -135,6 +135,25 @@ fn a_port_opens_moves_and_closes_while_the_node_runs() {
 }
 
 #[test]
+fn a_refused_change_of_several_keys_ends_no_session() {
+    let user = User::new();
+    let _node = start(&user, "node", &[]);
+    let addr = mqtt(&user, "node");
+    let (mut device, _) = Device::come_back(&addr, "thermostat");
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let busy = taken.local_addr().unwrap().to_string();
+    let missing = user.home().join("missing.toml");
+    for (key, value) in
+        [("gateway.mqtt_ws", busy.as_str()), ("security.policy_file", missing.to_str().unwrap())]
+    {
+        let refused = user.ctl(&["config", "set", "gateway.anonymous", "never", key, value]);
+        assert_ne!(refused.code(), 0, "{key}");
+        device.subscribe("room");
+    }
+    assert!(Device::come_back(&addr, "thermostat").1, "the session is still there");
+}
+
+#[test]
 fn a_port_that_is_taken_is_named_at_the_start() {
     let user = User::new();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

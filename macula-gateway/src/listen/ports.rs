@@ -120,7 +120,7 @@ impl Ports {
     /// Takes over what has changed, or says what does not work any more. That is tried again the next time.
     pub(crate) async fn follow(&self) -> Result<(), String> {
         let _one_at_a_time = self.changing.lock().await;
-        self.hub.follow();
+        self.hub.follow_unless_deferred();
         let config = self.hub.node.config();
         let (max, of_one) = room(&self.hub.node);
         self.places.resize(max, of_one);
