@@ -258,6 +258,7 @@ impl SharedState {
         events() -> &Events;
         end_handover() -> ();
         is_sealed_ahead(at: UnixMillis) -> bool;
+        has_other_sealed_replicas(realm: &Realm, name: &Name) -> bool;
         lost(node: &NodeId) -> ();
         metrics() -> &StateMetrics;
         on_frame(from: NodeId, frame: &Frame) -> bool;

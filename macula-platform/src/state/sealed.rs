@@ -118,6 +118,13 @@ impl<T: Transport> SharedState<T> {
         Stamp::at(at, Actor::default()).is_ahead(horizon(Kind::Sealed, self.inner.now().unix))
     }
 
+    /// Returns whether any other node that stores this sealed register is currently reachable.
+    pub fn has_other_sealed_replicas(&self, realm: &Realm, name: &Name) -> bool {
+        let Ok(part) = self.part(realm) else { return false };
+        let replica = part.replica.lock();
+        replica.keepers.others(id(name).shard()).iter().any(|node| replica.keepers.is_there(node))
+    }
+
     /// Whether a message brings no sealed value that is not proven.
     pub(super) fn is_proven(&self, realm: &Realm, message: &Message) -> bool {
         let (Message::Changed { id, change, .. }

@@ -69,6 +69,11 @@ pub trait LastValues: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether any other node that stores this topic's value is currently reachable.
+    fn has_other_replicas(&self, _realm: &Realm, _topic: &Name) -> bool {
+        true
+    }
+
     /// Is told whether somebody relies on the records of publishers that are gone: if not, the directory may drop them after some days.
     fn rely_on_directory(&self, _is_so: bool) {}
 }

@@ -153,6 +153,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if matches!(kept, Ok(2..)) || !shared.values.is_ahead(rank.time()) {
             return Some((rank, kept));
         }
+        // This clock may be the wrong one, and no peer can tell. With an earlier time, the value would lose once the peers are back.
+        if !shared.values.has_other_replicas(&content.realm, &content.topic) {
+            return Some((rank, kept));
+        }
         // The previous value is from the future, and no peer accepted a time after it. So its clock was wrong, not this one.
         let rank = rank.at(now);
         let value = shared.seal(&rank, content, until(&rank), before)?;

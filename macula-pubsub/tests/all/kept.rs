@@ -32,6 +32,8 @@ struct Store {
     horizon: Mutex<Option<UnixMillis>>,
     /// Whether the other replicas refuse such times too.
     refuses_ahead: AtomicBool,
+    /// Whether the publisher reaches no other replica.
+    is_cut_off: AtomicBool,
 }
 
 impl Store {
@@ -65,12 +67,16 @@ impl LastValues for Store {
             let is_refused = self.refuses_ahead.load(Relaxed) && self.is_ahead(value.mark.at);
             self.put(topic, value);
             let_pass(Duration::from_millis(3)).await;
-            Ok(if is_refused { 1 } else { 5 })
+            Ok(if is_refused || self.is_cut_off.load(Relaxed) { 1 } else { 5 })
         })
     }
 
     fn is_ahead(&self, at: UnixMillis) -> bool {
         self.horizon.lock().unwrap().is_some_and(|horizon| at > horizon)
+    }
+
+    fn has_other_replicas(&self, _realm: &Realm, _topic: &Name) -> bool {
+        !self.is_cut_off.load(Relaxed)
     }
 
     fn last<'a>(&'a self, _realm: &'a Realm, topic: &'a Name) -> Keeping<'a, KeptFound> {
@@ -206,6 +212,11 @@ async fn a_value_inherits_a_future_time_only_if_other_replicas_accept_it() {
 
     retain(&bert, "t", "2").await;
     assert!(is_ahead(), "the publisher's clock is the wrong one");
+    store.is_cut_off.store(true, Relaxed);
+    retain(&bert, "t", "alone").await;
+    assert!(is_ahead(), "no replica has refused the time");
+    assert_eq!(found(&bert, "t").await, ["t=alone"]);
+    store.is_cut_off.store(false, Relaxed);
     store.refuses_ahead.store(true, Relaxed);
     retain(&bert, "t", "3").await;
     assert!(!is_ahead());

@@ -101,6 +101,10 @@ impl LastValues for RetainedValues {
         self.state.is_sealed_ahead(at)
     }
 
+    fn has_other_replicas(&self, realm: &Realm, topic: &Name) -> bool {
+        self.state.has_other_sealed_replicas(realm, topic)
+    }
+
     fn rely_on_directory(&self, is_so: bool) {
         self.directory.keep_abandoned(is_so);
     }
