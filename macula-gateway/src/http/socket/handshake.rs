@@ -22,6 +22,9 @@ const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Size of the read buffer and of the write buffer. Each idle client has both.
 const BUFFER_BYTES: usize = 4 * 1024;
 
+/// Limit for unsent frames. tungstenite queues a pong for every ping, even if the client reads nothing.
+const UNSENT_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 1024 * 1024;
+
 /// An open WebSocket, accepted or dialled.
 pub(crate) type WebSocket = WebSocketStream<Box<dyn Stream>>;
 
@@ -70,7 +73,8 @@ impl Handshake {
                 .max_message_size(Some(MESSAGE_BYTES_MAX))
                 .max_frame_size(Some(MESSAGE_BYTES_MAX))
                 .read_buffer_size(BUFFER_BYTES)
-                .write_buffer_size(BUFFER_BYTES);
+                .write_buffer_size(BUFFER_BYTES)
+                .max_write_buffer_size(UNSENT_BYTES_MAX);
             let socket = WebSocket::from_raw_socket(stream, Role::Server, Some(config)).await;
             serve(socket, progress).await;
         });
