@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::proto::rr::{Name, RData};
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::{Resolver, TokioResolver};
 use macula_proto::limits::CONTACT_ADDRS_MAX;
 use tokio::task::JoinSet;
@@ -107,15 +107,26 @@ fn service_name(domain: &str) -> String {
 
 /// The addresses of a host: those that this resolver finds, or else those that the system does.
 async fn addresses(resolver: Option<&TokioResolver>, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    if let Some(resolver) = resolver
-        && let Ok(Ok(found)) = timeout(SRV_HEAD_START, resolver.lookup_ip(format!("{host}."))).await
-    {
-        let addrs = at_port(found.iter(), port);
+    if let Some(resolver) = resolver {
+        // `lookup_ip` waits for both answers, so a timeout around it would discard the one that has arrived.
+        let (v6, v4) = tokio::join!(
+            addresses_of_type(resolver, host, RecordType::AAAA),
+            addresses_of_type(resolver, host, RecordType::A)
+        );
+        let addrs = at_port(v6.into_iter().chain(v4), port);
         if !addrs.is_empty() {
             return Ok(addrs);
         }
     }
     of_host(host, port).await
+}
+
+/// Returns the A or AAAA records of a host, or none if the query fails or is not answered in time.
+async fn addresses_of_type(resolver: &TokioResolver, host: &str, kind: RecordType) -> Vec<IpAddr> {
+    match timeout(SRV_HEAD_START, resolver.lookup(format!("{host}."), kind)).await {
+        Ok(Ok(found)) => found.answers().iter().filter_map(|answer| answer.data.ip_addr()).collect(),
+        _ => Vec::new(),
+    }
 }
 
 fn at_port(addrs: impl IntoIterator<Item = IpAddr>, port: u16) -> Vec<SocketAddr> {

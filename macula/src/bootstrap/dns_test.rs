@@ -164,3 +164,21 @@ async fn a_host_is_found_although_its_srv_query_fails_or_is_not_answered() {
         assert_eq!(found.unwrap(), [SocketAddr::from(([127, 0, 0, 1], PORT))], "{code:?}");
     }
 }
+
+#[tokio::test]
+async fn a_host_is_found_although_its_aaaa_query_is_not_answered() {
+    const AAAA: u8 = 28;
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let server = socket.local_addr().unwrap();
+    tokio::spawn(async move {
+        let ignored = [&labels(HOST)[..], &[0, AAAA]].concat();
+        let mut query = [0; 512];
+        while let Ok((length, from)) = socket.recv_from(&mut query).await {
+            if !query[12..].starts_with(&ignored) {
+                socket.send_to(&answer(&query[..length], &[]), from).await.unwrap();
+            }
+        }
+    });
+    let found = Resolver::new(&[server]).addresses(&HOST.parse().unwrap()).await;
+    assert_eq!(found.unwrap(), [SocketAddr::from(([127, 0, 0, 1], PORT))]);
+}
