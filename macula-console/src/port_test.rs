@@ -139,7 +139,7 @@ async fn what_is_read_without_an_end_ends_with_the_token() {
     let headers = [&*token];
     let reading = served.ask("GET /v1/subscribe?pattern=home.door", &headers, &Value::Null);
     let revoking = async {
-        while tokens.list()[0].used_ms.is_none() {
+        while served.node.subscriptions().is_empty() {
             tokio::task::yield_now().await;
         }
         tokens.revoke("anna").unwrap();

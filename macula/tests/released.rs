@@ -24,7 +24,7 @@ fn every_released_key_and_variable_takes_what_it_took() {
     for line in RELEASED.lines() {
         let (key, rest) = line.split_once(' ').unwrap();
         let (variable, value) = rest.split_once(' ').unwrap();
-        let (section, _) = variable["MACULA_".len()..].split_once('_').unwrap();
+        let section = key.split_once('.').unwrap().0.to_uppercase();
         let related = || FILES.into_iter().filter(|name| name.starts_with(&format!("MACULA_{section}_")));
         let files = || RawConfig::new().env_from(related().map(|name| (name.into(), "/a/path".into())));
         let from_program = files().set(key, value).build();
