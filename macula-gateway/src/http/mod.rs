@@ -28,7 +28,7 @@ use crate::hub::Hub;
 use crate::listen::Connection;
 use upgraded::Upgrades;
 
-pub(crate) use socket::WebSocket;
+pub(crate) use socket::{UNSENT_BYTES_MAX, WebSocket};
 
 /// Serves a connection of `gateway.http` until it ends.
 pub(crate) async fn serve(hub: Arc<Hub>, connection: Connection) {

@@ -10,10 +10,11 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
-use tokio_tungstenite::client_async;
+use tokio_tungstenite::client_async_with_config;
 use tokio_tungstenite::tungstenite::Error as SocketError;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::http::{HeaderValue, header::AUTHORIZATION};
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_util::sync::CancellationToken;
 
 use super::end::End;
@@ -23,6 +24,7 @@ use super::permit::Permit;
 use super::status::Status;
 use super::tls;
 use super::wire::Wire;
+use crate::http::UNSENT_BYTES_MAX;
 use crate::hub::Hub;
 use crate::progress::Progress;
 
@@ -120,7 +122,9 @@ async fn connect(link: &Link) -> Result<Wire, String> {
         request.headers_mut().insert(AUTHORIZATION, credentials);
     }
     let progress = Progress::default();
-    let (socket, _) = client_async(request, progress.watch(stream)).await.map_err(|error| refusal(&error))?;
+    let config = WebSocketConfig::default().max_write_buffer_size(UNSENT_BYTES_MAX);
+    let upgraded = client_async_with_config(request, progress.watch(stream), Some(config)).await;
+    let (socket, _) = upgraded.map_err(|error| refusal(&error))?;
     Ok(Wire::new(socket, progress))
 }
 

@@ -22,8 +22,8 @@ const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Size of the read buffer and of the write buffer. Each idle client has both.
 const BUFFER_BYTES: usize = 4 * 1024;
 
-/// Limit for unsent frames. tungstenite queues a pong for every ping, even if the client reads nothing.
-const UNSENT_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 1024 * 1024;
+/// Limit for unsent frames. tungstenite queues a pong for every ping, even if the peer reads nothing.
+pub(crate) const UNSENT_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 1024 * 1024;
 
 /// An open WebSocket, accepted or dialled.
 pub(crate) type WebSocket = WebSocketStream<Box<dyn Stream>>;

@@ -23,7 +23,7 @@ use macula_http::{Failure, Line};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-pub(crate) use self::handshake::WebSocket;
+pub(crate) use self::handshake::{UNSENT_BYTES_MAX, WebSocket};
 
 use self::byte_stream::ByteStream;
 use self::handshake::Handshake;
