@@ -36,6 +36,22 @@ const RETRY: Duration = Duration::from_secs(1);
 /// So many subscriptions are announced at once.
 const ANNOUNCED_AT_ONCE: usize = 64;
 
+/// Sessions with a longer expiry interval are never deleted on the evidence of the wall clock alone.
+const SHORT_EXPIRY_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// Returns how much of a restored session's expiry interval has passed. Both times are in milliseconds since 1970.
+///
+/// A stored session had not expired when the node stopped. If it seems to have now, the clock may be wrong, or may have been wrong
+/// when `away_since` was written: boards without a real-time clock start in 1970. A long interval then starts again.
+fn time_offline(away_since: Option<u64>, now: u64, expires_after: Duration) -> Duration {
+    // A client that was connected lost its connection when the gateway stopped.
+    let offline = Duration::from_millis(away_since.map_or(0, |since| now.saturating_sub(since)));
+    if offline >= expires_after && expires_after > SHORT_EXPIRY_MAX {
+        return Duration::ZERO;
+    }
+    offline.min(expires_after)
+}
+
 impl Sessions {
     /// Takes over what the disk has, which is `age` old. The sessions get no messages until they [subscribe](Self::subscribe_all).
     pub(super) fn restore(&self, loaded: Vec<LoadedSession>, age: Duration) -> Vec<Arc<Session>> {
@@ -53,9 +69,7 @@ impl Sessions {
         let rights = Arc::new(Rights::new(self.node(), &name.user));
         let session = self.make_with_id(id, &name, rights, self.limits(u16::MAX));
         let expires_after = Duration::from_secs(record.expires_after_secs);
-        // One that had a connection lost it when the gateway ended.
-        let away = record.away_since.map_or(0, |since| unix_millis().saturating_sub(since));
-        let away = Duration::from_millis(away).min(expires_after);
+        let away = time_offline(record.away_since, unix_millis(), expires_after);
         let mut state = session.state.lock();
         state.credential = record.credential;
         if !record.is_copy {
@@ -213,5 +227,29 @@ impl Sessions {
                 self.router().unsubscribe(session, &wanted, Some(interest));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+    const TODAY: u64 = 20_000 * DAY_MS;
+
+    #[test]
+    fn a_wrong_clock_does_not_expire_a_long_lived_session() {
+        let month = Duration::from_millis(30 * DAY_MS);
+        let offline = |since, now| time_offline(Some(since), now, month);
+        assert_eq!(offline(TODAY - DAY_MS, TODAY), Duration::from_millis(DAY_MS));
+        assert_eq!(offline(DAY_MS, TODAY), Duration::ZERO, "written in 1970");
+        assert_eq!(offline(TODAY, DAY_MS), Duration::ZERO, "read in 1970");
+        assert_eq!(offline(TODAY, TODAY + 40 * DAY_MS), Duration::ZERO, "read with a clock that is ahead");
+    }
+
+    #[test]
+    fn a_short_lived_session_expires_while_the_node_is_stopped() {
+        let minute = Duration::from_secs(60);
+        assert_eq!(time_offline(Some(TODAY - DAY_MS), TODAY, minute), minute);
     }
 }
