@@ -17,7 +17,7 @@ use crate::error::{Forbidden, Revocation};
 use crate::metrics::{Protocol, Traffic};
 use crate::quota::Charge;
 use crate::throttle::{Rate, Requesters};
-use crate::users::{Credential, Hashed, Rights};
+use crate::users::{ClientChain, Credential, Hashed, Rights};
 
 /// Who needs no password. In a policy it is `user:anonymous`.
 pub(crate) const ANONYMOUS: &str = "anonymous";
@@ -28,8 +28,8 @@ pub(crate) enum Proof {
     Nothing { is_local: bool },
     /// With a password that was compared with this.
     Password(Arc<Hashed>),
-    /// With a certificate, while these authorities counted.
-    Certificate(Arc<[Vec<u8>]>),
+    /// With a certificate.
+    Certificate(ClientChain),
 }
 
 impl Proof {

@@ -168,7 +168,7 @@ impl Revocation {
             Self::UserRemoved => "the user was removed",
             Self::PasswordChanged => "the user's password was changed",
             Self::AnonymousDisabled => "anonymous access was switched off",
-            Self::AuthoritiesChanged => "the authorities for client certificates have changed",
+            Self::AuthoritiesChanged => "the client's certificate is no longer trusted",
         }
     }
 }

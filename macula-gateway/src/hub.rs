@@ -150,8 +150,8 @@ impl Hub {
     /// The user, and what proves that. A certificate says more than a name.
     async fn identify(&self, login: &Login<'_>) -> Result<(String, Proof), SignInError> {
         let line = login.line;
-        let unfit = match self.users.authorities.user(&line.chain) {
-            Ok(Some(user)) => return Ok((user, Proof::Certificate(self.users.authorities.certificates()))),
+        let unfit = match self.users.authorities.sign_in(&line.chain) {
+            Ok(Some((user, chain))) => return Ok((user, Proof::Certificate(chain))),
             Ok(None) => None,
             Err(unfit) => Some(unfit),
         };
@@ -183,7 +183,7 @@ impl Hub {
                 _ => false,
             },
             Proof::Password(hashed) => self.users.get(user).is_some_and(|now| now == *hashed),
-            Proof::Certificate(then) => Arc::ptr_eq(then, &self.users.authorities.certificates()),
+            Proof::Certificate(chain) => self.users.authorities.still_trusts(chain),
         }
     }
 

@@ -288,6 +288,22 @@ fn a_certificate_is_worth_a_password() {
     client.stdout.as_mut().unwrap().read_exact(&mut answer).unwrap();
     assert_eq!(answer, [0x20, 2, 0, ACCEPTED]);
     assert_eq!(user.json(&["clients"])[0]["user"], "anna");
+
+    let another = "openssl req -x509 -newkey ed25519 -nodes -keyout new.key -out new.pem -subj /CN=New";
+    assert!(
+        user.shell(&format!("{another} && cat new.pem ca.pem >both.pem")).output().unwrap().status.success()
+    );
+    let trust = |file: &str| {
+        let file = user.home().join(file);
+        assert_eq!(user.ctl(&["config", "set", "gateway.client_ca_file", file.to_str().unwrap()]).code(), 0);
+    };
+    trust("both.pem");
+    // PINGREQ and PINGRESP (§3.12): an additional authority ends no connection.
+    client.stdin.as_mut().unwrap().write_all(&[0xc0, 0]).unwrap();
+    client.stdout.as_mut().unwrap().read_exact(&mut answer[..2]).unwrap();
+    assert_eq!(answer[..2], [0xd0, 0]);
+    trust("new.pem");
+    user.wait_for(&["clients"], "disconnected", |clients| clients == &json!([]));
     client.kill().unwrap();
     client.wait().unwrap();
 }

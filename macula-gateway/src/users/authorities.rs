@@ -39,6 +39,13 @@ struct Read {
     trouble: Option<String>,
 }
 
+/// The certificate chain that a connected client signed in with.
+pub(crate) struct ClientChain {
+    chain: Arc<[CertificateDer<'static>]>,
+    /// The bundle of authorities that it was last verified against.
+    verified_with: Mutex<Arc<[Vec<u8>]>>,
+}
+
 impl Authorities {
     /// Reads the file again if it has changed. While it cannot be used, no certificate counts.
     pub(super) fn follow(&self, file: Option<&PathBuf>) {
@@ -85,8 +92,29 @@ impl Authorities {
         }
     }
 
-    /// The user to whom one of them gave the first certificate of a chain; `None`: there is none, or nobody to judge it.
-    pub(crate) fn user(&self, chain: &[CertificateDer<'_>]) -> Result<Option<String>, Unfit> {
+    /// Verifies a client's chain and returns its user. Returns `None` if the chain is empty or no authority is configured.
+    pub(crate) fn sign_in(
+        &self,
+        chain: &Arc<[CertificateDer<'static>]>,
+    ) -> Result<Option<(String, ClientChain)>, Unfit> {
+        let verified_with = Mutex::new(self.certificates());
+        Ok(self.user(chain)?.map(|user| (user, ClientChain { chain: chain.clone(), verified_with })))
+    }
+
+    /// Returns whether a client's chain is still trusted. It is verified again only after the file has changed.
+    pub(crate) fn still_trusts(&self, client: &ClientChain) -> bool {
+        let current = self.certificates();
+        let mut verified_with = client.verified_with.lock();
+        if !Arc::ptr_eq(&verified_with, &current) {
+            if !matches!(self.user(&client.chain), Ok(Some(_))) {
+                return false;
+            }
+            *verified_with = current;
+        }
+        true
+    }
+
+    fn user(&self, chain: &[CertificateDer<'_>]) -> Result<Option<String>, Unfit> {
         let verifier = self.read.lock().verifier.clone();
         let Some(((own, others), verifier)) = chain.split_first().zip(verifier) else { return Ok(None) };
         if version_one_key(own).is_some() {

@@ -27,6 +27,7 @@ use crate::error::{GatewayError, SignInError};
 use crate::metrics::Metrics;
 pub(crate) use access::{Access, Credential};
 use authorities::Authorities;
+pub(crate) use authorities::ClientChain;
 use file::Table;
 pub use file::{UsersError, UsersFile};
 pub(crate) use password::Hashed;
