@@ -51,6 +51,8 @@ pub(crate) struct Client {
     pub(crate) from: IpAddr,
     pub(crate) protocol: Protocol,
     pub(crate) proof: Proof,
+    /// The origin of its web page, if it depends on `gateway.origins`.
+    pub(crate) origin: Option<Arc<str>>,
     rights: Arc<Rights>,
     since: UnixMillis,
     received: AtomicU64,
@@ -183,6 +185,7 @@ pub(crate) struct Newcomer {
     pub(crate) from: IpAddr,
     pub(crate) protocol: Protocol,
     pub(crate) proof: Proof,
+    pub(crate) origin: Option<Arc<str>>,
     pub(crate) rights: Arc<Rights>,
     pub(crate) traffic: Traffic,
     pub(crate) ended: CancellationToken,
@@ -204,7 +207,7 @@ impl Clients {
     pub(crate) fn add(self: &Arc<Self>, new: Newcomer, connection: Charge) -> Arc<Client> {
         let mut connected = self.connected.lock();
         let number = self.count.fetch_add(1, Relaxed);
-        let Newcomer { id, from, protocol, proof, rights, traffic, ended } = new;
+        let Newcomer { id, from, protocol, proof, origin, rights, traffic, ended } = new;
         let (since, all) = (self.clock.unix(), self.clone());
         let (received, sent, refused, paused_ms) = Default::default();
         let client = Arc::new(Client {
@@ -213,6 +216,7 @@ impl Clients {
             from,
             protocol,
             proof,
+            origin,
             rights,
             since,
             received,

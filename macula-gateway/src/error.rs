@@ -160,6 +160,7 @@ pub(crate) enum Revocation {
     PasswordChanged,
     AnonymousDisabled,
     AuthoritiesChanged,
+    OriginRemoved,
 }
 
 impl Revocation {
@@ -168,6 +169,7 @@ impl Revocation {
             Self::UserRemoved => "the user was removed",
             Self::PasswordChanged => "the user's password was changed",
             Self::AnonymousDisabled => "anonymous access was switched off",
+            Self::OriginRemoved => "the page's origin is no longer allowed",
             Self::AuthoritiesChanged => "the client's certificate is no longer trusted",
         }
     }

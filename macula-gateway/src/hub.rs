@@ -135,6 +135,7 @@ impl Hub {
             from: login.line.from,
             protocol: login.protocol,
             proof,
+            origin: login.line.cross_origin(),
             rights,
             traffic: self.metrics.traffic(login.protocol),
             ended: self.stop.child_token(),
@@ -231,8 +232,13 @@ impl Hub {
             } else {
                 &client.proof
             };
-            if client.revocation().is_none() && !self.counts(client.user(), proof) {
-                self.revoke(&client);
+            if client.revocation().is_some() {
+                continue;
+            }
+            if !self.counts(client.user(), proof) {
+                self.revoke(&client, self.why_rejected(&client));
+            } else if client.origin.as_ref().is_some_and(|origin| !config.gateway.allows_origin(origin)) {
+                self.revoke(&client, Revocation::OriginRemoved);
             }
         }
         if !enforced.access.as_ref().is_some_and(|enforced| enforced.is_same(&access)) {
@@ -251,14 +257,18 @@ impl Hub {
         }
     }
 
-    /// Disconnects a client whose proof is no longer accepted.
-    fn revoke(&self, client: &Client) {
-        let reason = match &client.proof {
+    /// Returns why a client's proof is no longer accepted.
+    fn why_rejected(&self, client: &Client) -> Revocation {
+        match &client.proof {
             Proof::Nothing { .. } => Revocation::AnonymousDisabled,
             Proof::Password(_) if self.users.get(client.user()).is_some() => Revocation::PasswordChanged,
             Proof::Password(_) => Revocation::UserRemoved,
             Proof::Certificate(..) => Revocation::AuthoritiesChanged,
-        };
+        }
+    }
+
+    /// Disconnects a client and logs the reason.
+    fn revoke(&self, client: &Client, reason: Revocation) {
         client.revoke(reason);
         let user = client.user().escape_debug();
         report!(

@@ -73,6 +73,7 @@ pub struct Line {
     /// The same for the client of a trusted proxy.
     forwarded_place: Option<Arc<Place>>,
     has_unknown_host: bool,
+    cross_origin: Option<Arc<str>>,
 }
 
 impl Line {
@@ -90,6 +91,7 @@ impl Line {
             place: Arc::new(place),
             forwarded_place: None,
             has_unknown_host: false,
+            cross_origin: None,
         }
     }
 
@@ -130,6 +132,16 @@ impl Line {
     /// Returns whether the request named an unknown host. Such a client may be a web page, and needs credentials.
     pub fn has_unknown_host(&self) -> bool {
         self.has_unknown_host
+    }
+
+    /// Records that the request comes from a page of another site, which the configuration allows.
+    pub fn note_cross_origin(&mut self, origin: &str) {
+        self.cross_origin = Some(origin.into());
+    }
+
+    /// Returns the origin from [`note_cross_origin`](Self::note_cross_origin).
+    pub fn cross_origin(&self) -> Option<Arc<str>> {
+        self.cross_origin.clone()
     }
 
     /// Whose process the client is.

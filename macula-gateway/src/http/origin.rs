@@ -21,10 +21,18 @@ const REMEMBERED: &str = "600";
 
 /// Refuses what pages of others send, unless the configuration names them, and marks requests for unknown hosts.
 pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, next: Next) -> Response {
-    let is_host_known = check_host(request.headers(), &hub.node.config().admin.http_names).is_ok();
+    let config = hub.node.config();
+    let names = &config.admin.http_names;
+    let headers = request.headers();
+    let is_host_known = check_host(headers, names).is_ok();
+    let cross_origin =
+        text(headers, ORIGIN.as_str()).filter(|_| check_origin(headers, names).is_err()).map(str::to_owned);
     let Some(line) = request.extensions_mut().get_mut::<Line>() else {
         return Failure::from(macula::Error::Closed).into_response();
     };
+    if let Some(origin) = cross_origin {
+        line.note_cross_origin(&origin);
+    }
     if !is_host_known {
         line.note_unknown_host();
     }

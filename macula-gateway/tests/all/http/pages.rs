@@ -36,6 +36,31 @@ async fn pages_of_others_may_ask_if_the_configuration_names_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn removing_an_origin_closes_the_sockets_of_its_pages_only() {
+    let site = Site::start(&[("gateway.origins", "*")]).await;
+    let open = async |origin: &str| {
+        let mut request = format!("ws://{}/v1/socket", site.addr).into_client_request().unwrap();
+        request.headers_mut().insert("origin", origin.parse().unwrap());
+        let (mut socket, _) = connect_async(request).await.unwrap();
+        socket.send(Message::text(r#"{"id":1,"do":"hello"}"#)).await.unwrap();
+        assert!(socket.next().await.unwrap().unwrap().is_text());
+        socket
+    };
+    let mut removed = open("https://old.example").await;
+    let staying = [open("https://new.example").await, open(&format!("http://{}", site.addr)).await];
+    site.node.set_config("gateway.origins", "https://new.example").unwrap();
+    site.node.doors().unwrap().follow().await.unwrap();
+
+    let closed = removed.next().await;
+    let Some(Ok(Message::Close(Some(frame)))) = closed else { panic!("{closed:?}") };
+    assert_eq!(frame.reason.as_str(), "the page's origin is no longer allowed");
+    for mut socket in staying {
+        socket.send(Message::text(r#"{"id":2,"do":"ping"}"#)).await.unwrap();
+        assert!(socket.next().await.unwrap().unwrap().is_text());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_policy_says_what_a_client_may_do() {
     let site = Site::start(&[]).await;
     let node = site.node.node_id();
