@@ -31,6 +31,9 @@ const DASHES: &str = "-----";
 /// A line of a key has 64 characters, and the last one fewer. Ids of nodes have 52, but no capitals.
 const KEY_LINE_CHARS_MIN: usize = 40;
 
+/// Tokens have 50 characters. One that was cut a little shorter is removed as well.
+const TOKEN_CHARS_MIN: usize = 40;
+
 /// Whether a value of this name is a secret.
 fn is_named_so(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
@@ -179,7 +182,8 @@ fn without_tickets(line: &str) -> String {
 
 /// Tickets and tokens are long and begin alike. So are the names of metrics, which have neither digits nor capitals.
 fn is_ticket(word: &str) -> bool {
-    Ticket::is_meant(word) && word.chars().any(|c| c.is_ascii_digit() || c.is_ascii_uppercase())
+    let is_token = word.starts_with("macula_") && word.len() >= TOKEN_CHARS_MIN;
+    (is_token || Ticket::is_meant(word)) && word.chars().any(|c| c.is_ascii_digit() || c.is_ascii_uppercase())
 }
 
 #[cfg(test)]
