@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, HeaderName};
 use macula::config::{ForwardedHeader, SecuritySection};
 
 /// Headers that only proxies add, besides those that begin with `x-forwarded`.
@@ -26,7 +26,7 @@ const PROXY_HEADERS: [&str; 15] = [
 
 /// Returns whether a request says that it passed through a proxy.
 pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
-    let mut names = headers.keys().map(|name| name.as_str());
+    let mut names = headers.keys().map(HeaderName::as_str);
     names.any(|name| name.starts_with("x-forwarded") || PROXY_HEADERS.contains(&name))
 }
 

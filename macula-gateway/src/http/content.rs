@@ -36,7 +36,7 @@ impl Input for Content {
         let content_type = request.head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
         let content_type = String::from_utf8_lossy(content_type.unwrap_or_default());
         if !content_type.starts_with(FORM) {
-            payload = payload.content_type(&*content_type);
+            payload = payload.content_type(&content_type);
         }
         for (name, value) in &request.head.headers {
             if let Some(name) = name.as_str().strip_prefix(PREFIX) {

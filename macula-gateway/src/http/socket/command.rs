@@ -1,5 +1,6 @@
 //! One message of a client, taken apart: what it wants, and the rest of its fields.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use macula::Payload;
@@ -31,10 +32,9 @@ impl<'a> Command<'a> {
         let mut fields = Fields::new();
         let mut repeated = None;
         for (key, value) in members {
-            if fields.contains_key(&key) {
-                repeated = Some(key);
-            } else {
-                fields.insert(key, value);
+            match fields.entry(key) {
+                Entry::Occupied(first) => repeated = Some(first.key().clone()),
+                Entry::Vacant(entry) => _ = entry.insert(value),
             }
         }
         let id = fields.remove("id").map(|id| {
