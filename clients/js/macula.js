@@ -127,6 +127,8 @@ export class Mesh extends EventTarget {
   /** How many connections there were. */
   #connections = 0;
   #failures = 0;
+  /** Why the gateway ended the last connection that was signed in, if it did. */
+  #dismissal = '';
   /** What the runtime said of the last connection that broke, if it says anything. */
   #cause = '';
   /** @type {(() => void)[]} called at the next change of `state` */
@@ -426,6 +428,12 @@ export class Mesh extends EventTarget {
   /** @param {Error} error why the gateway did not let this user in */
   #refused(error) {
     if (!this.#session) return this.#end(error);
+    if (this.#dismissal && error instanceof MaculaError && error.code === 'forbidden') {
+      // The gateway has revoked these credentials, so further attempts are useless.
+      const revoked = new MaculaError({ code: 'forbidden', message: this.#dismissal });
+      for (const interest of [...this.#interests.values()]) this.#withdraw(interest, revoked);
+      return this.#end(revoked);
+    }
     this.#socket?.close();
     this.error = error;
   }
@@ -455,7 +463,11 @@ export class Mesh extends EventTarget {
     this.#calls.clear();
     // Who was never let in has a wrong address or password.
     if (code === REPLACED || !this.#session) return this.#end(error);
-    const pause = code === REFUSED ? PAUSE_MAX_MS : Math.min(PAUSE_MIN_MS * 2 ** this.#failures++, PAUSE_MAX_MS);
+    const wasOpen = this.state === 'open';
+    if (wasOpen) this.#dismissal = code === REFUSED ? reason : '';
+    // Whether credentials were revoked shows at the next attempt. A client that an operator disconnected stays away for a while.
+    const mustWait = code === REFUSED && (!wasOpen || reason === 'signed out');
+    const pause = mustWait ? PAUSE_MAX_MS : Math.min(PAUSE_MIN_MS * 2 ** this.#failures++, PAUSE_MAX_MS);
     // Not all clients of a gateway that restarts come in the same moment.
     this.#pause = setTimeout(() => this.#open(), pause * (0.75 + Math.random() / 2));
     // Last, because a listener may call `close`.

@@ -175,6 +175,17 @@ test('who has no right address or password is told at once', async () => {
   await assert.rejects(connect(`ws://${gateway}`, { WebSocket, user: 'anna', password: 'wrong' }), { code: 'forbidden' });
 });
 
+test('removing the user ends the client and its subscriptions', async (context) => {
+  const [kitchen] = mesh.nodes;
+  await kitchen.ask('PUT', '/v1/users', { name: 'ben', password: 'secret' });
+  const ben = await client(context, undefined, { user: 'ben', password: 'secret' });
+  let ended;
+  await ben.subscribe('home.#', () => {}, { onEnd: (error) => (ended = error) });
+  await kitchen.run('user', 'remove', 'ben');
+  await until('the end of the subscription', () => ended);
+  assert.deepEqual([ended.code, ended.message, ben.state], ['forbidden', 'the user was removed', 'closed']);
+});
+
 test('the dashboard shows what is there and what comes, as text', async (context) => {
   const browser = await chromium.launch({ executablePath: process.env.MACULA_BROWSER ?? '/usr/bin/chromium' });
   context.after(() => browser.close());

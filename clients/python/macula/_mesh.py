@@ -50,6 +50,7 @@ CLOSE_TIMEOUT = 2.0
 """Seconds that `close` waits for the gateway."""
 
 REPLACED = 4001
+REFUSED = 1008
 """The close code that says: another connection took over the session."""
 
 
@@ -293,7 +294,10 @@ class Mesh:
 
     async def _run(self) -> None:
         """Connects, again and again."""
+        # Why the gateway ended the last connection that was signed in, if it did.
+        dismissal = ""
         while True:
+            connections = self._connections
             try:
                 await self._connect()
                 lost = self._unreachable("closed")
@@ -307,11 +311,17 @@ class Mesh:
             farewell = self._socket.protocol.close_rcvd if self._socket else None
             if farewell and farewell.reason and lost.code == "unreachable":
                 lost = self._unreachable(farewell.reason)
+            if self._connections > connections:
+                dismissal = farewell.reason if farewell and farewell.code == REFUSED else ""
+            elif dismissal and lost.code == "forbidden":
+                # The gateway has revoked these credentials, so further attempts are useless.
+                return self._end(MaculaError("forbidden", dismissal))
             self._lost(lost)
             # Who was never let in has a wrong address or password.
             if (farewell and farewell.code == REPLACED) or not self._connections:
                 return self._end(lost)
-            log.info("lost the connection; reconnecting", extra={"error": lost})
+            level = logging.WARNING if lost.code == "forbidden" else logging.INFO
+            log.log(level, "lost the connection; reconnecting: %s", lost, extra={"error": lost})
             pause = min(PAUSE_MIN * 2 ** min(self._failures, 16), PAUSE_MAX)
             self._failures += 1
             # Not all clients of a gateway that restarts come in the same moment.

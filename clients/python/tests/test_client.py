@@ -166,6 +166,17 @@ async def test_a_wrong_password_is_refused(node):
     assert caught.value.code == "forbidden"
 
 
+async def test_removing_the_user_ends_its_subscriptions(node):
+    await node.run("user", "add", "ben", typed="secret\n")
+    async with macula.connect(f"ws://{node.gateway}", user="ben", password="secret") as mesh:
+        messages = await mesh.subscribe("home.#")
+        await node.run("user", "remove", "ben")
+        with pytest.raises(macula.MaculaError, match="the user was removed") as caught:
+            async with asyncio.timeout(20):
+                await anext(messages)
+        assert caught.value.code == "forbidden"
+
+
 async def test_the_example_answers_calls(node):
     program = Path(__file__).parent.parent / "examples/sums.py"
     address = f"ws://{node.gateway}"
