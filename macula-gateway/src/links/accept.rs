@@ -137,7 +137,7 @@ async fn serve(mut end: End, first: Arrival, mut arriving: mpsc::Receiver<Arriva
         let mut hello = Frame { hello: Some(hello), ..Frame::default() };
         let talking = async {
             match wire.writer.write(&mut hello).await {
-                Ok(()) => end.talk(wire, run, client.ended()).await,
+                Ok(()) => end.talk(&mut wire, run, client.ended()).await,
                 Err(why) => why,
             }
         };
@@ -151,8 +151,12 @@ async fn serve(mut end: End, first: Arrival, mut arriving: mpsc::Receiver<Arriva
             }
             why = talking => why,
         };
+        let why = match client.revocation() {
+            Some(revocation) => wire.writer.refuse(revocation.to_string()).await,
+            None => why,
+        };
         end.status.down(&why);
-        drop((client, over));
+        drop((wire, client, over));
         if next.is_none() {
             next = end.outbox.while_away(timeout(STAYS, arriving.recv())).await.ok().flatten();
         }

@@ -56,7 +56,7 @@ pub(super) async fn keep(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
     loop {
         let (began, hello) = (Instant::now(), link.hello(end.run));
         let why = match end.outbox.while_away(dial(&link, &permit, hello)).await {
-            Ok((wire, run)) => end.talk(wire, run, &CancellationToken::new()).await,
+            Ok((mut wire, run)) => end.talk(&mut wire, run, &CancellationToken::new()).await,
             Err(why) => why,
         };
         note(&hub, &link, &status, &why);

@@ -83,7 +83,7 @@ impl End {
     /// `run` is the other end's.
     pub(super) async fn talk(
         &mut self,
-        Wire { mut reader, mut writer }: Wire,
+        Wire { reader, writer }: &mut Wire,
         run: u64,
         signed_out: &CancellationToken,
     ) -> String {

@@ -350,6 +350,8 @@ async fn the_queue_of_a_removed_user_does_not_wait_for_another_of_that_name() {
     doors.set_user("house", None).unwrap();
     b.node.publish("garden.pump", "forbidden").await.unwrap();
     doors.set_user("house", Some("secret")).unwrap();
+    let down = a.heard("link_down", 1).await;
+    assert!(down.fields.iter().any(|(_, value)| value == "the user was removed"), "{down:?}");
     a.heard("link_up", 2).await;
     b.node.publish("garden.pump", "allowed").await.unwrap();
     assert_eq!(next(&mut here).await, "garden.pump allowed");
