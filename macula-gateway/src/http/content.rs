@@ -39,9 +39,13 @@ impl Input for Content {
             payload = payload.content_type(&content_type);
         }
         for (name, value) in &request.head.headers {
-            if let Some(name) = name.as_str().strip_prefix(PREFIX) {
-                payload = payload.header(name, Bytes::copy_from_slice(value.as_bytes()));
+            let Some(key) = name.as_str().strip_prefix(PREFIX) else { continue };
+            if request.head.headers.get_all(name).iter().nth(1).is_some() {
+                return Err(Failure::invalid(format!(
+                    "the header `{name}` is repeated, and a message has one value for each"
+                )));
             }
+            payload = payload.header(key, Bytes::copy_from_slice(value.as_bytes()));
         }
         Ok(Self(payload))
     }

@@ -161,6 +161,13 @@ async fn events_that_a_dead_line_swallowed_come_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_message_header_is_refused() {
+    let site = Site::start(&[]).await;
+    let refused = site.ask("POST /v1/topics/room", &["macula-unit: c", "macula-unit: f"], b"21").await;
+    assert_eq!(refused.status, 400);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_refused_stream_leaves_no_session() {
     let site = Site::start(&[]).await;
     let refused = site.ask("GET /v1/topics/count?also=a..b", &["accept: text/event-stream"], b"").await;
