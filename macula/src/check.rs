@@ -56,9 +56,6 @@ impl RawConfig {
         }
         let every_key: Vec<&str> = KEYS.iter().map(|key| key.name).collect();
         findings.errors.extend(listener_files(&config, &every_key));
-        if let Some(Err(error)) = config.gateway.users_file.as_deref().map(std::fs::read) {
-            findings.broken(&config, "gateway.users_file", &error);
-        }
         if let Some(Err(error)) = config.security.passphrase_file.as_deref().map(read_passphrase) {
             findings.broken(&config, "security.passphrase_file", &error);
         }
@@ -165,7 +162,7 @@ pub(crate) fn invalid(config: &Config, key: &str, rule: &impl ToString) -> Confi
     ConfigError::Invalid { key: key.name, value: value.to_string(), rule: rule.to_string(), origin }
 }
 
-/// Checks the TLS files of the admin port and the gateway that `keys` name.
+/// Checks the TLS files and the users file that `keys` name.
 ///
 /// A certificate and its key must match only if both are among `keys`. While no listener uses them, they may be set one after the other.
 pub(crate) fn listener_files(config: &Config, keys: &[&str]) -> Vec<ConfigError> {
@@ -191,6 +188,10 @@ pub(crate) fn listener_files(config: &Config, keys: &[&str]) -> Vec<ConfigError>
     let bundle = gateway.client_ca_file.as_deref().filter(|_| keys.contains(&"gateway.client_ca_file"));
     if let Some(Err(error)) = bundle.map(tls_files::authorities) {
         errors.push(invalid(config, "gateway.client_ca_file", &error.cause));
+    }
+    let users = gateway.users_file.as_deref().filter(|_| keys.contains(&"gateway.users_file"));
+    if let Some(Err(error)) = users.map(std::fs::read) {
+        errors.push(invalid(config, "gateway.users_file", &error));
     }
     errors
 }

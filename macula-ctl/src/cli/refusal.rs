@@ -1,7 +1,7 @@
 //! Command lines that are refused.
 
 use clap::ValueEnum as _;
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use macula::mesh::Ticket;
 
 use super::{Format, values};
@@ -16,6 +16,11 @@ pub(super) fn refuse(mut error: clap::Error) -> ! {
     }
     if error.use_stderr() {
         let arguments: Vec<_> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
+        if error.kind() == ErrorKind::UnknownArgument
+            && arguments.windows(2).any(|words| words == ["user", "add"])
+        {
+            hide_password(&mut error);
+        }
         let said = error.to_string();
         // How the command is used stands behind an empty line.
         let message = said.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().to_owned();
@@ -29,6 +34,16 @@ pub(super) fn refuse(mut error: clap::Error) -> ! {
         }
     }
     error.exit()
+}
+
+/// Hides the extra argument of `user add NAME PASSWORD`, which users of `mosquitto_passwd -b` are used to.
+fn hide_password(error: &mut clap::Error) {
+    if matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(word)) if !word.starts_with('-'))
+    {
+        error.insert(ContextKind::InvalidArg, ContextValue::String("[password]".into()));
+        let advice = "type the password when asked, or pass it on standard input";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![advice.into()]));
+    }
 }
 
 /// The format that a command line asks for which cannot be read as a whole.

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use hyper::Method;
-use macula_console::api::{Disconnect, Disconnected, GatewayClient, MeshLink, SetUser, User, UserChanged};
+use macula_console::api::{
+    ConfigEntry, Disconnect, Disconnected, GatewayClient, MeshLink, SetUser, User, UserChanged,
+};
 use macula_gateway::{UsersError, UsersFile};
 use tokio::time::timeout;
 
@@ -49,7 +51,14 @@ pub(crate) async fn user(global: &Global, command: UserCommand) -> Result<(), Cl
         }
         UserCommand::Remove { name, .. } => {
             let changed = client.send(Method::DELETE, "/v1/users", &User { name }).await?;
-            told(&changed, true)
+            told(&changed, true)?;
+            let authorities = client.get::<ConfigEntry>("/v1/config/gateway.client_ca_file").await;
+            if authorities.is_ok_and(|entry| !entry.value.is_null()) {
+                output::say(
+                    "note: a client certificate with this name still signs in; the policy can take its rights away",
+                );
+            }
+            Ok(())
         }
         UserCommand::List { .. } => {
             let users: Vec<User> = client.get("/v1/users").await?;

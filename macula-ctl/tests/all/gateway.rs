@@ -230,6 +230,16 @@ fn a_file_of_mosquitto_is_read_and_its_bad_lines_are_named() {
 }
 
 #[test]
+fn a_password_on_the_command_line_is_not_repeated() {
+    let refused = User::new().ctl(&["user", "add", "carl", "hunter2"]);
+    assert_eq!(refused.code(), 2);
+    assert!(
+        refused.stderr().contains("standard input") && !refused.stderr().contains("hunter2"),
+        "{refused:?}"
+    );
+}
+
+#[test]
 fn a_users_file_that_does_not_exist_is_refused() {
     let user = User::new();
     let missing = user.home().join("pasword_file");
@@ -241,7 +251,7 @@ fn a_users_file_that_does_not_exist_is_refused() {
     let _node = start(&user, "node", &[]);
     assert_eq!(user.ctl_with(&["user", "add", "anna"], b"secret").code(), 0);
     let refused = user.ctl(&["config", "set", "gateway.users_file", missing]);
-    assert!(refused.code() != 0 && refused.stderr().contains("pasword_file"), "{}", refused.stderr());
+    assert!(refused.code() == 2 && refused.stderr().contains("pasword_file"), "{}", refused.stderr());
     assert_eq!(Device::connect(&mqtt(&user, "node"), "x", Some(("anna", "secret"))).1, ACCEPTED);
 }
 
