@@ -174,6 +174,9 @@ pub(crate) fn all(full: bool) -> Vec<Case> {
         by_name(own_thread(call(64, 64))),
         by_default(call(1, 64)),
         by_default(call(64, 64)),
+        by_default(by_name(call(64, 64))),
+        by_default(one_by_one(0, 256)),
+        by_default(publish(1, 1, 0, 256)),
         Case { load: Load::Idle, payload: 0, curve: None, threads: Threads::Own },
     ];
     if full {
