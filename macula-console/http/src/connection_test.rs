@@ -13,16 +13,16 @@ const HOUR: Duration = Duration::from_secs(3_600);
 struct Served {
     client: DuplexStream,
     server: JoinHandle<()>,
-    completed: mpsc::UnboundedReceiver<()>,
+    completed: mpsc::Receiver<()>,
 }
 
 async fn request(requests: &str) -> Served {
-    let (report, completed) = mpsc::unbounded_channel();
+    let (report, completed) = mpsc::channel(8);
     let slow = move || {
         let report = report.clone();
         async move {
             sleep(Duration::from_secs(60)).await;
-            report.send(()).unwrap();
+            report.try_send(()).unwrap();
             "done"
         }
     };
