@@ -122,6 +122,10 @@ pub enum Error {
     Closed,
 }
 
+// Some causes are an `io::Error`, which is not unwind safe. They are never mutated, so a panic cannot leave them inconsistent.
+impl std::panic::UnwindSafe for Error {}
+impl std::panic::RefUnwindSafe for Error {}
+
 fn because(cause: Option<&JoinError>) -> String {
     cause.map(|cause| format!(": {cause}")).unwrap_or_default()
 }

@@ -37,7 +37,6 @@ pub use connection::serve_local;
 pub use failure::{ErrorBody, ErrorCode, ErrorInfo, Failure};
 pub use guesses::{Guesses, TooMany, source};
 pub use lasting::{OpenStreams, lasting};
-pub use macula::file::replace_own as replace;
 pub use neighbour::ClientUser;
 pub use openapi::Operation;
 pub use payload::{Encoding, JSON, Payload, PayloadError, written_json};
@@ -48,3 +47,12 @@ pub use route::{Route, Section, router};
 pub use strict::JsonObject;
 pub use tls::{Certificates, Tls};
 pub use whole::{Whole, whole, whole_if_any};
+
+/// Replaces a file atomically. A new file is readable by its owner only.
+///
+/// # Errors
+/// The system's error.
+#[deprecated(since = "0.2.0", note = "use `macula::file::replace_own`")]
+pub fn replace(path: &std::path::Path, content: &[u8]) -> std::io::Result<()> {
+    macula::file::replace_own(path, content)
+}

@@ -5,7 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use macula_http::{ClientUser, replace};
+use macula::file::replace_own;
+use macula_http::ClientUser;
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -143,7 +144,7 @@ impl Sessions {
     fn save(&self, kept: &Kept) {
         let Some(file) = &self.file else { return };
         let text = serde_json::to_vec(kept).expect("our documents have string keys only");
-        if let Err(error) = replace(file, &text) {
+        if let Err(error) = replace_own(file, &text) {
             // Nobody who has signed out is to be let in by what was saved before.
             let _ = fs::remove_file(file);
             tracing::warn!(%error, file = %file.display(), "could not save who is signed in; browsers have to sign in again when the node restarts");

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use macula::authorization::Principal;
-use macula_http::replace;
+use macula::file::replace_own;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -134,7 +134,7 @@ impl Tokens {
     fn save(&self, tokens: &[Kept]) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         let text = serde_json::to_vec_pretty(tokens).expect("our documents have string keys only");
-        replace(file, &text)?;
+        replace_own(file, &text)?;
         self.is_stale.store(false, Ordering::Relaxed);
         Ok(())
     }
