@@ -57,6 +57,18 @@ const MOVED: [&str; 14] = [
     " JSON in file",
 ];
 
+/// Differences between `fb0b506` and `09837065`. Undoing one would break programs of the later release, so that one counts. The
+/// comparison with `09837065` has no such exceptions.
+const SUPERSEDED: [&str; 7] = [
+    "variant Service::Unknown 6 -> 8 ",
+    "variant ConfigError::Fixed 4 -> 5 ",
+    "field SwimMetrics.round_trips ",
+    "field PubSubMetrics.acknowledged_seconds ",
+    "field CoordinationConfig.founders_expected ",
+    "field Injected.network ",
+    "field headers of variant ServeEvent::Call ",
+];
+
 /// Compares each library; an error names what breaks programs.
 pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
     if output(cargo(root, &["semver-checks", "--version"])).is_err() {
@@ -70,7 +82,10 @@ pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
         let before = describe(root, &release.sources(root)?, release.commit, &libraries)?;
         for library in libraries {
             let file = format!("{}.json", library.replace('-', "_"));
-            let found = compare(root, &before.join(&file), &today.join(&file))?;
+            let mut found = compare(root, &before.join(&file), &today.join(&file))?;
+            if release.commit == "fb0b506" {
+                found.retain(|found| !SUPERSEDED.iter().any(|change| found.contains(change)));
+            }
             breaks.extend(found.iter().map(|found| format!("{}: {found}", release.commit)));
         }
     }
