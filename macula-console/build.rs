@@ -30,7 +30,8 @@ fn main() -> io::Result<()> {
     fs::write(&joined, script.text + &app.text)?;
 
     let files = FILES.iter().map(|name| (*name, web.join(name))).chain([(APP, joined)]);
-    let (mut hasher, mut table) = (DefaultHasher::new(), String::new());
+    let mut hasher = DefaultHasher::new();
+    let mut table = String::new();
     for (name, path) in files {
         (name, fs::read(&path)?).hash(&mut hasher);
         table += &format!("    ({name:?}, include_bytes!({path:?})),\n");
@@ -96,7 +97,8 @@ impl Script<'_> {
             Some(false) => return Err(io::Error::other(format!("{name} imports itself, by way of others"))),
             None => {
                 let Module { text, exports } = self.module(name)?;
-                let (variable, exports) = (variable(name), exports.join(", "));
+                let variable = variable(name);
+                let exports = exports.join(", ");
                 let written = write!(
                     self.text,
                     "const {variable} = (() => {{\n{text}return {{ {exports} }};\n}})();\n\n"

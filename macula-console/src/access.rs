@@ -70,7 +70,8 @@ pub(crate) async fn sign_out(request: Request) -> Document<()> {
 
 /// The owner of a token.
 pub(crate) fn of_token(node: &Node, token: &api::Token) -> Caller {
-    let (name, by) = (token.name.clone(), Some(SignedInBy::Token));
+    let name = token.name.clone();
+    let by = Some(SignedInBy::Token);
     let level = level(node, &Principal::User(name.clone()), &[], Some(token.role.into()));
     Caller { name, by, level, expires_ms: token.expires_ms }
 }

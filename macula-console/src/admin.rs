@@ -122,7 +122,8 @@ impl Admin {
     pub async fn serve(self) {
         let Self { listener, file, shared, closed, keeps: _keeps } = self;
         let router = routes::router(shared.clone()).layer(Extension(Caller::local()));
-        let (following, followed) = (shared.clone(), closed.clone());
+        let following = shared.clone();
+        let followed = closed.clone();
         tokio::spawn(async move { following.door.follow(&following, followed).await });
         let mut listening = Listening::new(listener, file.0.clone());
         let connections = TaskTracker::new();

@@ -129,7 +129,8 @@ pub(crate) async fn remove_user(
 
 /// Hashing a password takes a while.
 async fn change(request: &Request, name: String, password: Option<String>) -> Document<api::UserChanged> {
-    let (doors, user) = (doors(&request.node)?.clone(), name.clone());
+    let doors = doors(&request.node)?.clone();
+    let user = name.clone();
     let changed = tokio::task::spawn_blocking(move || doors.set_user(&user, password.as_deref())).await;
     let changed = changed.map_err(|error| Failure::new(ErrorCode::Internal, error))?;
     json(api::UserChanged { name, was_there: changed.map_err(told)? })

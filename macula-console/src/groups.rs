@@ -247,7 +247,8 @@ pub(crate) async fn campaign(
     }
     let right = RequiredRight::new(&request.node, &request.realm(realm.as_deref())?, Right::Elect, &name);
     let (lines, response) = lines(LINES_MAX);
-    let (me, down) = (request.node.node_id(), request.node.closed());
+    let me = request.node.node_id();
+    let down = request.node.closed();
     tokio::spawn(async move {
         let error = election.campaign(value).await.err().map(|error| Failure::from(error).into_info());
         let stands = error.is_none() || election.is_candidate();

@@ -89,7 +89,8 @@ async fn a_tab_gets_all_rows_and_then_what_changes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_status_of_an_idle_node_does_not_change_by_itself() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (seed, before) = (silent.local_addr().unwrap().to_string(), now_ms());
+    let seed = silent.local_addr().unwrap().to_string();
+    let before = now_ms();
     let node = Node::builder().listen("127.0.0.1:0").seed(&seed).start().await.unwrap();
     let mut tab = Tab::open(&served(&node), "/v1/live?view=node").await;
     let shown = tab.next("node").await.unwrap();

@@ -108,7 +108,8 @@ fn shown(node: &Node, member: &macula::Member) -> api::Member {
 
 /// What is wrong with a member's certificate, if anything.
 pub(crate) fn certificate(node: &Node, member: &macula::Member) -> Option<String> {
-    let (mesh, id) = (node.mesh(), member.id());
+    let mesh = node.mesh();
+    let id = member.id();
     match () {
         () if mesh.is_revoked(&id) => Some("revoked".to_owned()),
         () if mesh.lacks_certificate(&id) => Some("missing".to_owned()),

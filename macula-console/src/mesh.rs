@@ -108,7 +108,8 @@ pub(crate) async fn revoke(
     request: Request,
     Body(api::Revoke { node, undo }): Body<api::Revoke>,
 ) -> Document<api::Revoked> {
-    let (id, mesh) = (node.parse().map_err(Failure::invalid)?, request.node.mesh());
+    let id = node.parse().map_err(Failure::invalid)?;
+    let mesh = request.node.mesh();
     let holds_key = if undo { mesh.readmit(id).await.map(|()| false)? } else { mesh.revoke(id).await? };
     request.shared.door.streams.recheck();
     json(api::Revoked { node, revoked: !undo, holds_key })
@@ -163,7 +164,8 @@ pub(crate) async fn invite(request: Request, Body(asked): Body<api::Invite>) -> 
         invite = invite.authority();
     }
     let ticket = request.node.mesh().invite(invite).await?;
-    let (id, addrs) = (ticket.id().to_string(), texts(&ticket.issuer().addrs));
+    let id = ticket.id().to_string();
+    let addrs = texts(&ticket.issuer().addrs);
     json(api::NewTicket { ticket: ticket.to_string(), id, addrs })
 }
 

@@ -206,7 +206,8 @@ pub(crate) async fn subscribe(request: Request, Query(asked): Query<Subscribe>) 
         request.caller.check_operator()?;
     }
     let node = &request.node;
-    let (realm, options) = (request.realm(asked.realm.as_deref())?, asked.options()?);
+    let realm = request.realm(asked.realm.as_deref())?;
+    let options = asked.options()?;
     // A client that is told that it has subscribed expects the mesh to know. A mesh that cannot be joined is no reason not to listen.
     let _ = timeout(JOINING_MAX, node.arrived()).await;
     let right = RequiredRight::new(node, &realm, Right::Subscribe, &asked.pattern);

@@ -358,7 +358,8 @@ pub(crate) async fn join(
     if joined.seed == request.node.node_id() {
         return Err(Failure::join_to_itself(&addr));
     }
-    let (seed, took_ms) = (joined.seed.to_string(), millis(joined.took));
+    let seed = joined.seed.to_string();
+    let took_ms = millis(joined.took);
     json(api::Joined { seed, members: joined.members, took_ms })
 }
 

@@ -96,7 +96,8 @@ impl Described {
         let answer = router.clone().oneshot(request.body(body).unwrap()).await.unwrap();
         let status = answer.status().as_u16();
         let media_type = answer.headers().get(CONTENT_TYPE).unwrap().to_str().unwrap().to_owned();
-        let (path, method) = (path.split('?').next().unwrap(), method.as_str().to_ascii_lowercase());
+        let path = path.split('?').next().unwrap();
+        let method = method.as_str().to_ascii_lowercase();
         let answers = &self.0["paths"][path][&method]["responses"];
         let described = answers.get(status.to_string()).unwrap_or(&answers["default"]);
         let Some(content) = described["content"].get(&media_type) else { return (status, Value::Null) };

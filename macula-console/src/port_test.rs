@@ -135,7 +135,8 @@ async fn tokens_let_in_whom_they_name_and_no_further_than_their_role_and_the_pol
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_read_without_an_end_ends_with_the_token() {
     let served = Served::start().await;
-    let (token, tokens) = (served.token("anna", Role::Viewer), &served.shared.door.tokens);
+    let token = served.token("anna", Role::Viewer);
+    let tokens = &served.shared.door.tokens;
     let headers = [&*token];
     let reading = served.ask("GET /v1/subscribe?pattern=home.door", &headers, &Value::Null);
     let revoking = async {
@@ -283,7 +284,8 @@ async fn a_request_is_refused_if_its_token_is_revoked_before_the_body_arrives() 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_port_follows_the_configuration() {
     let served = Served::start().await;
-    let (door, first) = (&served.shared.door, served.host());
+    let door = &served.shared.door;
+    let first = served.host();
     // The system picked a port that is in use now.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     served.node.set_config("admin.http", taken.local_addr().unwrap().port()).unwrap();
@@ -336,7 +338,8 @@ async fn browsers_find_a_restarted_node_where_it_was() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_certificate_follows_the_configuration() {
     let served = Served::start().await;
-    let (node, tls) = (&served.node, &served.shared.door.tls);
+    let node = &served.node;
+    let tls = &served.shared.door.tls;
     let read = |name: &str| std::fs::read(served.place.path().join(name)).unwrap();
     tls.config().unwrap();
     let first = read("https.pem");

@@ -55,7 +55,9 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(node: &Node, control: Control) -> Arc<Self> {
-        let (servers, calls, sources) = (Numbered::new(), Numbered::new(), Sources::default());
+        let servers = Numbered::new();
+        let calls = Numbered::new();
+        let sources = Sources::default();
         Arc::new(Self { node: node.downgrade(), control, servers, calls, sources, door: Door::new(node) })
     }
 }

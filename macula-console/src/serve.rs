@@ -153,7 +153,8 @@ impl Server {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (reply, answered) = oneshot::channel();
         let parts = call.take_parts();
-        let (call, has_parts) = (Arc::new(call), parts.is_some());
+        let call = Arc::new(call);
+        let has_parts = parts.is_some();
         self.waiting.lock().insert(id, Pending { call: call.clone(), parts, reply });
         let mut waiting = Waiting { server: self, call: id, answered: false };
         let event = ServeEvent::Call {

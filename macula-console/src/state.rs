@@ -44,7 +44,8 @@ pub(crate) async fn list(
 fn listed(ObjectInfo { id, bytes, view, .. }: ObjectInfo) -> api::StateObject {
     let bytes = view.as_ref().map_or(bytes, size);
     let shown = view.filter(|_| bytes <= LISTED_BYTES_MAX);
-    let (name, kind) = (id.name.to_string(), id.kind.to_string());
+    let name = id.name.to_string();
+    let kind = id.kind.to_string();
     api::StateObject { name, kind, bytes, content: shown.and_then(content) }
 }
 

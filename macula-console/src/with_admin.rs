@@ -68,7 +68,8 @@ fn explained(error: AdminError) -> Box<dyn Error + Send + Sync> {
 /// Serves the socket on a thread of its own; returns once it is open.
 fn serve(node: &Node, control: Option<Control>) -> Result<(), AdminError> {
     let (opened, is_open) = mpsc::sync_channel(1);
-    let (path, weak) = (node.admin_socket().to_owned(), node.downgrade());
+    let path = node.admin_socket().to_owned();
+    let weak = node.downgrade();
     let failed = |cause| AdminError::Io { path: path.clone(), cause };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
     let body = move || {
@@ -95,7 +96,8 @@ fn serve(node: &Node, control: Option<Control>) -> Result<(), AdminError> {
 
 /// Who says `stop` shuts the node down.
 fn shutting_down(node: &Node) -> Control {
-    let (stop, weak) = (CancellationToken::new(), node.downgrade());
+    let stop = CancellationToken::new();
+    let weak = node.downgrade();
     let told = stop.clone();
     tokio::spawn(async move {
         told.cancelled().await;

@@ -177,7 +177,8 @@ impl Client {
                 format!("`kill -CONT {shown}` continues a stopped process, `kill -KILL {shown}` ends one that hangs"),
             ),
         };
-        let (socket, process) = (self.socket.display(), pid.map(|pid| format!(" {pid}")).unwrap_or_default());
+        let socket = self.socket.display();
+        let process = pid.map(|pid| format!(" {pid}")).unwrap_or_default();
         let message = format!("the node behind {socket} does not answer: its process{process} {why}{later}");
         CliError::no_node(message, hint)
     }

@@ -85,7 +85,8 @@ pub(crate) async fn by_name(name: &str) -> Option<PathBuf> {
 pub(crate) fn elsewhere(name: &str) -> String {
     let same_name = |node: &NodeSocket| node.name == name;
     let others = listening().into_iter().filter(same_name).map(|node| {
-        let (socket, owner) = (node.path.display(), node.owner);
+        let socket = node.path.display();
+        let owner = node.owner;
         match owner.filter(|owner| owner.0 != getuid().as_raw()) {
             Some(owner) => format!("; user {owner} runs one: `sudo -u {owner} macula_ctl --node {socket} …`"),
             None => format!("; one was started with another home directory: `--node {socket}` reaches it"),

@@ -293,7 +293,10 @@ pub(crate) fn size(bytes: usize) -> String {
 
 /// A span of time, to the two largest units.
 pub(crate) fn span(seconds: u64) -> String {
-    let (d, h, m, s) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
+    let d = seconds / 86_400;
+    let h = seconds / 3_600 % 24;
+    let m = seconds / 60 % 60;
+    let s = seconds % 60;
     match (d, h, m) {
         (0, 0, 0) => format!("{s}s"),
         (0, 0, _) => format!("{m}m {s}s"),
@@ -318,7 +321,8 @@ pub(crate) fn time_of_day(unix_ms: u64) -> String {
 pub(crate) fn date(unix_ms: u64) -> String {
     // Years begin with March, so that a leap day is the last one: <https://howardhinnant.github.io/date_algorithms.html>.
     let days = unix_ms / 86_400_000 + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let day = days % 146_097;
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;

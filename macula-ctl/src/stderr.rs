@@ -38,7 +38,8 @@ pub(crate) fn start() -> io::Result<()> {
 pub(crate) fn explain_panics() {
     panic::set_hook(Box::new(|panic| {
         terminal::restore();
-        let (thread, trace) = (thread::current(), Backtrace::capture());
+        let thread = thread::current();
+        let trace = Backtrace::capture();
         let thread = thread.name().unwrap_or("unnamed");
         let trace = match trace.status() {
             BacktraceStatus::Captured => format!("\n{trace}"),
@@ -129,7 +130,8 @@ impl Queue {
             self.changed.notify_all();
             self.changed.wait_while(&mut state, |state| state.waiting.is_empty());
             state.is_writing = true;
-            let (text, dropped) = (take(&mut state.waiting), take(&mut state.dropped));
+            let text = take(&mut state.waiting);
+            let dropped = take(&mut state.dropped);
             drop(state);
             if dropped > 0 {
                 // There is room for it, and it comes behind the last line that was taken.
@@ -163,7 +165,8 @@ mod tests {
         line[1_023] = b'\n';
         (0..LINES).for_each(|_| queue.push(&line));
         queue.flush(Duration::from_millis(1));
-        let (mut read, mut dropped) = (0, 0);
+        let mut read = 0;
+        let mut dropped = 0;
         while read + dropped < LINES {
             pipe.read_exact(&mut line).unwrap();
             read += 1;

@@ -40,7 +40,9 @@ pub(crate) async fn patiently<R>(
 
 /// Why a group does nothing at the moment, if that is so.
 pub(crate) fn trouble(group: &Group) -> Option<String> {
-    let (realm, silent, voters) = (&group.realm, group.silent.len(), group.voters.len());
+    let realm = &group.realm;
+    let silent = group.silent.len();
+    let voters = group.voters.len();
     let why = match (&group.group, &group.unkept) {
         _ if group.recovering => {
             let left = group.grants_in_ms.map(|left| format!(", in {} s", left.div_ceil(1_000)));
@@ -79,7 +81,8 @@ mod tests {
 
     #[test]
     fn only_a_group_that_does_nothing_is_waited_for_and_the_reason_is_named() {
-        let (none, no) = (serde_json::Value::Null, serde_json::Value::Bool(false));
+        let none = serde_json::Value::Null;
+        let no = serde_json::Value::Bool(false);
         assert_eq!(trouble(&group(&[("silent", ["c"].into())])), None, "two are enough");
         assert_eq!(trouble(&group(&[("unkept", "its disk".into())])), None, "others serve it");
         for (changes, part) in [

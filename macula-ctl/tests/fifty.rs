@@ -86,7 +86,8 @@ impl Mesh {
     }
 
     fn sample(&self) -> Sample {
-        let (mut dials, mut connections) = (0.0, Vec::new());
+        let mut dials = 0.0;
+        let mut connections = Vec::new();
         for node in &self.nodes {
             let text = get(node, "/metrics");
             dials += metric(&text, "macula_transport_handshakes_total{side=\"dialler\"");
@@ -153,7 +154,8 @@ fn fifty_come_ten_die_and_return(pool: &'static str) {
     let started = begun.elapsed();
     let (_, all) = mesh.agrees(begun);
     let joined = mesh.sample();
-    let (dials, most) = (joined.dials / NODES as f64, joined.most());
+    let dials = joined.dials / NODES as f64;
+    let most = joined.most();
     println!(
         "{NODES} started after {started:.1?}, all see all after {all:.1?}; {dials:.1} dials a node so far, at most {most} links"
     );

@@ -55,7 +55,8 @@ fn start() -> Result<(QuicTransport, Kademlia<QuicTransport>), Box<dyn Error>> {
     // Cancelling it would end both tasks in order. Here they go on until the program ends.
     let stop = CancellationToken::new();
     tokio::spawn(driver.run(stop.clone()));
-    let (serving, route) = (transport.clone(), Route(directory.clone()));
+    let serving = transport.clone();
+    let route = Route(directory.clone());
     tokio::spawn(async move { serving.serve(route, stop).await });
     Ok((transport, directory))
 }

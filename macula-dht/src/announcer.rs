@@ -149,7 +149,8 @@ impl<D: Directory, R: Records> Announcer<D, R> {
     /// # Errors
     /// The first failure; the other records are updated even so.
     pub async fn sync_all(self: &Arc<Self>, names: Vec<R::Name>) -> Result<Announced, DirectoryError> {
-        let (mut running, mut outcome) = (JoinSet::new(), Ok(Announced::default()));
+        let mut running = JoinSet::new();
+        let mut outcome = Ok(Announced::default());
         let mut rest = names.into_iter().enumerate();
         loop {
             while running.len() < SYNCS_MAX
@@ -203,8 +204,10 @@ impl<D: Directory, R: Records> Announcer<D, R> {
     /// costs nothing for records that are up to date.
     pub async fn maintain(self: &Arc<Self>) {
         self.sync_later(self.names());
-        let (mut running, mut failed) = (JoinSet::new(), BTreeSet::new());
-        let (mut pause, mut retry_at) = (RETRY_MIN, Instant::now());
+        let mut running = JoinSet::new();
+        let mut failed = BTreeSet::new();
+        let mut pause = RETRY_MIN;
+        let mut retry_at = Instant::now();
         loop {
             while running.len() < SYNCS_MAX
                 && let Some(name) = self.next_changed()

@@ -203,7 +203,8 @@ mod tests {
     #[tokio::test]
     async fn a_removed_node_leaves_no_records() {
         let network = MemoryDirectoryNetwork::default();
-        let (anna, bert) = (network.directory(id(1)), network.directory(id(2)));
+        let anna = network.directory(id(1));
+        let bert = network.directory(id(2));
         let watch = bert.watch(key(1));
         anna.announce(key(1), "a".into()).await.unwrap();
         bert.announce(key(1), "b".into()).await.unwrap();

@@ -136,7 +136,8 @@ impl Client {
     pub(crate) fn count_pause(&self, wait: Duration) {
         self.traffic.paused_seconds.inc_by(wait.as_secs_f64());
         if self.paused_ms.fetch_add(wait.as_millis() as u64, Relaxed) == 0 {
-            let (user, client) = (self.user().escape_debug(), self.id.escape_debug());
+            let user = self.user().escape_debug();
+            let client = self.id.escape_debug();
             tracing::info!(%user, %client, from = %self.from, "a client sends more than `gateway.rate_messages_max` or `gateway.rate_bytes_max` allows: it is read more slowly");
         }
     }
@@ -208,7 +209,8 @@ impl Clients {
         let mut connected = self.connected.lock();
         let number = self.count.fetch_add(1, Relaxed);
         let Newcomer { id, from, protocol, proof, origin, rights, traffic, ended } = new;
-        let (since, all) = (self.clock.unix(), self.clone());
+        let since = self.clock.unix();
+        let all = self.clone();
         let (received, sent, refused, paused_ms) = Default::default();
         let client = Arc::new(Client {
             number,

@@ -29,7 +29,9 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 impl Front {
     /// Call it on the gateway's runtime.
     pub(crate) fn new(hub: &Arc<Hub>, ports: &Arc<Ports>, over: &CancellationToken) -> Arc<Self> {
-        let (hub, ports, runtime) = (Arc::downgrade(hub), Arc::downgrade(ports), Handle::current());
+        let hub = Arc::downgrade(hub);
+        let ports = Arc::downgrade(ports);
+        let runtime = Handle::current();
         Arc::new(Self { hub, ports, runtime, over: over.clone() })
     }
 

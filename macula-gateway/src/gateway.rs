@@ -70,7 +70,8 @@ pub fn open(node: &Node) -> Result<(), GatewayError> {
 async fn serve(node: &WeakNode, opened: &mpsc::SyncSender<Result<(), GatewayError>>) {
     let Some(node) = node.upgrade() else { return };
     let hub = Hub::new(node);
-    let (ports, over) = (Arc::new(Ports::new(hub.clone())), CancellationToken::new());
+    let ports = Arc::new(Ports::new(hub.clone()));
+    let over = CancellationToken::new();
     let started = match hub.users.check_configured() {
         Ok(()) => ports.start().await,
         Err(error) => Err(error),

@@ -65,7 +65,8 @@ pub(crate) struct Login<'a> {
 
 impl Hub {
     pub(crate) fn new(node: Node) -> Arc<Self> {
-        let (metrics, events) = (Arc::<Metrics>::default(), node.door_events());
+        let metrics = Arc::<Metrics>::default();
+        let events = node.door_events();
         let clients = Clients::new(Rate::of(&node.config().gateway));
         let users = Users::new(&node, metrics.clone(), events.clone());
         let stop = node.closed().child_token();
@@ -96,8 +97,10 @@ impl Hub {
             // Each request may be a client of its own.
             Ok(client) if client.protocol == Protocol::Http => {}
             Ok(client) => {
-                let (user, id) = (client.user().escape_debug(), client.id.escape_debug());
-                let (from, protocol) = (client.from, client.protocol.word());
+                let user = client.user().escape_debug();
+                let id = client.id.escape_debug();
+                let from = client.from;
+                let protocol = client.protocol.word();
                 report!(
                     self.events,
                     Debug,

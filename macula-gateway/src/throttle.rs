@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn a_burst_passes_and_then_the_rate_counts() {
-        let (mut spent, start) = (Spent::default(), Instant::now());
+        let mut spent = Spent::default();
+        let start = Instant::now();
         let mut sent = 0;
         while spent.wait(start).is_none() {
             spent.add(RATE, 1, start);
@@ -153,7 +154,8 @@ mod tests {
 
     #[test]
     fn bytes_count_by_themselves() {
-        let (mut spent, now) = (Spent::default(), Instant::now());
+        let mut spent = Spent::default();
+        let now = Instant::now();
         spent.add(RATE, 50_000, now);
         assert_eq!(spent.wait(now), None);
         spent.add(RATE, 20_000, now);

@@ -49,7 +49,8 @@ impl Guesses {
     /// [`TooMany`] if it is not to be answered like the first ones.
     pub fn note(&self, from: IpAddr, what: &str) -> Result<(), TooMany> {
         self.refused.inc();
-        let (place, mut counted) = (self.place, self.minute.lock());
+        let place = self.place;
+        let mut counted = self.minute.lock();
         if counted.as_ref().is_some_and(|(since, _)| since.elapsed() >= MINUTE) {
             *counted = None;
         }

@@ -39,7 +39,8 @@ pub(crate) fn user(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     // Programs may reach an IPv4 address over a socket for IPv6.
     let tables: [(&str, Form); 2] = [("tcp", short), ("tcp6", long)];
     tables.into_iter().find_map(|(table, shown)| {
-        let (from, to) = (shown(from), shown(to));
+        let from = shown(from);
+        let to = shown(to);
         let table = fs::read_to_string(format!("/proc/self/net/{table}")).ok()?;
         table.lines().find_map(|line| {
             let mut columns = line.split_whitespace().skip(1);

@@ -141,7 +141,8 @@ fn is_json(text: &str) -> bool {
 
 /// JSON without the white space between its parts.
 fn on_one_line(json: &str) -> String {
-    let (mut is_text, mut is_escaped) = (false, false);
+    let mut is_text = false;
+    let mut is_escaped = false;
     let is_kept = |c: &char| {
         let is_kept = is_text || !c.is_ascii_whitespace();
         is_text ^= *c == '"' && !is_escaped;

@@ -221,7 +221,8 @@ impl Port {
                 }
                 continue;
             };
-            let (port, serve) = (self.clone(), serve.clone());
+            let port = self.clone();
+            let serve = serve.clone();
             tokio::spawn(async move {
                 // In a box of its own, so that a connection costs no room for it afterwards.
                 let opening = Box::pin(port.open(stream, from, place));

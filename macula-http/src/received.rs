@@ -157,7 +157,8 @@ mod tests {
     /// What is read of a request.
     fn which(query: &str, encoding: &str, body: &[u8]) -> Option<String> {
         let head = Request::delete(format!("/v1/tokens?{query}")).header("content-encoding", encoding);
-        let (head, body) = (head.body(()).unwrap().into_parts().0, Bytes::copy_from_slice(body));
+        let head = head.body(()).unwrap().into_parts().0;
+        let body = Bytes::copy_from_slice(body);
         Received { head, body }.which::<BTreeMap<String, String>>().ok()?.remove("token")
     }
 

@@ -130,7 +130,8 @@ where
     let router = routes.into_iter().fold(Router::new(), |router, Route { method, path, users, page, .. }| {
         let admit = admit.clone();
         let handler = move |request: Request| {
-            let (admitted, page) = (admit(request, users.clone()), page.clone());
+            let admitted = admit(request, users.clone());
+            let page = page.clone();
             async move { page(admitted.await?).await }
         };
         router.route(path, on(filter(method), handler))

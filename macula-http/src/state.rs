@@ -44,7 +44,8 @@ pub async fn get(node: &Node, asked: StatePlace) -> Result<StateObject, Failure>
     let bytes = size(&view);
     // Its time may be over since it was found.
     let content = Some(view).filter(|_| place.is_there).and_then(content).ok_or_else(|| missing(&asked))?;
-    let (name, kind) = (asked.name, place.kind().to_string());
+    let name = asked.name;
+    let kind = place.kind().to_string();
     Ok(StateObject { name, kind, bytes, content: Some(content) })
 }
 
@@ -181,7 +182,8 @@ impl Place {
         let there: Vec<_> = objects.iter().filter(|one| one.exists(&[])).map(|one| one.id().kind).collect();
         let (kind, mut is_there) = choose(&asked.name, &there, possible(0))?;
         let at = objects.iter().position(|one| one.id().kind == kind).expect("all kinds were opened");
-        let (shared, mut fields) = (objects.swap_remove(at), Vec::new());
+        let shared = objects.swap_remove(at);
+        let mut fields = Vec::new();
         for (depth, field) in asked.path.iter().enumerate() {
             let there = kinds_in(&shared, &fields, field);
             let (kind, is_field_there) = choose(field, &there, possible(depth + 1))?;

@@ -327,7 +327,8 @@ impl ClientCertVerifier for AnyClient {
     ) -> Result<HandshakeSignatureValid, Error> {
         // Whoever asks what it is worth can say what is wrong with it. A failed handshake cannot.
         if let Some(key) = version_one_key(certificate) {
-            let (key, known) = (key.into(), &self.provider.signature_verification_algorithms);
+            let key = key.into();
+            let known = &self.provider.signature_verification_algorithms;
             return verify_tls13_signature_with_raw_key(message, &key, signed, known);
         }
         verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)

@@ -55,7 +55,8 @@ fn start(name: &str) -> Result<Node, Box<dyn Error>> {
     let config = QuicConfig::new(identity, "127.0.0.1:0".parse()?);
     let transport = QuicTransport::bind(config, Arc::new(AddressBook::new(1_000)))?;
     let options = SwimOptions { tags: Tags::from([("name".into(), name.into())]), ..SwimOptions::default() };
-    let (verifier, clock) = (Arc::new(Ed25519Verifier), Arc::new(TokioClock::default()));
+    let verifier = Arc::new(Ed25519Verifier);
+    let clock = Arc::new(TokioClock::default());
     let (swim, driver) =
         Swim::with_options(transport.clone(), options, key, verifier, clock, rand::random())?;
     // Cancelling it would end both tasks in order. Here they go on until the node is dropped.
@@ -73,7 +74,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let watching = tokio::spawn(print_until_one_is_dead(anna.swim.subscribe()));
     let seed = Target::Contact((*anna.swim.local().contact).clone());
 
-    let (bert, cleo) = (start("bert")?, start("cleo")?);
+    let bert = start("bert")?;
+    let cleo = start("cleo")?;
     for newcomer in [&bert, &cleo] {
         let joined = newcomer.swim.join(vec![seed.clone()]).await?;
         println!("{} joins and knows {} members", name(&newcomer.swim.local()), joined.members);

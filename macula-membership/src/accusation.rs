@@ -47,7 +47,8 @@ impl Accusation {
         }
         let accuser = PublicKey::from_bytes(&signed.public_key).map_err(StatementError::from)?.node_id();
         let body = decode::<wire::SuspectBody>(signed.body.clone()).map_err(StatementError::from)?;
-        let (subject, incarnation) = (NodeId::try_from(body.id.as_ref())?, Incarnation(body.incarnation));
+        let subject = NodeId::try_from(body.id.as_ref())?;
+        let incarnation = Incarnation(body.incarnation);
         Ok(Self { subject, incarnation, accuser, signed: compact(signed), verified: AtomicBool::new(false) })
     }
 

@@ -256,7 +256,8 @@ fn the_largest_incarnation_binds_its_signer_alone_and_not_for_ever() {
 #[test]
 fn words_of_an_earlier_life_change_nothing() {
     let mut machine = machine(&[2, 3, LIAR]);
-    let (old, goodbye) = (alive(2, 4, "old"), leave(2, 4));
+    let old = alive(2, 4, "old");
+    let goodbye = leave(2, 4);
     let before = machine.version();
     for ms in 0..100 {
         assert_eq!(hear(&mut machine, at(ms), vec![old.clone(), goodbye.clone(), dead(2, 4, LIAR)]).len(), 1);
@@ -329,7 +330,8 @@ fn relayed(changes: bool) -> (usize, usize) {
 
 #[test]
 fn tags_that_change_all_the_time_are_relayed_no_more_often_than_gossip_goes_out() {
-    let ((quiet, _), (packets, bytes)) = (relayed(false), relayed(true));
+    let (quiet, _) = relayed(false);
+    let (packets, bytes) = relayed(true);
     let SwimConfig { gossip_interval, gossip_fanout, .. } = SwimConfig::default();
     let rounds = Duration::from_secs(10).div_duration_f64(gossip_interval) as usize;
     assert!(packets <= quiet + rounds * gossip_fanout, "{packets} packets, {quiet} without");

@@ -141,7 +141,8 @@ fn updates() -> impl Strategy<Value = Vec<Update>> {
         Update::Statement(Arc::new(alive(1, tags, addrs)))
     });
     let hearsay = (numbers(), 0..3u8).prop_map(|(incarnation, kind)| {
-        let (id, incarnation) = (key(3).node_id(), Incarnation(incarnation));
+        let id = key(3).node_id();
+        let incarnation = Incarnation(incarnation);
         let accusation = || Arc::new(Accusation::new(&key(4), id, incarnation));
         match kind {
             0 => Update::Suspect(accusation()),

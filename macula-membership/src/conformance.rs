@@ -158,7 +158,8 @@ pub async fn joining_nobody_is_an_error(harness: &impl Harness) {
 
 /// Core: when `join` returns, the seed's list is merged; the seed learns of the newcomer, too.
 pub async fn joining_shows_on_both_sides(harness: &impl Harness) {
-    let (one, two) = (harness.start(1).await, harness.start(2).await);
+    let one = harness.start(1).await;
+    let two = harness.start(2).await;
     let mut events = one.subscribe();
     let joined = two.join(vec![seed(&one)]).await.expect("the seed is there");
     assert_eq!((joined.seeds, joined.members), (1, 2), "the seed's list is merged on return");
@@ -191,7 +192,8 @@ pub async fn whoever_leaves_is_gone(harness: &impl Harness) {
 /// Core: leaving can be undone by joining again.
 pub async fn whoever_left_can_come_back(harness: &impl Harness) {
     let [one, two, three] = three(harness).await;
-    let (id, before) = (three.local().id(), three.local().incarnation);
+    let id = three.local().id();
+    let before = three.local().incarnation;
     three.leave(PATIENCE).await.expect("the neighbours are there");
     for node in [&one, &two] {
         until(node, "two members", |members| members.len() == 2).await;
@@ -219,7 +221,8 @@ pub async fn a_crash_is_found(harness: &impl Harness) {
 /// Core: no death is for ever.
 pub async fn a_restart_is_a_member_again(harness: &impl Harness) {
     let [one, two, three] = three(harness).await;
-    let (id, before) = (three.local().id(), three.local().incarnation);
+    let id = three.local().id();
+    let before = three.local().incarnation;
     harness.crash(3).await;
     for node in [&one, &two] {
         until(node, "two members", |members| members.len() == 2).await;
@@ -236,7 +239,8 @@ pub async fn a_restart_is_a_member_again(harness: &impl Harness) {
 /// Tags: a change is an event with the new tags, under a higher incarnation.
 pub async fn tags_reach_the_others(harness: &impl Harness) {
     let [one, _two, three] = three(harness).await;
-    let (id, before) = (three.local().id(), three.local().incarnation);
+    let id = three.local().id();
+    let before = three.local().incarnation;
     let mut events = one.subscribe();
     for value in ["v".repeat(508), "w".to_owned()] {
         let tags = Tags::from([("zone".into(), value)]);
@@ -335,7 +339,8 @@ pub async fn a_seed_that_comes_late_is_found(harness: &impl Harness) {
 
 /// Alone: two nodes that are all there is, each without the other.
 pub async fn two_that_are_cut_apart_find_each_other_again(harness: &impl Faulty) {
-    let (one, two) = (harness.start(1).await, harness.start(2).await);
+    let one = harness.start(1).await;
+    let two = harness.start(2).await;
     two.join(vec![seed(&one)]).await.expect("the seed is there");
     cut_and_heal(harness, &[one, two], 1).await;
 }
@@ -361,7 +366,9 @@ async fn cut_and_heal<H: Faulty>(harness: &H, nodes: &[H::Membership], at: usize
 
 /// Three nodes, each joined through the one before; all see all.
 async fn three<H: Harness>(harness: &H) -> [H::Membership; 3] {
-    let (one, two, three) = (harness.start(1).await, harness.start(2).await, harness.start(3).await);
+    let one = harness.start(1).await;
+    let two = harness.start(2).await;
+    let three = harness.start(3).await;
     let joined = two.join(vec![seed(&one)]).await.expect("the seed is there");
     assert_eq!(joined.members, 2);
     let joined = three.join(vec![seed(&two)]).await.expect("the seed is there");

@@ -60,7 +60,8 @@ impl<T: Transport> SwimDriver<T> {
 
 /// Handles inputs, then timers. Returns the errands to run.
 fn work<T: Transport>(shared: &Shared<T>) -> Vec<Errand> {
-    let (mut inputs, mut errands) = (Vec::new(), Vec::new());
+    let mut inputs = Vec::new();
+    let mut errands = Vec::new();
     if shared.inbox.take(INPUTS_A_TURN, &mut inputs, &mut errands) {
         relink(shared, false);
     }

@@ -75,7 +75,8 @@ impl StaticHub {
         let mut nodes = self.nodes.lock();
         let Some(slot) = nodes.get_mut(&id) else { return };
         change(&mut slot.member);
-        let (cell, event) = (slot.cell, event(slot.member.clone()));
+        let cell = slot.cell;
+        let event = event(slot.member.clone());
         let own = matches!(event, Event::Updated(_));
         for (other, slot) in nodes.iter().filter(|(_, slot)| slot.cell == cell) {
             if *other != id || own {
@@ -88,7 +89,8 @@ impl StaticHub {
     fn merge(&self, one: NodeId, other: NodeId) {
         let mut nodes = self.nodes.lock();
         let (Some(into), Some(from)) = (nodes.get(&one), nodes.get(&other)) else { return };
-        let (into, from) = (into.cell, from.cell);
+        let into = into.cell;
+        let from = from.cell;
         if into == from {
             return;
         }

@@ -133,8 +133,9 @@ mod tests {
         let (mut machine, _) = with_peer(&[2]);
         machine.leave(at(5_000), &mut Effects::new());
         assert_eq!((machine.local().state, machine.local().since), (MemberState::Left, at(5_000)));
-        let (tags, mut out, left) =
-            (Tags::from([("zone".into(), "north".into())]), Effects::new(), machine.version());
+        let tags = Tags::from([("zone".into(), "north".into())]);
+        let mut out = Effects::new();
+        let left = machine.version();
         machine.set_tags(at(6_000), tags.clone(), &mut out).unwrap();
         assert!(out.is_empty(), "{out:?}");
         assert!(machine.version() > left, "snapshots show the new tags");

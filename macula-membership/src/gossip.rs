@@ -92,7 +92,8 @@ impl SendCounts {
     }
 
     fn set(&mut self, id: &NodeId, times: u32) {
-        let (mark, times) = (mark(id), times.min(KNOWN));
+        let mark = mark(id);
+        let times = times.min(KNOWN);
         let known = &mut self.marks[..usize::from(self.len)];
         if let Some(known) = known.iter_mut().find(|known| **known & !KNOWN == mark) {
             *known = mark | times;
@@ -196,7 +197,8 @@ impl GossipQueue {
         });
         self.queues[queue_of(&update)].insert(priority, slot);
         self.items[slot as usize] = Some(Item { update, priority, since: now, sends, bytes });
-        let (key, items) = (self.hash_key, &self.items);
+        let key = self.hash_key;
+        let items = &self.items;
         self.slots.insert_unique(keyed(key, &subject), slot, |slot| subject_hash(items, *slot, key));
         full
     }
@@ -240,7 +242,8 @@ impl GossipQueue {
 
     /// Slots of one queue whose updates `to` should get and that fit into `room`, and the bytes that they take.
     fn pick(&self, queue: usize, to: &NodeId, room: usize, audience: Audience<'_>) -> (Vec<u32>, usize) {
-        let (mut picked, mut left) = (Vec::new(), room);
+        let mut picked = Vec::new();
+        let mut left = room;
         let mut passed_over = 0;
         for slot in self.queues[queue].values() {
             let Some(item) = &self.items[*slot as usize] else { continue };
@@ -417,7 +420,8 @@ mod tests {
     fn where_there_are_few_each_is_told_again_and_over_a_new_link_as_well() {
         let mut news = GossipQueue::new(16, 7);
         push(&mut news, suspect(1, 0));
-        let (neighbours, mut out) = ([id(9)], Vec::new());
+        let neighbours = [id(9)];
+        let mut out = Vec::new();
         let twice = Audience { neighbours: &neighbours, times: 2 };
         news.take(&id(9), 1_000, twice, &mut out);
         news.on_link(&id(9));

@@ -32,7 +32,8 @@ pub async fn look<T: Transport>(
     })
     .await?;
 
-    let (ids, mut wants) = (states.keys().copied().collect::<Vec<_>>(), Vec::new());
+    let ids = states.keys().copied().collect::<Vec<_>>();
+    let mut wants = Vec::new();
     sync::exchange(Vec::new(), &ids, true, &mut wants);
     send_all(&mut tx, &wants).await?;
     tx.finish()?;
@@ -54,7 +55,8 @@ fn member(
     verifier: &dyn Verifier,
 ) -> Option<Member> {
     let Update::Statement(statement) = update else { return None };
-    let (state, presence) = (*states.get(&statement.id())?, statement.presence()?);
+    let state = *states.get(&statement.id())?;
+    let presence = statement.presence()?;
     statement.verify(verifier).ok()?;
     Some(Member {
         contact: presence.contact.clone(),

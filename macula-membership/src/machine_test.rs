@@ -107,7 +107,8 @@ pub(crate) fn with_peer(links: &[u8]) -> (Machine, Timestamp) {
 
 #[test]
 fn a_node_that_got_another_address_tells_the_others() {
-    let ((mut machine, now), mut out) = (with_peer(&[2]), Effects::new());
+    let (mut machine, now) = with_peer(&[2]);
+    let mut out = Effects::new();
     let before = machine.local().incarnation;
     machine.set_contact(now, contact(1), &mut out);
     assert!(out.is_empty(), "it is the same");
@@ -122,7 +123,8 @@ fn a_member_that_is_not_linked_is_dialled_then_pinged() {
     let mut machine = machine(1);
     let out = hear(&mut machine, at(1), vec![alive(2, 5)]);
     assert!(matches!(events(&out)[..], [Event::Joined(member)] if member.id() == id(2)));
-    let (mut now, dial) = (at(1), Effect::Connect(Arc::new(contact(2))));
+    let mut now = at(1);
+    let dial = Effect::Connect(Arc::new(contact(2)));
     // The first exchange of lists may come before.
     let out = [tick(&mut machine, &mut now), tick(&mut machine, &mut now)].concat();
     assert!(out.contains(&dial), "{out:?}");
@@ -229,7 +231,8 @@ fn silence_leads_to_helpers_then_suspicion_then_death() {
 
 /// Nobody answers, for so long.
 fn silence(machine: &mut Machine, now: &mut Timestamp, span: Duration) -> Effects {
-    let (mut out, end) = (Effects::new(), *now + span);
+    let mut out = Effects::new();
+    let end = *now + span;
     while *now < end {
         out.extend(tick(machine, now));
     }
@@ -264,7 +267,8 @@ fn whom_this_node_alone_suspects_it_asks_and_tells_again_and_again() {
 fn a_silent_neighbour_is_suspected_within_a_period_and_a_half() {
     let (mut machine, now) = with_peer(&[2, 3]);
     machine.start_probe(now, id(3), None, &mut Effects::new());
-    let (mut at, mut suspected) = (now, None);
+    let mut at = now;
+    let mut suspected = None;
     while suspected.is_none() && at.since(now) < Duration::from_secs(10) {
         let out = tick(&mut machine, &mut at);
         for (to, kind, sequence) in sends(&out) {
@@ -291,7 +295,8 @@ fn every_step_of_a_probe_is_repeated_before_the_member_is_suspected() {
     let (mut machine, now) = with_peer(&[2, 3]);
     let mut out = Effects::new();
     machine.start_probe(now, id(3), None, &mut out);
-    let (mut at, mut steps) = (now, sends(&out));
+    let mut at = now;
+    let mut steps = sends(&out);
     let ping = steps[0];
     let request = (id(2), PacketKind::PingReq, ping.2);
     while machine.state_of(&id(3)) == Some(MemberState::Alive) {
@@ -536,7 +541,8 @@ proptest! {
     /// Members' own words merge the same way in any order, any number of times.
     #[test]
     fn statements_commute_and_repeat(mut updates in prop::collection::vec(news(), 0..12), turn in 0usize..12) {
-        let (mut one, mut two) = (machine(1), machine(1));
+        let mut one = machine(1);
+        let mut two = machine(1);
         hear(&mut one, at(1), updates.clone());
         updates.reverse();
         let turn = turn.min(updates.len());
@@ -549,7 +555,8 @@ proptest! {
     /// After one exchange in each direction two nodes believe the same.
     #[test]
     fn an_exchange_makes_equal(mine in prop::collection::vec(news(), 0..8), theirs in prop::collection::vec(news(), 0..8)) {
-        let (mut one, mut two) = (machine(1), machine(6));
+        let mut one = machine(1);
+        let mut two = machine(6);
         hear(&mut one, at(1), mine);
         hear(&mut two, at(1), theirs);
         for _ in 0..2 {

@@ -357,7 +357,9 @@ impl Machine {
     /// Pings again. Half of the time for an answer is over, which is more than a round trip: the ping or its ack got lost.
     fn repeat(&mut self, now: Timestamp, sequence: u64, out: &mut Effects) {
         let Some(probe) = self.probes.get_mut(&sequence) else { return };
-        let (target, notice, half) = (probe.target, probe.notice, probe.deadline - probe.sent);
+        let target = probe.target;
+        let notice = probe.notice;
+        let half = probe.deadline - probe.sent;
         (probe.phase, probe.deadline) = (Phase::Repeated, now + half);
         self.ping(target, sequence, notice, out);
     }
@@ -365,7 +367,8 @@ impl Machine {
     /// The direct probe got no answer: asks others to try (SWIM §3.1).
     fn ask_helpers(&mut self, now: Timestamp, sequence: u64, out: &mut Effects) {
         let Some(probe) = self.probes.get(&sequence) else { return };
-        let (target, notice) = (probe.target, probe.notice);
+        let target = probe.target;
+        let notice = probe.notice;
         self.metrics.probes_failed.inc();
         let mut helpers: Vec<NodeId> = self.links.iter().copied().filter(|id| *id != target).collect();
         helpers.retain(|id| self.state_of(id) == Some(MemberState::Alive));

@@ -124,7 +124,9 @@ impl Entry {
 impl Roster {
     /// An empty list. With the secret `hash_key`, nobody can choose ids that collide in the table.
     pub(crate) fn new(hash_key: u64) -> Self {
-        let (entries, places, buckets) = (Vec::new(), HashTable::new(), Box::new([0; BUCKETS]));
+        let entries = Vec::new();
+        let places = HashTable::new();
+        let buckets = Box::new([0; BUCKETS]);
         Self { entries, places, hash_key, buckets, present: 0, version: 0 }
     }
 
@@ -174,7 +176,8 @@ impl Roster {
     /// Makes room for `more` members at once: growing step by step costs time and fragments memory.
     pub(crate) fn reserve(&mut self, more: usize) {
         self.entries.reserve(more);
-        let (key, entries) = (self.hash_key, &self.entries);
+        let key = self.hash_key;
+        let entries = &self.entries;
         self.places.reserve(more, |place| keyed(key, &entries[*place as usize].id()));
     }
 
@@ -182,9 +185,12 @@ impl Roster {
     pub(crate) fn put(&mut self, statement: Arc<Statement>, state: MemberState, now: Timestamp) {
         self.version += 1;
         let id = statement.id();
-        let (since, bucket) = (tenths(now), bucket_of(&id));
+        let since = tenths(now);
+        let bucket = bucket_of(&id);
         let mut entry = Entry { statement, since, protected_until: 0, state, bucket };
-        let (hash, key, entries) = (self.hash(&id), self.hash_key, &self.entries);
+        let hash = self.hash(&id);
+        let key = self.hash_key;
+        let entries = &self.entries;
         let same = |place: &u32| entries[*place as usize].id() == id;
         let rehash = |place: &u32| keyed(key, &entries[*place as usize].id());
         match self.places.entry(hash, same, rehash) {
@@ -233,7 +239,8 @@ impl Roster {
         self.uncount(place as usize);
         self.entries.swap_remove(place as usize);
         let Some(moved) = self.entries.get(place as usize) else { return };
-        let (hash, from) = (self.hash(&moved.id()), self.entries.len() as u32);
+        let hash = self.hash(&moved.id());
+        let from = self.entries.len() as u32;
         if let Some(slot) = self.places.find_mut(hash, |other| *other == from) {
             *slot = place;
         }

@@ -45,7 +45,8 @@ fn a_newer_word_in_the_same_state_does_not_change_since_when_it_holds() {
 #[test]
 fn who_refuted_is_proven_for_a_while_whatever_else_is_heard() {
     let at = |millis| Timestamp::from_start(Duration::from_millis(millis));
-    let (mut roster, word) = (Roster::new(1), statement(1, 1));
+    let mut roster = Roster::new(1);
+    let word = statement(1, 1);
     let is_proven =
         |roster: &Roster, now| roster.get(&word.id()).is_some_and(|entry| entry.protected_until() > now);
     roster.put(word.clone(), MemberState::Alive, at(0));

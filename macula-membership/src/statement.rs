@@ -184,7 +184,8 @@ impl Statement {
     }
 
     fn claimed(id: NodeId, incarnation: Incarnation, content: Content, signed: wire::Signed) -> Self {
-        let (verified, positions) = (AtomicBool::new(false), OnceLock::new());
+        let verified = AtomicBool::new(false);
+        let positions = OnceLock::new();
         Self { id, incarnation, content, signed: compact(signed), verified, positions }
     }
 }

@@ -62,7 +62,8 @@ mod tests {
     }
 
     fn member(n: u16) -> Update {
-        let (key, addr) = (key(n), "10.0.0.1:4000".parse().unwrap());
+        let key = key(n);
+        let addr = "10.0.0.1:4000".parse().unwrap();
         let contact = Arc::new(Contact::new(key.node_id(), addr));
         let presence = Presence { contact, tags: Arc::default(), instance: 1 };
         Update::Statement(Arc::new(Statement::alive(&key, Incarnation(1), presence, UnixMillis(0))))
@@ -71,7 +72,8 @@ mod tests {
     #[test]
     fn made_up_members_do_not_take_the_places_of_others() {
         let (mut machine, _) = with_peer(&[2]);
-        let (before, known) = (machine.members_len(), key(999).node_id());
+        let before = machine.members_len();
+        let known = key(999).node_id();
         machine.set_voucher(Arc::new(move |id: &NodeId| *id == known));
         hear(&mut machine, at(2), (0..300).map(member).collect());
         assert_eq!(machine.members_len(), before + STRANGERS_MAX);

@@ -82,7 +82,8 @@ pub(crate) enum Due {
 impl Suspicions {
     /// Starts a suspicion, unless the member is suspected already.
     pub(crate) fn start(&mut self, now: Timestamp, first: Arc<Accusation>, span: Span) {
-        let (id, accuser) = (first.subject(), first.accuser());
+        let id = first.subject();
+        let accuser = first.accuser();
         if self.by_id.contains_key(&id) {
             return;
         }
@@ -333,7 +334,8 @@ mod tests {
     #[test]
     fn an_unhealthy_node_that_nobody_can_confirm_waits_longer_but_not_for_ever() {
         let unwell = Stretch { all: 1.0, unconfirmed: 9 };
-        let (mut alone, mut asked) = (Suspicions::default(), Suspicions::default());
+        let mut alone = Suspicions::default();
+        let mut asked = Suspicions::default();
         alone.start(Timestamp::ZERO, accusation(1), span(0));
         asked.start(Timestamp::ZERO, accusation(1), span(1));
         assert!(asked.confirm(ID, by(2)));

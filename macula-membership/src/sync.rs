@@ -212,7 +212,8 @@ impl Machine {
             complete[bucket.index as usize] = bucket.complete;
         }
         let mut known = vec![false; self.roster.len()];
-        let (mut lacking, mut wants) = (Vec::new(), Vec::new());
+        let mut lacking = Vec::new();
+        let mut wants = Vec::new();
         for entry in buckets.iter().flat_map(|bucket| &bucket.entries) {
             let place = self.roster.place(&entry.id);
             // Skips members that are listed twice.
@@ -242,7 +243,8 @@ impl Machine {
             let useful = theirs.state != MemberState::Dead;
             return if useful { Difference::TheyKnowMore } else { Difference::None };
         };
-        let (left, dead) = (MemberState::Left, MemberState::Dead);
+        let left = MemberState::Left;
+        let dead = MemberState::Dead;
         match theirs.incarnation.cmp(&mine.incarnation()) {
             std::cmp::Ordering::Greater => Difference::TheyKnowMore,
             std::cmp::Ordering::Less => Difference::TheyKnowLess,
@@ -316,7 +318,8 @@ fn digest_of(entry: &Entry) -> DigestEntry {
 
 /// Appends as many frames of step 3 as are needed; the last of them ends the step if `last`.
 pub(crate) fn exchange(updates: Vec<Update>, wants: &[NodeId], last: bool, replies: &mut Vec<SyncMessage>) {
-    let (mut pages, mut wants) = (pages(updates).into_iter(), wants.chunks(WANTS_A_PAGE));
+    let mut pages = pages(updates).into_iter();
+    let mut wants = wants.chunks(WANTS_A_PAGE);
     // The end of a step needs a frame, even an empty one.
     let frames = pages.len().max(wants.len()).max(usize::from(last));
     for further in (0..frames).rev() {

@@ -149,12 +149,14 @@ impl Machine {
         accusation: &Arc<Accusation>,
         out: &mut Effects,
     ) -> bool {
-        let (id, by) = (accusation.subject(), accusation.accuser());
+        let id = accusation.subject();
+        let by = accusation.accuser();
         if self.barred.contains(&by) {
             return false;
         }
         let Some((subject, accuser)) = self.roster.get(&id).zip(self.roster.get(&by)) else { return false };
-        let (state, protected_until) = (subject.state(), subject.protected_until());
+        let state = subject.state();
+        let protected_until = subject.protected_until();
         let is_news = match state {
             _ if id == self.me => !self.has_just_refuted(now),
             MemberState::Alive => !self.suspicions.is_postponed(&id),
@@ -187,7 +189,8 @@ impl Machine {
 
     /// Whether an accusation of one member by another counts.
     fn is_credible(&self, accuser: &Entry, subject: &Entry) -> bool {
-        let (rings, present) = (self.config.rings, self.roster.present());
+        let rings = self.config.rings;
+        let present = self.roster.present();
         is_watcher(accuser.statement(), subject.statement(), rings, present)
     }
 
@@ -276,7 +279,8 @@ impl Machine {
     ) {
         let id = accusation.subject();
         let Some(entry) = self.roster.get(&id) else { return };
-        let (statement, span) = (entry.statement().clone(), self.span(entry));
+        let statement = entry.statement().clone();
+        let span = self.span(entry);
         self.roster.put(statement, MemberState::Suspect, now);
         self.suspicions.start(now, accusation.clone(), span);
         self.spread(now, Update::Suspect(accusation), source);
@@ -455,7 +459,8 @@ impl Machine {
 
     /// How long a suspicion of `entry` that starts now lasts (Lifeguard §IV-B).
     fn span(&self, entry: &Entry) -> Span {
-        let (present, min) = (self.roster.present(), self.shortest_suspicion());
+        let present = self.roster.present();
+        let min = self.shortest_suspicion();
         let watchers = if present <= COUNTED_MONITORS_MAX {
             monitors(entry.statement(), self.config.rings, self.roster.present_statements())
         } else {

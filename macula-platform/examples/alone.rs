@@ -82,9 +82,11 @@ fn start(name: &'static str, founding: Founding) -> Result<Node, Box<dyn Error>>
     // Cancelling it would end both tasks in order. Here they go on until the node is dropped.
     let stop = CancellationToken::new();
     let mut tasks = JoinSet::new();
-    let (running, runs_until) = (layer.clone(), stop.clone());
+    let running = layer.clone();
+    let runs_until = stop.clone();
     tasks.spawn(async move { running.run(runs_until).await });
-    let (serving, route) = (transport.clone(), Route(layer.clone()));
+    let serving = transport.clone();
+    let route = Route(layer.clone());
     tasks.spawn(async move { serving.serve(route, stop).await });
     Ok(Node { name, transport, layer, _tasks: tasks })
 }

@@ -104,7 +104,8 @@ pub fn samples() -> Vec<Bytes> {
     let mut samples: Vec<Vec<u8>> = commands.iter().map(Command::encode).collect();
     samples.extend(answers.iter().map(Answer::encode));
     samples.push(objects.encode());
-    let (session, number) = (SessionId::default(), 7);
+    let session = SessionId::default();
+    let number = 7;
     let keep_alive = KeepAlive { session, number };
     samples.push(keep_alive.encode());
     samples.push(KeptAlive { to: keep_alive, outcome: crate::lease::Kept::Alive }.encode());
@@ -140,7 +141,9 @@ type History = (Objects, Vec<Command>, Vec<Answer>, Vec<crate::Change>);
 /// A little of everything.
 fn history() -> History {
     let mut objects = Objects::default();
-    let (mut commands, mut answers, mut effects) = (Vec::new(), Vec::new(), Effects::default());
+    let mut commands = Vec::new();
+    let mut answers = Vec::new();
+    let mut effects = Effects::default();
     let mut asked = |request: Request| {
         let by = NodeId::from_bytes([1; 32]);
         let command = Command::Asked { by, stamp: UnixMillis(commands.len() as u64 + 1), request };
@@ -162,7 +165,8 @@ fn history() -> History {
     if let Answer::WriterOpened { writer, .. } =
         asked(Request::OpenWriter { log: log.clone(), nonce: Nonce(2) })
     {
-        let (sequence, entries) = (WriterSequence(1), vec!["one".into(), "two".into()]);
+        let sequence = WriterSequence(1);
+        let entries = vec!["one".into(), "two".into()];
         asked(Request::Append { log, writer, sequence, entries });
     }
     (objects, commands, answers, effects.changes)

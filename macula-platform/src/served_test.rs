@@ -25,7 +25,8 @@ impl<N> Served<N> {
     where
         R: Future<Output = ()> + Send + 'static,
     {
-        let (stop, network_stop) = (CancellationToken::new(), CancellationToken::new());
+        let stop = CancellationToken::new();
+        let network_stop = CancellationToken::new();
         let until = network_stop.clone();
         let served = tokio::spawn(async move { transport.serve(handler, until).await });
         let task = tokio::spawn(run(stop.clone()));

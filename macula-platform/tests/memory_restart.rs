@@ -89,7 +89,8 @@ fn a_restart_takes_no_more_memory_for_long_logs() {
     if let Some(path) = std::env::var_os(STORE) {
         return start(Path::new(&path));
     }
-    let (short, long) = (peak_of_restart(1), peak_of_restart(100));
+    let short = peak_of_restart(1);
+    let long = peak_of_restart(100);
     println!("{short} bytes for a short log, {long} for a long one");
     assert!(long <= short + MORE_BYTES_MAX, "{short} bytes for a short log, {long} for a long one");
 }

@@ -231,7 +231,8 @@ mod tests {
 
     #[test]
     fn a_permit_stands_until_the_gate_may_answer_differently() {
-        let (gate, permit) = (Counting(AtomicU64::new(7)), Permit::default());
+        let gate = Counting(AtomicU64::new(7));
+        let permit = Permit::default();
         let asked = |answer: Result<(), ()>| {
             let mut was_asked = false;
             let outcome = permit.check(&gate, || {

@@ -161,7 +161,8 @@ mod tests {
         assert_eq!("abc".parse::<NodeId>(), Err(IdError::Text("abc".into())));
         let one_outside_the_alphabet = "1".repeat(TEXT_BYTES);
         assert!(one_outside_the_alphabet.parse::<NodeId>().is_err());
-        let (good, bad) = (format!("{}q", "b".repeat(51)), "b".repeat(52));
+        let good = format!("{}q", "b".repeat(51));
+        let bad = "b".repeat(52);
         assert!(good.parse::<NodeId>().is_ok());
         assert_eq!(bad.parse::<NodeId>(), Err(IdError::End(bad)));
         assert_eq!(NodeId::try_from(&[0u8; 31][..]), Err(IdError::Length(31)));
@@ -191,7 +192,8 @@ mod tests {
 
         #[test]
         fn the_xor_metric_is_symmetric(a: [u8; 32], b: [u8; 32]) {
-            let (a, b) = (Key::from_bytes(a), Key::from_bytes(b));
+            let a = Key::from_bytes(a);
+            let b = Key::from_bytes(b);
             prop_assert_eq!(a.distance(&b), b.distance(&a));
         }
     }

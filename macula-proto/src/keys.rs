@@ -196,7 +196,8 @@ impl Verifier for Ed25519Verifier {
 
     #[cfg(feature = "batch")]
     fn verify_all(&self, signed: &[SignedBytes<'_>]) -> bool {
-        let (mut keys, mut known) = (Vec::with_capacity(signed.len()), std::collections::BTreeMap::new());
+        let mut keys = Vec::with_capacity(signed.len());
+        let mut known = std::collections::BTreeMap::new();
         for SignedBytes { key, .. } in signed {
             let key = *known.entry(key.0).or_insert_with(|| VerifyingKey::from_bytes(&key.0).ok());
             let Some(key) = key.filter(|key| !key.is_weak()) else { return false };
@@ -319,7 +320,8 @@ mod tests {
 
     #[test]
     fn signatures_are_good_together_if_each_of_them_is() {
-        let (keys, bodies) = ([key(1), key(2)], (0..200).map(|n| [n; 50]).collect::<Vec<_>>());
+        let keys = [key(1), key(2)];
+        let bodies = (0..200).map(|n| [n; 50]).collect::<Vec<_>>();
         let signed = |(n, bytes)| {
             let key: &SecretKey = &keys[n % 2];
             let signature = key.sign(Domain::RETAINED, bytes);

@@ -226,7 +226,8 @@ pub fn first_payload(payloads: &[u8]) -> Option<Range<usize>> {
 
 /// A number as protobuf writes it, and how many bytes of the array that takes.
 fn protobuf_varint(mut rest: u64) -> ([u8; 10], usize) {
-    let (mut bytes, mut at) = ([0; 10], 0);
+    let mut bytes = [0; 10];
+    let mut at = 0;
     while rest >= 0x80 {
         bytes[at] = rest as u8 | 0x80;
         (rest, at) = (rest >> 7, at + 1);
@@ -263,7 +264,8 @@ mod tests {
             first in 0..u64::MAX / 2,
             payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..100), 1..20),
         ) {
-            let (series, mut out) = (series(), BytesMut::from(&b"before"[..]));
+            let series = series();
+            let mut out = BytesMut::from(&b"before"[..]);
             let payloads: Vec<Bytes> = payloads.into_iter().map(Bytes::from).collect();
             let mut open = series.part(first, &payloads[0]).unwrap().begin(&mut out);
             for (number, payload) in (first..).zip(&payloads).skip(1) {
@@ -310,7 +312,9 @@ mod tests {
 
     #[test]
     fn a_frame_takes_only_the_next_message_of_its_series_and_does_not_outgrow_its_limit() {
-        let (one, other, mut out) = (series(), series(), BytesMut::new());
+        let one = series();
+        let other = series();
+        let mut out = BytesMut::new();
         let payload = Bytes::from(vec![0; 1000]);
         let mut open = one.part(7, &payload).unwrap().begin(&mut out);
         assert!(!open.takes(&one.part(9, &payload).unwrap(), &out), "a number is missing");

@@ -243,7 +243,8 @@ pub async fn says_who_took_a_message<B: Bus>(mesh: &[(NodeId, B)]) {
     let mut unserved = subscribe_in(bert, "b", "unserved").await;
     let publish = |topic: &'static str| {
         let publisher = publisher.clone();
-        let (within, options) = (Duration::from_secs(4), PublishOptions::default());
+        let within = Duration::from_secs(4);
+        let options = PublishOptions::default();
         tokio::spawn(async move {
             let payload = Payload::new("1");
             publisher
@@ -310,10 +311,13 @@ pub async fn gives_messages_of_one_id_once<B: Bus>(mesh: &[(NodeId, B)]) {
     served.sort_unstable();
     assert_eq!(served, [1, 2, 3, 4, 5, 5], "to one member each");
     drop((all, members));
-    let (mut slow, mut other) = (subscribe(cleo, "b").await, subscribe(dora, "b").await);
+    let mut slow = subscribe(cleo, "b").await;
+    let mut other = subscribe(dora, "b").await;
     let publish_again = |bus: &B| {
-        let (bus, payload) = (bus.clone(), Payload::new("6").id("6"));
-        let (within, options) = (Duration::from_secs(4), PublishOptions::default());
+        let bus = bus.clone();
+        let payload = Payload::new("6").id("6");
+        let within = Duration::from_secs(4);
+        let options = PublishOptions::default();
         tokio::spawn(async move {
             bus.publish_acknowledged(&Realm::default(), &name("b"), payload, options, within).await.unwrap()
         })

@@ -21,7 +21,8 @@ pub fn publish(frame: &Frame) -> bool {
     assert_eq!(again(once.clone()).as_ref(), Some(&once));
     let is_series = frame.kind() == FrameKind::PUBLISH_SERIES;
     let (mut run, _, is_whole) = Run::read(once.sequence, frame.payload().clone(), is_series);
-    let (messages, bytes) = (run.messages, run.bytes);
+    let messages = run.messages;
+    let bytes = run.bytes;
     assert_eq!((0..messages).map(|_| run.next_payload().len()).sum::<usize>(), bytes);
     is_whole
 }

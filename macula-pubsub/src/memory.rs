@@ -165,8 +165,11 @@ impl MemoryBus {
     /// The next message, and whoever subscribes to its topic.
     fn number(&self, order: &mut u64, realm: &Realm, topic: &Name, payload: Payload) -> (Content, Matching) {
         *order += 1;
-        let (realm, topic) = (realm.clone(), topic.clone());
-        let (publisher, epoch, sequence) = (self.node.id, 1, *order);
+        let realm = realm.clone();
+        let topic = topic.clone();
+        let publisher = self.node.id;
+        let epoch = 1;
+        let sequence = *order;
         let content = Content { realm, topic, payload, publisher, epoch, sequence, retained_as: 0 };
         let nodes: Vec<Arc<Node>> = self.network.nodes.read().values().cloned().collect();
         let matching = |node: Arc<Node>| {
@@ -194,7 +197,8 @@ impl MemoryBus {
             let groups =
                 picked.iter().filter(|(_, member)| **member == node.id).map(|(group, _)| group.clone());
             let scope = Scope { grouped: true, groups: groups.collect(), ..Scope::default() };
-            let (content, scope) = (&content, &scope);
+            let content = &content;
+            let scope = &scope;
             let offering = Offering { content, scope, may_wait, tracker: None, to_wake: None };
             let delivery = node.once.offer(audience, offering);
             published.groups += delivery.groups;

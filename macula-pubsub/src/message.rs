@@ -445,7 +445,9 @@ impl Incoming {
         };
         payload.check().map_err(|_| BadFrame::Malformed)?;
         let wait = Duration::from_millis(header.wait_millis.into());
-        let (epoch, sequence, retained_as) = (header.epoch, header.sequence, header.retained);
+        let epoch = header.epoch;
+        let sequence = header.sequence;
+        let retained_as = header.retained;
         let number = (header.acknowledge > 0).then_some(Number(header.acknowledge));
         let content = Content { realm, topic, payload, publisher: from, epoch, sequence, retained_as };
         Ok(Self { content, wait, scope, number, places })

@@ -109,7 +109,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             unacked_bytes_max: config.unacked_bytes,
             dial_timeout: config.dial_timeout,
         };
-        let (resent, failures) = (metrics.resent.clone(), &metrics.announce_failures);
+        let resent = metrics.resent.clone();
+        let failures = &metrics.announce_failures;
         let interests = Sealed::new(Interests::default(), gate.clone());
         let announcer = Announcer::new(directory.clone(), interests, failures.clone());
         let values = Sealed::new(RetainedTable::default(), gate.clone());
@@ -322,7 +323,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 
     /// The topics with a cached route, in order of realm and topic.
     pub fn routes(&self) -> Vec<RouteInfo> {
-        let (inner, now) = (&self.inner, self.inner.clock.now());
+        let inner = &self.inner;
+        let now = self.inner.clock.now();
         let info = |route: &Arc<Route>| {
             let mut order = route.order()?;
             Some(RouteInfo {
@@ -410,7 +412,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 impl<T: Transport, D: Directory> Home for Inner<T, D> {
     fn leave(&self, subscriber: &Subscriber) {
         if self.forget(subscriber) {
-            let (realm, want) = (&subscriber.realm, &subscriber.want);
+            let realm = &subscriber.realm;
+            let want = &subscriber.want;
             self.announcer.sync_later([self.announcer.with(|interests| interests.remove(realm, want))]);
         }
     }

@@ -157,7 +157,9 @@ impl World {
     }
 
     async fn offer(&self, me: NodeId, node: &Node) {
-        let (points, runs, finished) = (self.points.clone(), self.runs.clone(), self.finished.clone());
+        let points = self.points.clone();
+        let runs = self.runs.clone();
+        let finished = self.finished.clone();
         let handler = move |call: Call| {
             runs.fetch_add(1, Ordering::Relaxed);
             work(call, me, points.clone(), finished.clone())
@@ -207,7 +209,8 @@ impl World {
         if n == CALLER {
             return;
         }
-        let (world, node) = (self.clone(), self.add(n, Arc::new(AllowAll)));
+        let world = self.clone();
+        let node = self.add(n, Arc::new(AllowAll));
         tokio::spawn(async move { world.offer(id, &node).await });
     }
 
@@ -305,7 +308,8 @@ async fn play(scenario: Scenario) -> Seen {
     let handles = Arc::new(CallHandles { task: Mutex::default(), cancel: CancellationToken::new() });
     let caller_id = world.id(CALLER);
     for blow in scenario.blows.clone() {
-        let (hit, at) = (world.clone(), handles.clone());
+        let hit = world.clone();
+        let at = handles.clone();
         let action = move |peer: NodeId| {
             // At a provider a point is about the caller: whom it hits there is the provider with the call.
             let provider = if peer == caller_id { hit.serving() } else { peer };
@@ -329,7 +333,8 @@ async fn play(scenario: Scenario) -> Seen {
     let shares = matches!(scenario.shape, Shape::Unary | Shape::Later);
     assert!(shares || caller.metrics().calls_shared.get() == 0, "{scenario:?}");
     world.stop.cancel();
-    let (runs, finished) = (world.runs.load(Ordering::Relaxed), world.finished.load(Ordering::Relaxed));
+    let runs = world.runs.load(Ordering::Relaxed);
+    let finished = world.finished.load(Ordering::Relaxed);
     Seen { outcome, took, runs, finished, blows: planned - world.points.left() }
 }
 
@@ -414,7 +419,8 @@ fn run(scenario: &Scenario) -> Seen {
 
 /// Plays every fault at every point of the call, in calls of every shape; returns how often a handler ran more than once.
 fn walk(strategy: Strategy, local: Local, idempotent: bool) -> usize {
-    let (mut played, mut repeated) = (0, 0);
+    let mut played = 0;
+    let mut repeated = 0;
     for shape in SHAPES {
         for fault in FAULTS {
             for lasts in fault.durations() {

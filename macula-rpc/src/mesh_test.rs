@@ -140,9 +140,11 @@ pub(crate) fn start<T: Transport>(
     stop: &CancellationToken,
 ) -> Rpc<T, MemoryDirectory> {
     let rpc = Rpc::new(transport.clone(), directory, gate, liveness, Arc::new(TokioClock::default()), config);
-    let (wired, until) = (Wired(rpc.clone()), stop.clone());
+    let wired = Wired(rpc.clone());
+    let until = stop.clone();
     tokio::spawn(async move { transport.serve(wired, until).await });
-    let (maintained, until) = (rpc.clone(), stop.clone());
+    let maintained = rpc.clone();
+    let until = stop.clone();
     tokio::spawn(async move { maintained.run(until).await });
     rpc
 }

@@ -200,7 +200,8 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
             Err(asked) => asked,
         };
         let way = self.inner.way(request, now);
-        let (after, deadline) = (limits.after, limits.patience.deadline);
+        let after = limits.after;
+        let deadline = limits.patience.deadline;
         let send = |way| self.inner.send(&way, request.payload.clone(), after, deadline);
         let quick = match way.and_then(send) {
             Some(quick) => quick.end(request).await,

@@ -55,8 +55,10 @@ async fn offer_id(node: &Node, id: NodeId) -> Registration {
 
 /// A handler that never ends, and how often it was started.
 fn hanging() -> (Arc<AtomicUsize>, Arc<Notify>, impl Handler) {
-    let (runs, started) = (Arc::new(AtomicUsize::new(0)), Arc::new(Notify::new()));
-    let (counted, starts) = (runs.clone(), started.clone());
+    let runs = Arc::new(AtomicUsize::new(0));
+    let started = Arc::new(Notify::new());
+    let counted = runs.clone();
+    let starts = started.clone();
     let handler = move |_: Call| {
         counted.fetch_add(1, Ordering::Relaxed);
         starts.notify_one();
@@ -77,7 +79,8 @@ fn completed(node: &Node, outcome: &'static str) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn a_provider_that_is_gone_is_named_with_the_reason_and_nothing_ran() {
     let mesh = TestMesh::default();
-    let ((gone_id, gone), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (gone_id, gone) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let _offer = offer_id(&gone, gone_id).await;
     mesh.network.crash(gone_id);
     match caller.call(ask("id")).await {
@@ -96,7 +99,9 @@ async fn a_provider_that_is_gone_is_named_with_the_reason_and_nothing_ran() {
 #[tokio::test(start_paused = true)]
 async fn a_vanished_provider_is_not_chosen_again_until_it_is_back() {
     let mesh = TestMesh::default();
-    let ((first_id, first), (second_id, second), (_, caller)) = (mesh.add(1), mesh.add(2), mesh.add(3));
+    let (first_id, first) = mesh.add(1);
+    let (second_id, second) = mesh.add(2);
+    let (_, caller) = mesh.add(3);
     let _offers = [offer_id(&first, first_id).await, offer_id(&second, second_id).await];
     mesh.network.crash(first_id);
     let turns = || ask("id").strategy(Strategy::RoundRobin);
@@ -123,7 +128,8 @@ async fn many_dead_providers_do_not_hide_a_living_one() {
         offers.push(offer_id(&node, id).await);
         mesh.network.crash(id);
     }
-    let ((there_id, there), (_, caller)) = (mesh.add(6), mesh.add(7));
+    let (there_id, there) = mesh.add(6);
+    let (_, caller) = mesh.add(7);
     offers.push(offer_id(&there, there_id).await);
     for _ in 0..6 {
         let reply = caller.call(ask("id").strategy(Strategy::RoundRobin)).await.unwrap();
@@ -134,7 +140,9 @@ async fn many_dead_providers_do_not_hide_a_living_one() {
 #[tokio::test(start_paused = true)]
 async fn a_provider_that_is_known_to_be_gone_is_asked_only_if_nobody_else_answers() {
     let mesh = TestMesh::default();
-    let ((gone_id, gone), (there_id, there), (_, caller)) = (mesh.add(1), mesh.add(2), mesh.add(3));
+    let (gone_id, gone) = mesh.add(1);
+    let (there_id, there) = mesh.add(2);
+    let (_, caller) = mesh.add(3);
     let gone_offer = offer_id(&gone, gone_id).await;
     let there_offer = offer_id(&there, there_id).await;
     mesh.gone.gone.lock().push(gone_id);
@@ -175,7 +183,8 @@ async fn the_gate_is_asked_about_remote_and_local_calls() {
 #[tokio::test(start_paused = true)]
 async fn a_deadline_while_connecting_says_that_nothing_ran() {
     let mesh = TestMesh::default();
-    let ((provider_id, provider), (caller_id, caller)) = (mesh.add(1), mesh.add(2));
+    let (provider_id, provider) = mesh.add(1);
+    let (caller_id, caller) = mesh.add(2);
     let _offer = offer_id(&provider, provider_id).await;
     mesh.network.partition(provider_id, caller_id);
     let begun = Instant::now();
@@ -188,7 +197,8 @@ async fn a_deadline_while_connecting_says_that_nothing_ran() {
 #[tokio::test(start_paused = true)]
 async fn a_provider_lost_during_the_call_is_reported_and_not_retried() {
     let mesh = TestMesh::default();
-    let ((first_id, first), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (first_id, first) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let (runs, started, handler) = hanging();
     let _offer = offer(&first, "hang", handler).await;
     let call = spawn_call(&caller, ask("hang"));
@@ -206,7 +216,9 @@ async fn a_provider_lost_during_the_call_is_reported_and_not_retried() {
 #[tokio::test(start_paused = true)]
 async fn an_idempotent_call_goes_on_elsewhere_when_its_provider_is_lost() {
     let mesh = TestMesh::default();
-    let ((first_id, first), (second_id, second), (_, caller)) = (mesh.add(1), mesh.add(2), mesh.add(3));
+    let (first_id, first) = mesh.add(1);
+    let (second_id, second) = mesh.add(2);
+    let (_, caller) = mesh.add(3);
     let started = Arc::new(Notify::new());
     let mut offers = Vec::new();
     for (id, node) in [(first_id, &first), (second_id, &second)] {
@@ -248,7 +260,8 @@ async fn a_full_provider_passes_calls_on_to_the_next() {
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_token_ends_the_call_and_stops_the_handler() {
     let mesh = TestMesh::default();
-    let ((_, provider), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (_, provider) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let (_, started, handler) = hanging();
     let _offer = offer(&provider, "hang", handler).await;
     let cancel = CancellationToken::new();
@@ -268,11 +281,15 @@ async fn a_cancelled_token_ends_the_call_and_stops_the_handler() {
 #[tokio::test(start_paused = true)]
 async fn what_a_handler_started_elsewhere_hears_of_the_cancellation() {
     let mesh = TestMesh::default();
-    let ((_, provider), (_, caller)) = (mesh.add(1), mesh.add(2));
-    let (started, heard) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (starts, hears) = (started.clone(), heard.clone());
+    let (_, provider) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
+    let started = Arc::new(Notify::new());
+    let heard = Arc::new(Notify::new());
+    let starts = started.clone();
+    let hears = heard.clone();
     let _offer = offer(&provider, "work", move |call: Call| {
-        let (cancel, hears) = (call.cancellation(), hears.clone());
+        let cancel = call.cancellation();
+        let hears = hears.clone();
         tokio::spawn(async move {
             cancel.cancelled().await;
             hears.notify_one();
@@ -290,7 +307,8 @@ async fn what_a_handler_started_elsewhere_hears_of_the_cancellation() {
 #[tokio::test(start_paused = true)]
 async fn a_dropped_registration_is_withdrawn_by_the_maintenance() {
     let mesh = TestMesh::default();
-    let ((id, provider), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (id, provider) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let offered = offer_id(&provider, id).await;
     assert_eq!(caller.providers(Realm::default(), "id".parse().unwrap()).await.unwrap().len(), 1);
     drop(offered);
@@ -317,7 +335,8 @@ async fn a_dropped_registration_is_withdrawn_by_the_maintenance() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_shows_what_is_offered_and_how_it_fares() {
     let mesh = TestMesh::default();
-    let ((_, provider), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (_, provider) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let options = RegisterOptions {
         concurrency_max: 3,
         description: "fails when asked to".into(),
@@ -350,9 +369,12 @@ async fn a_snapshot_shows_what_is_offered_and_how_it_fares() {
 #[tokio::test(start_paused = true)]
 async fn draining_turns_new_calls_away_and_waits_for_those_that_run() {
     let mesh = TestMesh::default();
-    let ((_, leaving), (caller_id, caller)) = (mesh.add(1), mesh.add(2));
-    let (started, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (starts, goes) = (started.clone(), go.clone());
+    let (_, leaving) = mesh.add(1);
+    let (caller_id, caller) = mesh.add(2);
+    let started = Arc::new(Notify::new());
+    let go = Arc::new(Notify::new());
+    let starts = started.clone();
+    let goes = go.clone();
     let _offer = offer(&leaving, "wait", move |_| {
         let goes = goes.clone();
         starts.notify_one();
@@ -390,7 +412,8 @@ async fn draining_turns_new_calls_away_and_waits_for_those_that_run() {
 #[tokio::test(start_paused = true)]
 async fn the_provider_keeps_the_deadline_even_if_its_caller_does_not() {
     let mesh = TestMesh::default();
-    let ((id, provider), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (id, provider) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let (_, _, handler) = hanging();
     let _offer = offer(&provider, "hang", handler).await;
     let transport = &caller.inner.transport;
@@ -409,7 +432,8 @@ async fn the_provider_keeps_the_deadline_even_if_its_caller_does_not() {
 #[tokio::test(start_paused = true)]
 async fn garbage_is_answered_as_such_and_counted() {
     let mesh = TestMesh::default();
-    let ((id, provider), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (id, provider) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let transport = &caller.inner.transport;
     transport.connect(Target::Contact(provider.inner.transport.local())).await.unwrap();
     let bad_name = wire::Call { procedure: "a..b".into(), ..wire::Call::default() };
@@ -447,7 +471,9 @@ async fn unused_watches_end_and_the_cache_is_bounded() {
 #[tokio::test(start_paused = true)]
 async fn the_least_loaded_and_the_nearest_are_chosen() {
     let mesh = TestMesh::default();
-    let ((busy_id, busy), (idle_id, idle), (caller_id, caller)) = (mesh.add(1), mesh.add(2), mesh.add(3));
+    let (busy_id, busy) = mesh.add(1);
+    let (idle_id, idle) = mesh.add(2);
+    let (caller_id, caller) = mesh.add(3);
     let mut offers = Vec::new();
     for (id, node) in [(busy_id, &busy), (idle_id, &idle)] {
         offers.push(
@@ -490,7 +516,8 @@ async fn a_dropped_call_stops_its_handler_within_a_round_trip() {
     let mesh = TestMesh::default();
     let faults = macula_transport::memory::Faults { latency: ONE_WAY, ..Default::default() };
     mesh.network.set_faults(faults);
-    let ((_, provider), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (_, provider) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let (_, started, handler) = hanging();
     let _offer = offer(&provider, "hang", handler).await;
     let unary = spawn_call(&caller, ask("hang"));
@@ -514,7 +541,8 @@ async fn a_dropped_call_stops_its_handler_within_a_round_trip() {
 #[tokio::test(start_paused = true)]
 async fn parts_are_taken_while_progress_waits_for_its_caller() {
     let mesh = TestMesh::default();
-    let ((_, provider), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (_, provider) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let _offer = offer(&provider, "both", |mut call: Call| async move {
         let mut parts = call.take_parts().expect("the caller sends some");
         assert!(call.take_parts().is_none() && call.next_part().await.is_none());
@@ -546,7 +574,8 @@ async fn parts_are_taken_while_progress_waits_for_its_caller() {
 #[tokio::test(start_paused = true)]
 async fn parts_that_nobody_takes_wait_no_longer_than_their_call() {
     let mesh = TestMesh::default();
-    let ((_, provider), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (_, provider) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let _offer = offer(&provider, "hang", |call: Call| async move {
         let _takes_none = call;
         pending::<Result<Reply, HandlerError>>().await

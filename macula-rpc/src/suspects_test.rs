@@ -34,14 +34,20 @@ struct Providers {
 
 async fn providers() -> Providers {
     let mesh = TestMesh::default();
-    let ((one, first), (two, second), (_, caller)) = (mesh.add(1), mesh.add(2), mesh.add(3));
-    let (hanging, other) = (one.min(two), one.max(two));
-    let (begun, begins) = (Arc::new(AtomicUsize::new(0)), Arc::new(Notify::new()));
+    let (one, first) = mesh.add(1);
+    let (two, second) = mesh.add(2);
+    let (_, caller) = mesh.add(3);
+    let hanging = one.min(two);
+    let other = one.max(two);
+    let begun = Arc::new(AtomicUsize::new(0));
+    let begins = Arc::new(Notify::new());
     let mut offers = Vec::new();
     for (id, node) in [(one, &first), (two, &second)] {
-        let (begun, begins) = (begun.clone(), begins.clone());
+        let begun = begun.clone();
+        let begins = begins.clone();
         let handler = move |_: Call| {
-            let (begun, begins) = (begun.clone(), begins.clone());
+            let begun = begun.clone();
+            let begins = begins.clone();
             async move {
                 if id == hanging {
                     begun.fetch_add(1, Ordering::Relaxed);
@@ -51,7 +57,8 @@ async fn providers() -> Providers {
                 Ok(id.to_string().into())
             }
         };
-        let (realm, options) = (Realm::default(), RegisterOptions::default());
+        let realm = Realm::default();
+        let options = RegisterOptions::default();
         offers.push(node.register(realm, "id".parse().unwrap(), options, handler).await.unwrap());
     }
     Providers { mesh, caller, hanging, other, begun, begins, _offers: offers }
@@ -72,7 +79,8 @@ async fn one_that_may_be_dead_is_asked_after_the_others() {
 async fn only_a_call_that_may_run_twice_leaves_one_that_turns_out_to_be_dead_perhaps() {
     for idempotent in [true, false] {
         let providers = providers().await;
-        let (caller, since) = (providers.caller.clone(), Instant::now());
+        let caller = providers.caller.clone();
+        let since = Instant::now();
         let call = tokio::spawn(async move { caller.call(ask().idempotent(idempotent)).await });
         timeout(LONG, providers.begins.notified()).await.unwrap();
         providers.mesh.gone.suspects.lock().push(providers.hanging);

@@ -57,7 +57,8 @@ fn what_cannot_be_certified_is_named() {
     assert_eq!(error(&nowhere, UNTIL), AuthorityError::Claims(ClaimsError::Realms(0)));
     assert!(!nowhere.is_in(&Realm::default()) && Claims::default().is_in(&Realm::default()));
 
-    let (pem, other) = (authority.certificate_pem(), Authority::generate("home"));
+    let pem = authority.certificate_pem();
+    let other = Authority::generate("home");
     let from_pem = |pem: &str, key: &str| Authority::from_pem(pem.as_bytes(), key.as_bytes()).unwrap_err();
     assert_eq!(from_pem(&pem, &other.key_pem()), AuthorityError::OtherKey);
     let node = crate::Identity::generate();
@@ -69,7 +70,8 @@ fn what_cannot_be_certified_is_named() {
 
 #[test]
 fn its_realms_have_keys_of_their_own() {
-    let (authority, other) = (Authority::generate("home"), Authority::generate("home"));
+    let authority = Authority::generate("home");
+    let other = Authority::generate("home");
     let again = Authority::from_pem(authority.certificate_pem().as_bytes(), authority.key_pem().as_bytes());
     let [one, two] = ["one", "two"].map(|name| name.parse::<Realm>().unwrap());
     let key = authority.realm_key(&one, 0);

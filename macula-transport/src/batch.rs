@@ -123,7 +123,8 @@ impl FrameBatch {
 
     /// The frames, cut apart again.
     pub fn into_frames(self) -> Vec<Frame> {
-        let (mut decoder, mut frames) = (FrameDecoder::default(), Vec::new());
+        let mut decoder = FrameDecoder::default();
+        let mut frames = Vec::new();
         for chunk in self.into_chunks() {
             decoder.feed(chunk);
             while let Ok(Some(frame)) = decoder.next_frame() {
@@ -201,8 +202,9 @@ mod tests {
     fn a_frame_that_is_encoded_at_its_place_is_the_same() {
         let header = wire::LaneOpen { lane: 1 };
         for payload_bytes in [0, 10, COPY_BYTES_MAX] {
-            let (mut made, mut put, frame) =
-                (FrameBatch::default(), FrameBatch::default(), frame(payload_bytes));
+            let mut made = FrameBatch::default();
+            let mut put = FrameBatch::default();
+            let frame = frame(payload_bytes);
             let wire_len = put.push_new(FrameKind::PUBLISH, &header, frame.payload().clone());
             assert_eq!(wire_len, Ok(frame.wire_len()));
             made.push(frame);
@@ -214,7 +216,8 @@ mod tests {
     #[test]
     fn messages_of_one_series_share_a_frame_until_something_else_comes_between() {
         let kinds = SeriesKinds { one: FrameKind::PUBLISH, many: FrameKind::PUBLISH_SERIES };
-        let (series, payload) = (Series::new(kinds, &[], 5, &[]).unwrap(), Bytes::from_static(b"four"));
+        let series = Series::new(kinds, &[], 5, &[]).unwrap();
+        let payload = Bytes::from_static(b"four");
         let mut batch = FrameBatch::default();
         for number in [1, 2, 3, 5, 6] {
             batch.push_part(&series.part(number, &payload).unwrap());

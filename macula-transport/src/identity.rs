@@ -107,7 +107,8 @@ impl Identity {
                 match write_new(path, key_pem(&secret).as_bytes()) {
                     Ok(()) => {
                         let created = Self::from_secret(secret);
-                        let (id, key_file) = (created.id(), path.display());
+                        let id = created.id();
+                        let key_file = path.display();
                         tracing::info!(%id, %key_file, "created a new identity, as there was no key file");
                         Ok(created)
                     }
@@ -125,7 +126,8 @@ impl Identity {
     /// # Errors
     /// [`IdentityError::File`] or [`IdentityError::Content`], with the path of the file that is at fault.
     pub fn load(chain: impl AsRef<Path>, key: impl AsRef<Path>) -> Result<Self, IdentityError> {
-        let (chain, key) = (chain.as_ref(), key.as_ref());
+        let chain = chain.as_ref();
+        let key = key.as_ref();
         let read = |path: &Path| {
             credential::read(path).map_err(|cause| IdentityError::File { path: path.to_owned(), cause })
         };

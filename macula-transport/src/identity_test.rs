@@ -40,7 +40,8 @@ fn der_is_read_as_well_and_garbage_is_named_with_its_path() {
 
 #[test]
 fn a_chain_must_belong_to_the_key_and_name_its_id() {
-    let (mine, other) = (SecretKey::from_seed([1; 32]), SecretKey::from_seed([2; 32]));
+    let mine = SecretKey::from_seed([1; 32]);
+    let other = SecretKey::from_seed([2; 32]);
     let pem = |params: CertificateParams, secret: &SecretKey| {
         let key = CertificateKey::new(secret);
         let der = params.self_signed(&key).unwrap().der().to_vec();

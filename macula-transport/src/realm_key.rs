@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_value_opens_with_its_key_at_its_place_alone() {
-        let (key, other) = (RealmKey::from_bytes([1; 32]), RealmKey::from_bytes([2; 32]));
+        let key = RealmKey::from_bytes([1; 32]);
+        let other = RealmKey::from_bytes([2; 32]);
         let place = |name| Key::derive("topic", &Realm::default(), name);
         let here = place("a");
         for value in [&b""[..], b"secret", &[7; 1_000]] {

@@ -18,14 +18,16 @@ struct Home {
 impl Home {
     fn new() -> Self {
         let runtime = Builder::new_current_thread().enable_time().build().unwrap();
-        let ((_stop, stopped), handle) = (oneshot::channel(), runtime.handle().clone());
+        let (_stop, stopped) = oneshot::channel();
+        let handle = runtime.handle().clone();
         let thread = thread::spawn(move || runtime.block_on(async { stopped.await.unwrap_or(()) }));
         Self { runtime: handle, thread: thread.thread().id(), _stop }
     }
 
     /// A task that says where it runs each time it is asked, until it has run `until`.
     fn teller(&self, until: ThreadId) -> (Arc<Notify>, mpsc::Receiver<ThreadId>, JoinHandle<()>) {
-        let (asked, (tell, told)) = (Arc::new(Notify::new()), mpsc::channel(1));
+        let asked = Arc::new(Notify::new());
+        let (tell, told) = mpsc::channel(1);
         let asks = asked.clone();
         let task = spawn_shared(&self.runtime, async move {
             loop {
@@ -42,7 +44,8 @@ impl Home {
 
 #[tokio::test]
 async fn whoever_wakes_a_task_can_run_it_to_its_end() {
-    let (home, here) = (Home::new(), thread::current().id());
+    let home = Home::new();
+    let here = thread::current().id();
     let (asked, mut told, task) = home.teller(here);
     asked.notify_one();
     assert_eq!(told.recv().await, Some(home.thread));
@@ -58,9 +61,11 @@ async fn whoever_wakes_a_task_can_run_it_to_its_end() {
 
 #[tokio::test]
 async fn a_task_that_always_goes_on_does_so_at_home() {
-    let (home, here) = (Home::new(), thread::current().id());
+    let home = Home::new();
+    let here = thread::current().id();
     let runs = Arc::new(AtomicUsize::new(0));
-    let (asked, count) = (Arc::new(Notify::new()), runs.clone());
+    let asked = Arc::new(Notify::new());
+    let count = runs.clone();
     let asks = asked.clone();
     let task = spawn_shared(&home.runtime, async move {
         asks.notified().await;
@@ -82,8 +87,10 @@ async fn a_task_that_always_goes_on_does_so_at_home() {
 #[tokio::test]
 async fn a_thread_whose_task_should_pause_leaves_the_work_to_the_nodes_own() {
     const TIMES: usize = 20;
-    let (home, asked) = (Home::new(), Arc::new(Notify::new()));
-    let ((give, mut given), (tell, told)) = (mpsc::channel(1), std::sync::mpsc::sync_channel(1));
+    let home = Home::new();
+    let asked = Arc::new(Notify::new());
+    let (give, mut given) = mpsc::channel(1);
+    let (tell, told) = std::sync::mpsc::sync_channel(1);
     let asks = asked.clone();
     spawn_shared(&home.runtime, async move {
         for _ in 0..TIMES {

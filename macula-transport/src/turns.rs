@@ -53,7 +53,8 @@ mod tests {
 
     #[test]
     fn one_peer_does_not_take_all_places() {
-        let (turns, peer) = (Turns::new(3, 2), |n| NodeId::from_bytes([n; 32]));
+        let turns = Turns::new(3, 2);
+        let peer = |n| NodeId::from_bytes([n; 32]);
         let greedy = [turns.begin(peer(1)), turns.begin(peer(1))];
         assert!(greedy.iter().all(Option::is_some) && turns.begin(peer(1)).is_none());
         let other = turns.begin(peer(2));

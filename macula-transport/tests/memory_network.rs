@@ -89,7 +89,9 @@ fn start(network: &MemoryNetwork, config: impl Into<MemoryConfig>) -> Node {
     let seen = Recorder { clock: TokioClock::default(), events: Arc::default() };
     let stop = CancellationToken::new();
     let serving = tokio::spawn({
-        let (transport, seen, stop) = (transport.clone(), seen.clone(), stop.clone());
+        let transport = transport.clone();
+        let seen = seen.clone();
+        let stop = stop.clone();
         async move { transport.serve(seen, stop).await }
     });
     Node { transport, seen, stop, serving }
@@ -155,7 +157,8 @@ fn the_same_seed_plays_the_same_again() {
 async fn latency_is_what_a_dial_and_a_frame_take() {
     let network = MemoryNetwork::new(1);
     network.set_faults(Faults { latency: Duration::from_millis(50), ..Faults::default() });
-    let (a, b) = (start(&network, 1), start(&network, 2));
+    let a = start(&network, 1);
+    let b = start(&network, 2);
     let began = Instant::now();
     let info = a.transport.connect(Target::Contact(b.transport.local())).await.unwrap();
     assert_eq!(began.elapsed(), Duration::from_millis(200), "two round trips");
@@ -170,7 +173,8 @@ async fn latency_is_what_a_dial_and_a_frame_take() {
 #[tokio::test(start_paused = true)]
 async fn each_direction_may_have_its_own_faults() {
     let network = MemoryNetwork::new(1);
-    let (a, b) = (start(&network, 1), start(&network, 2));
+    let a = start(&network, 1);
+    let b = start(&network, 2);
     a.connect(&b).await.unwrap();
     let slow = Faults { latency: Duration::from_millis(70), ..Faults::default() };
     network.set_faults_between(a.id(), b.id(), slow);
@@ -188,7 +192,8 @@ async fn each_direction_may_have_its_own_faults() {
 #[tokio::test(start_paused = true)]
 async fn datagrams_are_doubled_and_overtaken() {
     let network = MemoryNetwork::new(1);
-    let (a, b) = (start(&network, 1), start(&network, 2));
+    let a = start(&network, 1);
+    let b = start(&network, 2);
     a.connect(&b).await.unwrap();
     network.set_faults(Faults { duplication: 0.2, reordering: 0.2, ..Faults::default() });
     for n in 0..500 {
@@ -209,7 +214,8 @@ async fn datagrams_are_doubled_and_overtaken() {
 #[tokio::test(start_paused = true)]
 async fn bandwidth_limits_what_passes() {
     let network = MemoryNetwork::new(1);
-    let (a, b) = (start(&network, 1), start(&network, 2));
+    let a = start(&network, 1);
+    let b = start(&network, 2);
     a.connect(&b).await.unwrap();
     network.set_faults(Faults { bandwidth_bytes_per_s: Some(100_000), ..Faults::default() });
     let lane = a.transport.lane(b.id(), LaneId::DATA).await.unwrap();
@@ -227,7 +233,8 @@ async fn bandwidth_limits_what_passes() {
 #[tokio::test(start_paused = true)]
 async fn a_crash_is_silent_on_both_sides_until_the_peer_timeout() {
     let network = MemoryNetwork::new(1);
-    let (a, b) = (start(&network, 1), start(&network, 2));
+    let a = start(&network, 1);
+    let b = start(&network, 2);
     a.connect(&b).await.unwrap();
     network.crash(b.id());
     b.serving.await.unwrap();
@@ -246,7 +253,8 @@ async fn a_crash_is_silent_on_both_sides_until_the_peer_timeout() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_restarts_before_anybody_noticed_replaces_its_old_connection() {
     let network = MemoryNetwork::new(1);
-    let (a, b) = (start(&network, 1), start(&network, 2));
+    let a = start(&network, 1);
+    let b = start(&network, 2);
     a.connect(&b).await.unwrap();
     let instance = a.transport.peers()[0].instance;
     network.crash(b.id());
@@ -263,7 +271,8 @@ async fn a_node_that_restarts_before_anybody_noticed_replaces_its_old_connection
 #[tokio::test(start_paused = true)]
 async fn a_stop_behind_a_partition_gives_up_in_time() {
     let network = MemoryNetwork::new(1);
-    let (a, b) = (start(&network, 1), start(&network, 2));
+    let a = start(&network, 1);
+    let b = start(&network, 2);
     a.connect(&b).await.unwrap();
     let lane = a.transport.lane(b.id(), LaneId::DATA).await.unwrap();
     network.partition(a.id(), b.id());
@@ -281,7 +290,9 @@ async fn a_stop_behind_a_partition_gives_up_in_time() {
 async fn connections_in_use_are_neither_evicted_nor_idle() {
     let network = MemoryNetwork::new(1);
     let tight = MemoryConfig { connections_max: 1, ..MemoryConfig::from(1) };
-    let (a, b, c) = (start(&network, tight), start(&network, 2), start(&network, 3));
+    let a = start(&network, tight);
+    let b = start(&network, 2);
+    let c = start(&network, 3);
     a.connect(&b).await.unwrap();
     let stream = a.transport.stream(b.id(), frame(1, 10)).await.unwrap();
     after(300 * SECOND).await;
@@ -330,7 +341,8 @@ async fn a_node_may_be_dialled_before_it_serves_and_the_dial_waits() {
     after(SECOND).await;
     let seen = Recorder { clock: TokioClock::default(), events: Arc::default() };
     tokio::spawn({
-        let (late, seen) = (late.clone(), seen.clone());
+        let late = late.clone();
+        let seen = seen.clone();
         async move { late.serve(seen, CancellationToken::new()).await }
     });
     assert_eq!(dial.await.unwrap().unwrap(), late.local().id);
@@ -340,7 +352,8 @@ async fn a_node_may_be_dialled_before_it_serves_and_the_dial_waits() {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_left_of_a_node_that_stopped() {
     let network = MemoryNetwork::new(1);
-    let (a, b) = (start(&network, 1), start(&network, 2));
+    let a = start(&network, 1);
+    let b = start(&network, 2);
     a.connect(&b).await.unwrap();
     let lane = a.transport.lane(b.id(), LaneId::DATA).await.unwrap();
     lane.send(frame(1, 10)).await.unwrap();

@@ -18,7 +18,8 @@ impl Clock for BootClock {
     #[cfg(target_os = "linux")]
     fn now(&self) -> Timestamp {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        let (seconds, nanos) = (u64::try_from(now.tv_sec), u32::try_from(now.tv_nsec));
+        let seconds = u64::try_from(now.tv_sec);
+        let nanos = u32::try_from(now.tv_nsec);
         // It counts from the start of the machine, upwards.
         Timestamp::from_start(std::time::Duration::new(seconds.unwrap_or(0), nanos.unwrap_or(0)))
     }
@@ -64,8 +65,10 @@ mod tests {
     /// A wall clock that is set leaps beside the clock of timers, as it does here the other way round.
     #[tokio::test(start_paused = true)]
     async fn it_says_what_the_wall_clock_says_now() {
-        let (boot, dated) = (BootClock::default(), DatedClock(Arc::new(TokioClock::default())));
-        let (before, begun) = (boot.unix(), dated.now());
+        let boot = BootClock::default();
+        let dated = DatedClock(Arc::new(TokioClock::default()));
+        let before = boot.unix();
+        let begun = dated.now();
         tokio::time::advance(Duration::from_secs(3_600)).await;
         for clock in [&boot as &dyn Clock, &dated] {
             let passed = clock.unix().0 - before.0;

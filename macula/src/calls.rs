@@ -174,7 +174,8 @@ impl Node {
     /// later changes.
     pub fn caller_with(&self, request: CallRequest) -> Caller {
         let request = self.with_defaults(request);
-        let (presence, rpc) = (self.inner.presence.clone(), self.inner.core.rpc.clone());
+        let presence = self.inner.presence.clone();
+        let rpc = self.inner.core.rpc.clone();
         let caller = Arc::new(rpc.caller(request.clone()));
         Caller { caller, early: Arc::new(Early { presence, rpc, request }) }
     }
@@ -200,7 +201,8 @@ impl Node {
     pub fn call_stream(&self, request: CallRequest) -> Answer<ResultStream> {
         let node = self.clone();
         Answer::new(async move {
-            let (request, rpc) = (node.prepared(request).await?, &node.inner.core.rpc);
+            let request = node.prepared(request).await?;
+            let rpc = &node.inner.core.rpc;
             Ok(spans::call(request, |request| rpc.call_stream(request)).await?)
         })
     }
@@ -227,7 +229,8 @@ impl Node {
     pub fn call_duplex(&self, request: CallRequest) -> Answer<(PartSender, ResultStream)> {
         let node = self.clone();
         Answer::new(async move {
-            let (request, rpc) = (node.prepared(request).await?, &node.inner.core.rpc);
+            let request = node.prepared(request).await?;
+            let rpc = &node.inner.core.rpc;
             Ok(spans::call(request, |request| rpc.call_duplex(request)).await?)
         })
     }
@@ -332,7 +335,8 @@ impl Caller {
     /// # Errors
     /// [`Error::Codec`], [`Error::Call`] or [`Error::NotJoined`], as for [`Node::call`].
     pub fn call(&self, payload: impl IntoPayload) -> Answer<Reply> {
-        let (caller, payload) = (self.clone(), payload.into_payload());
+        let caller = self.clone();
+        let payload = payload.into_payload();
         Answer::new(async move {
             let (bytes, content_type) = payload?;
             // What is kept at hand knows nothing of traces.

@@ -140,7 +140,8 @@ impl<T: HangUp + Admission> Core<T> {
             gate.clone(),
             seed.wrapping_add(1),
         );
-        let (gone, realms) = (Arc::new(Gone::default()), config.pubsub.realms.clone());
+        let gone = Arc::new(Gone::default());
+        let realms = config.pubsub.realms.clone();
         let around = Arc::new(Around {
             swim: swim.clone(),
             transport: transport.clone(),
@@ -163,7 +164,8 @@ impl<T: HangUp + Admission> Core<T> {
             Rpc::new(transport.clone(), directory.clone(), gate.clone(), around.clone(), clock, config.rpc);
         let traces = TraceExchange::new(transport.clone(), pubsub.clone(), rpc.clone(), gate, realms);
         let notices = NoticeExchange::new(transport.clone(), swim.clone(), notices);
-        let (names, misplaced) = (Arc::default(), Counter::default());
+        let names = Arc::default();
+        let misplaced = Counter::default();
         feed.follow(Layer::Directory, directory.events());
         feed.follow(Layer::PubSub, pubsub.events());
         feed.follow(Layer::Rpc, rpc.events());
@@ -196,14 +198,16 @@ impl<T: HangUp + Admission> Core<T> {
         self.feed.follow(Layer::Node, supervisor.reports());
         let core = self.clone();
         supervisor.spawn(task::TRANSPORT, move |stop| {
-            let (core, platform) = (core.clone(), platform.clone());
+            let core = core.clone();
+            let platform = platform.clone();
             async move { core.transport.serve(core.router(platform), stop).await }
         })?;
         let notices = self.notices.clone();
         supervisor.spawn(task::NOTICES, move |stop| notices.clone().run(stop))?;
         let swim = self.swim.clone();
         supervisor.spawn(task::MEMBERSHIP, move |stop| swim.driver().run(stop))?;
-        let (directory, replay) = (self.directory.clone(), self.clone());
+        let directory = self.directory.clone();
+        let replay = self.clone();
         let replay = move || {
             let core = replay.clone();
             async move { core.replay().await }
@@ -270,7 +274,8 @@ impl<T: HangUp + Admission> Core<T> {
     /// Tells the address book and the routing table what membership learns.
     async fn bridge(&self, stop: CancellationToken) {
         let mut news = News::telling(self.feed.events(Layer::Membership));
-        let (mut events, mut have_gone) = (self.swim.subscribe(), false);
+        let mut events = self.swim.subscribe();
+        let mut have_gone = false;
         self.learn_all();
         loop {
             let event = tokio::select! {

@@ -180,7 +180,8 @@ async fn nothing_is_lost_or_out_of_order_on_a_bad_network() {
 #[tokio::test(start_paused = true)]
 async fn halves_that_were_cut_apart_work_alone_and_then_together() {
     let mesh = Mesh::of(6, Faults::lan()).await;
-    let (left, right) = ([0, 1, 2], [3, 4, 5]);
+    let left = [0, 1, 2];
+    let right = [3, 4, 5];
     let mut before = mesh.subscribe(4, "before").await;
     mesh.reaches(1, "before", &mut before, "whole").await;
     mesh.network.partition_sides(&mesh.ids(&left), &mesh.ids(&right));

@@ -169,7 +169,8 @@ impl CredentialFiles {
 
     /// Hands the transport what is new in the files, until `stop`. A file that cannot be used changes nothing.
     pub(crate) async fn follow(self, transport: QuicTransport, notices: Notices, stop: CancellationToken) {
-        let (mut followed, mut told) = (Followed::new(), Vec::new());
+        let mut followed = Followed::new();
+        let mut told = Vec::new();
         self.note_read().await;
         for look in 0.. {
             if look % LOOKS_A_CHECK == 0 {
@@ -403,7 +404,8 @@ mod tests {
         let path = dir.path().join("authorities.pem");
         let files = CredentialFiles { authorities: Some(path.clone()), ..CredentialFiles::default() };
         std::fs::write(&path, "one").unwrap();
-        let (date, before) = (path.metadata().unwrap().modified().unwrap(), files.digests().await);
+        let date = path.metadata().unwrap().modified().unwrap();
+        let before = files.digests().await;
         assert_eq!(files.digests().await, before);
         std::fs::write(&path, "two").unwrap();
         File::options().write(true).open(&path).unwrap().set_modified(date).unwrap();

@@ -20,7 +20,8 @@ pub(crate) async fn first_to_answer<T: Transport>(
     addrs: Vec<SocketAddr>,
 ) -> Result<(SocketAddr, PeerInfo), TransportError> {
     let mut failure = TransportError::Unreachable { addrs: Vec::new(), waited: Duration::ZERO };
-    let (mut left, mut dials) = (addrs.into_iter(), JoinSet::new());
+    let mut left = addrs.into_iter();
+    let mut dials = JoinSet::new();
     loop {
         if let Some(at) = left.next() {
             let transport = transport.clone();

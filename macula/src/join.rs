@@ -114,9 +114,14 @@ impl<T: Transport> Presence<T> {
         kept: Option<KeptFiles>,
         seed: u64,
     ) -> Self {
-        let (seeds, changed, left) = (Mutex::new(seeds), Notify::new(), AtomicBool::new(false));
-        let (stay, told, unsaved) = (Mutex::default(), AtomicUsize::new(0), Mutex::default());
-        let (way, own_seed_told) = (watch::Sender::default(), AtomicBool::new(false));
+        let seeds = Mutex::new(seeds);
+        let changed = Notify::new();
+        let left = AtomicBool::new(false);
+        let stay = Mutex::default();
+        let told = AtomicUsize::new(0);
+        let unsaved = Mutex::default();
+        let way = watch::Sender::default();
+        let own_seed_told = AtomicBool::new(false);
         Self {
             core,
             groups,
@@ -145,7 +150,8 @@ impl<T: Transport> Presence<T> {
         })?;
         self.left.store(false, Ordering::Relaxed);
         self.changed.notify_one();
-        let (stay, was_alone) = (self.stay.lock().clone(), self.is_alone());
+        let stay = self.stay.lock().clone();
+        let was_alone = self.is_alone();
         let timeout = || JoinError::Timeout { addr: addr.into(), waited: JOIN_PATIENCE };
         let gone =
             || JoinError::Sync { addr: addr.into(), cause: "the node was told to leave meanwhile".into() };
@@ -295,7 +301,8 @@ impl<T: Transport> Presence<T> {
         let mut events = self.core.swim.subscribe();
         let mut save_at = tokio::time::Instant::now() + SAVE_SOON;
         let mut attempts: JoinSet<(BootstrapTarget, Option<Result<(), JoinError>>)> = JoinSet::new();
-        let (mut due, mut known) = (Vec::new(), BTreeSet::new());
+        let mut due = Vec::new();
+        let mut known = BTreeSet::new();
         loop {
             let now = self.clock.now();
             self.follow_targets(&mut plan, &mut known);

@@ -129,7 +129,8 @@ struct CheckLabel {
 /// From OpenMetrics to the older format. There, `# HELP` and `# TYPE` name a counter as its samples do, with `_total`; and the name says
 /// the unit.
 fn plain(open: &str) -> String {
-    let (mut text, mut help) = (String::with_capacity(open.len()), None);
+    let mut text = String::with_capacity(open.len());
+    let mut help = None;
     for line in open.lines() {
         if let Some(about) = line.strip_prefix("# HELP ") {
             help = about.split_once(' ');

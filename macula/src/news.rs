@@ -39,8 +39,10 @@ impl News {
     pub(crate) fn tell(&mut self, event: &Event, was_gone: bool) {
         use Severity::{Debug, Info, Warn};
         let member = event.member();
-        let (id, address) = (member.id(), member.contact.addrs.first().map(ToString::to_string));
-        let (member, address) = (id.short(), address.unwrap_or_default());
+        let id = member.id();
+        let address = member.contact.addrs.first().map(ToString::to_string);
+        let member = id.short();
+        let address = address.unwrap_or_default();
         let (severity, name, what) = match event {
             Event::Confirmed(_) => (Warn, "member_dead", "member is dead"),
             Event::Left(_) => (Info, "member_left", "member has left"),
@@ -85,7 +87,8 @@ mod tests {
 
     #[test]
     fn a_mesh_that_falls_apart_gets_a_few_lines() {
-        let (mut news, now) = (News::default(), Instant::now());
+        let mut news = News::default();
+        let now = Instant::now();
         let lines: Vec<Line> = (0..100).map(|_| news.line(now)).collect();
         let count = |line: &Line| lines.iter().filter(|other| *other == line).count();
         assert_eq!((count(&Line::Written), count(&Line::Last)), (LINES_MAX as usize - 1, 1));

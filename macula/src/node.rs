@@ -246,7 +246,8 @@ impl Node {
     /// [`Error::Join`] if the address is invalid, nobody answers there in time, or that node refuses this
     /// one. Its [`JoinError`] says which.
     pub fn join(&self, addr: &str) -> Answer<Joined> {
-        let (presence, addr) = (self.inner.presence.clone(), addr.to_owned());
+        let presence = self.inner.presence.clone();
+        let addr = addr.to_owned();
         self.on_node(async move { Ok(presence.join(&addr).await?) })
     }
 

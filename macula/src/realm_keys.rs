@@ -119,7 +119,8 @@ impl KeyRing {
         };
         let line = |line: &str| {
             let mut words = line.split(' ');
-            let (realm, current) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+            let realm = words.next()?.parse().ok()?;
+            let current = words.next()?.parse().ok()?;
             let all: Vec<RealmKey> = words.map(key).collect::<Option<_>>()?;
             (1..=all.len()).contains(&current).then_some((realm, Keys { all, current }))
         };
@@ -206,7 +207,8 @@ mod tests {
 
     #[test]
     fn keys_come_with_the_certificate_that_names_their_realms() {
-        let (former, current) = (Authority::generate("home"), Authority::generate("home"));
+        let former = Authority::generate("home");
+        let current = Authority::generate("home");
         let realms = ["home", "work"].map(|name| name.parse().unwrap());
         let claims = Claims { realms: Some(realms.into()), ..Claims::default() };
         let handed = HandedKeys::of(&claims, &[(&current, 7), (&former, 6)]);
@@ -230,7 +232,8 @@ mod tests {
 
     #[test]
     fn members_read_each_other_while_the_authority_is_replaced() {
-        let (place, home) = (Key::derive("topic", &Realm::default(), "a"), "home".parse::<Realm>().unwrap());
+        let place = Key::derive("topic", &Realm::default(), "a");
+        let home = "home".parse::<Realm>().unwrap();
         let value = Bytes::from_static(b"secret");
         let late: &[&[u8]] = &[&[1]];
         let renewed: &[&[u8]] = &[&[1], &[2, 1]];

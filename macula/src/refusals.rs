@@ -86,7 +86,8 @@ mod tests {
     #[test]
     fn a_node_that_keeps_trying_has_few_lines_and_does_not_hide_others() {
         let refusals = Refusals::default();
-        let (loud, quiet) = (NodeId::from_bytes([1; 32]), NodeId::from_bytes([2; 32]));
+        let loud = NodeId::from_bytes([1; 32]);
+        let quiet = NodeId::from_bytes([2; 32]);
         let now = Instant::now();
         let lines = |peer, now, times: usize| (0..times).filter_map(|_| refusals.line(peer, now)).count();
         assert_eq!(lines(loud, now, 100), LINES_MAX as usize);

@@ -51,7 +51,8 @@ mod tests {
 
     #[test]
     fn it_is_the_same_moment_until_somebody_sets_the_clock() {
-        let (started, minute) = (Started::now(), Duration::from_secs(60));
+        let started = Started::now();
+        let minute = Duration::from_secs(60);
         let start = started.unix();
         for drift in [0, 3, 900, 20_000] {
             assert_eq!(started.unix_at(UnixMillis(start.0 + 60_000 + drift), minute), start, "{drift}");

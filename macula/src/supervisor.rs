@@ -319,7 +319,8 @@ impl Supervisor {
             stop: shared.stop.child_token(),
             over: CancellationToken::new(),
         };
-        let (stop, over) = (task.stop.clone(), task.over.clone());
+        let stop = task.stop.clone();
+        let over = task.over.clone();
         tasks.insert(name.clone(), task);
         drop(tasks);
         shared.metrics.running.inc();

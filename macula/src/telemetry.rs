@@ -192,7 +192,8 @@ impl Collector {
 
 fn post(request: &Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
     let uri = request.uri();
-    let (host, port) = (uri.host().ok_or("the address has no host")?, uri.port_u16().unwrap_or(80));
+    let host = uri.host().ok_or("the address has no host")?;
+    let port = uri.port_u16().unwrap_or(80);
     let mut stream = connect(host.trim_matches(['[', ']']), port)?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let mut head = format!(

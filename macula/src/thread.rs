@@ -101,7 +101,8 @@ pub(crate) async fn start(config: Config, extras: Extras) -> Result<Node, StartE
 async fn start_here(config: Config, extras: Extras) -> Result<Node, StartError> {
     let over = CancellationToken::new();
     let inner = enter_and_open(config, extras, None, over.clone()).await?;
-    let (closed, supervisor) = (inner.closed.clone(), inner.supervisor.clone());
+    let closed = inner.closed.clone();
+    let supervisor = inner.supervisor.clone();
     tokio::spawn(async move {
         tokio::select! {
             biased;
@@ -171,7 +172,8 @@ fn open(
     handlers_on: Option<Handle>,
     over: CancellationToken,
 ) -> Result<Inner, StartError> {
-    let (clock, feed) = (Arc::new(TokioClock::default()), Feed::default());
+    let clock = Arc::new(TokioClock::default());
+    let feed = Feed::default();
     let credentials = CredentialFiles::of_node(&config, data.as_ref());
     let identity = credentials.identity(data.as_ref())?;
     let id = identity.id();
@@ -180,7 +182,8 @@ fn open(
     let signer: Arc<dyn Signer> = Arc::new(identity.secret().clone());
     let book = Arc::new(AddressBook::new(BOOK_NODES_MAX));
     let notices = notices(&credentials, &identity, Arc::new(DatedClock(clock.clone())), data.as_ref())?;
-    let (told, standings) = (feed.events(Layer::Node), Arc::new(notices.clone()));
+    let told = feed.events(Layer::Node);
+    let standings = Arc::new(notices.clone());
     let authorization = Authorization::open(&config, &mut extras, standings, clock.clone(), told.clone())?;
     let trust = credentials.trust(&identity)?;
     let transport = bind(&config, &extras, (identity, trust), &book, (data.as_ref(), &feed))?;
@@ -311,7 +314,8 @@ fn spawn(
     authorization: &Arc<Authorization>,
     supervisor: &Supervisor,
 ) {
-    let (keeping, transport) = (presence.clone(), core.transport.clone());
+    let keeping = presence.clone();
+    let transport = core.transport.clone();
     let authorization = authorization.clone();
     core.spawn(supervisor, groups.platform())
         .and_then(|()| groups.spawn(supervisor, presence))

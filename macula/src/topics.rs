@@ -123,7 +123,8 @@ impl Node {
     /// # Errors
     /// As [`subscribe`](Self::subscribe); the feed goes on as before.
     pub fn subscribe_into(&self, feed: &FeedHandle, realm: Realm, pattern: &str) -> Answer<FeedInterest> {
-        let (pubsub, feed) = (self.inner.core.pubsub.clone(), feed.clone());
+        let pubsub = self.inner.core.pubsub.clone();
+        let feed = feed.clone();
         self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
             Ok(pubsub.subscribe_into(&feed, &realm, pattern).await?)
         })
@@ -174,7 +175,8 @@ impl Node {
     // These two are neither `async` nor generic, so that the layer below is compiled here: see `Answer`.
 
     fn begin_to(&self, topic: &str, payload: Payload) -> Result<Sending<'_>, Error> {
-        let (pubsub, realm) = (&self.inner.core.pubsub, &self.inner.realm);
+        let pubsub = &self.inner.core.pubsub;
+        let realm = &self.inner.realm;
         spans::publish(topic, payload, |payload| {
             pubsub.begin_to(realm, topic, payload, PublishOptions::default())
         })
@@ -250,7 +252,8 @@ impl Node {
         let realm = message.realm.unwrap_or_else(|| self.realm());
         let pubsub = &self.inner.core.pubsub;
         let Publish { topic, payload, options, is_to_all, .. } = message;
-        let (realm, topic) = (&realm, &topic);
+        let realm = &realm;
+        let topic = &topic;
         let sending = spans::publish(topic.as_str(), payload, |payload| async move {
             match is_to_all {
                 true => pubsub.publish_to_all(realm, topic, payload, options, left).await,
@@ -313,7 +316,9 @@ impl Node {
         let Publish { topic, payload, options, lifetime, is_to_all, .. } = message;
         self.on_node(async move {
             inner.presence.arrived_within(JOINING_MAX).await?;
-            let (pubsub, realm, topic) = (&inner.core.pubsub, &realm, &topic);
+            let pubsub = &inner.core.pubsub;
+            let realm = &realm;
+            let topic = &topic;
             Ok(if is_to_all {
                 pubsub.publish_retained_to_all(realm, topic, payload, options, lifetime, within).await?
             } else {
@@ -382,7 +387,8 @@ impl Node {
         realm: Realm,
         pattern: &str,
     ) -> Answer<(Vec<Message>, usize)> {
-        let (inner, feed) = (self.inner.clone(), feed.clone());
+        let inner = self.inner.clone();
+        let feed = feed.clone();
         self.on_node_with(pattern.parse::<Pattern>(), |pattern| async move {
             inner.presence.arrived_at_best(JOINING_MAX).await;
             Ok(inner.core.pubsub.retained_for(&feed, &realm, &pattern).await?)

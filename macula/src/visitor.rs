@@ -87,15 +87,19 @@ impl Visitor {
             Arc::new(AllowAll),
             rand::random(),
         );
-        let (gate, calls) = (Arc::new(AllowAll), RpcConfig { seed: rand::random(), ..RpcConfig::default() });
+        let gate = Arc::new(AllowAll);
+        let calls = RpcConfig { seed: rand::random(), ..RpcConfig::default() };
         let rpc = Rpc::new(transport.clone(), directory.clone(), gate, Arc::new(Unwatched), clock, calls);
         let realm = config.node.realms.first().cloned().unwrap_or_default();
         let stop = CancellationToken::new();
         tokio::spawn(driver.run(stop.clone()));
-        let (serving, stopped) = (transport.clone(), stop.clone());
+        let serving = transport.clone();
+        let stopped = stop.clone();
         let served = tokio::spawn(async move { serving.serve(Closed, stopped).await });
-        let (names, resolver) = (Names::default(), Resolver::new(&config.bootstrap.dns_servers));
-        let (config, stop) = (config.clone(), stop.drop_guard());
+        let names = Names::default();
+        let resolver = Resolver::new(&config.bootstrap.dns_servers);
+        let config = config.clone();
+        let stop = stop.drop_guard();
         Ok(Self { transport, directory, rpc, realm, names, resolver, config, served, stop })
     }
 

@@ -40,7 +40,8 @@ impl Admin {
         patience: Duration,
     ) -> Result<Value, String> {
         let mut reader = self.send(method, path, body, patience)?;
-        let (ok, mut text) = (head(&mut reader)?, String::new());
+        let ok = head(&mut reader)?;
+        let mut text = String::new();
         reader.take(ANSWER_BYTES_MAX).read_to_string(&mut text).map_err(|error| error.to_string())?;
         let answer: Value = serde_json::from_str(&text).map_err(|error| format!("{error}: {text}"))?;
         match ok {
@@ -105,7 +106,8 @@ impl Lines {
 
 /// Reads the header of an answer; returns whether it is a success.
 fn head(reader: &mut BufReader<UnixStream>) -> Result<bool, String> {
-    let (mut ok, mut first) = (false, true);
+    let mut ok = false;
+    let mut first = true;
     loop {
         let mut line = String::new();
         let read = reader.take(16 * 1024).read_line(&mut line).map_err(|error| error.to_string())?;

@@ -131,7 +131,8 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     };
     let home = std::env::temp_dir().join(format!("macula-chaos-{}", std::process::id()));
     std::fs::create_dir_all(&home).map_err(|error| format!("{}: {error}", home.display()))?;
-    let (minutes, count) = (options.minutes, options.nodes);
+    let minutes = options.minutes;
+    let count = options.nodes;
     println!("chaos: {count} nodes, {minutes} min, seed {seed}; logs in {}", home.display());
     let mut chaos = Chaos::new(&binary, &home, count, seed, Step::ALL)?;
     let outcome = chaos.live(Duration::from_secs_f64(minutes * 60.0));
@@ -164,7 +165,8 @@ pub(crate) fn crashes(
     let outcome = chaos.live(time);
     chaos.traffic.hush();
     outcome?;
-    let (agreement, delivery) = (chaos.slowest[0].0, chaos.slowest[1].0);
+    let agreement = chaos.slowest[0].0;
+    let delivery = chaos.slowest[1].0;
     Ok(Recovery { kills: chaos.steps.get(&Step::Kill).copied().unwrap_or(0), agreement, delivery })
 }
 
@@ -408,7 +410,9 @@ impl Chaos {
         println!("  slowest that succeeded: publish {publish:.2?}, call {call:.2?}");
         for node in &self.nodes {
             if let Some((rss_kib, fds)) = node.footprint() {
-                let (name, phase, mib) = (&node.name, node.phase, rss_kib as f64 / 1024.0);
+                let name = &node.name;
+                let phase = node.phase;
+                let mib = rss_kib as f64 / 1024.0;
                 println!("{name}: {phase:?}, {mib:.1} MiB resident, {fds} open fds");
             }
         }

@@ -78,7 +78,8 @@ fn steps(has_nextest: bool) -> Vec<Step> {
 
 /// Returns the tests counted, also where the step failed.
 fn run_step(root: &Path, name: &str, arguments: &str) -> (Result<(), String>, Tally) {
-    let (mut tests, mut summaries) = (Tally::default(), 0u32);
+    let mut tests = Tally::default();
+    let mut summaries = 0u32;
     match name {
         "tidy" => return (tidy::run(root), tests),
         WEB => return web::step(root),

@@ -31,7 +31,8 @@ pub(crate) struct Options {
 pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let folder = target(root).join("coverage");
     fs::create_dir_all(&folder).map_err(|cause| format!("{}: {cause}", folder.display()))?;
-    let (program, llvm) = (tool(root, &folder, "cargo-llvm-cov")?, llvm(root)?);
+    let program = tool(root, &folder, "cargo-llvm-cov")?;
+    let llvm = llvm(root)?;
     tool(root, &folder, "cargo-nextest")?;
     let known = env::var_os("PATH").unwrap_or_default();
     let path = env::join_paths(env::split_paths(&known).chain([folder.join("bin")]));
@@ -52,7 +53,8 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
         tests = measure(&all.split(' ').collect::<Vec<_>>());
         tests = tests.and(browser_and_clients(root));
     }
-    let (lines, page) = (folder.join("lcov.info"), folder.join("uncovered.txt"));
+    let lines = folder.join("lcov.info");
+    let page = folder.join("uncovered.txt");
     measure(&["report", "--lcov", "--output-path", &lines.to_string_lossy()])?;
     let lines = fs::read_to_string(&lines).map_err(|cause| format!("{}: {cause}", lines.display()))?;
     let report = Report::of(&lines, root, |file| fs::read_to_string(root.join(file)).unwrap_or_default())?;

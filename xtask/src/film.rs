@@ -65,7 +65,8 @@ fn record(commands: &[&str], binary: &Path, home: &Path) -> io::Result<String> {
         thread::sleep(SETTLING);
         terminals.iter_mut().try_for_each(|terminal| terminal.read(step, home))?;
     }
-    let (mut running, mut shell) = (Vec::new(), Vec::new());
+    let mut running = Vec::new();
+    let mut shell = Vec::new();
     for terminal in &mut terminals {
         let lines = std::mem::take(&mut terminal.lines);
         match terminal.has_ended()? {

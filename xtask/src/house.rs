@@ -35,7 +35,8 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     web::lint(&root.join("clients/js"))?;
     let tools = clients::check_python(root, &folder, &binary, |_| ())?;
     let mut house = Command::new(tools.join("python"));
-    let (minutes, nodes) = (options.minutes.to_string(), options.nodes.to_string());
+    let minutes = options.minutes.to_string();
+    let nodes = options.nodes.to_string();
     house.args(["-m", "house", "--minutes", &minutes, "--nodes", &nodes, "--program"]).arg(binary);
     house.current_dir(&folder);
     if let Some(seed) = options.seed {

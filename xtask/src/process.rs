@@ -62,7 +62,8 @@ impl NodeProcess {
     pub(crate) fn new(binary: &Path, home: &Path, name: String, settings: Settings) -> Result<Self, String> {
         let probe = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
         let port = probe.map_err(|error| format!("no free port: {error}"))?.port();
-        let (binary, home) = (binary.to_owned(), home.to_owned());
+        let binary = binary.to_owned();
+        let home = home.to_owned();
         Ok(Self {
             name,
             port,

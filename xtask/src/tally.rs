@@ -37,7 +37,8 @@ impl Tally {
     /// What a line of output says, if it is one of those in which Node.js counts its tests, as in `ℹ pass 12`.
     pub(crate) fn of_node_line(line: &str) -> Option<Self> {
         let (kind, count) = line.trim().strip_prefix("ℹ ")?.split_once(' ')?;
-        let (count, none) = (count.parse().ok()?, Self::default());
+        let count = count.parse().ok()?;
+        let none = Self::default();
         match kind {
             "pass" => Some(Self { passed: count, ..none }),
             "fail" | "cancelled" => Some(Self { failed: count, ..none }),

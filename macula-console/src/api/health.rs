@@ -82,7 +82,8 @@ impl From<macula::HealthReport> for Health {
             macula::Health::Unhealthy(_) => HealthStatus::Unhealthy,
             _ => HealthStatus::Degraded,
         };
-        let (live, ready) = (report.is_live(), report.is_ready());
+        let live = report.is_live();
+        let ready = report.is_ready();
         let checks = report.checks.into_iter().map(HealthCheck::from).collect();
         Self { status, live, ready, not_live: report.not_live, not_ready: report.not_ready, checks }
     }

@@ -64,7 +64,8 @@ impl History {
         if self.has_begun.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (history, node) = (self.clone(), node.clone());
+        let history = self.clone();
+        let node = node.clone();
         tokio::spawn(async move {
             let mut steps = interval(STEP);
             steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -168,7 +169,8 @@ mod tests {
 
     #[test]
     fn a_counter_becomes_a_rate_that_is_kept_for_a_bounded_time() {
-        let (history, start) = (History::default(), Instant::now());
+        let history = History::default();
+        let start = Instant::now();
         for reading in 0..SHORT_MAX + 3 * READINGS_IN_LONG_STEP {
             let at = STEP * reading as u32;
             history.kept.lock().take(start + at, millis(at), sent(10 * reading));
@@ -185,7 +187,8 @@ mod tests {
 
     #[test]
     fn what_is_not_counted_any_more_leaves_a_gap_and_then_goes() {
-        let (history, start) = (History::default(), Instant::now());
+        let history = History::default();
+        let start = Instant::now();
         let take = |reading: u32, metrics| {
             history.kept.lock().take(start + STEP * reading, u64::from(reading), metrics);
         };

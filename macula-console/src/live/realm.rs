@@ -75,7 +75,8 @@ where
     N: ToString + Send,
     R: From<I> + Serialize,
 {
-    let (mut listed, mut after) = (Rows::new(), None);
+    let mut listed = Rows::new();
+    let mut after = None;
     loop {
         let next = page(after.take()).await?;
         after = next.last().map(name);

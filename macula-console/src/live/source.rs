@@ -164,10 +164,13 @@ fn difference(view: &str, before: Option<&Rows>, after: &Rows) -> Vec<LiveEvent>
     let mut changed = changed.map(|(key, row)| (key.clone(), row.clone())).peekable();
     let is_gone = |key: &&String| !after.contains_key(*key);
     let mut gone: Vec<_> = before.into_iter().flat_map(Rows::keys).filter(is_gone).cloned().collect();
-    let (mut events, mut all) = (Vec::new(), before.is_none());
+    let mut events = Vec::new();
+    let mut all = before.is_none();
     while all || !gone.is_empty() || changed.peek().is_some() {
-        let (view, part) = (view.to_owned(), changed.by_ref().take(ROWS_MAX).collect());
-        let (gone, more) = (mem::take(&mut gone), changed.peek().is_some());
+        let view = view.to_owned();
+        let part = changed.by_ref().take(ROWS_MAX).collect();
+        let gone = mem::take(&mut gone);
+        let more = changed.peek().is_some();
         events.push(LiveEvent::Rows { view, all, more, changed: part, gone });
         all = false;
     }
@@ -203,7 +206,8 @@ mod tests {
         fn a_tab_that_follows_has_the_rows_of_the_node(
             states in prop::collection::vec(prop::collection::btree_map(0..2000_u16, 0..3_u8, 0..1200), 1..4),
         ) {
-            let (mut tab, mut before) = (BTreeMap::from([("old".to_owned(), "1".to_owned())]), None);
+            let mut tab = BTreeMap::from([("old".to_owned(), "1".to_owned())]);
+            let mut before = None;
             for state in states.iter().map(rows) {
                 apply(&mut tab, difference("v", before.as_ref(), &state));
                 prop_assert!(difference("v", Some(&state), &state).is_empty());

@@ -154,7 +154,8 @@ impl Seen {
     fn forget(&mut self) {
         let mut times: Vec<_> = self.topics.values().map(|topic| topic.at_ms).collect();
         let (_, limit, _) = times.select_nth_unstable(TOPICS_MAX / 4);
-        let (limit, before) = (*limit, self.topics.len());
+        let limit = *limit;
+        let before = self.topics.len();
         let mut spare = TOPICS_MAX / 4;
         self.topics.retain(|_, topic| {
             let is_old = topic.at_ms <= limit && spare > 0;

@@ -63,7 +63,8 @@ pub(super) fn rows<K: ToString, R: Serialize>(
 /// The view of this name, which may have arguments behind it, with spaces between them.
 pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure> {
     let (name, arguments) = asked.split_once(' ').unwrap_or((asked, ""));
-    let (times, history) = (TimesOfDay::default(), history.clone());
+    let times = TimesOfDay::default();
+    let history = history.clone();
     let view = match name {
         "node" => view(move |node| {
             let start_ms = times.start_ms(&node);
@@ -150,7 +151,8 @@ fn key_of(client: &api::GatewayClient, at: usize) -> String {
 
 /// The last events, by numbers that sort as text.
 fn latest_events(node: &Node, last: usize) -> Vec<(String, api::NodeEvent)> {
-    let (mut events, mut kept) = (node.events(), Vec::new());
+    let mut events = node.events();
+    let mut kept = Vec::new();
     while let Ok(Some(event)) = events.try_recv() {
         kept.push(event);
     }

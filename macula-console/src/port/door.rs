@@ -211,11 +211,14 @@ impl Door {
         let handle = Arc::new(socket2::Socket::from(listener.try_clone().map_err(failed)?));
         let weak_handle = Arc::downgrade(&handle);
         let listener = TcpListener::from_std(listener).map_err(failed)?;
-        let (at, stop) = (listener.local_addr().map_err(failed)?, node.closed().child_token());
+        let at = listener.local_addr().map_err(failed)?;
+        let stop = node.closed().child_token();
         let router = routes::router(shared.clone()).layer(from_fn_with_state(shared.clone(), guard));
         // Whoever opens the console wants to see what was before.
         shared.sources.history.begin(&shared.node);
-        let (tls, places, closing) = (self.tls.clone(), self.places.clone(), stop.clone());
+        let tls = self.tls.clone();
+        let places = self.places.clone();
+        let closing = stop.clone();
         let port = Port { name: NAME, plain: Plain::ThisMachine, tls, places, stop: stop.clone() };
         tokio::spawn(async move {
             port.run(listener, move |stream, line| serve_http(stream, line, router.clone(), closing.clone()))

@@ -116,7 +116,8 @@ fn of_certificate(node: &Node, line: &Line) -> Option<Caller> {
         None => [AdminLevel::Operator, AdminLevel::Viewer].into_iter().find(has),
     };
     let level = level(node, &Principal::Node(certified.id), &certified.roles, own);
-    let (name, by) = (certified.id.to_string(), Some(SignedInBy::Certificate));
+    let name = certified.id.to_string();
+    let by = Some(SignedInBy::Certificate);
     Some(Caller { name, by, level, expires_ms: None })
 }
 
@@ -146,7 +147,8 @@ pub(crate) fn cookie(headers: &HeaderMap, node: &Node) -> Option<String> {
 
 /// Names a session for this time. Scripts do not see it, and other sites' pages do not have it sent.
 pub(crate) fn new_cookie(node: &Node, value: &str, lifetime: Duration, is_encrypted: bool) -> Cookie {
-    let (name, age) = (cookie_name(node), lifetime.as_secs());
+    let name = cookie_name(node);
+    let age = lifetime.as_secs();
     let secure = if is_encrypted { "; Secure" } else { "" };
     let cookie = format!("{name}={value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Strict{secure}");
     cookie.try_into().expect("names and secrets are ASCII letters, digits, `-` and `_`")

@@ -160,7 +160,8 @@ impl Sessions {
 
     /// Whether a code is good. It is not any more then.
     pub(crate) fn redeem(&self, code: &str, client: ClientUser) -> bool {
-        let (hash, mut codes) = (secret::hash(code), self.codes.lock());
+        let hash = secret::hash(code);
+        let mut codes = self.codes.lock();
         codes.get(&hash).is_some_and(|code| code.is_good(client)) && codes.remove(&hash).is_some()
     }
 }
@@ -171,7 +172,8 @@ fn add(
     (proof, user): (Proof, Option<u32>),
     lifetime: Duration,
 ) -> (String, u64) {
-    let (secret, session) = (secret::new(), Session { proof, end: Instant::now() + lifetime, user });
+    let secret = secret::new();
+    let session = Session { proof, end: Instant::now() + lifetime, user };
     let expires_ms = session.expires_ms();
     all.retain(|_, session| !session.is_over());
     let is_greedy = all.values().filter(|other| other.proof == session.proof).count() >= SESSIONS_OF_ONE_MAX;
@@ -248,7 +250,8 @@ mod tests {
 
     #[test]
     fn what_other_users_of_the_machine_see_is_of_no_use_to_them() {
-        let (sessions, me) = (Sessions::default(), Known(ClientUser::own()));
+        let sessions = Sessions::default();
+        let me = Known(ClientUser::own());
         let somebody = Known(ClientUser::own() + 1);
         let code = sessions.code(true);
         assert!(!sessions.redeem(&code, somebody) && !sessions.redeem(&code, Elsewhere));

@@ -66,7 +66,8 @@ impl Tokens {
         if lifetime.is_some_and(|lifetime| !(1..=millis(LIFETIME_MAX)).contains(&lifetime)) {
             return Err(Failure::invalid("a token is good for 1 ms to ten years, or for ever"));
         }
-        let (token, created_ms) = (secret::new(), now_ms());
+        let token = secret::new();
+        let created_ms = now_ms();
         let hash = secret::hash(&token);
         let id = hash[..ID_CHARS].to_owned();
         let expires_ms = lifetime.map(|lifetime| created_ms + lifetime);

@@ -32,7 +32,8 @@ pub(crate) async fn watch(request: Request, asked: StatePlace) -> Stream<StateLi
     request.stream(LINES_MAX, |lines| async move {
         let mut watching = JoinSet::new();
         for object in objects {
-            let (path, lines) = (asked.path.clone(), lines.clone());
+            let path = asked.path.clone();
+            let lines = lines.clone();
             watching.spawn(async move { follow(&object, &path, &lines).await });
         }
         let all = async {
@@ -47,7 +48,8 @@ pub(crate) async fn watch(request: Request, asked: StatePlace) -> Stream<StateLi
 }
 
 async fn follow(object: &Shared, path: &[String], lines: &LineSender<StateLine>) -> Option<()> {
-    let (mut changes, mut known) = (object.changes(), Places::new());
+    let mut changes = object.changes();
+    let mut known = Places::new();
     while let Some(view) = changes.next().await {
         let mut places = Places::new();
         if object.exists(&[]) {
@@ -120,7 +122,8 @@ mod tests {
 
     #[test]
     fn only_the_elements_that_are_different_are_told() {
-        let (ada, ben) = (shown(&"ada".into()), shown(&"ben".into()));
+        let ada = shown(&"ada".into());
+        let ben = shown(&"ben".into());
         let told = lines(set(&["ada", "cleo"]), set(&["ben", "cleo"]), Kind::Set);
         assert_eq!(
             told,

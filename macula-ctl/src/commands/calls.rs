@@ -68,7 +68,8 @@ async fn body(client: &Client, args: &cli::Call) -> Result<Call, CliError> {
 async fn stream(client: &Client, body: &Call) -> Result<(), CliError> {
     let mut events = client.lines_of("/v1/call-stream", body).await?;
     let mut told_to_stop = pin!(signals::told_to_stop());
-    let (mut sending, sent) = (JoinSet::new(), Arc::new(AtomicU64::new(0)));
+    let mut sending = JoinSet::new();
+    let sent = Arc::new(AtomicU64::new(0));
     loop {
         let event = tokio::select! {
             event = events.next::<CallEvent>() => event?,
@@ -115,7 +116,8 @@ async fn send_lines(client: Client, id: u64, sent: Arc<AtomicU64>) -> Result<(),
     let mut lines = Lines::of_text("stdin", tokio::io::stdin(), PARTS_BYTES);
     loop {
         let parts: Vec<_> = lines.next().await?.iter().map(|line| BASE64.encode(line)).collect();
-        let (is_last, count) = (parts.is_empty(), parts.len() as u64);
+        let is_last = parts.is_empty();
+        let count = parts.len() as u64;
         match client.send::<Value>(Method::POST, &path, &CallParts { parts }).await {
             Ok(_) if is_last => return Ok(()),
             Ok(_) => _ = sent.fetch_add(count, Relaxed),

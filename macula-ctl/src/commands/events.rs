@@ -20,7 +20,8 @@ pub(crate) async fn events(client: &Client, args: &cli::Events) -> Result<(), Cl
     names::learn(client).await;
     let last = args.last.or(args.follow.then_some(LAST_FOLLOWED));
     let last = last.map(|last| format!("&last={last}")).unwrap_or_default();
-    let (layers, level) = (args.layer.join(","), word(args.level));
+    let layers = args.layer.join(",");
+    let level = word(args.level);
     let path = format!("/v1/events?follow={}&layer={layers}&level={level}{last}", args.follow);
     let mut events = client.lines(&path).await?;
     if !args.follow {
@@ -52,7 +53,9 @@ async fn all(mut events: Lines) -> Result<Vec<NodeEvent>, CliError> {
 
 /// An event on a line of its own.
 fn line(event: &NodeEvent) -> String {
-    let (at, level, layer) = (when(event.at_ms), word(event.level), &event.layer);
+    let at = when(event.at_ms);
+    let level = word(event.level);
+    let layer = &event.layer;
     format!("{at}  {level:5}  {layer:12}  {}  {}", event.text, about(event)).trim_end().to_owned()
 }
 
@@ -68,7 +71,9 @@ const fn word(level: EventLevel) -> &'static str {
 /// The time of day, behind the day if that was another one.
 fn when(at_ms: u64) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    let (today, day, time) = (output::date(now), output::date(at_ms), output::time_of_day(at_ms));
+    let today = output::date(now);
+    let day = output::date(at_ms);
+    let time = output::time_of_day(at_ms);
     if day == today { time } else { format!("{day} {time}") }
 }
 

@@ -312,7 +312,8 @@ async fn follow(
 ) -> Result<(), CliError> {
     let mut events = client.lines(path).await?;
     let mut end = pin!(end);
-    let (mut last, mut valid) = (None, Duration::MAX);
+    let mut last = None;
+    let mut valid = Duration::MAX;
     loop {
         let event = tokio::select! {
             event = timeout(valid, waiting::patiently(client, None, events.next::<ElectionEvent>())) => event,
@@ -443,7 +444,8 @@ impl Row for Member {
 
 impl Row for Election {
     fn cells(&self) -> Vec<Cell> {
-        let (value, waiting) = (shown(&self.value), self.waiting.to_string());
+        let value = shown(&self.value);
+        let waiting = self.waiting.to_string();
         vec![
             ("election", self.election.clone()),
             ("leader", short(&self.leader)),

@@ -79,7 +79,8 @@ fn choose(
                 state => format!("{id} ({state})"),
             };
             let shown: Vec<_> = several.iter().take(NAMED_MAX).map(shown).collect();
-            let (shown, more) = (shown.join(", "), if several.len() > NAMED_MAX { ", …" } else { "" });
+            let shown = shown.join(", ");
+            let more = if several.len() > NAMED_MAX { ", …" } else { "" };
             Err(wrong(format!("`{text}` may be any of {} nodes: {shown}{more}", several.len())))
         }
     }

@@ -81,7 +81,8 @@ impl<R: AsyncRead + Unpin> Lines<R> {
             }
             self.begun.extend_from_slice(piece);
             if self.begun.len() > PAYLOAD_BYTES_MAX {
-                let (number, name) = (self.number, self.name);
+                let number = self.number;
+                let name = self.name;
                 return Err(CliError::usage(
                     format!("line {number} of {name} has more than {PAYLOAD_BYTES_MAX} bytes"),
                     "each line is sent by itself, and may have 1 MiB",

@@ -86,8 +86,10 @@ impl Entry {
 
 /// Prints each page as it comes: a log may be larger than the memory.
 async fn read(client: &Client, named: &Named, from: u64, count: Option<u64>) -> Result<(), CliError> {
-    let (mut next, mut left) = (Some(from), count.unwrap_or(u64::MAX));
-    let (mut printed, mut end) = (output::Pages::default(), None);
+    let mut next = Some(from);
+    let mut left = count.unwrap_or(u64::MAX);
+    let mut printed = output::Pages::default();
+    let mut end = None;
     loop {
         let at = next.unwrap_or(from);
         let mut entries = page(client, named, at).await?;
@@ -145,7 +147,8 @@ struct Kept {
 async fn retain(client: &Client, named: &Named, asked: LogLimits, yes: bool) -> Result<(), CliError> {
     let before = find(client, named).await?;
     if let Some(log) = before.as_ref().filter(|_| !yes && stdin().is_terminal()) {
-        let (going, all) = (beyond(client, named, log, asked).await?, log.next - log.first);
+        let going = beyond(client, named, log, asked).await?;
+        let all = log.next - log.first;
         if going >= ASKED_ENTRIES {
             confirm(&format!(
                 "log {} would keep {}: this deletes about {going} of its {all} entries, for all nodes. Go on? [yes/no]",
@@ -155,7 +158,8 @@ async fn retain(client: &Client, named: &Named, asked: LogLimits, yes: bool) -> 
         }
     }
     let LogLimits { entries, bytes, age_ms } = asked;
-    let (name, realm) = (named.name.clone(), named.place.realm.clone());
+    let name = named.name.clone();
+    let realm = named.place.realm.clone();
     let change = RetainLog { name, realm, entries, bytes, age_ms };
     let limits: RetainLog = client.send(Method::POST, "/v1/logs/retain", &change).await?;
     // It is done, whatever comes of this.
@@ -193,7 +197,8 @@ async fn beyond(client: &Client, named: &Named, log: &Log, asked: LogLimits) -> 
 async fn older(client: &Client, named: &Named, log: &Log, age_ms: u64) -> Result<u64, CliError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let since = millis(now).saturating_sub(age_ms);
-    let (mut first, mut end) = (log.first, log.next);
+    let mut first = log.first;
+    let mut end = log.next;
     while first < end {
         let middle = first + (end - first) / 2;
         match page(client, named, middle).await?.first() {

@@ -159,7 +159,8 @@ fn founded(
     made: Result<std::path::PathBuf, StartError>,
 ) -> Result<(), CliError> {
     let directory = made.map_err(|error| CliError::start(error.to_string(), None, error.is_in_use()))?;
-    let (node, directory) = (&config.node.name, directory.display().to_string());
+    let node = &config.node.name;
+    let directory = directory.display().to_string();
     let start = if *node == context::DEFAULT_NAME { String::new() } else { format!(" --name {node}") };
     let text = format!(
         "node `{node}`, which does not run, {has_become}: its certificate is in {directory}\n  \
@@ -294,7 +295,8 @@ pub(crate) async fn invite(client: &Client, args: cli::Invite) -> Result<(), Cli
             let made: NewTicket = post(client, "/v1/mesh/tickets", &body).await?;
             output::one(&made, || made.ticket.clone())?;
             if output::is_for_people() {
-                let (nodes, time) = (count(args.count, "node"), span(args.expires.as_secs()));
+                let nodes = count(args.count, "node");
+                let time = span(args.expires.as_secs());
                 output::say(&format!(
                     "good for {nodes}, for {time}: `macula_ctl start --join TICKET` on another machine"
                 ));

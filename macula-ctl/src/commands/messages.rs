@@ -63,10 +63,12 @@ async fn nobody(client: &Client) -> &'static str {
 /// Says how many got a message, and how many may miss it.
 pub(crate) fn report(published: &Published, silent: &[SilentNode]) {
     let Published { peers, local, dropped, failed, unnamed, by_trees, groups: _, unserved } = *published;
-    let (peers, local) = (count(peers, "remote node"), count(local, "local subscription"));
+    let peers = count(peers, "remote node");
+    let local = count(local, "local subscription");
     output::say(&format!("sent to {peers} and {local}"));
     if let Some(silent_ms) = silent.iter().map(|node| node.silent_ms).max() {
-        let (nodes, secs) = (count(silent.len(), "remote node"), silent_ms / 1_000);
+        let nodes = count(silent.len(), "remote node");
+        let secs = silent_ms / 1_000;
         output::say(&format!("may miss it, silent for {secs} s: {nodes}; `--ack` says who took it"));
     }
     say_each([

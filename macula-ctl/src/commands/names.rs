@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn a_name_stands_behind_its_id() {
-        let (named, other) = ("named23456789", "other23456789");
+        let named = "named23456789";
+        let other = "other23456789";
         note(named, Some("edge"));
         assert_eq!([short(named), short(other)], ["named23456 edge", "other23456"]);
         note(named, None);

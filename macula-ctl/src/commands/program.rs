@@ -274,7 +274,8 @@ async fn read_head(from: &mut (impl AsyncReadExt + Unpin)) -> Result<Vec<u8>, St
 /// The program that a shell would run: a name without a slash is looked for in PATH. Links are kept, as some programs go by the
 /// name that they are called by.
 fn find(given: &Path, search: Option<&OsStr>) -> Result<PathBuf, CliError> {
-    let (shown, name) = (given.display(), given.as_os_str());
+    let shown = given.display();
+    let name = given.as_os_str();
     let wrong = |message: String, hint: String| CliError::usage(message, hint);
     if name.as_encoded_bytes().contains(&b'/') {
         let hint =

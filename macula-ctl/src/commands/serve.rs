@@ -97,7 +97,9 @@ impl Serving {
             }
             ServeEvent::Call { call, timeout_ms, arguments, headers, caller, streamed, parts: has_parts } => {
                 let caller = Caller { id: caller, headers };
-                let (client, program, id) = (self.client.clone(), self.program.clone(), self.id);
+                let client = self.client.clone();
+                let program = self.program.clone();
+                let id = self.id;
                 let in_parts = self.stream && streamed;
                 let patience = Duration::from_millis(timeout_ms).saturating_add(GRACE);
                 let run = self.runs.spawn(async move {

@@ -120,7 +120,9 @@ fn a_client_that_does_not_read_costs_little_and_is_told_what_it_missed() {
 
     // What it was spared is said before what comes next, and nothing is lost without a word.
     publish(&socket, "flood", "last");
-    let (mut got, mut lost, mut line) = (0, 0, String::new());
+    let mut got = 0;
+    let mut lost = 0;
+    let mut line = String::new();
     loop {
         line.clear();
         assert_ne!(idle.read_line(&mut line).unwrap(), 0);

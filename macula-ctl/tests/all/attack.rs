@@ -78,10 +78,12 @@ impl Target {
 
     /// Attacks on a thread of its own, while publications go on.
     fn under(&mut self, what: &str, attack: impl FnOnce(SocketAddr) + Send + 'static) {
-        let (before, calm) = (self.memory(), self.latency(5));
+        let before = self.memory();
+        let calm = self.latency(5);
         let addr = self.addr();
         let attack = std::thread::spawn(move || attack(addr));
-        let (mut highest, mut longest) = (before, Duration::ZERO);
+        let mut highest = before;
+        let mut longest = Duration::ZERO;
         while !attack.is_finished() {
             longest = longest.max(self.latency(1));
             highest = highest.max(self.memory());
@@ -196,8 +198,8 @@ fn a_peer_that_was_let_in_and_misbehaves() {
             all((0..40).map(|n| async move {
                 let client = Client::new();
                 let (connection, _tx, _rx) = client.enter(addr).await?;
-                let (mut uni, (mut bi, _)) =
-                    (connection.open_uni().await.ok()?, connection.open_bi().await.ok()?);
+                let mut uni = connection.open_uni().await.ok()?;
+                let (mut bi, _) = connection.open_bi().await.ok()?;
                 let noise = hostile::Noise::new(n).bytes(3_000);
                 let _ = uni.write_all(if n % 2 == 0 { hostile::GIANT[0] } else { &noise }).await;
                 let _ = bi.write_all(if n % 2 == 0 { &noise } else { hostile::GIANT[1] }).await;

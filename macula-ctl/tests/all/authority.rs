@@ -59,7 +59,8 @@ fn an_operator_sees_who_has_used_a_ticket_and_opens_the_mesh_again() {
     let user = User::new();
     let node = first(&user);
     let b = second(&user);
-    let (holder, member) = (&node.id()[..10], &b.id()[..10]);
+    let holder = &node.id()[..10];
+    let member = &b.id()[..10];
     soon_says(&user, "invite list", 0, &[&format!("1 of 1 sensor default {member} b")]);
     says(&user, "invite withdraw 0000", 4, &["no ticket", "invite list"]);
     says(&user, "--node b cert show", 0, &["issued by home", "realms default roles sensor"]);
@@ -116,13 +117,15 @@ fn a_backup_under_a_passphrase_makes_another_node_a_holder_of_the_key() {
 
 #[test]
 fn a_lost_machine_is_replaced_from_a_backup_before_its_node_starts() {
-    let (user, other) = (User::new(), User::new());
+    let user = User::new();
+    let other = User::new();
     let _node = first(&user);
     says(&user, "cert export --key backup", 0, &[]);
     let import = format!("mesh import - < {}", user.home().join("backup").display());
     says(&other, &import, 0, &["which does not run, holds the authority's key", "macula_ctl start"]);
     let _restored = other.start("node", &[]);
-    let (before, after) = (user.json(&["mesh", "show"]), other.json(&["mesh", "show"]));
+    let before = user.json(&["mesh", "show"]);
+    let after = other.json(&["mesh", "show"]);
     assert!(after["holds_key"] == true && after["fingerprint"] == before["fingerprint"], "{after:#}");
 }
 

@@ -44,7 +44,8 @@ fn filters_realms_and_patterns() {
         at_b(&user, &["subscribe", "cellar.flood", "--realm", "three"]),
         at_b(&user, &["subscribe", "attic.*"]),
     ];
-    let (cold, filtered) = (r#"trace publish home.temp '{"t":1}'"#, "with the filter `json.t > 10`");
+    let cold = r#"trace publish home.temp '{"t":1}'"#;
+    let filtered = "with the filter `json.t > 10`";
     soon_says(&user, cold, 10, &["no, filtered", filtered, "nobody took it, though somebody subscribes"]);
     soon_says(&user, "trace publish garden.rain", 4, &["no, another realm", "use that realm: `--realm two`"]);
     soon_says(&user, "trace publish cellar.flood", 4, &["start this node with `--realm three` too"]);

@@ -18,7 +18,8 @@ fn follow(what: &str, directory: &Path) {
 
 /// A node's directory, with a key, a certificate and an empty revocation list.
 fn certified(user: &User, name: &str) -> PathBuf {
-    let (authority, directory) = (user.home().join("authority"), user.home().join(name));
+    let authority = user.home().join("authority");
+    let directory = user.home().join(name);
     fs::create_dir(&directory).unwrap();
     for file in ["authority.key", "authority.pem", "revoked.pem"] {
         fs::copy(authority.join(file), directory.join(file)).unwrap();
@@ -46,7 +47,8 @@ fn a_revoked_node_is_put_out_and_says_why() {
     // Whom it never certified to be a node: itself.
     fs::copy(authority.join("authority.pem"), authority.join("node.pem")).unwrap();
     follow("-revoke", &authority);
-    let (a, b) = (certified(&user, "a"), certified(&user, "b"));
+    let a = certified(&user, "a");
+    let b = certified(&user, "b");
     let file = b.join("node.toml").display().to_string();
     let checked = user.ctl(&["config", "check", &file]);
     assert_eq!((checked.code(), checked.stdout()), (0, format!("{file} is valid\n")), "{}", checked.stderr());

@@ -78,8 +78,10 @@ fn five_nodes_come_and_go_and_the_survivors_agree() {
     mesh.delivers("a", &["b", "e"]);
 
     // Two die at once, one of them the seed of another.
-    let (d, b) = (mesh.take("d"), mesh.take("b"));
-    let (d_addr, d_id) = (d.addr(), d.id());
+    let d = mesh.take("d");
+    let b = mesh.take("b");
+    let d_addr = d.addr();
+    let d_id = d.id();
     d.kill();
     b.kill();
     mesh.agrees();

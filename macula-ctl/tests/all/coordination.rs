@@ -28,7 +28,8 @@ fn voters(user: &User, names: &[&str]) -> Vec<NodeProcess> {
 
 /// Asks a node for something by hand, and waits until it is done.
 fn post(socket: &Path, path: &str, body: &Value) {
-    let (mut stream, body) = (UnixStream::connect(socket).unwrap(), body.to_string());
+    let mut stream = UnixStream::connect(socket).unwrap();
+    let body = body.to_string();
     let head = format!("POST {path} HTTP/1.0\r\nHost: n\r\nContent-Type: application/json");
     write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     let mut answer = String::new();
@@ -167,7 +168,8 @@ fn a_lock_runs_one_program_at_a_time_and_each_finds_a_larger_token() {
     let script = script.display().to_string();
     std::thread::scope(|scope| {
         for name in names {
-            let (user, script) = (&user, &script);
+            let user = &user;
+            let script = &script;
             scope.spawn(move || {
                 for _ in 0..5 {
                     let run = user.ctl(&["--node", name, "lock", "run", "inventory", "--", script]);
@@ -260,7 +262,8 @@ fn who_waits_for_a_lock_waits_on_when_its_turn_passed_while_its_node_hung() {
 #[test]
 fn two_nodes_that_were_each_started_alone_say_so_when_they_meet() {
     let user = User::new();
-    let (a, b) = (user.start("a", &[]), user.start("b", &[]));
+    let a = user.start("a", &[]);
+    let b = user.start("b", &[]);
     for name in ["a", "b"] {
         assert_eq!(user.json(&["--node", name, "log", "append", "notes", name])["first"], 0);
     }

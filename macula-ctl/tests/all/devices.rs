@@ -45,7 +45,8 @@ fn a_device_unsubscribes_from_one_topic_and_is_listed_while_it_is_away() {
 
 #[test]
 fn a_scraper_sees_what_passes_a_link_and_when_it_is_down() {
-    let (house, garden) = (User::new(), User::new());
+    let house = User::new();
+    let garden = User::new();
     let start = ["start", "--listen", "127.0.0.1:0", "-o", "ndjson"];
     let there = garden.launch("node", &start, &[("MACULA_GATEWAY_HTTP", "127.0.0.1:0")]);
     prints(&garden, "echo 'a long secret' | macula_ctl user add house", 0, &[]);

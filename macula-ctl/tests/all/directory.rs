@@ -116,7 +116,8 @@ fn a_restarted_node_has_its_routing_table_back_without_seeds_and_without_known_p
         let addrs: Vec<_> = saved.contacts.iter().flat_map(|contact| &contact.addrs).collect();
         both.iter().all(|addr| addrs.iter().any(|known| known.to_string() == *addr))
     });
-    let (id, addr) = (c.id(), c.addr());
+    let id = c.id();
+    let addr = c.addr();
     c.kill();
     std::fs::remove_file(kept.join("peers.json")).unwrap();
 

@@ -40,7 +40,8 @@ fn a_check_says_what_keeps_a_node_out_before_it_is_started() {
 
 #[test]
 fn nodes_of_one_user_that_try_things_out_are_one_mesh_and_those_of_two_are_not() {
-    let (user, other) = (User::new(), User::new());
+    let user = User::new();
+    let other = User::new();
     let dev = |user: &User, nodes: &str, more: &[&str]| {
         let args = [&["dev", "--nodes", nodes, "-o", "ndjson"], more].concat();
         let mut nodes = user.streamed(user.command(&args), "");
@@ -96,7 +97,8 @@ fn without_ipv6_a_node_listens_on_all_addresses_of_ipv4() {
 fn nodes_without_an_address_take_free_ports_and_keep_them() {
     let user = User::new();
     let start = |name| user.launch(name, &["start", "--name", name, "-o", "ndjson"], &[]);
-    let (a, b) = (start("a"), start("b"));
+    let a = start("a");
+    let b = start("b");
     let addrs = [a.addr(), b.addr()];
     assert_ne!(addrs[0], addrs[1]);
     a.kill();

@@ -229,7 +229,8 @@ impl<'p> Terminals<'p> {
         let held = PORTS.map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
         let free = held.iter().map(|port| port.local_addr().unwrap().port().to_string()).collect();
         drop(held);
-        let (open, nodes) = (Vec::new(), Vec::new());
+        let open = Vec::new();
+        let nodes = Vec::new();
         let disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let mut terminals = Self { open, nodes, free, user: User::new(), disk };
         symlink(terminals.disk.path(), terminals.user.home().join(".local")).unwrap();

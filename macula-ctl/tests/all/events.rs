@@ -130,7 +130,8 @@ fn top_draws_on_a_terminal_and_gives_it_back() {
     let in_terminal = format!("TERM=xterm script --quiet --command '{run}' /dev/null <typed");
     let drawn = user.shell(&in_terminal).output().unwrap();
     let drawn = String::from_utf8_lossy(&drawn.stdout);
-    let (opens, closes) = (drawn.find("\u{1b}[?1049h"), drawn.rfind("\u{1b}[?1049l"));
+    let opens = drawn.find("\u{1b}[?1049h");
+    let closes = drawn.rfind("\u{1b}[?1049l");
     assert!(opens.is_some() && opens < closes, "{drawn:?}");
     let written = |name: &str| fs::read_to_string(user.home().join(name)).unwrap();
     assert_eq!((written("code").trim(), written("after")), ("0", written("before")));

@@ -113,7 +113,8 @@ impl<'a> Client<'a> {
 
     /// Takes what comes, until the number `last` is there.
     fn take_all(&mut self, last: usize, taken: &AtomicUsize) -> Vec<usize> {
-        let (mut numbers, mut under_way) = (Vec::new(), BTreeSet::new());
+        let mut numbers = Vec::new();
+        let mut under_way = BTreeSet::new();
         while !(numbers.contains(&last) && under_way.is_empty()) {
             let Ok((first, body)) = self.next() else {
                 self.go_on();

@@ -46,7 +46,8 @@ fn a_killed_node_comes_back_as_itself_without_seeds() {
     let user = User::new();
     let [a, b, c] = three(&user);
     wait_for_peers_on_disk(&user, "c", &a.id());
-    let (id, addr) = (c.id(), c.addr());
+    let id = c.id();
+    let addr = c.addr();
     c.kill();
     user.wait_for_members("a", 2);
     user.wait_for_members("b", 2);
@@ -155,7 +156,8 @@ fn calls_fail_over_to_a_living_provider_after_a_kill() {
         let args = ["--node", node, "serve", "x.who", "--exec", exec, "--", node];
         user.stream(&args, "serving x.who")
     };
-    let (_at_b, _at_c) = (serve("b"), serve("c"));
+    let _at_b = serve("b");
+    let _at_c = serve("c");
     user.json(&["--node", "a", "call", "x.who"]);
     c.kill();
     // A call that may have run at the dead provider is reported, not repeated. Once its connection counts as dead

@@ -357,8 +357,8 @@ fn a_greedy_client_is_read_more_slowly_and_loses_nothing() {
     let user = User::new();
     let _node = start(&user, "node", &[("MACULA_GATEWAY_RATE_MESSAGES_MAX", "100")]);
     let addr = mqtt(&user, "node");
-    let ((mut greedy, _), (mut modest, _)) =
-        (Device::connect(&addr, "greedy", None), Device::connect(&addr, "modest", None));
+    let (mut greedy, _) = Device::connect(&addr, "greedy", None);
+    let (mut modest, _) = Device::connect(&addr, "modest", None);
     let (mut all, _) = Device::connect(&addr, "all", None);
     all.subscribe("load/#");
     modest.subscribe("home/#");
@@ -393,7 +393,8 @@ fn a_session_moves_to_another_gateway_without_a_line_in_the_policy() {
     let addr = first.addr();
     let args = ["start", "--name", "b", "--listen", "127.0.0.1:0", "-o", "ndjson", "--join", &*addr];
     let _b = user.launch("b", &args, &[&[("MACULA_GATEWAY_MQTT", "127.0.0.1:0")][..], &env].concat());
-    let (here, there) = (mqtt(&user, "a"), mqtt(&user, "b"));
+    let here = mqtt(&user, "a");
+    let there = mqtt(&user, "b");
     let mut probes = 0;
     user.until("the gateways know each other", || {
         probes += 1;

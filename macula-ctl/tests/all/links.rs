@@ -26,7 +26,8 @@ fn is_up(link: &Value) -> bool {
 
 #[test]
 fn closed_meshes_share_what_the_policy_allows_and_go_on_after_a_node_was_killed() {
-    let (house, garden) = (User::new(), User::new());
+    let house = User::new();
+    let garden = User::new();
     let policy = garden.home().join("policy.toml");
     fs::write(&policy, "[everybody]\nsubscribe = [\"garden.#\"]\npublish = [\"garden.#\"]\n").unwrap();
     let there = mesh(&garden, "garden");

@@ -32,7 +32,8 @@ fn a_collector_gets_the_span_of_a_message() {
     node.signal("TERM");
 
     // A node that stops sends what it has gathered.
-    let (mut request, mut sent) = (Vec::new(), collector.accept().unwrap().0);
+    let mut request = Vec::new();
+    let mut sent = collector.accept().unwrap().0;
     let has = |request: &[u8], words: &str| request.windows(words.len()).any(|part| part == words.as_bytes());
     while !has(&request, "publish home.temp") {
         let mut part = [0; 4_096];

@@ -59,7 +59,8 @@ fn tags_are_seen_by_other_nodes_and_follow_changes() {
 fn tags_that_break_a_rule_are_refused_and_change_nothing() {
     let user = User::new();
     let _a = user.start("a", &["--tag", "zone=eu-west"]);
-    let (too_long, comma) = (format!("zone={}", "x".repeat(509)), "zone=a,b");
+    let too_long = format!("zone={}", "x".repeat(509));
+    let comma = "zone=a,b";
     for (args, code, rule) in [
         (&["set", too_long.as_str()][..], 2, "names and values must have at most 512 bytes in all"),
         (&["set", "role=edge", comma], 2, "',' is not allowed in the value of `zone`"),
@@ -114,7 +115,8 @@ fn members_are_watched_as_they_come_and_go() {
     assert!(table.line().contains("(this node)"));
     let b = user.start("b", &["--join", &a.addr()]);
     let c = user.start("c", &["--join", &a.addr()]);
-    let (b_id, c_id) = (b.id(), c.id());
+    let b_id = b.id();
+    let c_id = c.id();
     let mut until = |event: &str, id: &str| loop {
         let seen = watch.json();
         if seen["event"] == event && seen["id"] == id {
@@ -168,7 +170,9 @@ fn a_watcher_that_does_not_read_is_told_how_much_it_missed() {
         request(&node.socket(), "PATCH /v1/tags", &body).read_to_string(&mut answer).unwrap();
         assert!(answer.contains("200 OK"), "{answer}");
     }
-    let (mut got, mut lost, mut lists) = (0, 0, 0);
+    let mut got = 0;
+    let mut lost = 0;
+    let mut lists = 0;
     while got + lost < CHANGES {
         line.clear();
         assert_ne!(idle.read_line(&mut line).unwrap(), 0);
@@ -208,7 +212,8 @@ fn a_copy_of_a_running_node_stands_by_until_it_has_a_key_of_its_own() {
     assert_eq!(original.id(), copy.id());
     let health = |node: &str| user.json(&["--node", node, "status"])["health"].as_str().unwrap().to_owned();
     user.until("the copy stands by", || health("b").starts_with("unhealthy"));
-    let (told, key) = (health("b"), dirs[1].join("node.key"));
+    let told = health("b");
+    let key = dirs[1].join("node.key");
     for word in ["another process uses this node's key", &original.addr(), key.to_str().unwrap()] {
         assert!(told.contains(word), "{told}: no {word}");
     }
@@ -223,7 +228,8 @@ fn a_copy_of_a_running_node_stands_by_until_it_has_a_key_of_its_own() {
 
 #[test]
 fn names_stand_beside_ids_and_pick_nodes_where_they_are_unambiguous() {
-    let (user, other) = (User::new(), User::new());
+    let user = User::new();
+    let other = User::new();
     let edge = user.start("edge", &[]);
     let core = user.start("core", &["--join", &edge.addr()]);
     let twin = other.start("edge", &["--join", &edge.addr()]);

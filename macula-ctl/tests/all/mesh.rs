@@ -169,7 +169,8 @@ fn a_revoked_node_is_out_everywhere_and_at_any_address_until_it_is_let_in_again(
 fn a_ticket_is_good_at_a_seed_after_its_issuer_has_moved() {
     let user = User::new();
     let issuer = first(&user);
-    let (ticket, before) = (ticket(&user, &[]), issuer.addr());
+    let ticket = ticket(&user, &[]);
+    let before = issuer.addr();
     issuer.kill();
     let successor = ["start", "--name", "successor", "--listen", &before, "-o", "ndjson"];
     let _successor = user.launch("successor", &successor, &[]);

@@ -78,7 +78,8 @@ async fn sets_and_maps() {
     soon_says(&user, "state get party.guests", 0, &["none"]);
 
     let house = state.map("house").await.unwrap();
-    let (mut fields, hall) = (house.changes(), house.map("hall"));
+    let mut fields = house.changes();
+    let hall = house.map("hall");
     hall.lww("lamp").set("on").await.unwrap();
     hall.mv("note").set("wet").await.unwrap();
     hall.set("guests").add("ann").await.unwrap();

@@ -80,7 +80,8 @@ fn another_checkout_is_named_by_its_whole_path() {
     prints(&user, "mkdir -p 'a\"b/macula' && touch 'a\"b/macula/Cargo.toml'", 0, &[]);
     cargo_macula(&user, "new shop --source 'a\"b'", 0, &["created shop"]);
     let home = user.home().canonicalize().unwrap();
-    let (manifest, line) = (read(&user, "shop/Cargo.toml"), format!("\"{}/a\\\"b/macula\"", home.display()));
+    let manifest = read(&user, "shop/Cargo.toml");
+    let line = format!("\"{}/a\\\"b/macula\"", home.display());
     assert!(manifest.contains(&line), "{manifest}");
     assert!(!home.join("shop/Cargo.lock").exists(), "that checkout has none");
 }

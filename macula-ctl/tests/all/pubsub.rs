@@ -60,7 +60,8 @@ fn a_group_shares_the_work_and_goes_on_when_a_member_is_killed() {
             "subscribed to jobs.*",
         )
     };
-    let (mut first, mut second) = (member("b"), member("c"));
+    let mut first = member("b");
+    let mut second = member("c");
     let mut observer = user.stream(&["--node", "b", "subscribe", "jobs.#", "-o", "ndjson"], "subscribed");
     let publish = |n: usize| user.json(&["--node", "a", "publish", "jobs.new", &n.to_string()]);
     for n in 0..10 {
@@ -164,7 +165,8 @@ fn who_waits_for_acknowledgements_joins_first() {
 
 /// Publishes numbers from `from` on, each to be acknowledged, until `stop`; returns those that everybody took.
 fn publish_until(user: &User, node: &str, from: u64, stop: &AtomicBool) -> (u64, Vec<u64>) {
-    let (mut next, mut acknowledged) = (from, Vec::new());
+    let mut next = from;
+    let mut acknowledged = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         let args =
             ["--node", node, "publish", "t", &next.to_string(), "--ack", "--timeout", "2s", "-o", "json"];

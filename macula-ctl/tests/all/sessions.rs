@@ -97,7 +97,8 @@ fn a_closed_terminal_ends_commands_in_order_unless_they_are_to_outlive_it() {
         "node",
         user.command_by(&["env", "--default-signal=HUP"], &[&START[..], &["node"]].concat()),
     );
-    let (ran, ended) = (user.home().join("ran"), user.home().join("ended"));
+    let ran = user.home().join("ran");
+    let ended = user.home().join("ended");
     let text = format!("#!/bin/sh\ntouch {}\nsleep 2\ntouch {}\n", ran.display(), ended.display());
     let job = user.script("job.sh", &text);
     let serve = ["serve", "x.job", "--exec", job.to_str().unwrap()];

@@ -59,7 +59,8 @@ impl Dialogue {
 
     /// Waits for the question, and types these keys.
     pub(crate) fn answer(mut self, question: &str, keys: &str) -> Self {
-        let (asked, shown) = (self.screen.len(), self.child.stdout.as_mut().unwrap());
+        let asked = self.screen.len();
+        let shown = self.child.stdout.as_mut().unwrap();
         while !self.screen[asked..].ends_with(question.as_bytes()) {
             let mut byte = [0];
             let read = shown.read(&mut byte).unwrap();

@@ -28,7 +28,8 @@ fn victim_with(gate: Arc<dyn Gate>) -> (Node, DhtMetrics) {
     let secret = SecretKey::from_seed([1; 32]);
     let local = Contact::new(secret.node_id(), SocketAddr::from(([198, 51, 100, 1], 4000)));
     let metrics = DhtMetrics::default();
-    let (signer, verifier) = (Arc::new(secret), Arc::new(Ed25519Verifier));
+    let signer = Arc::new(secret);
+    let verifier = Arc::new(Ed25519Verifier);
     let node =
         Node::new(now(0), local, KademliaConfig::default(), signer, verifier, gate, metrics.clone(), 7);
     (node, metrics)
@@ -152,7 +153,8 @@ impl Gate for Turncoat {
 fn what_a_node_announced_goes_when_it_may_announce_no_more() {
     let gate = Arc::new(Turncoat(AtomicU64::new(1)));
     let (mut node, _) = victim_with(gate.clone());
-    let (key, mut out) = (Key::derive("topic", &Realm::default(), "a"), Vec::new());
+    let key = Key::derive("topic", &Realm::default(), "a");
+    let mut out = Vec::new();
     assert_eq!(store(&mut node, vec![record(key, 1, 2), record(key, 1, 3)]), [None, None]);
     node.watch(now(2), key, &mut out);
     let shown = |out: &mut Vec<Effect>| match out.pop() {
@@ -235,7 +237,9 @@ fn in_an_endless_chain(node: &mut Node, addr: impl Fn(u32) -> [u8; 4]) -> (usize
     node.on_timeout(now(started), &mut Vec::new());
     out.clear();
     node.find(now(started), Op(1), target, Some(1), &mut out);
-    let (mut asked, mut made, mut millis) = (0, 0, started);
+    let mut asked = 0;
+    let mut made = 0;
+    let mut millis = started;
     loop {
         let effects = std::mem::take(&mut out);
         if let Some(done) = effects.iter().find_map(|effect| match effect {
@@ -300,7 +304,8 @@ fn records_flooded_from_one_subnet_leave_room_for_others() {
 /// Lets all time up to `end` pass for a node whose requests are all answered with nothing; says what it asked for when, in
 /// milliseconds.
 fn answered_with_nothing(node: &mut Node, out: &mut Vec<Effect>, end: u64) -> Vec<(u64, NodeId, Key)> {
-    let (mut asked, mut millis) = (Vec::new(), 1);
+    let mut asked = Vec::new();
+    let mut millis = 1;
     loop {
         for effect in std::mem::take(out) {
             let Effect::Send { id, to, request: Request::Find(find), .. } = effect else { continue };
@@ -338,7 +343,8 @@ fn the_neighbourhood_is_looked_up_again_soon_after_the_join_and_then_ever_less_o
 fn who_surrounds_a_key_in_the_table_is_not_on_all_paths() {
     let (mut node, _) = victim();
     let target = Key::derive("attack", &Realm::default(), "surrounded");
-    let (mut out, seed) = (Vec::new(), at(near(target.as_bytes(), 0, 1), [10, 0, 0, 1]));
+    let mut out = Vec::new();
+    let seed = at(near(target.as_bytes(), 0, 1), [10, 0, 0, 1]);
     node.peer_up(now(1), seed.clone(), &mut out);
     for n in 0..200 {
         let liar = at(near(target.as_bytes(), 1 + (n % 20) as usize, 100 + n), [10, 0, 0, 2]);

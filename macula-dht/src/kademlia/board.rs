@@ -77,7 +77,8 @@ impl Board {
         let mut state = self.state.lock();
         let State { sources, swept, .. } = &mut *state;
         let rest = (swept.map_or(Unbounded, Excluded), Unbounded);
-        let (mut unwatched, mut looked_at) = (Vec::new(), 0);
+        let mut unwatched = Vec::new();
+        let mut looked_at = 0;
         for (key, sources) in sources.range_mut::<Key, _>(rest).take(keys_max) {
             sources.retain(|source| !source.is_abandoned());
             if sources.is_empty() {

@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn who_came_first_keeps_one_half_and_the_other_is_drawn_from_all() {
-        let (mut first, mut late) = (0, 0);
+        let mut first = 0;
+        let mut late = 0;
         for secret in 0..20 {
             let lots = Lots(secret);
             let mut bucket = full(0..K as u32);

@@ -62,7 +62,8 @@ mod tests {
     #[test]
     fn whose_referrals_are_silent_loses_credit_and_gets_it_back() {
         let mut credit = Credit::default();
-        let (liar, honest) = (id(1), id(2));
+        let liar = id(1);
+        let honest = id(2);
         assert!(credit.is_good(&[]) && credit.is_good(&[liar]));
         for _ in 0..SILENT_MIN {
             assert!(credit.is_good(&[liar]));

@@ -124,7 +124,8 @@ fn a_copy_that_missed_the_withdrawal_does_not_bring_the_value_back() {
     // Sooner than the withdrawal is forgotten, and later.
     for hours in [20, 30] {
         let mut days = Days::new(3, 5);
-        let (announcer, sleeper) = (days.mesh.ids[1], days.mesh.ids[3]);
+        let announcer = days.mesh.ids[1];
+        let sleeper = days.mesh.ids[3];
         days.mesh.announce_lasting(announcer, key(1), "cleared");
         days.mesh.dead.insert(sleeper);
         days.mesh.withdraw(announcer, key(1)).unwrap();
@@ -141,7 +142,8 @@ fn a_copy_that_missed_the_withdrawal_does_not_bring_the_value_back() {
 #[test]
 fn an_old_copy_gives_way_to_a_newer_one_wherever_it_is() {
     let mut days = Days::new(4, 5);
-    let (announcer, sleeper) = (days.mesh.ids[1], days.mesh.ids[3]);
+    let announcer = days.mesh.ids[1];
+    let sleeper = days.mesh.ids[3];
     days.mesh.announce_lasting(announcer, key(1), "old");
     days.mesh.dead.insert(sleeper);
     days.mesh.announce_lasting(announcer, key(1), "new");

@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn what_was_said_in_a_run_that_is_over_does_not_count_unless_it_lasts() {
-        let (mut lives, id) = (Lives::default(), NodeId::from_bytes([1; 32]));
+        let mut lives = Lives::default();
+        let id = NodeId::from_bytes([1; 32]);
         assert!(!lives.is_past(&record(7)));
         assert!(!lives.set(id, 7) && !lives.set(id, 7));
         assert!(!lives.is_past(&record(7)) && !lives.is_past(&record(8)), "8 may be a run not heard of yet");
@@ -92,7 +93,8 @@ mod tests {
 
     #[test]
     fn only_the_last_runs_are_remembered() {
-        let (mut lives, id) = (Lives::default(), NodeId::from_bytes([1; 32]));
+        let mut lives = Lives::default();
+        let id = NodeId::from_bytes([1; 32]);
         for life in 1..=PAST_MAX as u64 + 2 {
             lives.set(id, life);
         }

@@ -342,7 +342,8 @@ impl Lookup {
 
     fn ask(&mut self, at: usize, distance: Distance, now: Timestamp) -> (Contact, Find) {
         let candidate = self.paths[at].ask(&distance, now, &mut self.subnets);
-        let (contact, after) = (candidate.contact.clone(), candidate.after);
+        let contact = candidate.contact.clone();
+        let after = candidate.after;
         self.requests += 1;
         self.steps.push(LookupStep {
             round: candidate.hops,

@@ -134,7 +134,8 @@ fn with_too_few_answers_the_slow_ones_are_waited_for() {
 #[test]
 fn an_endless_chain_of_ever_closer_referrals_comes_to_an_end() {
     let mut lookup = lookup(goal(20), [1 << 30]);
-    let (mut requests, mut now) = (0, 0);
+    let mut requests = 0;
+    let mut now = 0;
     while !lookup.is_done(at(now)) {
         let next = asked(&mut lookup, at(now));
         assert!(!next.is_empty());
@@ -241,7 +242,8 @@ fn the_deadline_ends_it_with_what_there_is() {
 fn made_up_referrals_cost_a_few_questions_and_hold_nothing_up() {
     let mut lookup = lookup(Goal { hops_max: 16, requests_max: 200, ..goal(3) }, [1000, 1001, 1002]);
     let is_made_up = |distance: &u32| *distance < 500;
-    let (mut made_up, mut now) = (0, 0);
+    let mut made_up = 0;
+    let mut now = 0;
     while !lookup.is_done(at(now)) {
         let questions = asked(&mut lookup, at(now));
         made_up += questions.iter().filter(|distance| is_made_up(distance)).count();
@@ -302,7 +304,8 @@ fn a_captured_path_takes_nobody_from_the_others_by_naming_them() {
 fn no_path_uses_up_the_requests_of_another() {
     let mut lookup =
         lookup(Goal { paths: 2, agree: None, requests_max: 20, hops_max: 99, ..goal(4) }, [1 << 20, 1 << 30]);
-    let (mut now, mut honest) = (0, BTreeSet::new());
+    let mut now = 0;
+    let mut honest = BTreeSet::new();
     while !lookup.is_done(at(now)) {
         let next = asked(&mut lookup, at(now));
         now += 1;
@@ -334,7 +337,9 @@ fn of_one_subnet_only_so_many_are_asked_and_silence_does_not_count() {
     let mut contacts: Vec<Contact> = (1..=14).map(|n| in_subnet(n, n as u8)).collect();
     contacts.extend((100..106).map(contact));
     lookup.answered(at(1), &contact(1000).id, Answer { contacts, ..Answer::default() });
-    let (mut of_subnet, mut now, mut silent) = (0, 1, 2);
+    let mut of_subnet = 0;
+    let mut now = 1;
+    let mut silent = 2;
     while !lookup.is_done(at(now)) {
         let next = asked(&mut lookup, at(now));
         now += 1;

@@ -45,7 +45,8 @@ fn three_hundred_nodes_that_joined_cold_find_the_closest_and_what_they_hold() {
     assert!(recall >= 396, "{recall} of 400");
 
     for n in 0..20 {
-        let (announcer, finder) = (mesh.ids[n as usize * 7], mesh.ids[299 - n as usize * 3]);
+        let announcer = mesh.ids[n as usize * 7];
+        let finder = mesh.ids[299 - n as usize * 3];
         assert_eq!(mesh.announce(announcer, key(n), "value").unwrap().holders, 20);
         let found = mesh.find(finder, key(n), 1).unwrap();
         assert_eq!(found.by(&announcer).unwrap().value, "value");
@@ -131,7 +132,8 @@ fn watches_are_pushed_to_wherever_they_are() {
 #[test]
 fn what_the_dead_announced_is_hidden_until_they_are_back() {
     let mut mesh = Mesh::joined(15, 60);
-    let (announcer, watcher) = (mesh.ids[7], mesh.ids[8]);
+    let announcer = mesh.ids[7];
+    let watcher = mesh.ids[8];
     mesh.announce(announcer, key(1), "value").unwrap();
     let others: Vec<NodeId> = mesh.ids.iter().filter(|id| **id != announcer).copied().collect();
     mesh.dead.insert(announcer);
@@ -151,7 +153,8 @@ fn what_the_dead_announced_is_hidden_until_they_are_back() {
 #[test]
 fn a_newcomer_is_not_handed_what_was_announced_by_those_who_died_before() {
     let mut mesh = Mesh::joined(17, 6);
-    let (dead, other) = (mesh.ids[2], mesh.ids[3]);
+    let dead = mesh.ids[2];
+    let other = mesh.ids[3];
     mesh.announce(dead, key(1), "of the dead").unwrap();
     mesh.announce(other, key(1), "of the living").unwrap();
     mesh.dead.insert(dead);
@@ -159,7 +162,8 @@ fn a_newcomer_is_not_handed_what_was_announced_by_those_who_died_before() {
         mesh.lose(id, dead);
     }
     // It is among the closest of so few, so it holds what the others do, and nobody tells it who has died.
-    let (newcomer, seed) = (mesh.add(), mesh.ids[0]);
+    let newcomer = mesh.add();
+    let seed = mesh.ids[0];
     mesh.meet(newcomer, seed);
     mesh.run_for(seconds(5));
     mesh.watch(newcomer, key(1));
@@ -171,7 +175,8 @@ fn a_newcomer_is_not_handed_what_was_announced_by_those_who_died_before() {
 fn a_watch_that_began_alone_is_looked_up_as_soon_as_there_is_somebody() {
     // Right after the start, when its clock has just begun to run.
     let mut mesh = Mesh::new(18, Faults { loss: 0, latency_ms: (1, 5) }, KademliaConfig::default());
-    let (announcer, newcomer) = (mesh.add(), mesh.add());
+    let announcer = mesh.add();
+    let newcomer = mesh.add();
     mesh.announce(announcer, key(1), "value").unwrap();
     mesh.watch(newcomer, key(1));
     assert!(mesh.values(newcomer, key(1)).is_empty());
@@ -183,7 +188,8 @@ fn a_watch_that_began_alone_is_looked_up_as_soon_as_there_is_somebody() {
 #[test]
 fn whoever_watches_after_the_first_meeting_is_not_shown_what_was_known_before() {
     let mut mesh = Mesh::new(19, Faults { loss: 0, latency_ms: (1, 2) }, KademliaConfig::default());
-    let (announcer, newcomer) = (mesh.add(), mesh.add());
+    let announcer = mesh.add();
+    let newcomer = mesh.add();
     mesh.announce(announcer, key(1), "value").unwrap();
     mesh.watch(newcomer, key(1));
     mesh.meet(newcomer, announcer);
@@ -196,7 +202,9 @@ fn whoever_watches_after_the_first_meeting_is_not_shown_what_was_known_before() 
 #[test]
 fn a_watch_hides_whom_its_node_knows_to_be_gone_before_the_holders_do() {
     let mut mesh = Mesh::joined(16, 8);
-    let (announcer, other, watcher) = (mesh.ids[2], mesh.ids[3], mesh.ids[4]);
+    let announcer = mesh.ids[2];
+    let other = mesh.ids[3];
+    let watcher = mesh.ids[4];
     mesh.announce(announcer, key(1), "value").unwrap();
     mesh.announce(other, key(1), "other").unwrap();
     mesh.watch(watcher, key(1));
@@ -222,7 +230,8 @@ fn a_watch_hides_whom_its_node_knows_to_be_gone_before_the_holders_do() {
 #[test]
 fn a_watch_that_failed_is_answered_as_soon_as_the_silent_are_known_to_be_gone() {
     let mut mesh = Mesh::joined(20, 2);
-    let (watcher, other) = (mesh.ids[0], mesh.ids[1]);
+    let watcher = mesh.ids[0];
+    let other = mesh.ids[1];
     mesh.dead.insert(other);
     mesh.watch(watcher, key(1));
     mesh.run_for(seconds(20));
@@ -235,7 +244,8 @@ fn a_watch_that_failed_is_answered_as_soon_as_the_silent_are_known_to_be_gone() 
 #[test]
 fn a_watch_moves_on_when_its_holders_die() {
     let mut mesh = Mesh::joined(6, 80);
-    let (watcher, announcer) = (mesh.ids[5], mesh.ids[40]);
+    let watcher = mesh.ids[5];
+    let announcer = mesh.ids[40];
     mesh.watch(watcher, key(1));
     mesh.run_for(seconds(2));
     let holders: Vec<NodeId> =
@@ -256,7 +266,8 @@ fn a_watch_moves_on_when_its_holders_die() {
 #[test]
 fn an_unwatched_key_is_not_pushed_for_long() {
     let mut mesh = Mesh::joined(7, 40);
-    let (watcher, announcer) = (mesh.ids[5], mesh.ids[30]);
+    let watcher = mesh.ids[5];
+    let announcer = mesh.ids[30];
     mesh.watch(watcher, key(1));
     mesh.run_for(seconds(2));
     mesh.with(watcher, |node, _, _| node.unwatch(&key(1)));
@@ -296,7 +307,8 @@ fn many_announcers_are_paged_and_beyond_the_cap_sampled() {
 #[test]
 fn records_of_the_dead_expire_and_those_of_the_living_are_republished() {
     let mut mesh = Mesh::joined(9, 40);
-    let (living, dying) = (mesh.ids[10], mesh.ids[20]);
+    let living = mesh.ids[10];
+    let dying = mesh.ids[20];
     mesh.announce(living, key(1), "living").unwrap();
     mesh.announce(dying, key(1), "dying").unwrap();
     mesh.dead.insert(dying);
@@ -318,7 +330,9 @@ fn records_of_the_dead_expire_and_those_of_the_living_are_republished() {
 #[test]
 fn what_was_announced_in_a_run_that_is_over_counts_for_nothing() {
     let mut mesh = Mesh::joined(17, 30);
-    let (announcer, watcher, finder) = (mesh.ids[2], mesh.ids[4], mesh.ids[6]);
+    let announcer = mesh.ids[2];
+    let watcher = mesh.ids[4];
+    let finder = mesh.ids[6];
     let ids: Vec<NodeId> = mesh.ids.iter().copied().filter(|id| *id != announcer).collect();
     let tell = |mesh: &mut Mesh, id: NodeId, life: u64| {
         mesh.with(id, |node, now, out| node.peer_is(now, &announcer, life, out));
@@ -362,7 +376,8 @@ fn somebody_who_just_died_holds_up_a_lookup_in_a_small_mesh_by_a_second_at_most(
 #[test]
 fn a_node_whose_clock_begins_in_another_year_is_found_and_finds() {
     let mut mesh = Mesh::joined(20, 30);
-    let (behind, other) = (mesh.ids[5], mesh.ids[9]);
+    let behind = mesh.ids[5];
+    let other = mesh.ids[9];
     mesh.announce(behind, key(1), "before").unwrap();
     mesh.set_back(behind, 365 * 24 * 3_600_000);
     mesh.announce(other, key(2), "other").unwrap();
@@ -381,7 +396,8 @@ fn a_node_whose_clock_begins_in_another_year_is_found_and_finds() {
 #[test]
 fn a_record_signed_while_the_clock_was_ahead_stays_at_its_holders() {
     let mut mesh = Mesh::joined(21, 4);
-    let (announcer, holder) = (mesh.ids[0], mesh.ids[1]);
+    let announcer = mesh.ids[0];
+    let holder = mesh.ids[1];
     mesh.announce(announcer, key(1), "value").unwrap();
     // All clocks were a year ahead, and are corrected.
     for id in mesh.ids.clone() {
@@ -405,7 +421,8 @@ fn who_is_all_that_there_is_gets_all_the_time() {
 #[test]
 fn a_withdrawal_beats_an_older_record_that_comes_late() {
     let mut mesh = Mesh::joined(10, 25);
-    let (announcer, holder) = (mesh.ids[3], mesh.closest(&key(1), 1)[0]);
+    let announcer = mesh.ids[3];
+    let holder = mesh.closest(&key(1), 1)[0];
     let (announcer, holder) = if announcer == holder { (mesh.ids[4], holder) } else { (announcer, holder) };
     mesh.announce(announcer, key(1), "old").unwrap();
     let old = mesh.nodes[&holder].store().get(&key(1), &announcer).unwrap().clone();
@@ -481,7 +498,8 @@ fn a_slow_peer_does_not_hold_a_lookup_up() {
 #[test]
 fn disjoint_paths_agree_with_the_single_one() {
     let mut mesh = Mesh::joined(14, 100);
-    let (announcer, finder) = (mesh.ids[3], mesh.ids[60]);
+    let announcer = mesh.ids[3];
+    let finder = mesh.ids[60];
     mesh.announce(announcer, key(1), "value").unwrap();
     for paths in 1..=4 {
         assert_eq!(mesh.find(finder, key(1), paths).unwrap().records.len(), 1, "{paths} paths");
@@ -524,7 +542,8 @@ fn numbered(n: usize) -> Key {
 #[test]
 fn an_answer_costs_the_same_however_many_keys_are_watched() {
     let mut mesh = Mesh::joined(22, 3);
-    let (watcher, lost) = (mesh.ids[1], mesh.ids[2]);
+    let watcher = mesh.ids[1];
+    let lost = mesh.ids[2];
     (0..1_000).for_each(|n| mesh.watch(watcher, numbered(n)));
     mesh.run_for(seconds(5));
     let before = LOOKED_THROUGH.get();
@@ -592,7 +611,8 @@ fn each_of_many_watches_is_renewed_in_its_turn() {
     let config = KademliaConfig { background_max: 1, ..KademliaConfig::default() };
     let mut mesh = Mesh::new(23, Faults { loss: 0, latency_ms: (50, 50) }, config);
     mesh.grow(2);
-    let (watcher, holder) = (mesh.ids[0], mesh.ids[1]);
+    let watcher = mesh.ids[0];
+    let holder = mesh.ids[1];
     (0..WATCHES).for_each(|n| mesh.watch(watcher, numbered(n)));
     // At first all are due at once.
     mesh.run_for(seconds(180));

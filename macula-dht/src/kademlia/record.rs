@@ -158,7 +158,8 @@ impl SignedRecord {
 
     /// Whether users would see a difference to `other`.
     pub fn says_the_same(&self, other: &Self) -> bool {
-        let (a, b) = (&self.body, &other.body);
+        let a = &self.body;
+        let b = &other.body;
         (a.withdrawn, a.lasting) == (b.withdrawn, b.lasting)
             && a.value == b.value
             && a.announcer == b.announcer

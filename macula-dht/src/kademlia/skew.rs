@@ -68,7 +68,8 @@ impl Skew {
     fn reckon(&self) -> i64 {
         let mut sorted: Vec<i64> = self.peers.iter().map(|(_, ahead)| *ahead).collect();
         sorted.sort_unstable();
-        let (low, high) = (sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2]);
+        let low = sorted[(sorted.len() - 1) / 2];
+        let high = sorted[sorted.len() / 2];
         let median = if low.abs() < high.abs() { low } else { high };
         if median.abs() <= SLACK_MS || (median < 0 && sorted.len() < 2) { 0 } else { median }
     }

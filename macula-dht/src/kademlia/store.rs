@@ -197,7 +197,8 @@ impl Store {
         unix: UnixMillis,
         record: Arc<SignedRecord>,
     ) -> Result<Put, Refusal> {
-        let (key, announcer) = (record.body().key, record.body().announcer.id);
+        let key = record.body().key;
+        let announcer = record.body().announcer.id;
         if record.is_over(unix) {
             return Err(Refusal::Expired);
         }
@@ -217,8 +218,8 @@ impl Store {
             Some(_) => Put::Changed,
             None => {
                 self.check_subnets(&key, &record)?;
-                let (room, more) =
-                    (self.make_room(&key, &announcer, cost(&record)), !record.body().withdrawn);
+                let room = self.make_room(&key, &announcer, cost(&record));
+                let more = !record.body().withdrawn;
                 room.inspect_err(|_| self.count_refused(now, &key, more.into()))?;
                 Put::Changed
             }
@@ -386,7 +387,8 @@ impl Store {
             if *farthest <= distance {
                 return Err(Refusal::Full);
             }
-            let (farthest, victim) = (*farthest, *shelf.records.keys().next().expect("no shelf is empty"));
+            let farthest = *farthest;
+            let victim = *shelf.records.keys().next().expect("no shelf is empty");
             self.take(farthest, &victim);
         }
         Ok(())
@@ -410,7 +412,8 @@ impl Store {
 
     fn insert(&mut self, distance: Distance, held: Held) {
         let body = held.record.body();
-        let (key, announcer) = (body.key, body.announcer.id);
+        let key = body.key;
+        let announcer = body.announcer.id;
         self.bytes += cost(&held.record);
         self.per_subnet.add(&self.limits.subnets(&body.announcer));
         self.expiry.insert((held.expires, distance, announcer));

@@ -149,7 +149,8 @@ async fn a_trace_tells_who_was_asked_and_what_came_of_it() {
 #[tokio::test(start_paused = true)]
 async fn garbage_is_counted_and_does_no_harm() {
     let mesh = Mesh::new(7, Faults::lan());
-    let (victim, attacker) = (mesh.node(1).await, mesh.node(2).await);
+    let victim = mesh.node(1).await;
+    let attacker = mesh.node(2).await;
     let before = victim.kademlia.metrics().garbage.get();
     let bad_key = wire::DhtFind { key: Bytes::from_static(b"short"), ..Default::default() };
     let no_record = wire::DhtStore { sender: None, records: vec![wire::Signed::default()] };

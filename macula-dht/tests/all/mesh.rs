@@ -66,7 +66,8 @@ impl Mesh {
     /// A node that knows nobody.
     pub(crate) fn lone(&self, n: u8) -> Node {
         let config = MemoryConfig::from(n);
-        let (id, key) = (config.key.node_id(), Arc::new(config.key.clone()));
+        let id = config.key.node_id();
+        let key = Arc::new(config.key.clone());
         let transport = self.network.node(config);
         let (kademlia, driver) = Kademlia::new(
             transport.clone(),

@@ -20,7 +20,8 @@ fn fields(message: &Routed) -> &str {
 /// A delivery on a WebSocket.
 pub(super) fn on_socket(delivery: &Delivery) -> String {
     let Delivery { number, identifiers, message, .. } = delivery;
-    let (fields, retained) = (fields(message), retained(delivery));
+    let fields = fields(message);
+    let retained = retained(delivery);
     format!(r#"{{"message":{{"number":{number},"subscriptions":{identifiers:?},{fields}{retained}}}}}"#)
 }
 

@@ -54,7 +54,8 @@ impl How {
             return Err(Failure::invalid("`for_ms` applies only to retained messages")
                 .hint(Some("add `retain`, or leave it out")));
         }
-        let (topic, lifetime) = (name(topic)?, self.for_ms.map(Duration::from_millis));
+        let topic = name(topic)?;
+        let lifetime = self.for_ms.map(Duration::from_millis);
         let quality = if self.acknowledged { Quality::AtLeastOnce } else { Quality::AtMostOnce };
         Ok(Outgoing { topic, payload, retain: self.retain, lifetime, quality, session: None })
     }

@@ -89,7 +89,8 @@ pub(crate) async fn accept(hub: Arc<Hub>, client: Arc<Client>, socket: WebSocket
 impl Accepted {
     /// Gives a connection to its link, which may have had others before.
     async fn pass_on(&self, hub: &Arc<Hub>, wanted: Wanted, arrival: Arrival) -> Result<(), (Wire, String)> {
-        let (user, run) = (arrival.client.user().clone(), arrival.run);
+        let user = arrival.client.user().clone();
+        let run = arrival.run;
         let known = self.0.lock().get(&(user.clone(), run)).map(|known| known.arrivals.clone());
         let arrival = match known {
             None => arrival,

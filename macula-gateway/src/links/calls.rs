@@ -108,7 +108,8 @@ impl Calls {
         };
         self.status.called();
         self.last += 1;
-        let (number, (reply, replied)) = (self.last, oneshot::channel());
+        let number = self.last;
+        let (reply, replied) = oneshot::channel();
         self.pending.insert(number, reply);
         self.callers.spawn(async move {
             tokio::select! {

@@ -54,7 +54,8 @@ pub(super) async fn keep(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
     let _ = end.outbox.while_away(timeout(JOINING_MAX, hub.node.arrived())).await;
     let mut pause = PAUSE_MIN;
     loop {
-        let (began, hello) = (Instant::now(), link.hello(end.run));
+        let began = Instant::now();
+        let hello = link.hello(end.run);
         let why = match end.outbox.while_away(dial(&link, &permit, hello)).await {
             Ok((mut wire, run)) => end.talk(&mut wire, run, &CancellationToken::new()).await,
             Err(why) => why,
@@ -72,7 +73,8 @@ pub(super) async fn keep(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
 /// The link is down; the log says it once.
 fn note(hub: &Hub, link: &Link, status: &Status, why: &str) {
     if status.down(why) {
-        let (link, why) = (&link.name, why.escape_debug());
+        let link = &link.name;
+        let why = why.escape_debug();
         report!(
             hub.events,
             Warn,
@@ -100,7 +102,8 @@ async fn dial(link: &Link, permit: &Permit, hello: Hello) -> Result<(Wire, u64),
 }
 
 async fn connect(link: &Link) -> Result<Wire, String> {
-    let (host, port) = (link.host.as_str(), link.port);
+    let host = link.host.as_str();
+    let port = link.port;
     let unreachable = |error: std::io::Error| format!("{host}:{port} cannot be reached: {error}");
     let stream = TcpStream::connect((host, port)).await.map_err(unreachable)?;
     stream.set_nodelay(true).map_err(unreachable)?;

@@ -298,7 +298,8 @@ impl Link {
             (Some(user), Some(password)) => Some((user.to_owned(), password)),
             _ => return Err("`user` and `password_file` belong together".into()),
         };
-        let (prefix_here, prefix_there) = (values.prefix("prefix"), values.prefix("prefix_there"));
+        let prefix_here = values.prefix("prefix");
+        let prefix_there = values.prefix("prefix_there");
         let used = values.all::<Name>("call").into_iter().map(|there| {
             let here = format!("{prefix_here}{there}").parse::<Name>().map_err(|error| error.to_string())?;
             Ok::<_, String>((here, there.to_string()))
@@ -306,7 +307,8 @@ impl Link {
         let offered =
             values.all::<Name>("offer").into_iter().map(|here| (format!("{prefix_there}{here}"), here));
         let procedures = Procedures { used: used.collect::<Result<_, _>>()?, open: offered.collect() };
-        let (sent, received) = (values.all("send"), values.all("receive"));
+        let sent = values.all("send");
+        let received = values.all("receive");
         let made_of = vec![format!("{:?}", values.0), format!("{login:?}"), format!("{certificates:?}")];
         let passing = Passing { sent, received, prefix_here, prefix_there, procedures };
         let realm = values.text("realm").and_then(|realm| realm.parse().ok()).unwrap_or_else(|| here.clone());

@@ -96,7 +96,9 @@ impl Inbox {
         }
         self.status.received();
         let turn = self.turn(&topic, passed.is_retained || passed.is_cleared);
-        let (node, realm, status) = (self.node.clone(), self.realm.clone(), self.status.clone());
+        let node = self.node.clone();
+        let realm = self.realm.clone();
+        let status = self.status.clone();
         let mut publishing: Pin<Box<dyn Future<Output = Outcome> + Send>> = Box::pin(async move {
             let _turn = match &turn {
                 Some(turn) => Some(turn.lock().await),

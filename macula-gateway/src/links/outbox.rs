@@ -100,7 +100,8 @@ impl Outbox {
         self.again = self.sent.first_key_value().map(|(first, _)| *first);
         let mut all = Vec::new();
         for interest in self.interests.iter().filter(|_| knows_nothing) {
-            let (feed, pattern) = (self.feed.handle(), interest.pattern().as_str());
+            let feed = self.feed.handle();
+            let pattern = interest.pattern().as_str();
             if let Ok((values, _)) = self.node.retained_for(feed, self.realm.clone(), pattern).await {
                 all.extend(values);
             }
@@ -199,7 +200,9 @@ impl Outbox {
     async fn has_no_value(&mut self) -> bool {
         let Some(Held { message: next, .. }) = self.waiting.front() else { return false };
         let look_up = || {
-            let (node, realm, topic) = (self.node.clone(), self.realm.clone(), next.topic.clone());
+            let node = self.node.clone();
+            let realm = self.realm.clone();
+            let topic = next.topic.clone();
             tokio::spawn(async move {
                 let found = node.retained(realm, topic.as_str()).await;
                 found.is_ok_and(|found| found.values.is_empty() && found.failed == 0)

@@ -106,8 +106,10 @@ fn next_part(said: &mut Frame) -> Frame {
     let messages = first(&mut said.messages, &mut room, |message| message.payload.len());
     let calls = first(&mut said.calls, &mut room, |call| call.payload.len());
     let answers = first(&mut said.answers, &mut room, |answer| answer.payload.len());
-    let (hello, cancelled) = (said.hello.take(), std::mem::take(&mut said.cancelled));
-    let (taken, missed) = (std::mem::take(&mut said.taken), std::mem::take(&mut said.missed));
+    let hello = said.hello.take();
+    let cancelled = std::mem::take(&mut said.cancelled);
+    let taken = std::mem::take(&mut said.taken);
+    let missed = std::mem::take(&mut said.missed);
     Frame { hello, messages, taken, missed, calls, answers, cancelled }
 }
 

@@ -60,13 +60,15 @@ pub(crate) struct Ports {
 impl Ports {
     /// Closed. Call it on the gateway's runtime.
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
-        let (places, node) = (places(&hub.node), hub.node.clone());
+        let places = places(&hub.node);
+        let node = hub.node.clone();
         let tls = |protocols: &'static [&'static [u8]]| {
             let hub = Arc::downgrade(&hub);
             let authorities = move || hub.upgrade().map(|hub| hub.users.authorities.certificates().to_vec());
             Tls::new(&node, move |node| certificates(node, authorities().unwrap_or_default(), protocols))
         };
-        let (http_tls, mqtt_tls) = (tls(&[b"http/1.1"]), tls(&[]));
+        let http_tls = tls(&[b"http/1.1"]);
+        let mqtt_tls = tls(&[]);
         let (open, ends, troubles, changing) = Default::default();
         Self { hub, places, http_tls, mqtt_tls, open, ends, troubles, changing }
     }
@@ -192,7 +194,8 @@ impl Ports {
     }
 
     fn listen(&self, door: Door, addr: SocketAddr) -> Result<Open, GatewayError> {
-        let (key, hub) = (door.key(), self.hub.clone());
+        let key = door.key();
+        let hub = self.hub.clone();
         let tls = if door.speaks_http() { &self.http_tls } else { &self.mqtt_tls };
         if door.plain() == Plain::Nobody {
             // What is wrong with the certificate is to be known now, and not at the first client.
@@ -203,7 +206,8 @@ impl Ports {
         }
         let listener = bind(addr).map_err(|cause| GatewayError::Listen { key, addr, cause })?;
         let at = listener.local_addr().map_err(|cause| GatewayError::Listen { key, addr, cause })?;
-        let (stop, ended) = (hub.stop.child_token(), self.ends.lock()[door as usize].clone());
+        let stop = hub.stop.child_token();
+        let ended = self.ends.lock()[door as usize].clone();
         let port = Port {
             name: "the gateway",
             plain: door.plain(),
@@ -213,7 +217,9 @@ impl Ports {
         };
         report!(hub.events, Info, "door_opened", "clients are served", at = at, key = key);
         let accepting = tokio::spawn(port.run(listener, move |stream, line| {
-            let (hub, ended, connection) = (hub.clone(), ended.clone(), Connection { stream, line });
+            let hub = hub.clone();
+            let ended = ended.clone();
+            let connection = Connection { stream, line };
             async move { _ = ended.run_until_cancelled(door.serve(hub, connection)).await }
         }));
         Ok(Open { door, wanted: addr, at, stop, accepting })

@@ -40,7 +40,9 @@ pub(super) struct Calls {
 impl Default for Calls {
     fn default() -> Self {
         let (ask, asked) = mpsc::channel(CALLS_MAX);
-        let (made, offers, open) = (JoinSet::new(), BTreeMap::new(), BTreeMap::new());
+        let made = JoinSet::new();
+        let offers = BTreeMap::new();
+        let open = BTreeMap::new();
         Self { made, offers, asked, ask, open, last_number: 0 }
     }
 }

@@ -28,7 +28,8 @@ impl Decoders {
         assert_eq!(packets(input, 1, PACKET_BYTES_MAX), (frames.clone(), end), "byte by byte");
         let Some(Ok(connect)) = frames.first().map(Connect::read) else { return false };
         let now = Instant::now();
-        let (mut machine, mut out) = (Machine::new(&connect, &[], now), Outbox::default());
+        let mut machine = Machine::new(&connect, &[], now);
+        let mut out = Outbox::default();
         let mut read = |frame| match machine.read(frame, now, NOW, &mut out)? {
             Some(Request::Publish(publishing)) => {
                 publishing.message.into_iter().for_each(|it| echo(&mut machine, connect.version, it));
@@ -56,7 +57,9 @@ impl Decoders {
 
 /// The packets in `input`, and the fault that ends them.
 fn packets(input: &[u8], chunk_bytes: usize, bytes_max: usize) -> (Vec<Frame>, Option<Fault>) {
-    let (mut framer, mut pending, mut frames) = (Framer::default(), BytesMut::new(), Vec::new());
+    let mut framer = Framer::default();
+    let mut pending = BytesMut::new();
+    let mut frames = Vec::new();
     for chunk in input.chunks(chunk_bytes) {
         pending.extend_from_slice(chunk);
         loop {
@@ -74,7 +77,8 @@ fn packets(input: &[u8], chunk_bytes: usize, bytes_max: usize) -> (Vec<Frame>, O
 fn echo(machine: &mut Machine, version: Version, Message { to, payload, retain, .. }: Message) {
     let Destination::Topic(topic) = to else { return };
     let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 0, sequence: 0 };
-    let (message, quality) = (Arc::new(Routed::new(topic, payload, origin)), Quality::AtLeastOnce);
+    let message = Arc::new(Routed::new(topic, payload, origin));
+    let quality = Quality::AtLeastOnce;
     let identifiers = Arc::default();
     let delivery = Delivery { number: 1, message, quality, retain, repeated: false, identifiers };
     let mut out = Outbox::default();

@@ -43,7 +43,9 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn new(stream: Box<dyn Stream>, progress: Progress) -> Self {
-        let (framer, pending, out) = (Framer::default(), BytesMut::new(), Outbox::default());
+        let framer = Framer::default();
+        let pending = BytesMut::new();
+        let out = Outbox::default();
         Self { stream, framer, pending, out, is_writing: false, is_drained: true, is_at_end: false, progress }
     }
 

@@ -40,8 +40,10 @@ mod tests {
 
     #[test]
     fn messages_wait_for_the_last_retained_one_before_them() {
-        let (mut pace, now) = (Pace::default(), Instant::now());
-        let (a, b): (Name, Name) = ("a".parse().unwrap(), "b".parse().unwrap());
+        let mut pace = Pace::default();
+        let now = Instant::now();
+        let a: Name = "a".parse().unwrap();
+        let b: Name = "b".parse().unwrap();
         assert_eq!(pace.waits_until(&a), None);
         pace.begin(a.clone(), now);
         assert_eq!(pace.waits_until(&a), Some(now + WAIT_MAX));

@@ -153,7 +153,8 @@ impl Served {
                 return Err(Ended::Told(Reason::ServerBusy));
             }
             // Without room, the client's messages stay in its session.
-            let (has_room, may_read) = (self.link.has_room(), self.is_idle_enough());
+            let has_room = self.link.has_room();
+            let may_read = self.is_idle_enough();
             let mut deliveries = Vec::new();
             tokio::select! {
                 biased;
@@ -305,7 +306,8 @@ impl Served {
                 }
                 let retained = retain.then(|| topic.clone());
                 retained.iter().for_each(|topic| self.pace.begin(topic.clone(), Instant::now()));
-                let (session, attached) = (self.attached.session(), Arc::downgrade(&self.attached));
+                let session = self.attached.session();
+                let attached = Arc::downgrade(&self.attached);
                 let outgoing = Outgoing {
                     topic,
                     payload,
@@ -314,7 +316,8 @@ impl Served {
                     quality: qos,
                     session: Some(session.clone()),
                 };
-                let (hub, client) = (self.hub.clone(), self.client.clone());
+                let hub = self.hub.clone();
+                let client = self.client.clone();
                 return self.begin(async move {
                     let (reason, why) = publish(&hub, &client, outgoing).await;
                     if let Some(exchange) = exchange {
@@ -364,7 +367,8 @@ impl Served {
             return tracing::debug!(why, "refused a client's message");
         }
         self.complained = Some(Instant::now());
-        let (user, id) = (self.client.user().escape_debug(), self.client.id.escape_debug());
+        let user = self.client.user().escape_debug();
+        let id = self.client.id.escape_debug();
         tracing::info!(%user, client = %id, why, "refused a client's message; further ones are not logged for a minute");
     }
 
@@ -388,7 +392,9 @@ impl Served {
         // What the client has published before counts as published before: retained messages, say.
         let _ = timeout(SETTLING_MAX, self.settle()).await;
         let Subscriptions { packet_id, wanted } = subscriptions;
-        let (count, mut results, mut work) = (wanted.len(), Vec::new(), InOrder::default());
+        let count = wanted.len();
+        let mut results = Vec::new();
+        let mut work = InOrder::default();
         let mut statistics = Vec::new();
         for (index, wanted) in wanted.into_iter().enumerate() {
             if work.len() >= WORK_MAX {

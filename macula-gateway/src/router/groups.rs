@@ -114,7 +114,8 @@ pub(crate) fn pass_on(delivery: &Delivery) {
     let Some(group) = delivery.message.group.as_ref().and_then(Weak::upgrade) else { return };
     if let Some(taker) = group.members.lock().choose() {
         let Delivery { message, retain, .. } = delivery;
-        let (message, quality) = (message.clone(), taker.quality_of(delivery.quality));
+        let message = message.clone();
+        let quality = taker.quality_of(delivery.quality);
         taker.session.inherit(Incoming {
             message,
             quality,

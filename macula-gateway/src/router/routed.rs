@@ -113,7 +113,8 @@ impl Routed {
     pub(crate) fn key(&self) -> u64 {
         *self.key.get_or_init(|| {
             let Origin { publisher, epoch, sequence } = &self.origin;
-            let (epoch, sequence) = (epoch.to_le_bytes(), sequence.to_le_bytes());
+            let epoch = epoch.to_le_bytes();
+            let sequence = sequence.to_le_bytes();
             hash(&[publisher.as_bytes(), &epoch, &sequence, self.topic.as_str().as_bytes()])
         })
     }

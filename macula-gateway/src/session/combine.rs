@@ -34,7 +34,9 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
     }
     let done: BTreeSet<u64> = snapshots.iter().flat_map(|snapshot| &snapshot.done).copied().collect();
     let newest = snapshots.first().map_or(0, |first| first.record.stamp);
-    let (mut given, mut waiting, mut numbers) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut given = Vec::new();
+    let mut waiting = Vec::new();
+    let mut numbers = BTreeSet::new();
     // Where each message is in the first snapshot. One that is missing there has the place of the one before it.
     let mut places: BTreeMap<u64, usize> = BTreeMap::new();
     for (at, Snapshot { record, queue, is_doubtful, .. }) in snapshots.into_iter().enumerate() {
@@ -43,7 +45,8 @@ pub(super) fn combine(mut snapshots: Vec<Snapshot>) -> Combined {
         let mut place = 0;
         for (nth, saved) in queue.into_iter().enumerate() {
             let SavedDelivery { delivery, is_received } = &saved;
-            let (key, was_given) = (delivery.message.key(), *is_received || delivery.repeated);
+            let key = delivery.message.key();
+            let was_given = *is_received || delivery.repeated;
             if let Some(known) = places.get(&key) {
                 place = *known;
                 continue;
@@ -98,7 +101,8 @@ mod tests {
     fn delivery(topic: &str, sequence: u64) -> Delivery {
         let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 1, sequence };
         let message = Arc::new(Routed::new(topic.parse().unwrap(), Payload::new(""), origin));
-        let (quality, identifiers) = (Quality::ExactlyOnce, Arc::default());
+        let quality = Quality::ExactlyOnce;
+        let identifiers = Arc::default();
         Delivery { number: 0, message, quality, retain: false, repeated: false, identifiers }
     }
 
@@ -127,8 +131,8 @@ mod tests {
     fn a_session_has_what_any_gateway_has_of_it_and_its_client_is_not_done_with() {
         let mut home = snapshot(7, &[(2, 5), (3, 0)]);
         home.done = vec![delivery("a", 1).message.key()];
-        let (mut copy, mut earlier) =
-            (snapshot(7, &[(1, 4), (4, 0), (5, 6)]), snapshot(3, &[(6, 5), (7, 0)]));
+        let mut copy = snapshot(7, &[(1, 4), (4, 0), (5, 6)]);
+        let mut earlier = snapshot(3, &[(6, 5), (7, 0)]);
         (copy.record.is_copy, earlier.is_doubtful) = (true, true);
         let mut all = vec![earlier, copy, home];
         sort(&mut all);

@@ -173,7 +173,8 @@ impl Sessions {
         state.copy.is_partial |= may_lack_some;
         state.copy.is_fetching |= may_lack_some;
         state.copy.fetches += u64::from(may_lack_some);
-        let (fetch, groups) = (state.copy.fetches, state.leave_groups());
+        let fetch = state.copy.fetches;
+        let groups = state.leave_groups();
         state.changed();
         drop(state);
         drop(groups);
@@ -185,7 +186,8 @@ impl Sessions {
 
     /// Begins or ends one subscription of a copy.
     fn copy_subscription(&self, from: NodeId, session: Arc<Session>, wanted: Wanted, has_ended: bool) {
-        let (mut state, mut changes) = (session.state.lock(), Changes::default());
+        let mut state = session.state.lock();
+        let mut changes = Changes::default();
         if state.copy.home != Some(from) {
             return;
         }
@@ -409,7 +411,8 @@ impl State {
         }
         self.exchanges.restore(home.seen.iter().copied(), &home.record.exchanges);
         let mut own = self.snapshot();
-        let (left_over, has_forgotten) = (self.copy.left_over.take(), home.done.len() as u64 >= DONE_MAX);
+        let left_over = self.copy.left_over.take();
+        let has_forgotten = home.done.len() as u64 >= DONE_MAX;
         if let Some(left_over) = left_over.filter(|_| has_forgotten) {
             // The client may be done with them: that is allowed to happen with the others.
             own.queue.retain(|SavedDelivery { delivery, .. }| {

@@ -214,7 +214,8 @@ mod tests {
 
     #[test]
     fn a_repetition_has_its_id_at_any_gateway_and_the_next_message_another_one() {
-        let (mut old, mut new) = (Exchanges::new(7), Exchanges::new(8));
+        let mut old = Exchanges::new(7);
+        let mut new = Exchanges::new(8);
         new.restore([], old.ends());
         let first = id(old.begin(1, false));
         assert_eq!(old.begin(1, true), Begun::Known, "this connection has sent it");
@@ -252,7 +253,8 @@ mod tests {
 
     #[test]
     fn a_gateway_that_missed_something_does_not_go_back() {
-        let (mut ahead, mut behind) = (Exchanges::new(7), Exchanges::new(7));
+        let mut ahead = Exchanges::new(7);
+        let mut behind = Exchanges::new(7);
         for packet in [1, 2, 3, 1] {
             ahead.end(packet);
         }
@@ -290,7 +292,8 @@ mod tests {
 
     #[test]
     fn whoever_uses_identifiers_at_random_gets_ids_that_were_never_used() {
-        let (mut exchanges, mut copy) = (Exchanges::new(7), Exchanges::new(7));
+        let mut exchanges = Exchanges::new(7);
+        let mut copy = Exchanges::new(7);
         let mut ids = BTreeSet::new();
         for packet in (0..RUNS_MAX as u16).map(|packet| packet * 5).chain(0..20) {
             assert!(ids.insert(id(exchanges.begin(packet, false))));

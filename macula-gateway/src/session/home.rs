@@ -68,7 +68,8 @@ impl Sessions {
     /// Goes on with sessions whose home is gone, and ends copies that others have in place of this gateway. `part`: what it is for the
     /// sessions of a home.
     pub(crate) fn follow_homes(&self, part: impl Fn(&NodeId) -> Part) {
-        let (mut taken, mut stuck) = (Vec::<Arc<Session>>::new(), Vec::new());
+        let mut taken = Vec::<Arc<Session>>::new();
+        let mut stuck = Vec::new();
         for session in self.all() {
             let mut state = session.state.lock();
             if let Some((_, stamp)) = state.copy.left.take_if(|(since, _)| since.elapsed() > MOVED_WITHIN) {

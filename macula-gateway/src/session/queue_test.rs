@@ -99,7 +99,8 @@ impl Client {
 proptest! {
     #[test]
     fn nothing_is_lost_or_out_of_order_and_nothing_comes_twice_that_must_not(steps in steps()) {
-        let (mut queue, mut client) = (Queue::new(LIMITS, Occupancy::default()), Client::default());
+        let mut queue = Queue::new(LIMITS, Occupancy::default());
+        let mut client = Client::default();
         let mut pushed = Vec::new();
         for step in steps {
             match step {

@@ -65,7 +65,8 @@ impl Sessions {
 
     fn restore_one(&self, loaded: LoadedSession) -> Arc<Session> {
         let LoadedSession { session, record, queue, seen, done } = loaded;
-        let (id, name) = (SessionId(session), record.name());
+        let id = SessionId(session);
+        let name = record.name();
         let rights = Arc::new(Rights::new(self.node(), &name.user));
         let session = self.make_with_id(id, &name, rights, self.limits(u16::MAX));
         let expires_after = Duration::from_secs(record.expires_after_secs);
@@ -107,7 +108,8 @@ impl Sessions {
     /// those subscribe again that stay here.
     pub(crate) async fn reclaim(self, mut first_round: Option<TaskTrackerToken>) {
         let is_open = |session: &Arc<Session>| session.state.lock().is_abandoned();
-        let (closed, mut is_first) = (self.node().closed(), true);
+        let closed = self.node().closed();
+        let mut is_first = true;
         while !closed.is_cancelled() {
             let open: Vec<Arc<Session>> = self.all().into_iter().filter(is_open).collect();
             for some in open.chunks(ASKED_AT_ONCE) {
@@ -164,7 +166,8 @@ impl Sessions {
 
     /// Has the mesh send what sessions want and do not get yet.
     pub(super) async fn subscribe_all(self, sessions: Vec<Arc<Session>>) {
-        let (places, mut tasks) = (Arc::new(Semaphore::new(ANNOUNCED_AT_ONCE)), JoinSet::new());
+        let places = Arc::new(Semaphore::new(ANNOUNCED_AT_ONCE));
+        let mut tasks = JoinSet::new();
         for session in sessions {
             let wanted: Vec<Arc<Wanted>> = {
                 let state = session.state.lock();
@@ -174,7 +177,8 @@ impl Sessions {
             for wanted in wanted {
                 // It is never closed.
                 let Ok(place) = places.clone().acquire_owned().await else { return };
-                let (sessions, session) = (self.clone(), session.clone());
+                let sessions = self.clone();
+                let session = session.clone();
                 tasks.spawn(async move {
                     sessions.subscribe_again(&session, wanted).await;
                     drop(place);

@@ -189,7 +189,8 @@ impl Sessions {
 
     pub(super) fn limits(&self, in_flight: u16) -> Limits {
         let config = self.0.node.config();
-        let (messages, bytes) = (config.gateway.queue_messages_max, config.gateway.queue_bytes_max);
+        let messages = config.gateway.queue_messages_max;
+        let bytes = config.gateway.queue_bytes_max;
         Limits { messages, bytes, in_flight }
     }
 
@@ -400,7 +401,8 @@ impl Sessions {
         let unconfirmed = state.unconfirmed();
         state.give_up();
         self.0.dropped.fetch_add(std::mem::take(&mut state.dropped), Relaxed);
-        let (subscriptions, timer) = (std::mem::take(&mut state.subscriptions), state.timer.take());
+        let subscriptions = std::mem::take(&mut state.subscriptions);
+        let timer = state.timer.take();
         drop(state);
         for Subscribed { wanted, interest } in subscriptions.into_values() {
             self.router().unsubscribe(session, &wanted, interest);

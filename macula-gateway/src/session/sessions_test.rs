@@ -82,7 +82,8 @@ async fn until(is_so: impl Fn() -> bool) {
 }
 
 fn outgoing(topic: &str, payload: &str, quality: Quality) -> Outgoing {
-    let (topic, payload) = (topic.parse().unwrap(), Payload::new(payload.to_owned()));
+    let topic = topic.parse().unwrap();
+    let payload = Payload::new(payload.to_owned());
     Outgoing { topic, payload, retain: false, lifetime: None, quality, session: None }
 }
 
@@ -303,7 +304,8 @@ async fn a_shared_subscription_gives_each_message_to_one_member() {
     for n in 0..10 {
         gateway.publish("jobs.new", &n.to_string(), Quality::AtLeastOnce).await;
     }
-    let (some, others) = (next(&members[0], 5).await, next(&members[1], 5).await);
+    let some = next(&members[0], 5).await;
+    let others = next(&members[1], 5).await;
     let mut all = [texts(&some), texts(&others)].concat();
     all.sort_unstable();
     assert_eq!(all, ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"]);

@@ -222,7 +222,8 @@ impl Session {
         }
         let identifiers: Arc<[u32]> = wanted.identifier.into_iter().collect();
         for (message, quality) in given.into_iter().map(|at| &found.values[at]) {
-            let (message, quality) = (message.clone(), wanted.quality_of(*quality));
+            let message = message.clone();
+            let quality = wanted.quality_of(*quality);
             let identifiers = identifiers.clone();
             let value = Incoming { message, quality, retain: true, identifiers };
             let delivery = state.queue.push_retained(&wanted.pattern, value).clone();
@@ -493,7 +494,8 @@ impl State {
             keeper.end();
         }
         if self.copy.home.is_none() && self.copy.is_shown {
-            let (of, stamp) = (Of::from(&self.name), self.copy.stamp);
+            let of = Of::from(&self.name);
+            let stamp = self.copy.stamp;
             self.copies.tell(|| Note::Ended { of, stamp });
         }
         std::mem::take(&mut self.promised).into_values().for_each(|mut message| message.decline());

@@ -92,7 +92,8 @@ impl State {
 
     /// Wants one more, as another gateway says.
     pub(super) fn subscribe_too(&mut self, wanted: Wanted, changes: &mut Changes) {
-        let (place, wanted) = (wanted.place(), Arc::new(wanted));
+        let place = wanted.place();
+        let wanted = Arc::new(wanted);
         let is_plain = wanted.group.is_none();
         if let Some(known) = self.subscriptions.get(&place).filter(|known| known.wanted.is_like(&wanted)) {
             changes.are_new |= is_plain && known.interest.is_none();

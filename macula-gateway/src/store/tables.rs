@@ -173,8 +173,8 @@ fn format(database: &Database) -> Result<u64, Error> {
 
 /// From the records of their sessions into their own table.
 fn move_subscriptions(transaction: &WriteTransaction) -> Result<(), Error> {
-    let (mut sessions, mut table) =
-        (transaction.open_table(SESSIONS)?, transaction.open_table(SUBSCRIPTIONS)?);
+    let mut sessions = transaction.open_table(SESSIONS)?;
+    let mut table = transaction.open_table(SUBSCRIPTIONS)?;
     let mut records: Vec<(u64, SavedSession)> = Vec::new();
     for entry in sessions.iter()? {
         let (session, record) = entry?;
@@ -294,7 +294,8 @@ pub(crate) fn read_queued(
     mut bytes: &[u8],
     message_of: impl FnOnce(u64) -> Option<Arc<Routed>>,
 ) -> Option<(u64, SavedDelivery)> {
-    let (flags, quality) = (bytes.try_get_u8().ok()?, bytes.try_get_u8().ok()?);
+    let flags = bytes.try_get_u8().ok()?;
+    let quality = bytes.try_get_u8().ok()?;
     let message = bytes.try_get_u64_le().ok()?;
     let identifiers = bytes.chunks_exact(4).map(|mut identifier| identifier.get_u32_le()).collect();
     let delivery = Delivery {
@@ -342,12 +343,14 @@ pub(crate) fn read_message(mut bytes: Bytes) -> Option<Routed> {
     let mut origin = take()?;
     let publisher = NodeId::try_from(origin.get(..32)?).ok()?;
     origin.advance(32);
-    let (epoch, sequence) = (origin.try_get_u64_le().ok()?, origin.try_get_u64_le().ok()?);
+    let epoch = origin.try_get_u64_le().ok()?;
+    let sequence = origin.try_get_u64_le().ok()?;
     let key = origin.try_get_u64_le().ok();
     let headers = take()?.try_get_u32_le().ok()?;
     let mut payload = Payload::default().content_type(&content_type);
     for _ in 0..headers {
-        let (name, value) = (text(take()?)?, take()?);
+        let name = text(take()?)?;
+        let value = take()?;
         payload = payload.header(&name, value);
     }
     payload.bytes = bytes;

@@ -82,7 +82,8 @@ struct Writer {
 pub(super) fn open(path: &Path) -> Result<(Arc<Shared>, Vec<LoadedSession>), OpenError> {
     let (database, sessions, counts) = open_tables(path)?;
     let last_message = counts.keys().copied().max().unwrap_or(0);
-    let (path, database) = (path.to_owned(), Some(database));
+    let path = path.to_owned();
+    let database = Some(database);
     let shared = Shared::start(Writer { path, database, counts, last_message, is_failing: false })?;
     Ok((shared, sessions))
 }
@@ -144,7 +145,8 @@ impl Shared {
                 thread::sleep(GATHERED);
                 pending = self.pending.lock();
             }
-            let (number, is_closing) = (pending.number, pending.is_closing);
+            let number = pending.number;
+            let is_closing = pending.is_closing;
             if !pending.is_empty() {
                 let next = Pending { number: number + 1, is_closing, ..Pending::default() };
                 return Some(mem::replace(&mut *pending, next));
@@ -157,7 +159,8 @@ impl Shared {
 
     /// Writes a batch, and then keeps its promises. While the disk takes nothing, publishers hear so, and clients go on without it.
     fn put(&self, writer: &mut Writer, mut batch: Pending) {
-        let (number, told) = (batch.number, batch.take_told());
+        let number = batch.number;
+        let told = batch.take_told();
         let written = sound(|| writer.write(&batch));
         writer.tell(written.as_ref().err());
         match &written {
@@ -468,7 +471,8 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let folder = place.path().join("missing");
         let path = folder.join("gateway.redb");
-        let (database, counts) = (None, Counts::new());
+        let database = None;
+        let counts = Counts::new();
         let writer = Writer { path: path.clone(), database, counts, last_message: 0, is_failing: false };
         let shared = Shared::start(writer).unwrap();
         shared.change(|pending| pending.seen.insert((SessionId(1), 7), true));

@@ -58,7 +58,8 @@ impl Hashed {
             _ => return Err("it is not hashed"),
         };
         let decoded = |part: &str| BASE64.decode(part.as_bytes()).map_err(|_| "its hash is damaged");
-        let (salt, hash) = (decoded(salt)?, decoded(hash)?);
+        let salt = decoded(salt)?;
+        let hash = decoded(hash)?;
         if hash.len() != SHA512_OUTPUT_LEN {
             return Err("its hash is damaged");
         }
@@ -89,7 +90,8 @@ impl Hashed {
 
 impl fmt::Display for Hashed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (salt, hash) = (BASE64.encode(&self.salt), BASE64.encode(&self.hash));
+        let salt = BASE64.encode(&self.salt);
+        let hash = BASE64.encode(&self.hash);
         match self.iterations {
             Some(iterations) => write!(f, "$7${iterations}${salt}${hash}"),
             None => write!(f, "$6${salt}${hash}"),

@@ -119,7 +119,8 @@ impl Rights {
         let further = std::mem::take(&mut refused.further);
         refused.logged = Some(Instant::now());
         drop(refused);
-        let (user, name) = (self.user.escape_debug(), name.escape_debug());
+        let user = self.user.escape_debug();
+        let name = name.escape_debug();
         report!(
             events,
             Warn,

@@ -87,11 +87,13 @@ async fn next(subscription: &mut Subscription) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_pass_both_ways_as_they_are_and_do_not_come_back() {
-    let (a, b) = (Site::start().await, Site::start().await);
+    let a = Site::start().await;
+    let b = Site::start().await;
     a.dial(&b, "send = [\"home.#\"]\nreceive = [\"garden.#\"]\nprefix_there = \"house\"").await;
     a.heard("link_up", 1).await;
     b.heard("link_up", 1).await;
-    let (mut here, mut there) = (a.node.subscribe("#").await.unwrap(), b.node.subscribe("#").await.unwrap());
+    let mut here = a.node.subscribe("#").await.unwrap();
+    let mut there = b.node.subscribe("#").await.unwrap();
 
     let reading = Publish::new("home.hall", "21.5").unwrap().header("unit", &b"\xff"[..]);
     a.node.publish_with(reading).await.unwrap();
@@ -112,7 +114,8 @@ async fn messages_pass_both_ways_as_they_are_and_do_not_come_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_publisher_that_waits_hears_of_subscribers_in_the_other_mesh() {
-    let (a, b) = (Site::start().await, Site::start().await);
+    let a = Site::start().await;
+    let b = Site::start().await;
     a.dial(&b, "send = [\"#\"]").await;
     b.heard("link_up", 1).await;
     let mut there = b.node.subscribe("home.door").await.unwrap();
@@ -128,14 +131,16 @@ async fn a_publisher_that_waits_hears_of_subscribers_in_the_other_mesh() {
 #[tokio::test(flavor = "multi_thread")]
 async fn awaited_messages_wait_for_a_node_of_the_other_mesh_that_is_4_mib_behind() {
     const COUNT: u8 = 8;
-    let (a, b) = (Site::start().await, Site::start().await);
+    let a = Site::start().await;
+    let b = Site::start().await;
     let c = b.neighbour().await;
     let mut there = c.node.subscribe("camera").await.unwrap();
     a.dial(&b, "send = [\"#\"]").await;
     a.heard("link_up", 1).await;
     b.heard("link_up", 1).await;
     for n in 0..COUNT {
-        let (node, picture) = (a.node.clone(), Publish::new("camera", vec![n; 900_000]).unwrap());
+        let node = a.node.clone();
+        let picture = Publish::new("camera", vec![n; 900_000]).unwrap();
         tokio::spawn(async move { node.publish_acknowledged(picture, PATIENCE).await });
     }
     // Nothing is acknowledged until all have come over the link.
@@ -156,7 +161,8 @@ async fn awaited_messages_wait_for_a_node_of_the_other_mesh_that_is_4_mib_behind
 
 #[tokio::test(flavor = "multi_thread")]
 async fn procedures_of_one_mesh_are_called_from_the_other() {
-    let (a, b) = (Site::start().await, Site::start().await);
+    let a = Site::start().await;
+    let b = Site::start().await;
     let upper = |call: Call| async move { reply(call.text()?.to_uppercase()) };
     let dry = |_: Call| async { Err::<Reply, _>(HandlerError::new("it is dry").code(7)) };
     let _here = a.node.register("text.upper", upper).await.unwrap();
@@ -171,8 +177,11 @@ async fn procedures_of_one_mesh_are_called_from_the_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_links_in_a_circle_and_two_at_once_each_message_comes_once() {
-    let (a, b, c) = (Site::start().await, Site::start().await, Site::start().await);
-    let (a2, all) = (a.neighbour().await, "send = [\"#\"]\nreceive = [\"#\"]");
+    let a = Site::start().await;
+    let b = Site::start().await;
+    let c = Site::start().await;
+    let a2 = a.neighbour().await;
+    let all = "send = [\"#\"]\nreceive = [\"#\"]";
     a.dial(&b, all).await;
     a2.dial(&b, all).await;
     b.dial(&c, all).await;
@@ -209,7 +218,8 @@ async fn with_links_in_a_circle_and_two_at_once_each_message_comes_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retained_values_are_kept_there_too_until_they_are_cleared() {
-    let (a, b) = (Site::start().await, Site::start().await);
+    let a = Site::start().await;
+    let b = Site::start().await;
     a.node.publish_retained(Publish::new("home.light", "on").unwrap()).await.unwrap();
     b.node.publish_retained(Publish::new("home.door", "shut").unwrap()).await.unwrap();
     a.node.publish_retained(Publish::new("home.door", "open").unwrap()).await.unwrap();
@@ -239,10 +249,11 @@ async fn retained_values_are_kept_there_too_until_they_are_cleared() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_published_while_the_link_is_down_comes_later_and_once() {
-    let (a, b) = (Site::start().await, Site::start().await);
+    let a = Site::start().await;
+    let b = Site::start().await;
     a.dial(&b, "send = [\"#\"]\nreceive = [\"#\"]").await;
-    let (mut here, mut there) =
-        (a.node.subscribe("b.*").await.unwrap(), b.node.subscribe("a.*").await.unwrap());
+    let mut here = a.node.subscribe("b.*").await.unwrap();
+    let mut there = b.node.subscribe("a.*").await.unwrap();
     for break_number in 1..=3 {
         a.heard("link_up", break_number).await;
         b.heard("link_up", break_number).await;
@@ -262,7 +273,8 @@ async fn what_is_published_while_the_link_is_down_comes_later_and_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_that_is_down_says_why() {
-    let (a, b) = (Site::start().await, Site::start().await);
+    let a = Site::start().await;
+    let b = Site::start().await;
     let policy = "[user.anonymous]\nsubscribe = [\"garden.#\"]\n[everybody]\npublish = [\"#\"]\n";
     b.node.set_policy(Some(Policy::parse("policy.toml", policy).unwrap()));
     let why = async |number| {
@@ -288,7 +300,8 @@ async fn a_link_that_is_down_says_why() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_passes_nothing_from_the_moment_that_it_loses_a_right() {
-    let (a, b) = (Site::start().await, Site::start().await);
+    let a = Site::start().await;
+    let b = Site::start().await;
     let rights = "subscribe = ['garden.#']\npublish = ['home.#']";
     b.allow(rights);
     a.dial(&b, "receive = ['garden.#']\nsend = ['home.#']").await;
@@ -325,7 +338,8 @@ async fn a_link_passes_nothing_from_the_moment_that_it_loses_a_right() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_passes_no_call_from_the_moment_that_it_loses_the_right() {
     for (caller_dials, right, key) in [(true, "call", "call"), (false, "register", "offer")] {
-        let (a, b) = (Site::start().await, Site::start().await);
+        let a = Site::start().await;
+        let b = Site::start().await;
         let (caller, provider) = if caller_dials { (&a, &b) } else { (&b, &a) };
         let _pump = provider.node.register("pump.start", |_: Call| async { reply("started") }).await.unwrap();
         b.allow(&format!("{right} = ['pump.start']"));
@@ -340,7 +354,8 @@ async fn a_link_passes_no_call_from_the_moment_that_it_loses_the_right() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_queue_of_a_removed_user_does_not_wait_for_another_of_that_name() {
-    let (a, b) = (Site::start().await, Site::start().await);
+    let a = Site::start().await;
+    let b = Site::start().await;
     let doors = b.node.doors().unwrap();
     doors.set_user("house", Some("secret")).unwrap();
     std::fs::write(a.directory.path().join("password"), "secret\n").unwrap();

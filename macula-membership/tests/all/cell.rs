@@ -62,11 +62,14 @@ impl Cell {
         let config = MemoryConfig::from(n);
         let key = Arc::new(config.key.clone());
         let transport = self.network.node(config);
-        let (clock, verifier) = (Arc::new(self.clock), Arc::new(Ed25519Verifier));
+        let clock = Arc::new(self.clock);
+        let verifier = Arc::new(Ed25519Verifier);
         let (swim, driver) =
             Swim::new(transport.clone(), self.config.clone(), key, verifier, clock, n.into());
         let stop = CancellationToken::new();
-        let (id, serving, route) = (transport.local().id, transport.clone(), Route(swim.clone()));
+        let id = transport.local().id;
+        let serving = transport.clone();
+        let route = Route(swim.clone());
         tokio::spawn({
             let stop = stop.clone();
             async move { serving.serve(route, stop).await }

@@ -133,7 +133,8 @@ async fn a_driver_that_died_is_replaced_and_nothing_is_lost() {
 #[tokio::test(start_paused = true)]
 async fn garbage_is_counted_and_dropped() {
     let cell = Cell::new(7);
-    let (one, two) = (cell.node(1), cell.node(2));
+    let one = cell.node(1);
+    let two = cell.node(2);
     two.join(vec![seed(&one)]).await.expect("the seed is there");
     let transport = cell.running.lock()[&2].transport.clone();
     let header = wire::Hello::default();

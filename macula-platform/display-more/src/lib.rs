@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn what_is_missing_or_failed_says_so() {
-        let (none, failed): (Option<u8>, Result<u8, &str>) = (None, Err("full"));
+        let none: Option<u8> = None;
+        let failed: Result<u8, &str> = Err("full");
         assert_eq!(
             (none.display().to_string(), failed.display().to_string()),
             ("None".into(), "Err(full)".into())

@@ -217,9 +217,12 @@ fn leases_that_overlap_or_go_back_are_found() {
     assert_eq!(overlaps(good.clone()), []);
     let elsewhere = Interval { key: "f".into(), ..interval("c", 1, 0, 99) };
     assert_eq!(overlaps([good, vec![elsewhere]].concat()), [], "another key");
-    let (long, inside, after) = (interval("a", 1, 0, 50), interval("a", 1, 5, 9), interval("b", 2, 30, 60));
+    let long = interval("a", 1, 0, 50);
+    let inside = interval("a", 1, 5, 9);
+    let after = interval("b", 2, 30, 60);
     assert_eq!(overlaps(vec![after.clone(), inside, long.clone()]), [Overlap::Both(long, after)]);
-    let (first, back) = (interval("a", 2, 0, 10), interval("b", 2, 20, 30));
+    let first = interval("a", 2, 0, 10);
+    let back = interval("b", 2, 20, 30);
     assert_eq!(overlaps(vec![back.clone(), first.clone()]), [Overlap::Token(first, back)]);
 }
 

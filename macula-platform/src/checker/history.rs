@@ -152,7 +152,9 @@ where
     /// # Errors
     /// [`HistoryError::Line`], [`HistoryError::Io`].
     pub fn read_lines(mut record: impl BufRead) -> Result<Vec<Self>, HistoryError> {
-        let (mut events, mut text, mut line) = (Vec::new(), String::new(), 0);
+        let mut events = Vec::new();
+        let mut text = String::new();
+        let mut line = 0;
         while record.read_line(&mut text)? > 0 {
             line += 1;
             match serde_json::from_str(&text) {

@@ -273,13 +273,15 @@ impl List {
     }
 
     fn take(&mut self, place: usize) {
-        let (before, after) = (self.before[place], self.after[place]);
+        let before = self.before[place];
+        let after = self.after[place];
         self.after[before] = after;
         self.before[after] = before;
     }
 
     fn put_back(&mut self, place: usize) {
-        let (before, after) = (self.before[place], self.after[place]);
+        let before = self.before[place];
+        let after = self.after[place];
         self.after[before] = place;
         self.before[after] = place;
     }

@@ -75,7 +75,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         group: &Group<S>,
         session: SessionId,
     ) -> Result<(), Forbidden> {
-        let (gate, generation) = (&self.env.gate, self.env.gate.generation());
+        let gate = &self.env.gate;
+        let generation = self.env.gate.generation();
         // What it was granted since then was asked about at that time.
         if self.heeded.lock().get(&node) == Some(&generation) {
             return Ok(());
@@ -95,7 +96,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Whether this node may use an object, or the group where none is named: asked here, so that nobody waits for the group's no.
     pub(crate) fn may_use(&self, object: Option<Object<'_>>) -> Result<()> {
-        let (gate, me) = (&*self.env.gate, self.me());
+        let gate = &*self.env.gate;
+        let me = self.me();
         let asked = gate.check_further(self.access(me, Action::Coordinate));
         let asked = asked.and_then(|()| object.map_or(Ok(()), |it| gate.check_object(me, &self.realm, it)));
         asked.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))
@@ -161,7 +163,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// What a member sends, as long as it may be one.
     pub(crate) fn frames_of_member<R: StreamRx>(&self, from: NodeId, rx: R) -> FromMember<R> {
-        let (gate, realm) = (self.env.gate.clone(), self.realm.clone());
+        let gate = self.env.gate.clone();
+        let realm = self.realm.clone();
         FromMember { rx, from, gate, realm, permit: Permit::default() }
     }
 }

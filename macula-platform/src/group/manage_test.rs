@@ -142,7 +142,8 @@ async fn a_change_that_a_majority_has_not_answered_is_said_to_be_open() {
         mesh.places[other].disk.set_sync_time(Duration::from_secs(60));
     }
     let last = mesh.places[leader].member().unwrap().last;
-    let (node, removed) = (mesh.node(leader).clone(), Manage::Remove(mesh.id(others[0])));
+    let node = mesh.node(leader).clone();
+    let removed = Manage::Remove(mesh.id(others[0]));
     let asked = tokio::spawn(async move { node.manage(&Realm::default(), removed).await });
     mesh.until(|mesh| mesh.places[leader].member().is_some_and(|member| member.last > last)).await;
     for other in others {
@@ -160,7 +161,8 @@ async fn nobody_is_removed_while_those_who_are_left_cannot_complete_it() {
     let mut mesh = Mesh::founded(47, 2).await;
     mesh.until(|mesh| mesh.places.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
-    let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let dead = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     // Membership has not noticed yet.
     mesh.kill(dead).await;
     let refused = mesh.node(leader).manage(&Realm::default(), Manage::Remove(mesh.id(other))).await;
@@ -176,8 +178,10 @@ async fn a_voter_that_dies_as_it_is_to_lead_is_not_said_to_do_so() {
     let mut mesh = Mesh::founded(46, 2).await;
     mesh.until(|mesh| mesh.places.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
-    let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (id, next) = (mesh.id(dead), mesh.id(other));
+    let dead = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
+    let id = mesh.id(dead);
+    let next = mesh.id(other);
     mesh.kill(dead).await;
     let begun = Instant::now();
     let told = mesh.node(other).manage(&Realm::default(), Manage::Transfer(Some(id))).await;

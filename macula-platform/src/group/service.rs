@@ -80,7 +80,8 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         let me = transport.local().id;
         let realms: Vec<Realm> = realms.into_iter().collect();
         let is_only_realm = realms.len() == 1;
-        let (metrics, events) = (GroupMetrics::default(), Events::default());
+        let metrics = GroupMetrics::default();
+        let events = Events::default();
         let client = |(number, realm): (usize, Realm)| {
             let env = CoordinationEnvironment {
                 transport: transport.clone(),
@@ -90,12 +91,14 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
                 gate: gate.clone(),
                 seed: seed.wrapping_add(number as u64),
             };
-            let (metrics, events) = (metrics.clone(), events.clone());
+            let metrics = metrics.clone();
+            let events = events.clone();
             let agent = Agent::new(realm.clone(), env, config.clone(), is_only_realm, metrics, events);
             (realm, Client::new(agent))
         };
         let realms = realms.into_iter().enumerate().map(client).collect();
-        let (streams, images) = (Turns::new(4_096, 256), Turns::new(2, 1));
+        let streams = Turns::new(4_096, 256);
+        let images = Turns::new(2, 1);
         Self { inner: Arc::new(Inner { me, streams, images, realms, metrics, events }) }
     }
 

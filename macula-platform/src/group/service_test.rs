@@ -149,7 +149,8 @@ impl Mesh {
         self.network.crash(running.node.me());
         let node = running.kill(async |node: &Node| node.crash().await).await;
         place.disk.power_cut();
-        let (around, id) = (self.around.clone(), node.me());
+        let around = self.around.clone();
+        let id = node.me();
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_secs(5)).await; // How long membership takes to notice.
             around.0.lock().1.insert(id);
@@ -451,7 +452,8 @@ async fn a_member_that_starts_again_knows_at_once_who_votes() {
     let mut mesh = Mesh::founded(49, 0).await;
     let before = mesh.places[0].member().unwrap();
     mesh.kill(0).await;
-    let (transport, disk) = (mesh.network.node(1), Arc::new(mesh.places[0].disk.clone()));
+    let transport = mesh.network.node(1);
+    let disk = Arc::new(mesh.places[0].disk.clone());
     let timing = crate::Timing::LAN;
     let group = crate::Group::open(before.group, before.me, transport, disk, timing).await.unwrap();
     let status = group.status();
@@ -510,7 +512,8 @@ async fn never_two_leaders_while_nodes_are_cut_off_again_and_again() {
             election.campaign(Bytes::new()).await.unwrap();
         }
         let ids: Vec<_> = (0..4).map(|at| mesh.node(at).me()).collect();
-        let (mut changes, mut last) = (0, None);
+        let mut changes = 0;
+        let mut last = None;
         for step in 0..2_400u32 {
             if step % 600 == 100 {
                 let cut = ids[(step / 600) as usize % 4];

@@ -82,7 +82,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     pub(super) fn status(&self) -> RealmStatus {
-        let (info, member) = (self.info(), self.member());
+        let info = self.info();
+        let member = self.member();
         let (leads, voters, silent) =
             info.map_or_else(Default::default, |info| (info.leader, info.voters, info.silent));
         // One whose engine has failed hears nobody, whoever speaks.

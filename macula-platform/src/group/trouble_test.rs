@@ -201,12 +201,14 @@ async fn nobody_is_said_to_lead_who_is_not_heard_or_out_of_reach() {
     let mut mesh = Mesh::founded(33, 2).await;
     mesh.until(|mesh| mesh.places.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
-    let (dead, last) = ((leader + 1) % 3, (leader + 2) % 3);
+    let dead = (leader + 1) % 3;
+    let last = (leader + 2) % 3;
     let told = |mesh: &Mesh| mesh.places[last].status().unwrap();
     assert!(told(&mesh).leader.is_some() && told(&mesh).silent.is_empty());
     let voter =
         |at: usize| told(&mesh).voters.into_iter().find(|voter| voter.node == mesh.node(at).me()).unwrap();
-    let (leading, following) = (voter(leader), voter(dead));
+    let leading = voter(leader);
+    let following = voter(dead);
     // A node that starts knows of no death: of those who live it hears.
     mesh.around.0.lock().0.remove(&following.node);
     assert_eq!(told(&mesh).silent, [following]);
@@ -238,7 +240,8 @@ async fn a_member_hears_of_another_group_when_that_asks_and_forgets_it_when_that
     // Its members look around by themselves only now and then.
     // tidy: allow(sleep): paused time; they are not new any more
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let (members, late) = ([0, 1, 2].map(|at| mesh.node(at).me()), mesh.network.node(4).local().id);
+    let members = [0, 1, 2].map(|at| mesh.node(at).me());
+    let late = mesh.network.node(4).local().id;
     mesh.network.partition_sides(&members, &[late]);
     mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
     mesh.until(|mesh| mesh.places[3].status().unwrap().group.is_some()).await;
@@ -261,7 +264,8 @@ async fn a_node_that_needs_no_group_soon_knows_it_also_after_all_voters_were_res
     }
     // tidy: allow(sleep): paused time; they are not new any more
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let (config, disk) = (CoordinationConfig::default(), MemoryStore::default());
+    let config = CoordinationConfig::default();
+    let disk = MemoryStore::default();
     mesh.places.push(Place { number: 4, config, disk, running: None });
     mesh.start_idle(3);
     let begun = Instant::now();

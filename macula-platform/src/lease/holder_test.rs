@@ -147,7 +147,9 @@ proptest! {
     #[test]
     fn it_is_never_valid_beyond_what_was_answered(steps in vec((0..400u64, 0..30u64, 0..3u8), 0..60)) {
         let mut holder = holder();
-        let (mut now, mut sent, mut best) = (1000, vec![(0, 1000)], 1000);
+        let mut now = 1000;
+        let mut sent = vec![(0, 1000)];
+        let mut best = 1000;
         for (advance, number, what) in steps {
             now += advance;
             let mut out = Vec::new();

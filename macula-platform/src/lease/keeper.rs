@@ -92,7 +92,8 @@ impl Pace {
 
     /// How long after the last look the next one is wanted, for something that is due on this clock.
     fn pause(&self, due: Timestamp, shortest: Duration) -> Duration {
-        let (left, look) = (due.since(self.shows), shortest / LOOKS_OF_TTL);
+        let left = due.since(self.shows);
+        let look = shortest / LOOKS_OF_TTL;
         left.saturating_sub(shortest / CLOSE_OF_TTL).max(look).min(left)
     }
 }

@@ -57,7 +57,8 @@ impl KeptAlive {
     /// As bytes.
     pub fn encode(&self) -> Vec<u8> {
         let outcome = self.outcome.to_wire();
-        let (session, number) = (Some(self.to.session.to_wire()), self.to.number);
+        let session = Some(self.to.session.to_wire());
+        let number = self.to.number;
         wire::SessionKept { session, number, outcome }.encode_to_vec()
     }
 

@@ -107,7 +107,8 @@ fn all_answers() -> Vec<Answer> {
         Refusal::EpochPast(Epoch(5)),
         Refusal::IndexPast { given: LogIndex(1), last: LogIndex(2) },
     ];
-    let (first, next) = (LogOffset(4), LogOffset(6));
+    let first = LogOffset(4);
+    let next = LogOffset(6);
     let mut answers = vec![
         Answer::SessionOpened { session, ttl },
         Answer::WriterOpened { log: LogId::new(Epoch(1), LogIndex(3)), writer },
@@ -131,12 +132,14 @@ fn answers_round_trip() {
 }
 
 fn campaign(value: usize) -> Request {
-    let (session, election) = (SessionId::default(), "e".parse().unwrap());
+    let session = SessionId::default();
+    let election = "e".parse().unwrap();
     Request::Campaign { session, election, request: RequestId(1), value: vec![0; value].into() }
 }
 
 fn append(entries: Vec<Bytes>) -> Request {
-    let (log, writer) = ("l".parse().unwrap(), WriterId::default());
+    let log = "l".parse().unwrap();
+    let writer = WriterId::default();
     Request::Append { log, writer, sequence: WriterSequence(1), entries }
 }
 

@@ -36,7 +36,8 @@ fn request(dice: &mut Dice, writers: &[(LogName, WriterId, u64)]) -> Request {
         _ => {
             let (log, writer, last) = writers[dice.below(writers.len() as u64) as usize].clone();
             let sequence = WriterSequence(last + 1 - dice.below(9) / 8);
-            let (count, length) = (1 + dice.below(40) as usize, dice.below(400) as usize);
+            let count = 1 + dice.below(40) as usize;
+            let length = dice.below(400) as usize;
             let entries = vec![Bytes::from(vec![b'x'; length]); count];
             Request::Append { log, writer, sequence, entries }
         }
@@ -45,7 +46,9 @@ fn request(dice: &mut Dice, writers: &[(LogName, WriterId, u64)]) -> Request {
 
 #[test]
 fn it_comes_to_the_results_of_the_first_release() {
-    let (mut objects, mut dice, mut seen) = (Objects::default(), Dice(1), Sha256::new());
+    let mut objects = Objects::default();
+    let mut dice = Dice(1);
+    let mut seen = Sha256::new();
     let mut writers: Vec<(LogName, WriterId, u64)> = Vec::new();
     for index in 1..20_000 {
         // Mostly forward, and now and then back.

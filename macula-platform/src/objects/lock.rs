@@ -196,6 +196,7 @@ fn grant(step: &mut Step<'_>, name: &LockName, lock: &mut Lock, wait: Wait) {
 }
 
 fn tell(step: &mut Step<'_>, name: &LockName, wait: Wait, change: LockChange) {
-    let (at, lock) = (step.token.index, name.clone());
+    let at = step.token.index;
+    let lock = name.clone();
     step.out.changes.push(Change::Lock { at, lock, session: wait.session, request: wait.request, change });
 }

@@ -197,7 +197,8 @@ impl Logs {
             }
             log.fence = given;
         }
-        let (first, next) = (log.next, LogOffset(log.next.0 + append.entries.len() as u64));
+        let first = log.next;
+        let next = LogOffset(log.next.0 + append.entries.len() as u64);
         *writer = Writer { sequence: expected, first, next, used: step.place(), ..*writer };
         for entry in append.entries {
             log.push(step, entry, self.clock);
@@ -249,7 +250,8 @@ impl Writer {
 
 impl Log {
     fn push(&mut self, step: &mut Step<'_>, entry: Bytes, clock: AgeClock) {
-        let (bytes, now) = (entry.len() as u64, clock.counted);
+        let bytes = entry.len() as u64;
+        let now = clock.counted;
         step.out.writes.push(LogWrite::Put { log: self.id, offset: self.next, stamp: clock.stamp, entry });
         let kept = (self.next.0 - self.first.0, self.bytes);
         self.next.0 += 1;

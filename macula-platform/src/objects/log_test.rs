@@ -48,21 +48,25 @@ impl Bench {
     }
 
     fn ask(&mut self, request: Request) -> Answer {
-        let (by, stamp) = (NodeId::from_bytes([1; 32]), UnixMillis(self.clock));
+        let by = NodeId::from_bytes([1; 32]);
+        let stamp = UnixMillis(self.clock);
         self.apply(Command::Asked { by, stamp, request })
     }
 
     fn append(&mut self, entries: usize, bytes: usize) {
         self.sequence += 1;
-        let (writer, sequence) = (self.writer, WriterSequence(self.sequence));
+        let writer = self.writer;
+        let sequence = WriterSequence(self.sequence);
         let entries = vec![Bytes::from(vec![7; bytes]); entries];
         let answer = self.ask(Request::Append { log: log(), writer, sequence, entries });
         assert!(matches!(answer, Answer::Appended { repeated: false, .. }), "{answer:?}");
     }
 
     fn fenced(&mut self, token: &str) -> Answer {
-        let (writer, sequence) = (self.writer, WriterSequence(self.sequence + 1));
-        let (token, entries) = (token.parse().unwrap(), vec![Bytes::from_static(b"entry")]);
+        let writer = self.writer;
+        let sequence = WriterSequence(self.sequence + 1);
+        let token = token.parse().unwrap();
+        let entries = vec![Bytes::from_static(b"entry")];
         let append = Request::AppendFenced { token, log: log(), writer, sequence, entries };
         let answer = self.ask(append);
         self.sequence += u64::from(matches!(answer, Answer::Appended { .. }));

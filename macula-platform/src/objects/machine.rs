@@ -198,7 +198,8 @@ impl Objects {
             return Ok(Answer::SessionOpened { session, ttl });
         }
         let id = SessionId::new(self.last.epoch, self.last.index);
-        let (window, (elections, locks)) = (RequestWindow::default(), Default::default());
+        let window = RequestWindow::default();
+        let (elections, locks) = Default::default();
         let session = Session { owner, nonce, ttl_ms, window, elections, locks };
         let ttl = session.ttl();
         self.sessions.open(id, session, &self.limits)?;
@@ -220,7 +221,8 @@ impl Objects {
 
     fn expire(&mut self, sessions: &[SessionId], out: &mut Effects) -> Answered {
         if sessions.len() > EXPIRE_MAX {
-            let (given, bound) = (sessions.len() as u64, EXPIRE_MAX as u64);
+            let given = sessions.len() as u64;
+            let bound = EXPIRE_MAX as u64;
             return Err(Refusal::TooLarge { of: Bounded::Expired, given, bound });
         }
         self.end_sessions(&sessions.iter().copied().collect(), SessionChange::Expired, out);

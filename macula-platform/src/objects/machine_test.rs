@@ -63,18 +63,21 @@ impl Bench {
     }
 
     fn campaign(&mut self, by: u8, session: SessionId, request: u64, value: &'static str) -> Answer {
-        let (election, request, value) =
-            (election(), RequestId(request), Bytes::from_static(value.as_bytes()));
+        let election = election();
+        let request = RequestId(request);
+        let value = Bytes::from_static(value.as_bytes());
         self.ask(by, Request::Campaign { session, election, request, value })
     }
 
     fn acquire(&mut self, by: u8, session: SessionId, request: u64, mode: LockMode, wait: bool) -> Answer {
-        let (lock, request) = (lock(), RequestId(request));
+        let lock = lock();
+        let request = RequestId(request);
         self.ask(by, Request::Acquire { session, lock, request, mode, wait })
     }
 
     fn release(&mut self, by: u8, session: SessionId, acquired: u64) -> Answer {
-        let (lock, acquired) = (lock(), RequestId(acquired));
+        let lock = lock();
+        let acquired = RequestId(acquired);
         self.ask(by, Request::Release { session, lock, acquired })
     }
 
@@ -86,7 +89,8 @@ impl Bench {
 
     fn append(&mut self, by: u8, writer: WriterId, sequence: u64, entries: &[&'static str]) -> Answer {
         let entries = entries.iter().map(|entry| Bytes::from_static(entry.as_bytes())).collect();
-        let (log, sequence) = (log(), WriterSequence(sequence));
+        let log = log();
+        let sequence = WriterSequence(sequence);
         self.ask(by, Request::Append { log, writer, sequence, entries })
     }
 
@@ -175,7 +179,8 @@ fn expiry_grants_the_next_one_that_is_alive_in_the_same_command() {
 #[test]
 fn a_candidate_changes_its_value_in_its_place() {
     let mut bench = Bench::default();
-    let (anna, bert) = (bench.open(ANNA, 1), bench.open(BERT, 1));
+    let anna = bench.open(ANNA, 1);
+    let bert = bench.open(BERT, 1);
     bench.campaign(ANNA, anna, 1, "a");
     bench.campaign(BERT, bert, 1, "b");
     assert_eq!(bench.campaign(ANNA, anna, 2, "a2"), granted("0.3"), "the token stays");
@@ -239,7 +244,8 @@ fn a_lock_is_fair_and_shared_ones_are_granted_together() {
 fn who_leaves_the_line_wakes_those_behind() {
     use LockMode::{Exclusive, Shared};
     let mut bench = Bench::default();
-    let (anna, bert) = (bench.open(ANNA, 1), bench.open(BERT, 1));
+    let anna = bench.open(ANNA, 1);
+    let bert = bench.open(BERT, 1);
     bench.acquire(ANNA, anna, 1, Shared, true);
     bench.acquire(BERT, bert, 1, Exclusive, true);
     bench.acquire(ANNA, anna, 2, Shared, true);
@@ -285,14 +291,16 @@ fn each_append_is_made_once() {
 #[test]
 fn a_writer_that_had_to_be_forgotten_is_told_so() {
     let mut bench = Bench::with_limits(Limits { writers: 3, writers_of_node: 2, ..Limits::ALL });
-    let (first, second) = (bench.writer(ANNA, 1), bench.writer(ANNA, 2));
+    let first = bench.writer(ANNA, 1);
+    let second = bench.writer(ANNA, 2);
     bench.append(ANNA, first, 1, &["a"]);
     // The node has many: it forgets the one of its own that was idle for longest.
     let third = bench.writer(ANNA, 3);
     assert_eq!(bench.append(ANNA, second, 1, &["b"]), Answer::Refused(Refusal::WriterUnknown(second)));
     assert_eq!(bench.append(ANNA, first, 1, &["a"]), appended(0, 1, true));
     // The log has many: of all, the one that was idle for longest goes.
-    let (fourth, fifth) = (bench.writer(BERT, 1), bench.writer(3, 1));
+    let fourth = bench.writer(BERT, 1);
+    let fifth = bench.writer(3, 1);
     assert_eq!(bench.append(ANNA, third, 1, &["c"]), Answer::Refused(Refusal::WriterUnknown(third)));
     for (by, writer, first) in [(BERT, fourth, 1), (3, fifth, 2)] {
         assert_eq!(bench.append(by, writer, 1, &["d"]), appended(first, first + 1, false));
@@ -358,7 +366,8 @@ fn a_log_that_was_dropped_begins_anew() {
 #[test]
 fn a_new_epoch_ends_all_sessions_and_its_tokens_are_larger() {
     let mut bench = Bench::default();
-    let (anna, bert) = (bench.open(ANNA, 1), bench.open(BERT, 1));
+    let anna = bench.open(ANNA, 1);
+    let bert = bench.open(BERT, 1);
     bench.campaign(ANNA, anna, 1, "a");
     bench.acquire(BERT, bert, 1, LockMode::Exclusive, true);
     let writer = bench.writer(ANNA, 1);
@@ -389,7 +398,8 @@ fn a_new_epoch_ends_all_sessions_and_its_tokens_are_larger() {
 fn who_was_removed_is_remembered_until_it_is_readmitted_or_many_others_were() {
     let mut bench = Bench::default();
     let node = |number: usize| NodeId::from_bytes([number.to_be_bytes(); 4].concat().try_into().unwrap());
-    let (first, second) = (node(1), node(2));
+    let first = node(1);
+    let second = node(2);
     let dismissed = |bench: &Bench| bench.objects.dismissed().copied().collect::<Vec<_>>();
     for node in [first, second, first] {
         bench.apply(Command::Dismiss { node });
@@ -438,7 +448,8 @@ fn each_bound_has_its_own_refusal() {
     let mut bench = Bench::with_limits(small);
     let full = |of, bound| Answer::Refused(Refusal::Full { of, bound });
     let open = |nonce| Request::OpenSession { nonce: Nonce(nonce), ttl: Duration::from_secs(1) };
-    let (anna, other) = (bench.open(ANNA, 1), bench.open(ANNA, 2));
+    let anna = bench.open(ANNA, 1);
+    let other = bench.open(ANNA, 2);
     assert_eq!(bench.ask(ANNA, open(3)), full(Bounded::SessionsOfNode, 2));
     let bert = bench.open(BERT, 1);
     assert_eq!(bench.ask(3, open(1)), full(Bounded::Sessions, 3));
@@ -475,7 +486,8 @@ fn each_bound_has_its_own_refusal() {
     bench.ask(BERT, create("b"));
     assert_eq!(bench.ask(3, create("c")), full(Bounded::Logs, 2));
     let entries = Retention { entries: 2_000_001, ..Retention::default() };
-    let (given, bound) = (2_000_001, 2_000_000);
+    let given = 2_000_001;
+    let bound = 2_000_000;
     let too_large = Refusal::TooLarge { of: Bounded::RetainedEntries, given, bound };
     assert_eq!(bench.retain(entries), Answer::Refused(too_large));
     let bytes = Retention { bytes: small.retained_bytes, ..Retention::default() };
@@ -497,7 +509,8 @@ fn a_command_does_the_same_as_proposed_and_as_read_back() {
         },
         Request::Retain { log: log(), retention: Retention { age: Some(Duration::MAX), ..retention } },
     ];
-    let (mut proposed, mut read) = (Bench::default(), Bench::default());
+    let mut proposed = Bench::default();
+    let mut read = Bench::default();
     for request in requests {
         let command = Command::Asked { by: node(ANNA), stamp: UnixMillis(5), request };
         let again = Command::decode(command.encode().into()).unwrap();

@@ -29,7 +29,9 @@ enum Op {
 }
 
 fn op() -> impl Strategy<Value = Op> {
-    let (by, session, name) = (0..3u8, 0..6usize, 0..2u8);
+    let by = 0..3u8;
+    let session = 0..6usize;
+    let name = 0..2u8;
     // Mostly a new number or one that is there, and now and then any.
     let request = prop_oneof![5 => Just(0), 1 => 1..90u64];
     let mode = prop_oneof![Just(LockMode::Shared), Just(LockMode::Exclusive)];
@@ -206,7 +208,8 @@ impl Model {
     }
 
     fn open_writer(&mut self, by: u8, log: u8, nonce: u64) -> Answer {
-        let (epoch, index) = (self.place.epoch, self.place.index);
+        let epoch = self.place.epoch;
+        let index = self.place.index;
         let new = ModelLog { id: LogId::new(epoch, index), entries: Vec::new(), writers: Vec::new() };
         let log = self.logs.entry(log).or_insert(new);
         let id = WriterId::new(epoch, index);
@@ -351,7 +354,8 @@ impl Pair {
             asked => {
                 self.model.place.index = index;
                 let (by, request, expected) = self.ask(asked);
-                let (by, stamp) = (NodeId::from_bytes([by; 32]), UnixMillis(1));
+                let by = NodeId::from_bytes([by; 32]);
+                let stamp = UnixMillis(1);
                 (Command::Asked { by, stamp, request }, expected)
             }
         };
@@ -396,7 +400,8 @@ impl Pair {
             Op::Campaign { session, election, request, value } => {
                 let (session, by) = self.session(session);
                 let expected = self.model.campaign(session, election, request, value);
-                let (request, value) = (RequestId(request), Bytes::copy_from_slice(&[value]));
+                let request = RequestId(request);
+                let value = Bytes::copy_from_slice(&[value]);
                 (by, Request::Campaign { session, election: named(election), request, value }, expected)
             }
             Op::Resign { session, election, campaign } => {
@@ -414,13 +419,15 @@ impl Pair {
             Op::Acquire { session, lock, request, mode, wait } => {
                 let (session, by) = self.session(session);
                 let expected = self.model.acquire(session, lock, request, mode, wait);
-                let (lock, request) = (named(lock), RequestId(request));
+                let lock = named(lock);
+                let request = RequestId(request);
                 (by, Request::Acquire { session, lock, request, mode, wait }, expected)
             }
             Op::Release { session, lock, acquired, waiting_only } => {
                 let (session, by) = self.session(session);
                 let expected = self.model.release(session, lock, acquired, waiting_only);
-                let (lock, acquired) = (named(lock), RequestId(acquired));
+                let lock = named(lock);
+                let acquired = RequestId(acquired);
                 let request = match waiting_only {
                     true => Request::Withdraw { session, lock, acquired },
                     false => Request::Release { session, lock, acquired },
@@ -534,7 +541,8 @@ impl Pair {
     }
 
     fn compare_log(&self, n: u8) {
-        let (info, model) = (self.objects.log(&named(n)), self.model.logs.get(&n));
+        let info = self.objects.log(&named(n));
+        let model = self.model.logs.get(&n);
         assert_eq!(info.is_some(), model.is_some());
         let (Some(info), Some(model)) = (info, model) else { return };
         let stored: Vec<&Bytes> =
@@ -559,7 +567,8 @@ proptest! {
     #[test]
     fn a_restored_state_goes_on_as_the_original(ops in vec(op(), 1..80), cut: prop::sample::Index) {
         let cut = cut.index(ops.len());
-        let (mut straight, mut broken) = (Pair::default(), Pair::default());
+        let mut straight = Pair::default();
+        let mut broken = Pair::default();
         for (at, op) in ops.into_iter().enumerate() {
             straight.step(op.clone());
             broken.step(op);

@@ -176,7 +176,8 @@ impl Objects {
     /// One session.
     pub fn session(&self, session: SessionId) -> Option<SessionInfo> {
         let found = self.sessions.open.get(&session)?;
-        let (elections, locks) = (found.elections.len(), found.locks.len());
+        let elections = found.elections.len();
+        let locks = found.locks.len();
         Some(SessionInfo { session, owner: found.owner, ttl: found.ttl(), elections, locks })
     }
 
@@ -199,7 +200,8 @@ impl Objects {
 
     /// One election; `None` if nobody leads it.
     pub fn election(&self, election: &ElectionName) -> Option<ElectionInfo> {
-        let (leader, waiting) = (self.leader(election)?, self.elections.by_name.get(election)?.waiting.len());
+        let leader = self.leader(election)?;
+        let waiting = self.elections.by_name.get(election)?.waiting.len();
         Some(ElectionInfo { election: election.clone(), leader, waiting })
     }
 
@@ -212,7 +214,8 @@ impl Objects {
     pub fn candidates(&self, election: &ElectionName, from: usize, count: usize) -> Vec<CandidateInfo> {
         let all = self.elections.by_name.get(election).into_iter().flat_map(|found| found.candidates());
         let info = |candidate: &Candidate| {
-            let (session, value) = (candidate.session, Bytes::copy_from_slice(&candidate.value));
+            let session = candidate.session;
+            let value = Bytes::copy_from_slice(&candidate.value);
             Some(CandidateInfo { session, owner: self.sessions.owner(session)?, value })
         };
         all.skip(from).take(count).filter_map(info).collect()

@@ -90,7 +90,8 @@ impl Objects {
     /// # Errors
     /// [`Refusal::Version`]. It must not get into the log then, as some would pass over it.
     pub(crate) fn check_version(&self, request: &Request) -> Result<(), Refusal> {
-        let (needed, present) = (request.version(), self.version);
+        let needed = request.version();
+        let present = self.version;
         if needed <= present { Ok(()) } else { Err(Refusal::Version { needed, present }) }
     }
 
@@ -116,7 +117,8 @@ impl Objects {
             return false;
         };
         let Retention { entries, bytes, .. } = log.retention;
-        let (meant, kept) = (log.retention.meant_in_first(), log.next.0 - log.first.0);
+        let meant = log.retention.meant_in_first();
+        let kept = log.next.0 - log.first.0;
         (meant.entries == u64::MAX && kept >= entries / PART_OF_LONG)
             || (meant.bytes == u64::MAX && log.bytes >= bytes / PART_OF_LONG)
     }

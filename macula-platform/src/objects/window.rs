@@ -50,7 +50,8 @@ impl RequestWindow {
         }
         self.reach(number);
         let at = number - self.from;
-        let (word, bit) = ((at / WORD) as usize, 1 << (at % WORD));
+        let word = (at / WORD) as usize;
+        let bit = 1 << (at % WORD);
         let noted = if self.seen[word] & bit == 0 { Noted::New } else { Noted::Again };
         self.seen[word] |= bit;
         while self.seen.front() == Some(&u64::MAX) {
@@ -120,7 +121,9 @@ mod tests {
     proptest! {
         #[test]
         fn it_remembers_as_a_set_does(numbers in vec(prop_oneof![0..300u64, 0..20_000u64], 0..300)) {
-            let (mut window, mut seen, mut late) = (RequestWindow::default(), BTreeSet::from([0]), 0);
+            let mut window = RequestWindow::default();
+            let mut seen = BTreeSet::from([0]);
+            let mut late = 0;
             for number in numbers {
                 let expected = match (number < late, seen.contains(&number)) {
                     (true, _) => Noted::Late,

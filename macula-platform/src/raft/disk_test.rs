@@ -91,7 +91,9 @@ const HALF: u64 = 600 * 1024;
 impl Appender {
     pub(super) async fn append_large(&mut self, mesh: &Mesh) {
         self.sequence += 1;
-        let (log, writer, sequence) = (log_name(), self.writer, WriterSequence(self.sequence));
+        let log = log_name();
+        let writer = self.writer;
+        let sequence = WriterSequence(self.sequence);
         let entries = vec![Bytes::from(vec![self.sequence as u8; 20 * 1024])];
         let answer =
             Self::insist(mesh, &asked(self.by, Request::Append { log, writer, sequence, entries })).await;
@@ -180,8 +182,11 @@ async fn a_leader_that_cannot_read_its_disk_for_a_while_goes_on() {
 async fn an_append_that_was_refused_on_a_full_disk_is_not_made_later() {
     let mesh = Mesh::founded(40, 1).await;
     let Appender { by, writer, .. } = Appender::open(&mesh).await;
-    let (group, disk) = (mesh.members[0].group(), &mesh.members[0].disk);
-    let (log, sequence, entries) = (log_name(), WriterSequence(1), vec![entry(0)]);
+    let group = mesh.members[0].group();
+    let disk = &mesh.members[0].disk;
+    let log = log_name();
+    let sequence = WriterSequence(1);
+    let entries = vec![entry(0)];
     let append = asked(by, Request::Append { log, writer, sequence, entries });
     disk.set_faults(MemoryFaults { stalls: true, ..MemoryFaults::default() });
     let mut first = pin!(group.propose(&append));

@@ -142,8 +142,13 @@ pub struct Group<S: LogStore> {
 impl<S: LogStore> Clone for Group<S> {
     fn clone(&self) -> Self {
         let Self { id, me, raft, view, log, log_entries, heard, panicked, ending } = self;
-        let (raft, view, log, log_entries) = (raft.clone(), view.clone(), log.clone(), log_entries.clone());
-        let (heard, panicked, ending) = (heard.clone(), panicked.clone(), ending.clone());
+        let raft = raft.clone();
+        let view = view.clone();
+        let log = log.clone();
+        let log_entries = log_entries.clone();
+        let heard = heard.clone();
+        let panicked = panicked.clone();
+        let ending = ending.clone();
         Self { id: *id, me: *me, raft, view, log, log_entries, heard, panicked, ending }
     }
 }
@@ -215,8 +220,9 @@ impl<S: LogStore> Group<S> {
         let heard = Heard::new(timing.lease());
         let log = RaftLog::open(key, store.clone())?.noting(heard.clone());
         let state = State::restore(key, store, &log).await?;
-        let (view, log_entries, image_due) =
-            (state.view.clone(), state.log_entries.clone(), state.image_due.clone());
+        let view = state.view.clone();
+        let log_entries = state.log_entries.clone();
+        let image_due = state.image_due.clone();
         let asker = Arc::new(Asker {
             group: id,
             me,
@@ -230,10 +236,12 @@ impl<S: LogStore> Group<S> {
         let raft = openraft::Raft::new(me, config, Links(asker.clone()), log.clone(), state).await?;
         // Set once: the engine was made just now.
         let _ = asker.metrics.set(raft.metrics());
-        let (hearing, entries) = (heard.clone(), log_entries.clone());
+        let hearing = heard.clone();
+        let entries = log_entries.clone();
         let pulse = Pulse { raft: raft.clone(), heard: hearing, log_entries: entries, timing };
         let panicked = PanicCell::default();
-        let (ended, running) = (panicked.clone(), raft.clone());
+        let ended = panicked.clone();
+        let running = raft.clone();
         tokio::spawn(async move {
             pulse.keep().await;
             ended.look(id, &running).await;
@@ -241,7 +249,8 @@ impl<S: LogStore> Group<S> {
         // Until its first report it would look as if it had not been let into the group yet. One that has failed says so by itself.
         let _ = raft.with_raft_state(|_| ()).await;
         let ending = CancellationToken::new();
-        let (entries, until) = (log_entries.clone(), ending.clone());
+        let entries = log_entries.clone();
+        let until = ending.clone();
         tokio::spawn(super::restore::write_images(raft.clone(), entries, image_due, until));
         Ok(Self { id, me, raft, view, log, log_entries, heard, panicked, ending })
     }

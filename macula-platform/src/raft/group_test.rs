@@ -96,9 +96,12 @@ impl Mesh {
         let transport = self.network.node(config);
         let me = VoterId { node: transport.local().id, storage: member.storage };
         self.network.introduce_all();
-        let (handler, stop) = (Handler::default(), CancellationToken::new());
+        let handler = Handler::default();
+        let stop = CancellationToken::new();
         let served = tokio::spawn({
-            let (transport, handler, stop) = (transport.clone(), handler.clone(), stop.clone());
+            let transport = transport.clone();
+            let handler = handler.clone();
+            let stop = stop.clone();
             async move { transport.serve(handler, stop).await }
         });
         let store = Arc::new(member.disk.clone());
@@ -421,7 +424,8 @@ async fn a_planned_change_of_leaders_is_quick() {
     let mesh = Mesh::founded(8, 3).await;
     for _ in 0..10 {
         let leader = mesh.leader().await;
-        let (group, to) = (mesh.members[leader].group(), (leader + 1) % 3);
+        let group = mesh.members[leader].group();
+        let to = (leader + 1) % 3;
         let successor = mesh.members[to].group().me();
         group
             .wait_until(PATIENCE, |status| status.matched.get(&successor).copied().flatten() >= status.last)
@@ -523,7 +527,8 @@ async fn a_leader_proposes_nothing_that_is_refused_in_the_end() {
     let mesh = Mesh::founded(21, 3).await;
     let group = mesh.members[mesh.leader().await].group();
     let append = |bytes: usize| {
-        let (writer, sequence) = (WriterId::default(), WriterSequence(1));
+        let writer = WriterId::default();
+        let sequence = WriterSequence(1);
         let request =
             Request::Append { log: log_name(), writer, sequence, entries: vec![vec![0; bytes].into()] };
         asked(group.me().node, request)

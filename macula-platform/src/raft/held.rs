@@ -43,7 +43,8 @@ pub(super) async fn ask<T: Transport>(
     follower: VoterId,
     log: &LogInfo,
 ) -> Option<u64> {
-    let ((group_high, group_low), storage) = (group_parts(group), follower.storage);
+    let (group_high, group_low) = group_parts(group);
+    let storage = follower.storage;
     let (log, from, end) = (Some(log.id.to_wire()), log.first.0, log.next.0);
     let question = wire::RaftHeld { group_high, group_low, storage, log, from, end, is_reading: false };
     let frame = Frame::new(FrameKind::RAFT_HELD, &question, Bytes::new()).ok()?;
@@ -81,7 +82,8 @@ pub(super) async fn serve<S: LogStore>(
         let log = LogId::from_wire(asked.log);
         let counted = counted.get(&log).copied().unwrap_or(0);
         let known = log_entries.known_until(log, counted.max(asked.from)).min(asked.end);
-        let (mut at, mut read) = (asked.from, 0);
+        let mut at = asked.from;
+        let mut read = 0;
         loop {
             let end = whole_until(log_entries, log, at, known, &mut read);
             let is_reading = end > at && end < known;

@@ -72,7 +72,9 @@ struct Recent {
 impl<S> Clone for RaftLog<S> {
     fn clone(&self) -> Self {
         let Self { group, store, shared, end, heard } = self;
-        let (store, shared, heard) = (store.clone(), shared.clone(), heard.clone());
+        let store = store.clone();
+        let shared = shared.clone();
+        let heard = heard.clone();
         Self { group: *group, store, shared, end: end.clone(), heard }
     }
 }
@@ -140,7 +142,8 @@ impl<S: LogStore> RaftLog<S> {
         let recent = Recent { synced, ..Recent::default() };
         let end = watch::Sender::new(last.map_or(0, |last: Position| last.index + 1));
         let shared = Shared { ballot, committed, purged, last, recent };
-        let (shared, heard) = (Arc::new(Mutex::new(shared)), Heard::new(Duration::ZERO));
+        let shared = Arc::new(Mutex::new(shared));
+        let heard = Heard::new(Duration::ZERO);
         Ok(Self { group, store, shared, end, heard })
     }
 

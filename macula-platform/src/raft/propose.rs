@@ -60,11 +60,13 @@ impl<S: LogStore> Group<S> {
     /// Whether this member leads, and so many disks are full that those with room are no majority: one more entry would take from the others
     /// what they need to read and shorten logs.
     fn lacks_room(&self) -> bool {
-        let (is_full, full) = (self.log_entries.store.is_disk_full(), self.heard.full());
+        let is_full = self.log_entries.store.is_disk_full();
+        let full = self.heard.full();
         if (!is_full && full.is_empty()) || self.leader() != Some(self.me()) {
             return false;
         }
-        let (voters, heard) = (self.lead().voters, self.heard());
+        let voters = self.lead().voters;
+        let heard = self.heard();
         let answers =
             |voter: &VoterId| heard.get(voter).is_some_and(|age| age.is_some_and(|age| age < APPENDED_MAX));
         let has_room = |voter: &&VoterId| match **voter == self.me() {

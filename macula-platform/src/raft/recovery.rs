@@ -82,7 +82,8 @@ pub(crate) fn kept<S: LogStore>(store: &Arc<S>, key: GroupId) -> Result<Kept, St
 
 /// Who votes, as far as the log of a member tells: two sets while the voters change, none if the member was not let in yet.
 pub(crate) fn voters<S: LogStore>(store: &S, key: GroupId) -> Result<Vec<BTreeSet<VoterId>>, StoreError> {
-    let (mut from, mut voters) = (0, Vec::new());
+    let mut from = 0;
+    let mut voters = Vec::new();
     if let Some((meta, _)) = image(store, key)? {
         from = meta.last_log_id.map_or(0, |at| at.index + 1);
         voters.clone_from(meta.last_membership.membership().get_joint_config());
@@ -106,7 +107,8 @@ pub(crate) fn status<S: LogStore>(
     group: GroupId,
     me: VoterId,
 ) -> Result<GroupStatus, StoreError> {
-    let (sets, kept) = (voters(&**store, key)?, kept(store, key)?);
+    let sets = voters(&**store, key)?;
+    let kept = kept(store, key)?;
     Ok(GroupStatus {
         group,
         me,

@@ -77,7 +77,8 @@ impl Mesh {
         let others: Vec<_> =
             self.members.iter().map(Member::node).filter(|id| *id != group.me().node).collect();
         self.network.partition_sides(&[group.me().node], &others);
-        let (writer, sequence) = (appender.writer, WriterSequence(appender.sequence + 1));
+        let writer = appender.writer;
+        let sequence = WriterSequence(appender.sequence + 1);
         let entries = vec![Bytes::from(vec![0xff; 20 * 1024]); 10];
         let append = asked(appender.by, Request::Append { log: log_name(), writer, sequence, entries });
         let before = group.status().last;

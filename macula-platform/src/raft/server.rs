@@ -95,7 +95,8 @@ fn outcome_out(
     last: Option<Position>,
     ballot: Option<Ballot>,
 ) -> wire::RaftAppended {
-    let (last, ballot) = (last.as_ref().map(position_out), ballot.as_ref().map(ballot_out));
+    let last = last.as_ref().map(position_out);
+    let ballot = ballot.as_ref().map(ballot_out);
     wire::RaftAppended { outcome: outcome.into(), last, ballot, full: false }
 }
 
@@ -197,7 +198,8 @@ impl<S: LogStore> Group<S> {
             }
             let header: wire::RaftAppend = frame.header()?;
             self.must_be_mine(header.storage)?;
-            let (vote, before) = (own_ballot(from, header.ballot)?, header.before.map(position_in));
+            let vote = own_ballot(from, header.ballot)?;
+            let before = header.before.map(position_in);
             let entries = entries_in(frame.into_payload())?;
             self.heard.note(&self.raft, &vote, true);
             let sent = || before.into_iter().chain(entries.iter().map(|entry| entry.log_id));
@@ -243,7 +245,8 @@ impl<S: LogStore> Group<S> {
     /// The leader hands over, to this member or to another one.
     async fn take_over(&self, from: NodeId, frame: &Frame) -> Result<wire::RaftAppended, ServeError> {
         let header: wire::RaftTransfer = frame.header()?;
-        let (leader, to) = (own_ballot(from, header.ballot)?, voter_in(header.to)?);
+        let leader = own_ballot(from, header.ballot)?;
+        let to = voter_in(header.to)?;
         self.heard.note(&self.raft, &leader, false);
         self.must_be_mine(to.storage)?;
         let request = TransferLeaderRequest::new(leader, to, header.last.map(position_in));

@@ -103,7 +103,8 @@ impl<S: LogStore> LogEntries<S> {
         if effects.is_empty() {
             return Ok(());
         }
-        let (mut writes, mut puts) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut puts = Vec::new();
         for effect in effects {
             writes.push(match effect {
                 LogWrite::Put { log, offset, stamp, entry } => {
@@ -362,7 +363,8 @@ impl<S: LogStore> RaftStateMachine<Types> for State<S> {
     where
         E: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut effects, mut answers) = (Effects::default(), Vec::new());
+        let mut effects = Effects::default();
+        let mut answers = Vec::new();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             if self.unpaced >= UNPACED_BYTES_MAX {
@@ -384,7 +386,8 @@ impl<S: LogStore> RaftStateMachine<Types> for State<S> {
     async fn get_snapshot_builder(&mut self) -> Builder<S> {
         self.behind_image = 0;
         let image = Image(self.view.objects.read().encode().into());
-        let (store, image_at) = (self.store.clone(), self.image_at.clone());
+        let store = self.store.clone();
+        let image_at = self.image_at.clone();
         Builder { group: self.group, store, meta: self.meta(), image, image_at }
     }
 

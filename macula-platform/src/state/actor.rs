@@ -93,7 +93,8 @@ impl Encode for Dot {
 
 impl Decode for Dot {
     fn decode(from: &mut Reader) -> Result<Self, Garbage> {
-        let (actor, number) = (Actor::decode(from)?, u64::decode(from)?);
+        let actor = Actor::decode(from)?;
+        let number = u64::decode(from)?;
         let is_one = (1..u64::MAX).contains(&number);
         if is_one { Ok(Self { actor, number }) } else { Err(Garbage("a dot without a number")) }
     }

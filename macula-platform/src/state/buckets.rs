@@ -21,7 +21,8 @@ impl Buckets {
 
     /// Those of which the digests differ.
     pub(crate) fn that_differ(one: impl Borrow<[u64; BUCKETS]>, other: impl Borrow<[u64; BUCKETS]>) -> Self {
-        let (one, other) = (one.borrow(), other.borrow());
+        let one = one.borrow();
+        let other = other.borrow();
         let mut buckets = Self([0; BUCKETS / 64]);
         for at in (0..BUCKETS).filter(|at| one[*at] != other[*at]) {
             buckets.0[at / 64] |= 1 << (at % 64);

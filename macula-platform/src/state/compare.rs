@@ -178,7 +178,8 @@ impl Replica {
         }
         let mut sums: BTreeMap<NodeId, Vec<(Shard, u64)>> = BTreeMap::new();
         for shard in Shard::all().filter(|shard| self.keepers.is_mine(*shard)) {
-            let (others, sum) = (self.keepers.others(shard), self.holdings.sum(shard));
+            let others = self.keepers.others(shard);
+            let sum = self.holdings.sum(shard);
             let kept = &mut self.kept[shard.index()];
             if let Some(Comparison { with, since, .. }) = kept.comparison {
                 let heard = self.peers.get(&with).map_or(since, |peer| peer.heard.max(since));
@@ -203,7 +204,8 @@ impl Replica {
             if !self.keepers.is_mine(*shard) {
                 self.entrusted.insert(*shard);
             }
-            let (own, others) = (self.holdings.sum(*shard), self.keepers.others(*shard));
+            let own = self.holdings.sum(*shard);
+            let others = self.keepers.others(*shard);
             self.tally.differences += u64::from(own != *sum);
             if own == *sum {
                 if others.contains(&from) {
@@ -306,7 +308,8 @@ impl Replica {
         if self.is_pulling(with, shard) {
             return;
         }
-        let (others, sum) = (self.keepers.others(shard), self.holdings.sum(shard));
+        let others = self.keepers.others(shard);
+        let sum = self.holdings.sum(shard);
         let kept = &mut self.kept[shard.index()];
         if let Some(comparison) = kept.comparison.take_if(|one| one.with == *with && one.told.is_some())
             && let Some(told) = comparison.told

@@ -195,8 +195,10 @@ impl Encode for Span {
 
 impl Decode for Span {
     fn decode(from: &mut Reader) -> Result<Self, Garbage> {
-        let (actor, first) = (Actor::decode(from)?, u64::decode(from)?);
-        let (more, later) = (u64::decode(from)?, u64::decode(from)?);
+        let actor = Actor::decode(from)?;
+        let first = u64::decode(from)?;
+        let more = u64::decode(from)?;
+        let later = u64::decode(from)?;
         let last = first.checked_add(more).filter(|last| first > 0 && *last < u64::MAX);
         let touched = u16::try_from(later).ok().and_then(|later| later.checked_add(actor.generation().0));
         let (Some(last), Some(touched)) = (last, touched) else {

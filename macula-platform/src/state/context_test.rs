@@ -25,7 +25,8 @@ fn insert(context: &mut Context, dot: Dot) -> bool {
 fn it_has_the_dots_that_were_added_in_whatever_order() {
     for seed in 0..200 {
         let random = &mut StdRng::seed_from_u64(seed);
-        let (mut context, mut model) = (Context::default(), BTreeSet::new());
+        let mut context = Context::default();
+        let mut model = BTreeSet::new();
         for _ in 0..12 {
             let count = [1, 5, 60][random.random_range(0..3)];
             let dots: Vec<_> = (0..count).map(|_| dot(random)).collect();
@@ -55,7 +56,9 @@ fn it_has_the_dots_that_were_added_in_whatever_order() {
 
 #[test]
 fn actors_are_forgotten_a_while_after_the_last_of_their_elements() {
-    let (old, removed, there) = (actor(1, 1), actor(2, 1), actor(3, 1));
+    let old = actor(1, 1);
+    let removed = actor(2, 1);
+    let there = actor(3, 1);
     let dots = [old, removed, there].map(|actor| Dot { actor, number: 1 });
     let mut context: Context = dots.into_iter().collect();
     assert!(

@@ -52,7 +52,10 @@ impl Replica {
         }
         self.copies.last += 1;
         let waited = CopiesId(self.copies.last);
-        let (since, object, change, at) = (now.clock, id.clone(), change.clone(), BTreeSet::new());
+        let since = now.clock;
+        let object = id.clone();
+        let change = change.clone();
+        let at = BTreeSet::new();
         self.copies.waited.insert(waited, Copied { since, object, change, asked, at });
         waited
     }

@@ -12,7 +12,8 @@ fn actor(node: u64, generation: u16) -> Actor {
 
 #[test]
 fn it_refuses_to_leave_its_range_and_stays_at_the_end_if_several_make_it_leave() {
-    let (mut one, mut other) = (Counter::default(), Counter::default());
+    let mut one = Counter::default();
+    let mut other = Counter::default();
     one.add(actor(1, 1), i64::MAX).unwrap();
     assert_eq!(one.add(actor(1, 1), 1), Err(OutOfRange));
     assert_eq!(one.value(), i64::MAX);
@@ -28,9 +29,12 @@ fn it_refuses_to_leave_its_range_and_stays_at_the_end_if_several_make_it_leave()
 fn changes_come_late_twice_and_in_any_order() {
     for seed in 0..50 {
         let random = &mut StdRng::seed_from_u64(seed);
-        let (mut authors, mut changes, mut sum) = (vec![Counter::default(); 3], Vec::new(), 0);
+        let mut authors = vec![Counter::default(); 3];
+        let mut changes = Vec::new();
+        let mut sum = 0;
         for _ in 0..60 {
-            let (author, by) = (random.random_range(0..3), random.random_range(-9..10));
+            let author = random.random_range(0..3);
+            let by = random.random_range(-9..10);
             changes.push(authors[author].add(actor(author as u64 + 1, 1), by).unwrap());
             sum += by;
         }

@@ -333,7 +333,8 @@ fn superfluous(row: &Row) -> Vec<Dot> {
     }
     let mut values: Vec<_> = row.0.iter().filter_map(stamped).collect();
     values.sort_unstable_by(|one, other| other.cmp(one));
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     let fits = |(_, _, length): &&(Stamp, Dot, usize)| {
         (count, bytes) = (count + 1, bytes + length);
         count <= VALUES_MAX && bytes <= VALUES_BYTES_MAX

@@ -38,7 +38,8 @@ fn at_the_same_time(kind: Kind, before: Vec<Edit>, one: Edit, other: Edit) -> Vi
     let mut first = Object::new(kind);
     before.into_iter().for_each(|before| drop(edit(&mut first, kind, 1, before)));
     let mut second = first.clone();
-    let (one, other) = (edit(&mut first, kind, 1, one), edit(&mut second, kind, 2, other));
+    let one = edit(&mut first, kind, 1, one);
+    let other = edit(&mut second, kind, 2, other);
     first.join(kind, &other).unwrap();
     second.join(kind, &one).unwrap();
     assert_eq!(first.whole(), second.whole());
@@ -75,7 +76,8 @@ fn what_is_done_in_a_field_while_it_is_removed_stays_and_nothing_else() {
         only("deep", Kind::Map, only("names", Kind::Mv, View::Mv(vec![text("y")])))
     );
     assert_eq!(meanwhile(Edit::RemoveFields(all())), View::Map([].into()));
-    let (removed, counted) = (Edit::RemoveFields(all()), field("visits", Kind::Counter, Edit::Count(1)));
+    let removed = Edit::RemoveFields(all());
+    let counted = field("visits", Kind::Counter, Edit::Count(1));
     let all_of_its_counts = only("visits", Kind::Counter, View::Counter(101));
     assert_eq!(at_the_same_time(Kind::Map, before(), counted, removed), all_of_its_counts);
 }
@@ -111,7 +113,8 @@ fn registers_have_the_values_that_those_of_crdts_have() {
         let random = &mut StdRng::seed_from_u64(seed);
         let mut replicas = vec![(Object::new(Kind::Mv), MVReg::<u32, u64>::new()); 3];
         for value in 0..40_u32 {
-            let (at, other) = (random.random_range(0..3), random.random_range(0..3));
+            let at = random.random_range(0..3);
+            let other = random.random_range(0..3);
             if random.random() {
                 let (object, register) = &mut replicas[at];
                 edit(object, Kind::Mv, at as u64 + 1, Edit::Write(text(value)));

@@ -52,7 +52,8 @@ impl History {
 
     /// All that was done is there, once each, at all who have it.
     fn check(&self, net: &Net) {
-        let (mut counted, mut added) = (0, BTreeSet::new());
+        let mut counted = 0;
+        let mut added = BTreeSet::new();
         for (kind, name) in [
             (Kind::Counter, "visits"),
             (Kind::Set, "lamps"),
@@ -79,7 +80,8 @@ impl History {
 }
 
 fn fault(net: &mut Net, history: &mut History) {
-    let (one, other) = (net.any(), net.any());
+    let one = net.any();
+    let other = net.any();
     match net.random.random_range(0..100) {
         0..35 => history.change(net, one),
         35..45 => {
@@ -116,7 +118,8 @@ fn replicas_agree_after_any_faults_and_lose_nothing() {
 #[test]
 #[should_panic(expected = "left == right")]
 fn what_is_lost_is_noticed() {
-    let (mut net, mut history) = (Net::new(3, 1), History::default());
+    let mut net = Net::new(3, 1);
+    let mut history = History::default();
     net.settle(3);
     let me = net.ids()[0];
     (0..30).for_each(|_| history.change(&mut net, me));
@@ -127,7 +130,8 @@ fn what_is_lost_is_noticed() {
 
 #[test]
 fn half_of_the_nodes_may_come_and_go_all_the_time() {
-    let (mut net, mut history) = (Net::new(12, 1), History::default());
+    let mut net = Net::new(12, 1);
+    let mut history = History::default();
     net.settle(5);
     for _ in 0..30 {
         let nodes = net.ids();
@@ -149,7 +153,8 @@ fn half_of_the_nodes_may_come_and_go_all_the_time() {
 
 #[test]
 fn keepers_may_be_replaced_until_none_of_the_first_is_left() {
-    let (mut net, mut history) = (Net::new(6, 2), History::default());
+    let mut net = Net::new(6, 2);
+    let mut history = History::default();
     net.settle(5);
     let first = net.ids();
     for (number, old) in (100..).zip(&first) {
@@ -169,7 +174,8 @@ fn keepers_may_be_replaced_until_none_of_the_first_is_left() {
 
 #[test]
 fn a_disk_that_is_an_old_copy_loses_nothing_that_others_have_and_brings_nothing_back() {
-    let (mut net, mut history) = (Net::new(5, 3), History::default());
+    let mut net = Net::new(5, 3);
+    let mut history = History::default();
     net.settle(5);
     let old = net.ids()[1];
     let gone = id(Kind::Set, "gone");
@@ -215,7 +221,8 @@ pub(super) fn lie(net: &mut Net, liar: NodeId) {
 
 #[test]
 fn a_keeper_that_lies_about_what_it_has_costs_nothing_but_time() {
-    let (mut net, mut history) = (Net::new(9, 4), History::default());
+    let mut net = Net::new(9, 4);
+    let mut history = History::default();
     let liar = net.ids()[4];
     net.liar = Some(liar);
     net.settle(5);
@@ -239,7 +246,8 @@ fn a_list_does_not_show_what_was_deleted_while_a_node_was_away() {
     for are_all_new in [false, true] {
         let mut net = Net::new(3, 7);
         net.settle(5);
-        let (lamps, mut nodes) = (id(Kind::Lww, "lamps"), net.ids());
+        let lamps = id(Kind::Lww, "lamps");
+        let mut nodes = net.ids();
         net.edit(nodes[0], &lamps, Edit::Write(text("on")));
         net.flow();
         net.kill(nodes[2]);
@@ -251,7 +259,8 @@ fn a_list_does_not_show_what_was_deleted_while_a_node_was_away() {
         net.heal();
         net.tick();
         nodes.reverse();
-        let (shard, which) = (lamps.shard(), Which::Open);
+        let shard = lamps.shard();
+        let which = Which::Open;
         let search = Search { shard, prefix: String::new(), after: None, content_max: 1_024, which };
         let mut list = Listing { seen: BTreeMap::new(), is_complete: true, is_own: false };
         for node in nodes {
@@ -271,7 +280,9 @@ fn a_list_does_not_show_what_was_deleted_while_a_node_was_away() {
 fn a_value_from_a_clock_that_is_hours_ahead_has_its_turn_when_its_time_comes() {
     let mut net = Net::new(5, 5);
     net.settle(5);
-    let (name, early, late) = (id(Kind::Lww, "name"), net.ids()[0], net.ids()[1]);
+    let name = id(Kind::Lww, "name");
+    let early = net.ids()[0];
+    let late = net.ids()[1];
     net.ahead.insert(early, 2 * 3_600_000);
     net.edit(early, &name, Edit::Write(text("from the future")));
     net.settle(5);

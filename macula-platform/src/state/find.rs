@@ -103,7 +103,8 @@ impl Replica {
             search.is_for(id) && is_wanted
         };
         let mut found = Found { is_complete, ..Found::default() };
-        let (content_max, mut told) = (search.content_max.min(CHANGE_BYTES_MAX / 2), 0);
+        let content_max = search.content_max.min(CHANGE_BYTES_MAX / 2);
+        let mut told = 0;
         for (id, holding) in self.holdings.behind(search.shard, search.after.as_ref()).filter(is_there) {
             let bytes = holding.object.bytes();
             let is_short = bytes <= if is_over(holding) { CHANGE_BYTES_MAX / 2 } else { content_max };
@@ -147,7 +148,8 @@ impl Encode for Search {
 
 impl Decode for Search {
     fn decode(from: &mut Reader) -> Result<Self, Garbage> {
-        let (shard, content_max) = (Shard::decode(from)?, decode_size(from)?);
+        let shard = Shard::decode(from)?;
+        let content_max = decode_size(from)?;
         let which = match from.byte()? {
             0 => Which::Open,
             1 => Which::Sealed,
@@ -176,7 +178,8 @@ impl Encode for Listed {
 
 impl Decode for Listed {
     fn decode(from: &mut Reader) -> Result<Self, Garbage> {
-        let (id, bytes) = (ObjectId::decode(from)?, decode_size(from)?);
+        let id = ObjectId::decode(from)?;
+        let bytes = decode_size(from)?;
         Ok(Self { id, bytes, content: Option::decode(from)? })
     }
 }
@@ -191,7 +194,8 @@ impl Encode for Found {
 
 impl Decode for Found {
     fn decode(from: &mut Reader) -> Result<Self, Garbage> {
-        let (is_complete, has_more) = (bool::decode(from)?, bool::decode(from)?);
+        let is_complete = bool::decode(from)?;
+        let has_more = bool::decode(from)?;
         let length = from.length(4)?.min(FOUND_MAX + 1);
         let objects = (0..length).map(|_| Decode::decode(from)).collect::<Result<_, _>>()?;
         Ok(Self { objects, has_more, is_complete })

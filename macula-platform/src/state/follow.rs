@@ -155,7 +155,8 @@ impl Replica {
 
     fn ask_keeper(&mut self, now: Now, id: &ObjectId, tried: usize) {
         let shard = id.shard();
-        let (at, others) = (self.home(shard, tried), self.keepers.others(shard).len());
+        let at = self.home(shard, tried);
+        let others = self.keepers.others(shard).len();
         let digest = self.digest_of(id);
         let following = self.following[shard.index()]
             .entry(id.clone())
@@ -264,7 +265,8 @@ impl Replica {
 
     pub(super) fn on_followed(&mut self, now: Now, from: NodeId, objects: Vec<(ObjectId, Standing)>) {
         for (id, Standing { is_complete, is_same }) in objects {
-            let (is_used, digest) = (self.is_used(&id), self.digest_of(&id));
+            let is_used = self.is_used(&id);
+            let digest = self.digest_of(&id);
             let following = self.following[id.shard().index()].get_mut(&id);
             let Some(following) =
                 following.filter(|following| following.at == Some(from) && !following.is_cut)
@@ -376,7 +378,8 @@ impl Replica {
             self.peers.retain(|_, peer| !peer.is_idle() || is_heard(peer));
         }
         self.correct_stamps(now, shard);
-        let (mut forgotten, mut trimmed) = (Vec::new(), Vec::new());
+        let mut forgotten = Vec::new();
+        let mut trimmed = Vec::new();
         for (id, Holding { object, .. }) in self.holdings.in_shard(shard) {
             if self.is_over(now, id, object) && !self.is_used(id) {
                 forgotten.push(id.clone());
@@ -402,7 +405,8 @@ impl Replica {
         }
         let ids: Vec<_> = self.following[shard.index()].keys().cloned().collect();
         for id in ids {
-            let (is_used, digest) = (self.is_used(&id), self.digest_of(&id));
+            let is_used = self.is_used(&id);
+            let digest = self.digest_of(&id);
             let Some(following) = self.following[shard.index()].get_mut(&id) else { continue };
             let (Some(at), true) = (following.at, following.is_answered) else { continue };
             if is_used || now.clock.since(following.used) < IDLE_MAX {
@@ -417,7 +421,8 @@ impl Replica {
                 following.saved_at.insert(at);
             }
             let copies = following.saved_at.iter().filter(|node| keepers.contains(node)).count();
-            let (tried, is_as_asked) = (following.tried + 1, following.digest == digest);
+            let tried = following.tried + 1;
+            let is_as_asked = following.digest == digest;
             if is_as_asked && copies >= COPIES_MIN.min(keepers.len()) {
                 self.give_up(&id);
             } else {

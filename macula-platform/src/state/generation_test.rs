@@ -41,7 +41,9 @@ impl Mesh {
             back_on: 0,
             ahead: if number == 0 { 400 } else { 0 },
         };
-        let (random, elements, names) = (StdRng::seed_from_u64(seed), BTreeSet::new(), BTreeSet::new());
+        let random = StdRng::seed_from_u64(seed);
+        let elements = BTreeSet::new();
+        let names = BTreeSet::new();
         Self { nodes: (0..5).map(node).collect(), day: 20_000, random, counted: 0, elements, names }
     }
 

@@ -300,7 +300,8 @@ impl Holdings {
     /// What has to be written, as it is now: the oldest changes first, and no more than can be put together in a moment. Once that is on the
     /// disk, so are all changes up to the one that is returned.
     pub(crate) fn take_unsaved(&mut self) -> Option<(SaveNumber, Vec<Saved>)> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while bytes < SAVED_BYTES_MAX
             && let Some(next) = self.queue.first().cloned()
         {
@@ -342,7 +343,8 @@ impl Holdings {
     /// Objects behind one of them, as they are now, for a disk that has lost all: as many as can be put together in a moment. None are left
     /// if there are none.
     pub(crate) fn copy_behind(&self, last: Option<&ObjectId>) -> Vec<Saved> {
-        let (mut copied, mut bytes) = (Vec::new(), 0);
+        let mut copied = Vec::new();
+        let mut bytes = 0;
         for shard in Shard::all().skip(last.map_or(0, |last| last.shard().index())) {
             let behind = self.behind(shard, last.filter(|last| last.shard() == shard));
             for (id, holding) in behind.filter(|(_, holding)| holding.digest != 0) {

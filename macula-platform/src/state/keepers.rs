@@ -72,7 +72,8 @@ impl Keepers {
     pub(crate) fn new(me: NodeId, realm: &Realm) -> Self {
         let places = Shard::all().map(|shard| Key::derive("state-shard", realm, &shard.0.to_string()));
         let none = || vec![Vec::new(); SHARDS];
-        let (known, around) = (BTreeMap::new(), Vec::new());
+        let known = BTreeMap::new();
+        let around = Vec::new();
         Self { me, places: places.collect(), known, around, peak: 0, of: none(), others: none() }
     }
 

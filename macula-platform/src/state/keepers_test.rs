@@ -17,7 +17,8 @@ fn keepers(me: u16) -> Keepers {
 
 #[test]
 fn all_nodes_work_out_the_same_keepers_however_they_heard_of_the_others() {
-    let (mut one, mut other) = (keepers(1), keepers(2));
+    let mut one = keepers(1);
+    let mut other = keepers(2);
     one.update(&around(1..200));
     for last in (2..200).step_by(9) {
         other.update(&around(1..last));

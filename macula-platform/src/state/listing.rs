@@ -193,7 +193,8 @@ impl<T: Transport> SharedState<T> {
     ) -> Result<Vec<Listing>> {
         let part = self.part(realm)?;
         self.meet(realm, part);
-        let (turns, silent) = (&Semaphore::new(SHARDS_AT_ONCE), &Silent::default());
+        let turns = &Semaphore::new(SHARDS_AT_ONCE);
+        let silent = &Silent::default();
         let shards = Shard::all().map(|shard| async move {
             let _turn = turns.acquire().await;
             let search = Search { shard, prefix: prefix.into(), after: None, content_max, which };

@@ -276,11 +276,13 @@ impl Decode for Message {
     fn decode(from: &mut Reader) -> Result<Self, Garbage> {
         Ok(match from.byte()? {
             kind::CHANGED => {
-                let (id, is_passed_on) = (ObjectId::decode(from)?, bool::decode(from)?);
+                let id = ObjectId::decode(from)?;
+                let is_passed_on = bool::decode(from)?;
                 Self::Changed { id, is_passed_on, change: Change::decode(from)? }
             }
             kind::WHOLE => {
-                let (id, is_question) = (ObjectId::decode(from)?, bool::decode(from)?);
+                let id = ObjectId::decode(from)?;
+                let is_question = bool::decode(from)?;
                 Self::Whole { id, is_question, change: Change::decode(from)? }
             }
             kind::SAVE => Self::Save(u64::decode(from)?),
@@ -295,7 +297,8 @@ impl Decode for Message {
                 Self::Parts { shard, sums: Digests::decode(from)?.0 }
             }
             kind::TOLD => {
-                let (is_all, is_complete) = (bool::decode(from)?, bool::decode(from)?);
+                let is_all = bool::decode(from)?;
+                let is_complete = bool::decode(from)?;
                 let shards: Vec<Shard> = list(from, 1)?;
                 if shards.is_empty() && !is_all && !is_complete {
                     Self::Leaving
@@ -304,22 +307,27 @@ impl Decode for Message {
                 }
             }
             kind::LIST => {
-                let (shard, parts) = (Shard::decode(from)?, u64::decode(from)?);
+                let shard = Shard::decode(from)?;
+                let parts = u64::decode(from)?;
                 let tags = (u64::decode(from)?, u64::decode(from)?);
                 Self::List { shard, parts, tags, objects: list(from, 2)? }
             }
             kind::WANT => Self::Want { shard: Shard::decode(from)?, tags: list(from, 1)? },
             kind::SUMMARY => {
-                let (id, is_question) = (ObjectId::decode(from)?, bool::decode(from)?);
-                let (life, Digests(digests)) = (Stamp::decode(from)?, Digests::decode(from)?);
+                let id = ObjectId::decode(from)?;
+                let is_question = bool::decode(from)?;
+                let life = Stamp::decode(from)?;
+                let Digests(digests) = Digests::decode(from)?;
                 Self::Summary { id, life, context: Context::decode(from)?, digests, is_question }
             }
             kind::PULL => {
-                let (id, number) = (ObjectId::decode(from)?, u64::decode(from)?);
+                let id = ObjectId::decode(from)?;
+                let number = u64::decode(from)?;
                 Self::Pull { id, number, buckets: Buckets::decode(from)?, after: Option::decode(from)? }
             }
             kind::ROWS => {
-                let (id, number) = (ObjectId::decode(from)?, u64::decode(from)?);
+                let id = ObjectId::decode(from)?;
+                let number = u64::decode(from)?;
                 Self::Rows { id, number, change: Change::decode(from)? }
             }
             kind::FIND => Self::Find { question: u64::decode(from)?, search: Search::decode(from)? },

@@ -32,7 +32,8 @@ struct Mesh {
 
 impl Mesh {
     fn new(kind: Kind, seed: u64) -> Self {
-        let (random, objects) = (StdRng::seed_from_u64(seed), vec![Object::new(kind); 4]);
+        let random = StdRng::seed_from_u64(seed);
+        let objects = vec![Object::new(kind); 4];
         Self { kind, random, objects, under_way: Vec::new(), counted: 0, elements: BTreeSet::new() }
     }
 
@@ -90,8 +91,8 @@ impl Mesh {
         else {
             return self.tell(to, &self.objects[from].whole());
         };
-        let (seen, buckets) =
-            (theirs.context().clone(), Buckets::that_differ(own.digests(), theirs.digests()));
+        let seen = theirs.context().clone();
+        let buckets = Buckets::that_differ(own.digests(), theirs.digests());
         let mut after = None;
         loop {
             let Content::Rows(theirs) = self.objects[from].content() else { unreachable!("it had rows") };
@@ -110,7 +111,8 @@ impl Mesh {
     }
 
     fn step(&mut self) {
-        let (one, other) = (self.random.random_range(0..4), self.random.random_range(0..4));
+        let one = self.random.random_range(0..4);
+        let other = self.random.random_range(0..4);
         let at = (0..self.under_way.len()).choose(&mut self.random);
         match (self.random.random_range(0..12), at) {
             (0..4, _) => self.edit(one),
@@ -144,7 +146,8 @@ fn whatever_happens_to_changes_replicas_become_equal_and_lose_nothing() {
             for (to, from) in [(0, 1), (0, 2), (0, 3), (1, 0), (2, 0), (3, 0)] {
                 mesh.take_over(to, from, false);
             }
-            let (counted, elements) = (View::Counter(mesh.counted), View::Set(mesh.elements.clone()));
+            let counted = View::Counter(mesh.counted);
+            let elements = View::Set(mesh.elements.clone());
             for at in 0..4 {
                 assert_eq!(mesh.objects[at].whole(), mesh.objects[0].whole(), "{kind}, seed {seed}");
                 assert_eq!(mesh.objects[at].digest(), mesh.objects[0].digest(), "{kind}, seed {seed}");
@@ -222,7 +225,8 @@ fn deleting_wins_over_whoever_did_not_know_of_it() {
 
 #[test]
 fn an_object_of_which_nothing_is_left_is_over_some_time_later() {
-    let (mut set, day) = (Object::new(Kind::Set), 86_400_000);
+    let mut set = Object::new(Kind::Set);
+    let day = 86_400_000;
     let hall = || vec![Bytes::from("hall")];
     set.edit(Kind::Set, NOW, actor(0), Edit::Insert(hall())).unwrap();
     assert_eq!(set.over_for(UnixMillis(NOW.0 + 99 * day)), None);
@@ -281,7 +285,8 @@ fn most_of(sort: usize) -> Change {
     let mut changed = BTreeMap::new();
     let mut counter = Counter::default();
     for number in 0..4_000 {
-        let (actor, key) = (actor(number as usize % 90), key(number));
+        let actor = actor(number as usize % 90);
+        let key = key(number);
         let change = match sort {
             0 => rows.putting(actor, &key, Leaf::Present),
             1 => rows.counting(actor, &key, 1).unwrap(),
@@ -320,7 +325,8 @@ fn reading_takes_no_more_memory_than_stated() {
 
 #[test]
 fn a_node_whose_clock_was_ahead_listens_again_and_is_heard() {
-    let (mut own, mut other) = (Object::new(Kind::Lww), Object::new(Kind::Lww));
+    let mut own = Object::new(Kind::Lww);
+    let mut other = Object::new(Kind::Lww);
     let write = |object: &mut Object, node, now, value: &'static str| {
         object.edit(Kind::Lww, now, actor(node), Edit::Write(value.into())).unwrap().0
     };

@@ -63,8 +63,10 @@ fn lists_of_names_that_wait_together_travel_as_one() {
 
 #[test]
 fn answers_to_an_earlier_run_say_nothing() {
-    let (mut one, mut other) = (Outbox::new(1), Outbox::new(2));
-    let (early, late) = (one.want_saved(), other.want_saved());
+    let mut one = Outbox::new(1);
+    let mut other = Outbox::new(2);
+    let early = one.want_saved();
+    let late = other.want_saved();
     assert!(one.has_asked(early) && other.has_asked(late));
     assert!(!other.has_asked(early) && !one.has_asked(late) && !one.has_asked(early + 1));
 }

@@ -96,7 +96,9 @@ impl RowsPart {
             Self::Changed(rows) if rows.len() > 1 => rows,
             other => return vec![other],
         };
-        let (mut pieces, mut piece, mut bytes) = (Vec::new(), BTreeMap::new(), 0);
+        let mut pieces = Vec::new();
+        let mut piece = BTreeMap::new();
+        let mut bytes = 0;
         for (key, change) in rows {
             bytes += change.bytes(&key);
             if bytes > PIECE_BYTES_MAX && !piece.is_empty() {
@@ -146,7 +148,8 @@ impl Decode for Leaf {
         Ok(match from.byte()? {
             0 => Self::Present,
             1 => {
-                let (stamp, bytes) = (Stamp::decode(from)?, limited(from, VALUE_BYTES_MAX)?);
+                let stamp = Stamp::decode(from)?;
+                let bytes = limited(from, VALUE_BYTES_MAX)?;
                 Self::Value(Box::new(Value { stamp, bytes }))
             }
             2 => Self::Count(Box::new(Count { up: u64::decode(from)?, down: u64::decode(from)? })),
@@ -196,7 +199,8 @@ impl Encode for RowChange {
 
 impl Decode for RowChange {
     fn decode(from: &mut Reader) -> Result<Self, Garbage> {
-        let (row, gone) = (Row::decode(from)?, Context::decode(from)?);
+        let row = Row::decode(from)?;
+        let gone = Context::decode(from)?;
         if row.dots().any(|dot| gone.contains(&dot)) {
             return Err(Garbage("something that is in a row and is not"));
         }
@@ -242,7 +246,8 @@ impl Encode for Range {
 
 impl Decode for Range {
     fn decode(from: &mut Reader) -> Result<Self, Garbage> {
-        let (buckets, after) = (Buckets::decode(from)?, Option::<Key>::decode(from)?);
+        let buckets = Buckets::decode(from)?;
+        let after = Option::<Key>::decode(from)?;
         let until = Option::<Key>::decode(from)?;
         if until.is_some() && after >= until {
             return Err(Garbage("rows up to what lies before them"));
@@ -277,7 +282,8 @@ impl Decode for RowsPart {
         Ok(match from.byte()? {
             0 => Self::Changed(decode_rows(from)?),
             1 => {
-                let (range, rows) = (Range::decode(from)?, decode_rows::<Row>(from)?);
+                let range = Range::decode(from)?;
+                let rows = decode_rows::<Row>(from)?;
                 let context = Context::decode(from)?;
                 if !rows.values().flat_map(Row::dots).all(|dot| context.contains(&dot)) {
                     return Err(Garbage("rows with changes that their replica has not seen"));

@@ -76,7 +76,8 @@ impl Replica {
         if self.pulls.contains_key(&key) || of_node >= PULLS_MAX {
             return self.leave_out(&from, &id);
         }
-        let (number, heard) = (self.random.random::<u32>().into(), self.now.clock);
+        let number = self.random.random::<u32>().into();
+        let heard = self.now.clock;
         let asks_beyond = is_question.then(|| digest(&context, digests));
         self.pulls.insert(key, Pull { number, heard, life, context, asks_beyond });
         // If all buckets are the same, the answer to this ends the pull.
@@ -128,7 +129,9 @@ impl Replica {
     fn go_on(&mut self, now: Now, key: &(ObjectId, NodeId), number: u64, range: &Range, is_above: bool) {
         let (id, from) = key;
         if let Some(after) = &range.until {
-            let (id, buckets, after) = (id.clone(), range.buckets.clone(), Some(after.clone()));
+            let id = id.clone();
+            let buckets = range.buckets.clone();
+            let after = Some(after.clone());
             return self.send(*from, Message::Pull { id, number, buckets, after });
         }
         let Some(Pull { life, context, asks_beyond, .. }) = self.pulls.remove(key) else { return };

@@ -63,7 +63,8 @@ impl Register {
 
     /// When all is over that was ever written here; `None` if something may never be, or that is not known.
     pub(crate) fn gone_by(&self) -> Option<UnixMillis> {
-        let (expires, marker) = (self.0.val.expires, &self.0.marker);
+        let expires = self.0.val.expires;
+        let marker = &self.0.marker;
         let is_known = marker.is_none() || marker.actor().generation() == KNOWS_ALL;
         is_known.then(|| marker.unix().max(UnixMillis(expires)))
     }
@@ -162,7 +163,8 @@ impl Encode for Register {
 impl Decode for Register {
     fn decode(from: &mut Reader) -> Result<Self, Garbage> {
         let marker = Stamp::decode(from)?;
-        let (expires, value) = (u64::decode(from)?, Option::<Bytes>::decode(from)?);
+        let expires = u64::decode(from)?;
+        let value = Option::<Bytes>::decode(from)?;
         if value.as_ref().is_some_and(|value| value.len() > TOLD_BYTES_MAX) {
             return Err(Garbage("a value that is too long"));
         }

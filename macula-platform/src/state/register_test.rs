@@ -14,7 +14,8 @@ fn write(register: &mut Register, now: UnixMillis, node: u64, value: &'static st
 
 #[test]
 fn the_last_write_wins_in_whatever_order_writes_come() {
-    let (mut one, mut other) = (Register::default(), Register::default());
+    let mut one = Register::default();
+    let mut other = Register::default();
     let first = write(&mut one, NOW, 1, "first");
     let same_time = write(&mut other, NOW, 2, "at the same time");
     assert!(one.join(&same_time) && !other.join(&first), "the greater actor wins everywhere");
@@ -34,7 +35,8 @@ fn a_value_is_over_when_its_time_has_come_and_then_takes_no_room() {
             && !register.trim(later(9))
             && register.over_for(later(9)).is_none()
     );
-    let (digest, bytes) = (register.digest(), register.bytes());
+    let digest = register.digest();
+    let bytes = register.bytes();
     assert!(register.value(later(10)).is_none() && register.trim(later(10)) && !register.trim(later(10)));
     assert_eq!((register.digest(), register.bytes() + 2_000), (digest, bytes));
     assert_eq!(register.over_for(later(70)), Some(Duration::from_secs(60)));

@@ -236,7 +236,8 @@ impl Replica {
 
     /// Whether there is room for a change. There always is for one that leaves less, or hardly more than what is there.
     fn has_room(&self, now: Now, id: &ObjectId, change: &Change) -> bool {
-        let (bytes, small) = (change.bytes(), small(id.kind));
+        let bytes = change.bytes();
+        let small = small(id.kind);
         if self.holdings.bytes() + bytes <= self.bytes_max {
             return true;
         }
@@ -316,7 +317,8 @@ impl Replica {
     }
 
     pub(super) fn peer(&mut self, node: NodeId) -> &mut Peer {
-        let (random, heard) = (&mut self.random, self.now.clock);
+        let random = &mut self.random;
+        let heard = self.now.clock;
         self.peers.entry(node).or_insert_with(|| Peer::new(random.random(), heard))
     }
 
@@ -624,7 +626,8 @@ fn short(node: u64) -> String {
 
 impl Peer {
     fn new(run: u32, heard: Timestamp) -> Self {
-        let (follows, followed) = (BTreeSet::new(), BTreeSet::new());
+        let follows = BTreeSet::new();
+        let followed = BTreeSet::new();
         Self { outbox: Outbox::new(run), saved: 0, is_refused: false, heard, taken: 0, follows, followed }
     }
 

@@ -287,7 +287,8 @@ fn a_change_reaches_the_keepers_and_whoever_has_the_object_open_once() {
     net.settle(10);
     let lamps = id(Kind::Set, "lamps");
     let (keepers, others) = net.keepers(&lamps);
-    let (author, readers) = (others[0], &others[1..]);
+    let author = others[0];
+    let readers = &others[1..];
     readers.iter().for_each(|reader| net.open(*reader, &lamps));
     net.open(author, &lamps);
     net.flow();
@@ -305,7 +306,8 @@ fn what_is_deleted_does_not_come_back_with_a_node_that_was_away() {
     for kind in Kind::ALL {
         let mut net = Net::new(5, 2);
         net.settle(5);
-        let (lamps, away) = (id(kind, "lamps"), net.ids()[2]);
+        let lamps = id(kind, "lamps");
+        let away = net.ids()[2];
         let edit = |element: &str| match kind {
             Kind::Counter => Edit::Count(1),
             Kind::Set => Edit::Insert(vec![text(element)]),
@@ -329,7 +331,8 @@ fn what_is_deleted_does_not_come_back_with_a_node_that_was_away() {
 fn a_large_object_is_taken_over_in_pieces_while_it_changes() {
     let mut net = Net::new(3, 3);
     net.settle(5);
-    let (set, ids) = (id(Kind::Set, "many"), net.ids());
+    let set = id(Kind::Set, "many");
+    let ids = net.ids();
     let element = |number: usize| text(format!("{number:0500}"));
     net.isolate(ids[2]);
     for hundred in 0..30 {
@@ -373,7 +376,9 @@ fn what_is_given_up_and_counted_again_while_alone_counts() {
 #[test]
 fn a_node_that_has_just_come_gets_its_copies() {
     let mut net = Net::new(3, 8);
-    let (name, me, now) = (id(Kind::Lww, "name"), net.ids()[0], net.now);
+    let name = id(Kind::Lww, "name");
+    let me = net.ids()[0];
+    let now = net.now;
     let made = net.replica(me).edit(now.into(), &name, Edit::Write(text("lamp")), true).unwrap();
     let copies = made.copies.unwrap();
     net.flow();
@@ -388,7 +393,8 @@ fn a_node_that_has_just_come_gets_its_copies() {
 #[test]
 fn a_keeper_does_not_count_as_having_what_found_no_room_on_the_way() {
     let mut net = Net::new(2, 15);
-    let (keeper, guest) = (net.ids()[0], net.ids()[1]);
+    let keeper = net.ids()[0];
+    let guest = net.ids()[1];
     let tick = |net: &mut Net| {
         net.pass(1);
         for me in [keeper, guest] {
@@ -415,7 +421,8 @@ fn what_can_be_read_of_a_disk_only_later_gets_to_the_keepers() {
     let mut net = Net::new(9, 13);
     net.settle(5);
     let lamps = id(Kind::Lww, "lamps");
-    let (guest, mut object) = (net.keepers(&lamps).1[0], Object::new(Kind::Lww));
+    let guest = net.keepers(&lamps).1[0];
+    let mut object = Object::new(Kind::Lww);
     object.edit(Kind::Lww, net.now.1, Actor::new(&guest, 7), Edit::Write(text("on"))).unwrap();
     net.replica(guest).restore(lamps.clone(), object);
     net.settle(2);
@@ -425,7 +432,8 @@ fn what_can_be_read_of_a_disk_only_later_gets_to_the_keepers() {
 #[test]
 fn those_who_watch_a_register_are_told_when_its_value_is_over() {
     let mut net = Net::new(1, 6);
-    let (presence, me) = (id(Kind::Lww, "presence"), net.ids()[0]);
+    let presence = id(Kind::Lww, "presence");
+    let me = net.ids()[0];
     net.open(me, &presence);
     net.edit(me, &presence, Edit::WriteFor(text("here"), Duration::from_secs(3)));
     assert_eq!(net.replica(me).take_changed().len(), 1);

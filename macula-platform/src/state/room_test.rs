@@ -12,8 +12,11 @@ use crate::state::sealed::{Proofs, Written};
 fn a_node_without_room_takes_in_what_takes_none() {
     let mut net = Net::new(2, 12);
     net.settle(5);
-    let (author, full) = (net.ids()[0], net.ids()[1]);
-    let (lamps, visits, name) = (id(Kind::Set, "lamps"), id(Kind::Counter, "visits"), id(Kind::Lww, "name"));
+    let author = net.ids()[0];
+    let full = net.ids()[1];
+    let lamps = id(Kind::Set, "lamps");
+    let visits = id(Kind::Counter, "visits");
+    let name = id(Kind::Lww, "name");
     net.edit(author, &lamps, Edit::Insert(vec![text("hall"), text("kitchen")]));
     net.edit(author, &visits, Edit::Count(1));
     net.flow();
@@ -31,8 +34,10 @@ fn a_node_without_room_takes_in_what_takes_none() {
 fn a_full_node_that_was_away_takes_in_what_is_smaller_than_before() {
     let mut net = Net::new(2, 14);
     net.settle(5);
-    let (author, full) = (net.ids()[0], net.ids()[1]);
-    let (lamps, picture) = (id(Kind::Set, "lamps"), id(Kind::Lww, "picture"));
+    let author = net.ids()[0];
+    let full = net.ids()[1];
+    let lamps = id(Kind::Set, "lamps");
+    let picture = id(Kind::Lww, "picture");
     let element = |number: usize| text(format!("{number:0200}"));
     net.edit(author, &lamps, Edit::Insert((0..100).map(element).collect()));
     net.edit(full, &picture, Edit::Write(vec![7; 5_000].into()));
@@ -68,7 +73,8 @@ fn a_node_whose_keepers_have_no_room_keeps_what_it_has() {
 #[test]
 fn a_long_value_takes_no_room_once_it_is_over() {
     let mut net = Net::new(1, 9);
-    let (picture, me) = (id(Kind::Lww, "picture"), net.ids()[0]);
+    let picture = id(Kind::Lww, "picture");
+    let me = net.ids()[0];
     net.edit(me, &picture, Edit::Write(text("one that may come back")));
     net.edit(me, &picture, Edit::WriteFor(vec![7; 50_000].into(), Duration::from_secs(3)));
     net.settle(100);
@@ -83,9 +89,12 @@ fn a_long_value_takes_no_room_once_it_is_over() {
 fn a_value_with_a_lifetime_is_soon_forgotten_unless_an_older_one_could_come_back() {
     let mut net = Net::new(3, 16);
     net.settle(5);
-    let (author, away) = (net.ids()[0], net.ids()[2]);
+    let author = net.ids()[0];
+    let away = net.ids()[2];
     let for_a_minute = |value: &str| Edit::WriteFor(text(value), Duration::from_secs(60));
-    let (new, cleared, old) = (id(Kind::Lww, "new"), id(Kind::Lww, "cleared"), id(Kind::Lww, "old"));
+    let new = id(Kind::Lww, "new");
+    let cleared = id(Kind::Lww, "cleared");
+    let old = id(Kind::Lww, "old");
     net.edit(author, &old, Edit::Write(text("for ever")));
     net.settle(3);
     net.isolate(away);
@@ -107,7 +116,8 @@ fn a_value_with_a_lifetime_is_soon_forgotten_unless_an_older_one_could_come_back
 #[test]
 fn sealed_values_that_are_over_are_remembered_as_long_as_deleted_objects() {
     let mut net = Net::new(1, 10);
-    let (me, (clock, unix)) = (net.ids()[0], net.now);
+    let me = net.ids()[0];
+    let (clock, unix) = net.now;
     for (name, bytes) in [("long", 60_000), ("short", 500)] {
         let until = Some(UnixMillis(unix.0 + 1_000));
         let stamp = Stamp::at(unix, Actor::new(&me, 1));
@@ -141,7 +151,9 @@ impl Proofs for NothingOlder {
 fn sealed_values_are_soon_forgotten_after_which_nothing_older_can_come_back() {
     let mut net = Net::new(3, 17);
     net.settle(3);
-    let (me, away, (clock, unix)) = (net.ids()[0], net.ids()[2], net.now);
+    let me = net.ids()[0];
+    let away = net.ids()[2];
+    let (clock, unix) = net.now;
     let until = UnixMillis(unix.0 + 60_000);
     for node in net.ids() {
         net.replica(node).sealed = Sealed::by(Arc::new(NothingOlder));

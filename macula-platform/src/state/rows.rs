@@ -331,14 +331,17 @@ impl Rows {
 
     /// All of it.
     pub(crate) fn whole(&self) -> RowsPart {
-        let (range, context) = (Range::EVERYTHING, self.context.clone());
+        let range = Range::EVERYTHING;
+        let context = self.context.clone();
         RowsPart::Range { range, rows: self.rows.clone(), context }
     }
 
     /// The rows of these buckets behind a key, as many as fit, but one at least.
     pub(crate) fn part(&self, buckets: Buckets, after: Option<Key>, bytes_max: usize) -> RowsPart {
         let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let (mut rows, mut bytes, mut until) = (BTreeMap::new(), 0, None);
+        let mut rows = BTreeMap::new();
+        let mut bytes = 0;
+        let mut until = None;
         for (key, row) in self.after(from).filter(|(key, _)| buckets.has(bucket_of(key))) {
             bytes += row.bytes(key);
             if bytes > bytes_max && !rows.is_empty() {

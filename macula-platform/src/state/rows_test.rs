@@ -37,8 +37,9 @@ fn remove(rows: &mut Rows, node: u64, key: &Key) -> Option<RowsPart> {
 fn replicas(random: &mut StdRng) -> Vec<Rows> {
     let mut replicas = vec![Rows::default(); 3];
     for _ in 0..random.random_range(0..40) {
-        let (at, other, key) =
-            (random.random_range(0..3), random.random_range(0..3), key(random.random_range(0..5)));
+        let at = random.random_range(0..3);
+        let other = random.random_range(0..3);
+        let key = key(random.random_range(0..5));
         let told = match random.random_range(0..5) {
             0 | 1 => Some(add(&mut replicas[at], at as u64, &key)),
             2 => remove(&mut replicas[at], at as u64, &key),
@@ -73,7 +74,9 @@ fn assert_same(one: &Rows, other: &Rows, law: &str, seed: u64) {
 fn joining_is_commutative_associative_idempotent_and_monotonic() {
     for seed in 0..400 {
         let replicas = replicas(&mut StdRng::seed_from_u64(seed));
-        let (a, b, c) = (&replicas[0], &replicas[1], &replicas[2]);
+        let a = &replicas[0];
+        let b = &replicas[1];
+        let c = &replicas[2];
         let both = joined(a, b);
         assert_same(&both, &joined(b, a), "commutative", seed);
         assert_same(&joined(&both, c), &joined(a, &joined(b, c)), "associative", seed);
@@ -92,8 +95,9 @@ fn sets_have_the_elements_that_those_of_crdts_have() {
         let random = &mut StdRng::seed_from_u64(seed);
         let mut replicas = vec![(Rows::default(), Orswot::<u32, u64>::new()); 3];
         for _ in 0..60 {
-            let (at, other, element) =
-                (random.random_range(0..3), random.random_range(0..3), random.random_range(0..6));
+            let at = random.random_range(0..3);
+            let other = random.random_range(0..3);
+            let element = random.random_range(0..6);
             let (rows, set) = &mut replicas[at];
             match random.random_range(0..4) {
                 0 | 1 => {
@@ -147,7 +151,8 @@ fn pull(random: &mut StdRng, to: &mut Rows, from: &mut Rows, is_busy: bool) {
 fn a_takeover_in_pieces_during_changes_neither_loses_nor_brings_back() {
     for seed in 0..40 {
         let random = &mut StdRng::seed_from_u64(seed);
-        let (mut one, mut other) = (Rows::default(), Rows::default());
+        let mut one = Rows::default();
+        let mut other = Rows::default();
         for _ in 0..150 {
             add(&mut one, 1, &key(random.random_range(0..200)));
             add(&mut other, 2, &key(random.random_range(150..300)));
@@ -167,7 +172,8 @@ fn a_takeover_in_pieces_during_changes_neither_loses_nor_brings_back() {
 fn a_change_costs_the_same_however_large_the_set_is_and_an_element_what_is_stated() {
     let mut rows = Rows::default();
     let grown = measure(|| (0..20_000).for_each(|number| drop(add(&mut rows, 1, &key(number)))));
-    let (element, counted) = (grown.bytes_current as usize / 20_000, rows.bytes() / 20_000);
+    let element = grown.bytes_current as usize / 20_000;
+    let counted = rows.bytes() / 20_000;
     assert!((120..260).contains(&element), "{element} bytes an element");
     assert!((element * 3 / 4..element * 3 / 2).contains(&counted), "{counted} counted, {element} are taken");
     let one = measure(|| {

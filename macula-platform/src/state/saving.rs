@@ -188,7 +188,8 @@ impl<T: Transport> SharedState<T> {
     }
 
     fn begin_writing(&self, anew: &mut Option<Anew>) -> Option<Writing> {
-        let (store, realms) = (self.inner.store.clone(), &self.inner.realms);
+        let store = self.inner.store.clone();
+        let realms = &self.inner.realms;
         let (what, until, changes) = if store.is_lost() {
             let anew = anew.get_or_insert_with(|| Anew::begin(realms));
             let changes = anew.next(realms);
@@ -282,7 +283,8 @@ impl<T: Transport> SharedState<T> {
             if part.is_read.load(Relaxed) {
                 continue;
             }
-            let (store, of) = (self.inner.store.clone(), realm.clone());
+            let store = self.inner.store.clone();
+            let of = realm.clone();
             let read = spawn_blocking(move || store.load(&of)).await.map_err(|cause| cause.to_string());
             match read.and_then(|objects| objects.map_err(|cause| cause.to_string())) {
                 Ok(loaded) => part.restore(loaded),

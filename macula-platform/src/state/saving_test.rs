@@ -8,7 +8,8 @@ use super::*;
 
 /// One node that keeps its state in a real file, in the folder `data`.
 async fn with_file() -> (Mesh, PathBuf, TempDir) {
-    let (mut mesh, folder) = (Mesh::new(1).await, tempfile::tempdir().unwrap());
+    let mut mesh = Mesh::new(1).await;
+    let folder = tempfile::tempdir().unwrap();
     fs::create_dir(folder.path().join("data")).unwrap();
     let file = folder.path().join("data/state.redb");
     mesh.places[0].file = Some(file.clone());

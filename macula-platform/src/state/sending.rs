@@ -125,7 +125,8 @@ impl<T: Transport> SharedState<T> {
             .values()
             .flat_map(|part| part.replica.lock().waiting().collect::<Vec<_>>())
             .collect();
-        let (mut lines, now) = (self.inner.lines.lock(), Instant::now());
+        let mut lines = self.inner.lines.lock();
+        let now = Instant::now();
         lines.retain(|_, line| {
             line.paused_until = line.paused_until.filter(|until| *until > now);
             line.is_busy || line.lane.is_some() || line.paused_until.is_some()
@@ -187,7 +188,8 @@ impl<T: Transport> SharedState<T> {
     fn take(&self, node: NodeId) -> Vec<(&Realm, Message)> {
         let mut all = Vec::new();
         for (realm, part) in &self.inner.realms {
-            let (messages, mut hidden) = (part.replica.lock().take(&node), BTreeSet::new());
+            let messages = part.replica.lock().take(&node);
+            let mut hidden = BTreeSet::new();
             for message in messages {
                 let object = message.object().cloned();
                 match self.as_seen_by(node, realm, message) {

@@ -465,7 +465,8 @@ impl<T: Transport> SharedObject<T> {
     }
 
     async fn until_kept(&self, made: Made, wanted: usize) -> Result<()> {
-        let (inner, part) = (&self.state.inner, self.part());
+        let inner = &self.state.inner;
+        let part = self.part();
         let copies = made.copies.map(|id| Copying { part, id });
         inner.metrics.made.inc();
         part.tell_watchers();
@@ -482,7 +483,8 @@ impl<T: Transport> SharedObject<T> {
 
     /// What is in it, as this node knows it; of a map, what is at the end of a way through its fields, if one is given.
     pub fn view(&self, way: &[(String, Kind)]) -> View {
-        let (kind, unix) = (self.id.kind, self.state.inner.clock.unix());
+        let kind = self.id.kind;
+        let unix = self.state.inner.clock.unix();
         let replica = self.part().replica.lock();
         match replica.get(&self.id) {
             Some(holding) => view(holding.object.content(), kind, way, unix),

@@ -92,7 +92,8 @@ impl Mesh {
     async fn new(count: usize) -> Self {
         let network = MemoryNetwork::new(count as u64);
         network.set_faults(Faults::lan());
-        let (around, door) = (Around::default(), Door::default());
+        let around = Around::default();
+        let door = Door::default();
         let mut mesh = Self { network, around, door, places: Vec::new(), starts: 0 };
         for at in 0..count {
             mesh.places.push(Place { disk: Disk::default(), file: None, running: None });
@@ -161,7 +162,8 @@ impl Mesh {
 
 /// Waits until an object has a value. Returns how long that took.
 async fn until(object: &SharedObject<MemoryTransport>, view: View) -> Duration {
-    let (begun, mut changes) = (Instant::now(), object.changes());
+    let begun = Instant::now();
+    let mut changes = object.changes();
     let is_so = async {
         while object.view(&[]) != view {
             changes.changed().await.unwrap();
@@ -175,7 +177,8 @@ async fn until(object: &SharedObject<MemoryTransport>, view: View) -> Duration {
 #[tokio::test(start_paused = true)]
 async fn a_change_is_seen_at_once_and_outlives_all_nodes() {
     let mut mesh = Mesh::new(7).await;
-    let (author, reader) = (mesh.open(0, Kind::Counter).await, mesh.open(6, Kind::Counter).await);
+    let author = mesh.open(0, Kind::Counter).await;
+    let reader = mesh.open(6, Kind::Counter).await;
     author.edit(Edit::Count(3), 0).await.unwrap();
     let took = until(&reader, View::Counter(3)).await;
     assert!(took < Duration::from_millis(50), "{took:?}");
@@ -206,7 +209,8 @@ async fn what_a_change_returned_for_survives_a_loss_of_power() {
 #[tokio::test(start_paused = true)]
 async fn changes_get_through_where_connections_were_closed_for_lack_of_use() {
     let mesh = Mesh::new(7).await;
-    let (author, reader) = (mesh.open(0, Kind::Lww).await, mesh.open(6, Kind::Lww).await);
+    let author = mesh.open(0, Kind::Lww).await;
+    let reader = mesh.open(6, Kind::Lww).await;
     for round in 0..3 {
         sleep(Duration::from_secs(150)).await;
         let value = Bytes::from(format!("{round}"));
@@ -237,7 +241,8 @@ async fn what_was_deleted_is_not_shown_though_a_node_has_it_that_was_away() {
 #[tokio::test(start_paused = true)]
 async fn whoever_was_told_something_is_asked_again_after_a_restart() {
     let mut mesh = Mesh::new(7).await;
-    let (author, reader) = (mesh.open(0, Kind::Counter).await, mesh.open(6, Kind::Counter).await);
+    let author = mesh.open(0, Kind::Counter).await;
+    let reader = mesh.open(6, Kind::Counter).await;
     // No connection is open that could be lost.
     sleep(Duration::from_secs(150)).await;
     for at in 1..6 {
@@ -253,7 +258,8 @@ async fn whoever_was_told_something_is_asked_again_after_a_restart() {
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_is_told_and_forgotten_once_there_is_room() {
     let mesh = Mesh::new(1).await;
-    let (visits, disk) = (mesh.open(0, Kind::Counter).await, &mesh.places[0].disk);
+    let visits = mesh.open(0, Kind::Counter).await;
+    let disk = &mesh.places[0].disk;
     disk.set_room(0);
     let refusal = visits.edit(Edit::Count(1), 0).await.unwrap_err();
     assert!(matches!(refusal, StateError::Unsaved(_)), "{refusal:?}");
@@ -275,7 +281,8 @@ async fn whoever_seals_a_value_alone_learns_that_the_disk_is_full() {
     let mesh = Mesh::new(1).await;
     mesh.places[0].disk.set_room(0);
     let written = Written { at: UnixMillis(1), by: mesh.id(0), number: 1, until: None };
-    let (name, value) = ("t".parse().unwrap(), Bytes::from_static(b"1"));
+    let name = "t".parse().unwrap();
+    let value = Bytes::from_static(b"1");
     let sealed = mesh.node(0).seal(&Realm::default(), &name, value, written).await;
     assert!(matches!(sealed, Err(StateError::Unsaved(_))), "{sealed:?}");
 }
@@ -313,7 +320,8 @@ async fn a_disk_that_is_full_of_objects_takes_it_when_they_are_deleted() {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_lost_when_the_task_is_restarted_again_and_again() {
     let mut mesh = Mesh::new(3).await;
-    let (author, reader) = (mesh.open(0, Kind::Counter).await, mesh.open(2, Kind::Counter).await);
+    let author = mesh.open(0, Kind::Counter).await;
+    let reader = mesh.open(2, Kind::Counter).await;
     for count in 1..=20 {
         let editing = author.edit(Edit::Count(1), 0);
         let running = mesh.places[0].running.as_mut().unwrap();
@@ -327,7 +335,8 @@ async fn nothing_is_lost_when_the_task_is_restarted_again_and_again() {
 #[tokio::test(start_paused = true)]
 async fn what_changed_last_is_on_the_disk_and_with_others_when_a_node_ends() {
     let mut mesh = Mesh::new(3).await;
-    let (author, reader) = (mesh.open(0, Kind::Counter).await, mesh.open(2, Kind::Counter).await);
+    let author = mesh.open(0, Kind::Counter).await;
+    let reader = mesh.open(2, Kind::Counter).await;
     mesh.node(0).say_goodbye();
     let last = tokio::spawn(async move { author.edit(Edit::Count(1), 0).await });
     tokio::task::yield_now().await;
@@ -380,7 +389,8 @@ async fn both_sides_of_a_partition_go_on_and_come_together() {
 #[tokio::test(start_paused = true)]
 async fn an_old_copy_of_a_disk_takes_nothing_back() {
     let mut mesh = Mesh::new(3).await;
-    let (author, reader) = (mesh.open(0, Kind::Counter).await, mesh.open(1, Kind::Counter).await);
+    let author = mesh.open(0, Kind::Counter).await;
+    let reader = mesh.open(1, Kind::Counter).await;
     author.edit(Edit::Count(1), 0).await.unwrap();
     let (backup, _) = mesh.places[0].disk.power_cut(mesh.places[0].disk.events(), 1);
     author.edit(Edit::Count(10), 0).await.unwrap();
@@ -414,8 +424,8 @@ async fn a_node_that_may_not_have_an_object_is_not_taken_for_one_that_has_it() {
 #[tokio::test(start_paused = true)]
 async fn copies_are_confirmed_though_another_object_is_hidden_from_who_has_them() {
     let mesh = Mesh::new(3).await;
-    let (visits, secret) =
-        (mesh.open(0, Kind::Counter).await, ObjectId { name: "a".parse().unwrap(), kind: Kind::Set });
+    let visits = mesh.open(0, Kind::Counter).await;
+    let secret = ObjectId { name: "a".parse().unwrap(), kind: Kind::Set };
     let secret = mesh.node(0).open(&Realm::default(), secret).await.unwrap();
     (*mesh.door.0.lock(), *mesh.door.1.lock()) = (Some(mesh.id(2)), "a".into());
     let hidden = secret.edit(Edit::Insert(vec!["b".into()]), 0);
@@ -428,9 +438,11 @@ async fn copies_are_confirmed_though_another_object_is_hidden_from_who_has_them(
 #[tokio::test(start_paused = true)]
 async fn a_page_that_is_hidden_does_not_end_a_list() {
     let mesh = Mesh::new(2).await;
-    let (asker, realm) = (mesh.id(1), Realm::default());
+    let asker = mesh.id(1);
+    let realm = Realm::default();
     let part = mesh.node(0).part(&realm).unwrap();
-    let (last, mut shard) = (ObjectId { name: "b".parse().unwrap(), kind: Kind::Lww }, Vec::new());
+    let last = ObjectId { name: "b".parse().unwrap(), kind: Kind::Lww };
+    let mut shard = Vec::new();
     for number in 0.. {
         let id = ObjectId { name: format!("a.{number}").parse().unwrap(), ..last.clone() };
         shard.extend(Some(id).filter(|id| id.shard() == last.shard()));
@@ -443,7 +455,8 @@ async fn a_page_that_is_hidden_does_not_end_a_list() {
         part.replica.lock().edit(mesh.node(0).inner.now(), id, Edit::Write(value.clone()), false).unwrap();
     }
     (*mesh.door.0.lock(), *mesh.door.1.lock()) = (Some(asker), "a.".into());
-    let (content_max, which) = (1 << 20, Which::Open);
+    let content_max = 1 << 20;
+    let which = Which::Open;
     let search = Search { shard: last.shard(), prefix: String::new(), after: None, content_max, which };
     mesh.node(0).answer(part, &realm, asker, 7, search);
     let told = part.replica.lock().take(&asker);
@@ -473,7 +486,8 @@ async fn whoever_waits_for_copies_learns_soon_that_there_will_be_too_few() {
     let refusal = visits.edit(Edit::Count(1), 3).await.unwrap_err();
     assert!(matches!(refusal, StateError::TooFewKeepers { possible: 2, wanted: 3 }), "{refusal:?}");
     assert_eq!(visits.view(&[]), View::Counter(1));
-    let (begun, gone) = (Instant::now(), mesh.id(2));
+    let begun = Instant::now();
+    let gone = mesh.id(2);
     mesh.network.partition(mesh.id(0), gone);
     mesh.network.partition(mesh.id(1), gone);
     let around = mesh.around.clone();

@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn a_write_is_later_than_what_its_writer_saw_whatever_the_clock_says() {
-        let (a, b) = (Actor { node: 1, run: 1 }, Actor { node: 2, run: 1 });
+        let a = Actor { node: 1, run: 1 };
+        let b = Actor { node: 2, run: 1 };
         let first = Stamp::next(UnixMillis(5_000), a, Stamp::default());
         let behind = Stamp::next(UnixMillis(4_000), b, first);
         assert!(behind > first && behind.unix() == UnixMillis(5_000));

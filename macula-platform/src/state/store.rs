@@ -139,8 +139,11 @@ impl StateStore {
     }
 
     fn opened_by(path: &Path, open: Open, spare: Box<dyn Ground>) -> Self {
-        let (database, file, new) = (Mutex::default(), Mutex::default(), Mutex::default());
-        let (is_lost, is_full) = (AtomicBool::default(), AtomicBool::default());
+        let database = Mutex::default();
+        let file = Mutex::default();
+        let new = Mutex::default();
+        let is_lost = AtomicBool::default();
+        let is_full = AtomicBool::default();
         Self(Some(Home { path: path.to_owned(), open, database, file, new, is_lost, is_full, spare }))
     }
 
@@ -444,7 +447,8 @@ fn under(prefix: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
 fn write(database: &Database, changes: &[(Realm, Vec<Saved>)]) -> Result<(), Error> {
     let transaction = database.begin_write()?;
     {
-        let (mut heads, mut rows) = (transaction.open_table(HEADS)?, transaction.open_table(ROWS)?);
+        let mut heads = transaction.open_table(HEADS)?;
+        let mut rows = transaction.open_table(ROWS)?;
         for (realm, saved) in changes {
             let realm = prefix(realm);
             for Saved { id, is_new, head, rows: changed, .. } in saved {
@@ -480,7 +484,8 @@ fn write(database: &Database, changes: &[(Realm, Vec<Saved>)]) -> Result<(), Err
 /// The objects of a realm: those of both tables are in the same order.
 fn read(database: &Database, realm: &[u8]) -> Result<Loaded, Error> {
     let transaction = database.begin_read()?;
-    let (heads, rows) = (transaction.open_table(HEADS)?, transaction.open_table(ROWS)?);
+    let heads = transaction.open_table(HEADS)?;
+    let rows = transaction.open_table(ROWS)?;
     let (from, until) = under(realm);
     let range = (from.as_ref().map(Vec::as_slice), until.as_ref().map(Vec::as_slice));
     let mut rows = rows.range::<&[u8]>(range)?;
@@ -491,10 +496,12 @@ fn read(database: &Database, realm: &[u8]) -> Result<Loaded, Error> {
         }
         None => Ok(None),
     };
-    let (mut loaded, mut row) = (Loaded::default(), next_row()?);
+    let mut loaded = Loaded::default();
+    let mut row = next_row()?;
     for entry in heads.range::<&[u8]>(range)? {
         let (key, head) = entry?;
-        let (key, mut own) = (key.value(), Vec::new());
+        let key = key.value();
+        let mut own = Vec::new();
         while let Some((at, value)) = row.take_if(|(at, _)| at.as_slice() < key || at.starts_with(key)) {
             match at.strip_prefix(key) {
                 Some(row) => own.push((Bytes::copy_from_slice(row), value)),

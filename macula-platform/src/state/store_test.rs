@@ -75,7 +75,8 @@ fn held(holdings: &Holdings) -> Vec<(ObjectId, View)> {
 fn a_file_has_all_kinds_of_objects_of_all_realms() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
-    let (store, mut holdings) = (StateStore::at(&path), Holdings::new());
+    let store = StateStore::at(&path);
+    let mut holdings = Holdings::new();
     assert_eq!(views(&store), []);
     insert(&mut holdings, "hall".into());
     insert(&mut holdings, "kitchen".into());
@@ -102,7 +103,8 @@ fn what_is_no_database_is_put_aside() {
     let path = folder.path().join("state.redb");
     for content in [&b""[..], b"something else", &[0; 100_000]] {
         fs::write(&path, content).unwrap();
-        let (store, mut holdings) = (StateStore::at(&path), Holdings::new());
+        let store = StateStore::at(&path);
+        let mut holdings = Holdings::new();
         assert_eq!(views(&store), []);
         assert_eq!(fs::read(folder.path().join("state.redb.damaged")).unwrap(), content);
         edit(&mut holdings, Kind::Counter, Edit::Count(1));
@@ -116,7 +118,8 @@ fn what_is_no_database_is_put_aside() {
 fn everything_gets_into_a_new_file_in_parts_while_it_changes() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
-    let (store, mut holdings) = (StateStore::at(&path), Holdings::new());
+    let store = StateStore::at(&path);
+    let mut holdings = Holdings::new();
     assert_eq!(views(&store), []);
     let object = |number: usize| ObjectId { name: format!("n.{number}").parse().unwrap(), kind: Kind::Set };
     let add = |holdings: &mut Holdings, number: usize, element: u8| {
@@ -140,7 +143,8 @@ fn everything_gets_into_a_new_file_in_parts_while_it_changes() {
 #[test]
 fn an_object_that_cannot_be_read_costs_none_of_the_others() {
     let folder = tempfile::tempdir().unwrap();
-    let (store, mut holdings) = (StateStore::at(&folder.path().join("state.redb")), Holdings::new());
+    let store = StateStore::at(&folder.path().join("state.redb"));
+    let mut holdings = Holdings::new();
     assert_eq!(views(&store), []);
     insert(&mut holdings, "hall".into());
     edit(&mut holdings, Kind::Counter, Edit::Count(3));
@@ -153,7 +157,8 @@ fn an_object_that_cannot_be_read_costs_none_of_the_others() {
     let damaged = store.0.as_ref().unwrap().with(|database| {
         let transaction = database.begin_write()?;
         {
-            let (mut heads, mut rows) = (transaction.open_table(HEADS)?, transaction.open_table(ROWS)?);
+            let mut heads = transaction.open_table(HEADS)?;
+            let mut rows = transaction.open_table(ROWS)?;
             heads.insert(key(Kind::Lww, b"").as_slice(), &[0xff][..])?;
             heads.remove(key(Kind::Mv, b"").as_slice())?;
             rows.insert(key(Kind::Set, b"a row").as_slice(), &[0xff][..])?;
@@ -194,8 +199,10 @@ fn a_file_that_another_process_uses_is_left_alone() {
 #[test]
 fn a_file_that_was_removed_or_replaced_is_written_anew() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, old) = (folder.path().join("state.redb"), folder.path().join("old"));
-    let (store, mut holdings) = (StateStore::at(&path), Holdings::new());
+    let path = folder.path().join("state.redb");
+    let old = folder.path().join("old");
+    let store = StateStore::at(&path);
+    let mut holdings = Holdings::new();
     assert_eq!(views(&store), []);
     fs::copy(&path, &old).unwrap();
     for (is_replaced, is_closed) in [(false, false), (true, false), (false, true)] {
@@ -223,11 +230,13 @@ fn a_file_that_was_removed_or_replaced_is_written_anew() {
 #[test]
 fn what_was_given_up_before_the_disk_could_be_read_is_whole_there_afterwards() {
     let folder = tempfile::tempdir().unwrap();
-    let (store, mut holdings) = (StateStore::at(&folder.path().join("state.redb")), Holdings::new());
+    let store = StateStore::at(&folder.path().join("state.redb"));
+    let mut holdings = Holdings::new();
     assert_eq!(views(&store), []);
     insert(&mut holdings, "hall".into());
     save(&store, &mut holdings).unwrap();
-    let (mut holdings, next_run) = (Holdings::new(), Actor { node: 1, run: 2 << 16 });
+    let mut holdings = Holdings::new();
+    let next_run = Actor { node: 1, run: 2 << 16 };
     let kitchen = Edit::Insert(vec!["kitchen".into()]);
     holdings.edit(&id(Kind::Set), UnixMillis(1), next_run, kitchen).unwrap();
     holdings.forget(&id(Kind::Set));
@@ -241,7 +250,8 @@ fn what_was_given_up_before_the_disk_could_be_read_is_whole_there_afterwards() {
 #[test]
 fn a_full_disk_loses_nothing_and_takes_it_up_again() {
     let disk = Disk::default();
-    let (store, mut holdings) = (StateStore::on_disk(&disk), Holdings::new());
+    let store = StateStore::on_disk(&disk);
+    let mut holdings = Holdings::new();
     assert_eq!(views(&store), []);
     insert(&mut holdings, "hall".into());
     save(&store, &mut holdings).unwrap();
@@ -266,7 +276,8 @@ proptest! {
     #[test]
     fn a_loss_of_power_takes_nothing_that_was_saved(cut: prop::sample::Index, seed: u64, second: prop::sample::Index) {
         let disk = Disk::default();
-        let (store, mut holdings) = (StateStore::on_disk(&disk), Holdings::new());
+        let store = StateStore::on_disk(&disk);
+        let mut holdings = Holdings::new();
         prop_assert_eq!(views(&store), []);
         // The file gets its name only now.
         let made = disk.events();
@@ -291,7 +302,8 @@ proptest! {
     fn a_damaged_file_tells_nothing_wrong(flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4), cut: Option<prop::sample::Index>) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("state.redb");
-        let (store, mut holdings) = (StateStore::at(&path), Holdings::new());
+        let store = StateStore::at(&path);
+        let mut holdings = Holdings::new();
         prop_assert_eq!(views(&store), []);
         let mut known = vec![Vec::new()];
         for number in 0..8 {

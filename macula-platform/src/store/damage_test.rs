@@ -212,7 +212,8 @@ async fn a_store_that_is_opened_late_may_be_an_old_copy_all_the_same() {
     let part = vec![Write::Set(Slot::Part, Bytes::from_static(b"part"))];
     write_durably(&original, GROUPS[0], part).await.unwrap();
     let copy = copy(&live, folder.path().join("copy"));
-    let (path, journal) = (copy.join(TABLES), copy.join(JOURNAL));
+    let path = copy.join(TABLES);
+    let journal = copy.join(JOURNAL);
     std::fs::rename(&journal, copy.join("elsewhere")).unwrap();
     let store = RedbStore::open_when_possible(&path, StoreOptions::default(), StoreMetrics::default());
     assert!(store.failure().is_some());

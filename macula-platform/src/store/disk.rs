@@ -158,7 +158,9 @@ impl Disk {
     pub(crate) fn power_cut(&self, after: usize, seed: u64) -> (Self, usize) {
         let mut rng = StdRng::seed_from_u64(seed);
         let plates = self.0.lock();
-        let (mut files, mut unsynced, mut told) = (plates.first.clone(), Vec::new(), 0);
+        let mut files = plates.first.clone();
+        let mut unsynced = Vec::new();
+        let mut told = 0;
         for event in &plates.history[..after] {
             match event {
                 Event::Change(file, change) => unsynced.push((*file, change.clone())),
@@ -234,7 +236,8 @@ impl Ground for Disk {
     }
 
     fn hold(&self, bytes: u64) -> io::Result<()> {
-        let (plates, blocks) = (&mut *self.0.lock(), (bytes as usize).div_ceil(BLOCK_BYTES));
+        let plates = &mut *self.0.lock();
+        let blocks = (bytes as usize).div_ceil(BLOCK_BYTES);
         if blocks.saturating_sub(plates.held) > plates.free() {
             return Err(no_room());
         }

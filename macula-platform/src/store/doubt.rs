@@ -44,7 +44,9 @@ impl Doubts {
     #[allow(clippy::disallowed_methods, reason = "nothing is decided by it but what belongs together")]
     pub(super) fn find(tables: &Tables, home: &Home, end: Start) -> Result<(Self, Stamper), StoreError> {
         let database = tables.database()?;
-        let (noted, birth, stamp) = (read(&database)?, birth(&home.file), stamp::find(&home.path));
+        let noted = read(&database)?;
+        let birth = birth(&home.file);
+        let stamp = stamp::find(&home.path);
         // A store of the first release says nothing about its birth.
         let is_other_file = birth.is_some() && noted.birth.is_some() && birth != noted.birth;
         let is_behind = stamp.is_some_and(|stamp| !noted.stamps.covers(&stamp, end));
@@ -114,7 +116,8 @@ struct Noted {
 
 fn read(database: &Database) -> Result<Noted, StoreError> {
     let transaction = database.begin_read().map_err(failure)?;
-    let (birth, stamps) = (single(&transaction, BIRTH)?, single(&transaction, STAMPS)?.map(Known::of));
+    let birth = single(&transaction, BIRTH)?;
+    let stamps = single(&transaction, STAMPS)?.map(Known::of);
     let mut doubts = BTreeMap::new();
     if let Some(table) = found(transaction.open_table(DOUBTS))? {
         for row in table.iter().map_err(failure)? {

@@ -138,7 +138,8 @@ pub(super) fn renew(home: Home, options: StoreOptions) -> Result<Home, StoreErro
     if !home.reserve.is_unsynced.load(Relaxed) {
         return Ok(home);
     }
-    let (path, new) = (&home.path, beside(&home.path, NEW));
+    let path = &home.path;
+    let new = beside(&home.path, NEW);
     let renew = || {
         has_room_for_copy(&home).map_err(|cause| refused(path, &cause))?;
         copy(path, &new).map_err(|cause| refused(path, &cause))?;
@@ -160,7 +161,8 @@ pub(super) fn renew(home: Home, options: StoreOptions) -> Result<Home, StoreErro
 fn has_room_for_copy(home: &Home) -> io::Result<()> {
     /// What the system counts.
     const BLOCK_BYTES: u64 = 512;
-    let (needed, free) = (fs::metadata(&home.path)?.blocks() * BLOCK_BYTES, home.reserve.free()?);
+    let needed = fs::metadata(&home.path)?.blocks() * BLOCK_BYTES;
+    let free = home.reserve.free()?;
     if free >= needed {
         return Ok(());
     }
@@ -172,7 +174,8 @@ fn has_room_for_copy(home: &Home) -> io::Result<()> {
 
 /// Not [`fs::copy`]: that may have both files share what is on the disk.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    let (mut from, mut to) = (File::open(from)?, File::create(to)?);
+    let mut from = File::open(from)?;
+    let mut to = File::create(to)?;
     let mut buffer = vec![0; COPIED_AT_ONCE];
     let mut length = 0;
     loop {
@@ -198,7 +201,8 @@ pub(super) fn make<O>(
     options: StoreOptions,
     start: impl FnOnce(Database) -> Result<O, StoreError>,
 ) -> Result<O, StoreError> {
-    let (path, new) = (&home.path, beside(&home.path, NEW));
+    let path = &home.path;
+    let new = beside(&home.path, NEW);
     let file = emptied(&new, path).map_err(|cause| refused(path, &cause))?;
     let backend = FileBackend::new(file).map_err(|cause| refused(path, &cause))?;
     let database = builder(options).create_with_backend(home.reserve.back(backend));

@@ -30,7 +30,8 @@ fn id(file: &Path) -> io::Result<FileId> {
 impl FileWatch {
     /// Of a store that was opened just now.
     pub(super) fn new(home: &Home, is_named: Arc<AtomicBool>) -> io::Result<Self> {
-        let (store, journal) = (id(&home.file)?, home.journal());
+        let store = id(&home.file)?;
+        let journal = home.journal();
         let journal_id = id(&journal)?;
         Ok(Self { files: [(home.path.clone(), store), (journal, journal_id)], is_named })
     }

@@ -145,7 +145,8 @@ impl Journal {
 
     /// Puts the prepared record on the disk. After an error nothing more may be written: nobody knows what is there.
     pub(super) fn write(&mut self) -> io::Result<()> {
-        let (half, from) = (&mut self.halves[self.half], self.half as u64 * self.half_bytes);
+        let half = &mut self.halves[self.half];
+        let from = self.half as u64 * self.half_bytes;
         let end = half.written + self.record.len() as u64;
         if let Some(file) = &self.file {
             if end > half.prepared {
@@ -208,7 +209,8 @@ pub(super) fn read(file: &JournalFile, start: Start) -> Result<(Vec<Changes>, St
     if !is_there {
         return Err(damaged("what belongs to the tables beside it is not in it".into()));
     }
-    let (mut found, mut next) = (Vec::new(), Start { file_bytes: 0, ..start });
+    let mut found = Vec::new();
+    let mut next = Start { file_bytes: 0, ..start };
     for (number, (at, body)) in records {
         if number != next.number {
             let missing = next.number;
@@ -249,7 +251,8 @@ fn names(content: &Bytes, at: usize, journal: u64) -> bool {
 
 /// The records that count, by their numbers, with where they are and what is in them.
 fn records(content: &Bytes, start: Start) -> BTreeMap<u64, (usize, Bytes)> {
-    let (mut records, mut at) = (BTreeMap::new(), 0);
+    let mut records = BTreeMap::new();
+    let mut at = 0;
     while at < content.len() {
         let mut end = at + 1;
         if names(content, at, start.journal)

@@ -149,7 +149,8 @@ impl Span {
     /// The entries that are there once those `below` are changed; all in order.
     pub(super) fn over(&self, below: impl Iterator<Item = Found>) -> impl Iterator<Item = Found> {
         let is_left = |found: &Found| found.as_ref().map_or(true, |(number, _)| self.left.contains(number));
-        let (mut below, mut added) = (below.filter(is_left).peekable(), self.added.iter().peekable());
+        let mut below = below.filter(is_left).peekable();
+        let mut added = self.added.iter().peekable();
         std::iter::from_fn(move || next(&mut below, &mut added))
     }
 }

@@ -113,7 +113,8 @@ async fn a_torn_end_is_left_out_and_damage_before_it_is_not() {
 
 #[tokio::test]
 async fn a_batch_costs_one_sync_and_one_that_is_longer_than_the_journal_is_kept_too() {
-    let (disk, metrics) = (Disk::default(), StoreMetrics::default());
+    let disk = Disk::default();
+    let metrics = StoreMetrics::default();
     let store = on(&disk, &metrics).unwrap();
     let before = (disk.syncs(TABLES), disk.syncs(JOURNAL));
     write_durably(&store, GROUPS[0], vote("short")).await.unwrap();

@@ -48,7 +48,8 @@ pub(super) enum Next {
 
 impl Queue {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let (state, wakes) = (Mutex::default(), Condvar::default());
+        let state = Mutex::default();
+        let wakes = Condvar::default();
         Self { state, wakes, bytes: watch::Sender::new(0), bytes_max: bytes_max.max(1) }
     }
 

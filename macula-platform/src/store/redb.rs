@@ -136,7 +136,8 @@ impl RedbStore {
         let start = move |home: &Home, database| {
             Opened::start(database, JournalPlace::Beside(home.clone()), options, &metrics)
         };
-        let (there, start_found) = (home.clone(), start.clone());
+        let there = home.clone();
+        let start_found = start.clone();
         let found = move || {
             let is_there = file::is_there(&there)?;
             let open = || sound(Some(&there.path), || start_found(&there, file::open(&there, options)?));
@@ -147,7 +148,8 @@ impl RedbStore {
             Ok(None) => Content::Nothing,
             Err(error) => Content::Unopened(error),
         };
-        let (new, start_made) = (home.clone().unnamed(), start.clone());
+        let new = home.clone().unnamed();
+        let start_made = start.clone();
         let make = move || {
             // An earlier try may have come as far as that.
             if let Some(opened) = found()? {
@@ -168,7 +170,8 @@ impl RedbStore {
 
     fn with(content: Content, make: Option<Opening>, reopen: Option<Opening>) -> Self {
         let state = State { content, life: 0, begun: BTreeMap::new(), retry_at: None, reopening: None };
-        let (state, damages) = (Mutex::new(state), Mutex::default());
+        let state = Mutex::new(state);
+        let damages = Mutex::default();
         let reopened_soon = REOPENED_SOON;
         Self { state, file: None, damages, make, reopen, reopened_soon, is_questioned: true }
     }

@@ -67,7 +67,8 @@ proptest! {
     fn both_stores_keep_the_same(batches in batches()) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let disk = Disk::default();
-        let (stored, modelled) = (on(&disk).unwrap(), MemoryStore::default());
+        let stored = on(&disk).unwrap();
+        let modelled = MemoryStore::default();
         runtime.block_on(async {
             for (group, writes, _) in batches {
                 write_durably(&stored, GROUPS[group], writes.clone()).await.unwrap();
@@ -187,7 +188,8 @@ async fn a_file_that_was_half_made_is_made_anew() {
 async fn a_file_that_was_not_synced_is_written_anew_before_it_is_relied_on() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("groups.redb");
-    let (options, home) = (StoreOptions::default(), home(&path));
+    let options = StoreOptions::default();
+    let home = home(&path);
     let open = || RedbStore::open(&path, options, StoreMetrics::default());
     let store = open().unwrap();
     write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
@@ -266,9 +268,11 @@ async fn after_a_failure_each_group_begins_again_with_what_is_on_the_disk() {
 
 #[tokio::test]
 async fn a_store_that_takes_long_to_open_after_a_failed_write_is_not_taken_for_damaged() {
-    let (disk, may_open) = (Disk::default(), Arc::new(parking_lot::Mutex::new(())));
+    let disk = Disk::default();
+    let may_open = Arc::new(parking_lot::Mutex::new(()));
     let store = RedbStore::opened_by({
-        let (disk, may_open) = (disk.clone(), may_open.clone());
+        let disk = disk.clone();
+        let may_open = may_open.clone();
         move || {
             drop(may_open.lock());
             Opened::on_backend(disk.file(TABLES), StoreOptions::default(), &StoreMetrics::default())
@@ -296,7 +300,8 @@ async fn a_store_that_takes_long_to_open_after_a_failed_write_is_not_taken_for_d
 #[tokio::test]
 async fn a_file_without_its_journal_is_refused_unless_it_was_closed() {
     let directory = tempfile::tempdir().unwrap();
-    let (path, copy) = (directory.path().join("groups.redb"), directory.path().join("copy"));
+    let path = directory.path().join("groups.redb");
+    let copy = directory.path().join("copy");
     let open = |path| RedbStore::open(path, StoreOptions::default(), StoreMetrics::default());
     let store = open(&path).unwrap();
     write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
@@ -343,7 +348,8 @@ fn a_file_of_an_earlier_version_is_refused_and_not_taken_for_an_empty_one() {
 /// In the tables many entries share a row, and a checkpoint changes rows in the middle.
 #[tokio::test]
 async fn logs_that_are_longer_than_a_row_are_read_trimmed_and_cut_anywhere() {
-    let (stored, modelled) = (on(&Disk::default()).unwrap(), MemoryStore::default());
+    let stored = on(&Disk::default()).unwrap();
+    let modelled = MemoryStore::default();
     let entry = |index: u64| Bytes::from(vec![index as u8; 700 + index as usize]);
     let puts = |range: std::ops::Range<u64>| -> Vec<_> {
         range

@@ -86,7 +86,8 @@ impl Reserve {
     /// Takes back what was given, if there is room for all of it and a little more.
     pub(super) fn fill(&self) {
         let _changing = self.changing.lock();
-        let (wanted, held) = (self.ground.wanted(), self.ground.held());
+        let wanted = self.ground.wanted();
+        let held = self.ground.held();
         if held < wanted {
             let has_room = self.ground.free().is_ok_and(|free| free >= wanted - held + wanted / 4);
             if !has_room || self.ground.hold(wanted).is_err() {

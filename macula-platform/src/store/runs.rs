@@ -119,7 +119,9 @@ impl Place {
         table: &mut Table<'_, Row, &'static [u8]>,
         entries: impl Iterator<Item = Found>,
     ) -> Result<(), StoreError> {
-        let (mut run, mut first, mut next) = (Vec::new(), 0, 0);
+        let mut run = Vec::new();
+        let mut first = 0;
+        let mut next = 0;
         let mut put = |first: u64, run: &[u8]| -> Result<(), StoreError> {
             let sealed = seal(&self.sealed(first), run);
             table.insert(self.row(first), sealed.as_slice()).map(drop).map_err(failure)

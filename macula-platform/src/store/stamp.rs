@@ -91,7 +91,8 @@ pub(super) fn birth(file: &Metadata) -> Option<u64> {
 /// The stamp beside a store, if there is one that can be read.
 pub(super) fn find(store: &Path) -> Option<Found> {
     let path = beside(store, STAMP);
-    let (text, birth) = (fs::read_to_string(&path).ok()?, birth(&fs::metadata(&path).ok()?).unwrap_or(0));
+    let text = fs::read_to_string(&path).ok()?;
+    let birth = birth(&fs::metadata(&path).ok()?).unwrap_or(0);
     let (numbers, _) = text.split_once('\n')?;
     let numbers: Vec<u64> =
         numbers.split(' ').map(|number| u64::from_str_radix(number, 16).ok()).collect::<Option<_>>()?;

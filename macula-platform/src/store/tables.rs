@@ -106,7 +106,8 @@ where
 impl Tables {
     pub(super) fn new(database: Database) -> Self {
         let gaps = Gaps { are_there: true, left_until: now() };
-        let (database, gaps) = (RwLock::new(database), Mutex::new(gaps));
+        let database = RwLock::new(database);
+        let gaps = Mutex::new(gaps);
         Self { database, gaps, unsettled: Mutex::default(), failed: OnceLock::new() }
     }
 

@@ -165,7 +165,9 @@ impl Writer {
         let started = now();
         let start = self.journal.turn().map_err(failure)?;
         synced(&self.metrics, 1, started);
-        let (tables, metrics, reserve) = (self.tables.clone(), self.metrics.clone(), self.reserve.clone());
+        let tables = self.tables.clone();
+        let metrics = self.metrics.clone();
+        let reserve = self.reserve.clone();
         let thread = std::thread::Builder::new().name("macula-settle".into());
         let settling = thread.spawn(move || {
             settle(&tables, &metrics, &frozen, Some(start));

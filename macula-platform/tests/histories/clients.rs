@@ -200,7 +200,8 @@ impl World {
 
     fn begin_session(&mut self, client: usize) {
         self.clients[client].nonce += 1;
-        let (nonce, ttl) = (Nonce(self.clients[client].nonce), Duration::from_secs(1));
+        let nonce = Nonce(self.clients[client].nonce);
+        let ttl = Duration::from_secs(1);
         let answer = self.asked(client, Request::OpenSession { nonce, ttl });
         let Answer::SessionOpened { session, .. } = answer else { panic!("{answer:?}") };
         self.names += 1;
@@ -288,7 +289,8 @@ impl World {
     }
 
     fn choose(&mut self, client: usize) {
-        let (process, now) = (self.clients[client].process, self.now);
+        let process = self.clients[client].process;
+        let now = self.now;
         match self.rng.random_range(0..4) {
             0 | 1 => {
                 self.clients[client].request += 1;
@@ -311,7 +313,8 @@ impl World {
     }
 
     fn send(&mut self, client: usize) {
-        let (lock, log) = ("lock".parse().expect("a name"), "log".parse().expect("a name"));
+        let lock = "lock".parse().expect("a name");
+        let log = "log".parse().expect("a name");
         let Client { session, request, task, attempts, .. } = self.clients[client];
         let request = RequestId(request);
         let request = match self.clients[client].doing.clone() {
@@ -343,7 +346,8 @@ impl World {
     }
 
     fn answered(&mut self, client: usize, answer: &Answer) {
-        let (process, now) = (self.clients[client].process, self.now);
+        let process = self.clients[client].process;
+        let now = self.now;
         let lock = |result| Outcome::Ok(result);
         match (self.clients[client].doing.clone(), answer) {
             (Doing::Acquire { .. }, Answer::Standing(Standing::Granted(token))) => {
@@ -383,7 +387,8 @@ impl World {
 
     /// No answer came. What was asked for may happen, or not.
     fn give_up(&mut self, client: usize) {
-        let (process, now) = (self.clients[client].process, self.now);
+        let process = self.clients[client].process;
+        let now = self.now;
         match self.clients[client].doing.clone() {
             Doing::Acquire { .. } => {
                 self.records.lock(process, now, Outcome::Unknown);
@@ -417,7 +422,8 @@ impl World {
 
     /// The session is over, and what it held with it.
     fn lose_session(&mut self, client: usize) {
-        let (process, now) = (self.clients[client].process, self.now);
+        let process = self.clients[client].process;
+        let now = self.now;
         match self.clients[client].doing {
             Doing::Acquire { .. } | Doing::Release { recorded: true } => {
                 self.records.lock(process, now, Outcome::Unknown);

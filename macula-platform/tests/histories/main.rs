@@ -12,8 +12,9 @@ const SEEDS: u64 = 60;
 
 /// Checks what happened with each seed, and gives the sums; `Err` for the first history that is not linearizable.
 fn run(plant: Plant) -> Result<(Checked, Checked, clients::Counts), String> {
-    let (mut locks, mut logs, mut counts) =
-        (Checked::default(), Checked::default(), clients::Counts::default());
+    let mut locks = Checked::default();
+    let mut logs = Checked::default();
+    let mut counts = clients::Counts::default();
     for seed in 0..SEEDS {
         let (records, counted) = World::new(plant, seed).run();
         let lock = check(&records.locks(), |_| Lock).map_err(|failure| format!("seed {seed}: {failure}"))?;

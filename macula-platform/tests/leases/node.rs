@@ -26,7 +26,8 @@ pub(crate) struct Voter {
 
 impl Voter {
     pub(crate) fn new(clock: DriftingClock) -> Self {
-        let (keeper, steady) = (Keeper::default(), SteadyClock::default());
+        let keeper = Keeper::default();
+        let steady = SteadyClock::default();
         Self { keeper, clock, timers: clock, steady, term: 0, timer: None }
     }
 

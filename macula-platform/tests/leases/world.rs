@@ -167,7 +167,9 @@ impl World {
         let open = self.relied[client].take_if(|open| token.is_none_or(|token| open.token != token.into()));
         self.intervals.extend(open);
         if let Some(token) = token {
-            let (key, node, from) = ("e".into(), client.to_string(), self.now);
+            let key = "e".into();
+            let node = client.to_string();
+            let from = self.now;
             let new = Interval { key, node, token: token.into(), from, until: from };
             self.relied[client].get_or_insert(new).until = self.now;
         }
@@ -257,7 +259,8 @@ impl World {
         }
         // Whoever is elected has stopped whatever it led before.
         self.with_keeper(self.leader, Keeper::stop);
-        let (first, next) = (1_000 + self.within(150_000), self.faults.leader_every / 2);
+        let first = 1_000 + self.within(150_000);
+        let next = self.faults.leader_every / 2;
         self.after(first, Event::FirstCommit { term: self.term });
         let next = next + self.within(self.faults.leader_every);
         self.next_election = self.now + next;
@@ -318,7 +321,8 @@ impl World {
             }
             KeeperEffect::Round(id) => {
                 // The quorum's word is from somewhere in between, and its way back takes a while.
-                let (there, back) = (self.within(self.faults.delay_max), self.within(self.faults.delay_max));
+                let there = self.within(self.faults.delay_max);
+                let back = self.within(self.faults.delay_max);
                 let ok = self.still_leads_in(term, there);
                 self.after(there + back, Event::Round { voter, id, ok });
             }
@@ -375,7 +379,8 @@ impl World {
             _ => None,
         };
         let answer = self.objects.apply(LogIndex(self.index), command, &mut effects);
-        let (voter, local) = (self.leader, self.voters[self.leader].look(self.now));
+        let voter = self.leader;
+        let local = self.voters[self.leader].look(self.now);
         if let Answer::SessionOpened { session, ttl } = answer {
             self.heard.insert((voter, session), self.now);
             self.with_keeper(voter, |keeper, _| keeper.on_opened(local, session, ttl));
@@ -413,7 +418,8 @@ impl World {
     fn client_timer(&mut self, client: usize) {
         self.clients[client].timer = None;
         let local = self.clients[client].clock.at(self.now);
-        let (nonce, target) = (self.clients[client].nonce, self.clients[client].target);
+        let nonce = self.clients[client].nonce;
+        let target = self.clients[client].target;
         let elsewhere = self.rng.random_range(0..VOTERS);
         let mut asks = Vec::new();
         let mut effects = Vec::new();
@@ -428,7 +434,8 @@ impl World {
                 holder.on_timeout(local, &mut effects);
                 if campaign.is_some_and(|at| at <= local) {
                     *campaign = Some(local + AGAIN);
-                    let (session, election) = (holder.session(), "e".parse().expect("a name"));
+                    let session = holder.session();
+                    let election = "e".parse().expect("a name");
                     let request =
                         Request::Campaign { session, election, request: CAMPAIGN, value: "".into() };
                     asks.extend([(target, request.clone()), (elsewhere, request)]);
@@ -478,7 +485,8 @@ impl World {
     }
 
     fn kept(&mut self, client: usize, answer: KeptAlive) {
-        let (local, plant) = (self.clients[client].clock.at(self.now), self.plant);
+        let local = self.clients[client].clock.at(self.now);
+        let plant = self.plant;
         let effects = self.clients[client].answered(local, answer, plant);
         if matches!(answer.outcome, Kept::NotLeader | Kept::Busy) {
             // Who does not lead often knows who does.

@@ -99,7 +99,8 @@ impl LocalTable {
             None => (id, Arc::new(Mailbox::new(options))),
         };
         let want = Want { pattern, filter: options.filter.clone(), group: options.group.clone() };
-        let (realm, is_forbidden) = (realm.clone(), AtomicBool::new(false));
+        let realm = realm.clone();
+        let is_forbidden = AtomicBool::new(false);
         let lag = options.lag;
         let subscriber = Arc::new(Subscriber { id, realm, want, lag, mailbox, receiver, is_forbidden });
         state.by_id.insert(id, subscriber.clone());
@@ -180,7 +181,8 @@ impl LocalTable {
     pub(crate) fn review(&self, may_subscribe: impl Fn(&Realm, &Pattern) -> bool, events: &Events) {
         let mut has_changed = false;
         for subscriber in self.state.read().by_id.values() {
-            let (realm, pattern) = (&subscriber.realm, &subscriber.want.pattern);
+            let realm = &subscriber.realm;
+            let pattern = &subscriber.want.pattern;
             let is_forbidden = !may_subscribe(realm, pattern);
             if subscriber.is_forbidden.swap(is_forbidden, Release) != is_forbidden {
                 has_changed = true;

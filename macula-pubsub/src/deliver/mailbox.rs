@@ -218,7 +218,8 @@ impl Mailbox {
         let mut state = self.state.lock();
         let queued = state.queue.queued();
         state.marked = Some(Instant::now());
-        let (mut taken, mut lost) = (0, 0);
+        let mut taken = 0;
+        let mut lost = 0;
         for message in messages.into_iter().rev() {
             if queued.brings(&message) {
                 continue;

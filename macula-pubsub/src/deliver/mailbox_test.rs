@@ -228,7 +228,8 @@ fn a_retained_value_is_left_out_where_a_message_brings_it_or_another_one() {
 fn a_retained_value_comes_before_messages_that_leave_it_in_place() {
     let restarted = in_envelope(message(1, 1), |envelope| envelope.epoch = 2);
     for (queued, value) in [(message(5, 1), 4), (restarted, 100)] {
-        let (mailbox, sequence) = (mailbox(10, 1000, LagPolicy::DropOldest), queued.sequence);
+        let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
+        let sequence = queued.sequence;
         mailbox.offer(queued, false);
         assert_eq!(mailbox.put_first(vec![retained(value, 1)]), (1, 0));
         assert_eq!(received(&mailbox), [value, sequence]);

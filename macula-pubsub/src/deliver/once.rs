@@ -70,7 +70,8 @@ impl Once {
                 delivery.groups += usize::from(group.is_some());
                 continue;
             };
-            let (scope, tracker) = (&Scope::only(group), Some(first));
+            let scope = &Scope::only(group);
+            let tracker = Some(first);
             delivery.extend(audience.offer(Offering { content, scope, may_wait, tracker, to_wake }));
         }
         delivery.conclude(tracker);

@@ -134,7 +134,8 @@ impl Queue {
     }
 
     fn drop_oldest_of(&mut self, publisher: &NodeId, messages_max: usize) -> usize {
-        let (mut dropped, mut bytes) = (0, 0);
+        let mut dropped = 0;
+        let mut bytes = 0;
         self.entries.retain_mut(|entry| match entry {
             _ if dropped == messages_max => true,
             Entry::Message(message) if message.publisher == *publisher => {
@@ -157,7 +158,8 @@ impl Queue {
     /// If the first messages are a run, takes up to `messages_max` of them, and adds them to `messages`; returns how many.
     pub(crate) fn take_run(&mut self, messages: &mut Vec<Message>, messages_max: usize) -> usize {
         let Some(Entry::Run(run, envelope)) = self.entries.front_mut() else { return 0 };
-        let (taken, bytes) = (run.messages.min(messages_max), run.bytes);
+        let taken = run.messages.min(messages_max);
+        let bytes = run.bytes;
         messages.extend((0..taken).map(|_| next_message(run, envelope.clone())));
         self.messages -= taken;
         self.bytes -= bytes - run.bytes;

@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn a_message_is_taken_when_every_copy_was_received_and_dropped() {
         let (tracker, told) = tracker();
-        let (first, second) = (tracker.receipt(), tracker.receipt());
+        let first = tracker.receipt();
+        let second = tracker.receipt();
         drop(tracker);
         first.received();
         let clone = first.clone();
@@ -171,7 +172,8 @@ mod tests {
     #[test]
     fn a_copy_that_nobody_received_or_whose_handler_panicked_is_lost() {
         let (lost, told) = tracker();
-        let (first, second) = (lost.receipt(), lost.receipt());
+        let first = lost.receipt();
+        let second = lost.receipt();
         drop((lost, first));
         second.received();
         drop(second);

@@ -69,7 +69,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         numbered: &mut Numbered,
     ) -> Result<(), RefuseReason> {
         let header: wire::Publish = frame.header().map_err(|_| RefuseReason::Malformed)?;
-        let (sequence, is_series) = (header.sequence, frame.kind() == FrameKind::PUBLISH_SERIES);
+        let sequence = header.sequence;
+        let is_series = frame.kind() == FrameKind::PUBLISH_SERIES;
         let mut other = None;
         let heading = numbered.heading(from, header, frame.header_slice().len(), &mut other)?;
         let payload = frame.into_payload();
@@ -161,7 +162,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if is_stale && !self.came_before(incoming) {
             self.answer(incoming, Outcome::Forgotten);
         }
-        let (publisher, epoch) = (content.publisher, content.epoch);
+        let publisher = content.publisher;
+        let epoch = content.epoch;
         let is_known = |number| !self.acks.open(publisher, epoch, number);
         if is_stale || number.is_some_and(is_known) {
             self.metrics.duplicates.inc();

@@ -22,7 +22,10 @@ pub(crate) struct Run {
 impl Run {
     /// Reads the messages of a frame, up to the first that is not whole. Returns also their sizes, and whether that is all of the frame.
     pub(crate) fn read(sequence: u64, payloads: Bytes, is_series: bool) -> (Self, Sizes, bool) {
-        let (mut messages, mut bytes, mut end, mut sizes) = (0, 0, 0, Sizes::default());
+        let mut messages = 0;
+        let mut bytes = 0;
+        let mut end = 0;
+        let mut sizes = Sizes::default();
         if !is_series {
             (messages, bytes, end) = (1, payloads.len(), payloads.len());
             sizes.observe(bytes);

@@ -70,7 +70,8 @@ impl Window {
     /// `is_relayed`: it did not come from its publisher.
     pub(crate) fn check(&mut self, content: &Content, slot: &mut Option<Slot>, is_relayed: bool) -> Verdict {
         self.heard += 1;
-        let (heard, forgotten) = (self.heard, self.forgotten);
+        let heard = self.heard;
+        let forgotten = self.forgotten;
         if let Some(slot) = slot
             && slot.forgotten == forgotten
         {
@@ -84,7 +85,8 @@ impl Window {
         if self.marks.len() >= self.entries_max {
             self.forget_half();
         }
-        let (epoch, sequence) = (content.epoch, content.sequence);
+        let epoch = content.epoch;
+        let sequence = content.sequence;
         let mark = Mark { epoch, superseded: None, sequence, heard, relayed: None };
         *slot = Some(Slot { at: self.marks.len(), forgotten: self.forgotten });
         self.slots.insert(key, self.marks.len());

@@ -89,7 +89,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     fn hand_to_neighbour(self: &Arc<Self>, tree: &TreeKey, link: &Arc<Link>, frame: Frame) -> bool {
-        let (tree, peer) = (tree.clone(), link.peer());
+        let tree = tree.clone();
+        let peer = link.peer();
         self.hand(link, frame, move |inner| inner.link_failed(&tree, &peer))
     }
 
@@ -127,7 +128,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Gives a message that came by a tree to the subscribers here. It never waits for any: others wait behind it. `is_unlisted`: this
     /// node may have no record in the directory.
     pub(super) fn deliver_carried(self: &Arc<Self>, carried: &Carried, is_unlisted: bool) {
-        let (content, mut scope) = (carried.content().clone(), carried.scope().clone());
+        let content = carried.content().clone();
+        let mut scope = carried.scope().clone();
         if let Some(number) = carried.number() {
             // Whoever has a record gets this one directly. Both copies come if its publisher has just learnt of that.
             if !is_unlisted || !self.acks.open(content.publisher, content.epoch, number) {

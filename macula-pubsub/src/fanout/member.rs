@@ -174,7 +174,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             && member.looks_at <= now
         {
             member.looks_at = now + LOOKS_EVERY;
-            let (inner, key) = (self.clone(), key.clone());
+            let inner = self.clone();
+            let key = key.clone();
             self.tasks.spawn(async move { inner.look(&key).await });
         }
     }
@@ -310,7 +311,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if !is_wanted || state.left.contains_key(key) || state.members.len() >= self.config.trees_max {
             return false;
         }
-        let (config, metrics) = (self.config.tree.clone(), self.metrics.tree.clone());
+        let config = self.config.tree.clone();
+        let metrics = self.metrics.tree.clone();
         let seed = state.rng.next_u64();
         let later = |rng: &mut rand::rngs::StdRng, least: Duration| rng.random_range(least..2 * least);
         let member = Member {

@@ -207,7 +207,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             publication.cache.put(now, parcel.clone());
         }
         if let Some(member) = state.members.get_mut(tree) {
-            let (is_linked, mut out) = (member.tree.linked_since().is_some(), Vec::new());
+            let is_linked = member.tree.linked_since().is_some();
+            let mut out = Vec::new();
             member.tree.publish(now, parcel.clone(), &mut out);
             let handed = self.carry_out(state, tree, out);
             self.plan(state);
@@ -259,7 +260,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     fn hand_to_entry(self: &Arc<Self>, tree: &TreeKey, link: &Arc<Link>, parcel: &Parcel<Carried>) -> bool {
         let Some(Ok(frame)) = wire::message(&Parcel { hops: 1, ..parcel.clone() }) else { return false };
-        let (tree, peer) = (tree.clone(), link.peer());
+        let tree = tree.clone();
+        let peer = link.peer();
         let has_room = self.hand(link, frame, move |inner| {
             inner.metrics.drop_copies(DropReason::PeerFailed, 1);
             if let Some(fanout) = inner.fanout.get() {

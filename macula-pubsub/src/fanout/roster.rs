@@ -51,7 +51,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         subscription: &Subscription,
         key: &Key,
     ) -> Result<Announced, DirectoryError> {
-        let (realm, pattern) = (subscription.realm(), subscription.pattern());
+        let realm = subscription.realm();
+        let pattern = subscription.pattern();
         let announced = self.announcer.sync(key).await;
         if subscription.group().is_some() {
             return announced;
@@ -115,7 +116,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Publishers reach this node by a tree alone from now on, or not any more.
     fn rely_on_tree(self: &Arc<Self>, key: &TreeKey, is_unlisted: bool) {
         let Some(fanout) = self.fanout.get() else { return };
-        let (mut state, mut out) = (fanout.state.lock(), Vec::new());
+        let mut state = fanout.state.lock();
+        let mut out = Vec::new();
         if let Some(member) = state.members.get_mut(key) {
             member.tree.set_unlisted(self.clock.now(), is_unlisted, &mut out);
             self.carry_out(&mut state, key, out);
@@ -146,7 +148,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         let Some(Crowd { all, .. }) = self.look(&key).await else { return };
         let Some(fanout) = self.fanout.get() else { return };
-        let (now, mut state, mut out) = (self.clock.now(), fanout.state.lock(), Vec::new());
+        let now = self.clock.now();
+        let mut state = fanout.state.lock();
+        let mut out = Vec::new();
         let Some(member) = state.members.get_mut(&key) else { return };
         if all < self.config.direct_max / 2 {
             member.leaves_at = Some(now + STAYS_FOR);

@@ -169,12 +169,14 @@ pub(crate) fn word(key: &TreeKey, me: &Contact, word: &Word) -> Result<Frame, Pr
         Word::Others { others, reply: true } => link(step::EXCHANGE, others),
         Word::Others { others, reply: false } => link(step::OTHERS, others),
         Word::Have(spans) => {
-            let (realm, pattern) = (key.realm.to_wire(), key.pattern.to_string());
+            let realm = key.realm.to_wire();
+            let pattern = key.pattern.to_string();
             let have = wire::TreeHave { realm, pattern, spans: spans.iter().map(span_to_wire).collect() };
             Frame::new(FrameKind::TREE_HAVE, &have, Bytes::new())
         }
         Word::Want { spans, graft } => {
-            let (realm, pattern) = (key.realm.to_wire(), key.pattern.to_string());
+            let realm = key.realm.to_wire();
+            let pattern = key.pattern.to_string();
             let spans = spans.iter().map(span_to_wire).collect();
             let want = wire::TreeWant { realm, pattern, spans, graft: *graft };
             Frame::new(FrameKind::TREE_WANT, &want, Bytes::new())
@@ -261,7 +263,8 @@ fn span_to_wire(span: &Span) -> wire::TreeSpan {
 fn read_spans(spans: &[wire::TreeSpan]) -> Option<Vec<Span>> {
     let read = |span: &wire::TreeSpan| {
         let stream = StreamId { origin: NodeId::try_from(span.origin.as_ref()).ok()?, run: span.run };
-        let (first, last) = (span.first, span.last);
+        let first = span.first;
+        let last = span.last;
         Some(Span { stream, first, last, hops: span.hops, late: span.late })
     };
     spans.iter().take(SPANS_MAX).map(read).collect()

@@ -36,7 +36,8 @@ fn an_exact_topic_and_a_prefix_of_the_same_name_have_different_keys() {
 
 #[test]
 fn a_pattern_is_listed_until_its_last_subscription_is_gone() {
-    let (realm, mut interests) = (Realm::default(), Interests::default());
+    let realm = Realm::default();
+    let mut interests = Interests::default();
     let key = interests.add(&realm, &want("a.*")).unwrap();
     interests.add(&realm, &want("a.*"));
     interests.add(&realm, &want("a.#.z"));
@@ -52,7 +53,8 @@ fn a_pattern_is_listed_until_its_last_subscription_is_gone() {
 
 #[test]
 fn what_does_not_fit_one_record_collapses_to_its_prefix() {
-    let (realm, mut interests) = (Realm::default(), Interests::default());
+    let realm = Realm::default();
+    let mut interests = Interests::default();
     let mut key = None;
     for n in 0..200 {
         key = interests.add(&realm, &want(&format!("a.*.some-long-segment-{n}")));
@@ -85,8 +87,10 @@ fn announced(patterns: &[&str], conditions: &[(u32, &str)]) -> Bytes {
 
 #[test]
 fn filters_stand_beside_their_pattern_unless_somebody_wants_all_of_it() {
-    let (realm, mut interests) = (Realm::default(), Interests::default());
-    let (hot, new) = (want_if("a.*", "json.celsius > 30"), want_if("a.*", "header.new"));
+    let realm = Realm::default();
+    let mut interests = Interests::default();
+    let hot = want_if("a.*", "json.celsius > 30");
+    let new = want_if("a.*", "header.new");
     let key = interests.add(&realm, &hot).unwrap();
     interests.add(&realm, &new);
     let listed = |interests: &Interests| decode(&interests.value(&key).unwrap()).wants;
@@ -100,7 +104,8 @@ fn filters_stand_beside_their_pattern_unless_somebody_wants_all_of_it() {
 
 #[test]
 fn filters_that_do_not_fit_are_left_out_before_patterns_are() {
-    let (realm, mut interests) = (Realm::default(), Interests::default());
+    let realm = Realm::default();
+    let mut interests = Interests::default();
     let long = format!("header.x == \"{}\"", "x".repeat(400));
     let mut key = interests.add(&realm, &want_if("a.*", &long)).unwrap();
     assert_eq!(decode(&interests.value(&key).unwrap()).wants, [want_if("a.*", &long)]);
@@ -113,7 +118,8 @@ fn filters_that_do_not_fit_are_left_out_before_patterns_are() {
 
 #[test]
 fn trees_are_named_beside_their_pattern_while_there_is_room() {
-    let (realm, mut interests) = (Realm::default(), Interests::default());
+    let realm = Realm::default();
+    let mut interests = Interests::default();
     let key = interests.add(&realm, &want("a.*")).unwrap();
     interests.add(&realm, &want("a.#"));
     assert_eq!(interests.set_tree(&realm, &pattern("a.*"), true), Some(key));
@@ -134,7 +140,8 @@ fn trees_are_named_beside_their_pattern_while_there_is_room() {
 
 #[test]
 fn patterns_whose_trees_reach_this_node_can_be_left_out() {
-    let (realm, mut interests) = (Realm::default(), Interests::default());
+    let realm = Realm::default();
+    let mut interests = Interests::default();
     let key = interests.add(&realm, &want("a.*")).unwrap();
     let listed = |interests: &Interests| interests.value(&key).map(|value| decode(&value).wants);
     assert_eq!(interests.set_unlisted(&realm, &pattern("a.*"), true), Some(key));
@@ -149,7 +156,8 @@ fn patterns_whose_trees_reach_this_node_can_be_left_out() {
 
 #[test]
 fn groups_are_listed_whole_or_refused() {
-    let (realm, mut interests) = (Realm::default(), Interests::default());
+    let realm = Realm::default();
+    let mut interests = Interests::default();
     let mut groups = vec![
         want_in("a.*", "workers"),
         Want { group: Some("hot".parse().unwrap()), ..want_if("a.*", "json.hot") },
@@ -203,7 +211,8 @@ proptest! {
         wanted in any_pattern(),
         topic in any_topic(),
     ) {
-        let (realm, topic) = (Realm::default(), topic.parse::<Name>().unwrap());
+        let realm = Realm::default();
+        let topic = topic.parse::<Name>().unwrap();
         let wanted = pattern(&wanted);
         if wanted.matches(&topic) {
             prop_assert!(resolved_at(&realm, &topic).contains(&announced_at(&realm, &wanted)));
@@ -220,7 +229,8 @@ proptest! {
         suffixes in prop::collection::btree_set("[a-z]{1,40}", 1..60),
         at in any::<prop::sample::Index>(),
     ) {
-        let (realm, mut interests) = (Realm::default(), Interests::default());
+        let realm = Realm::default();
+        let mut interests = Interests::default();
         let suffixes: Vec<String> = suffixes.into_iter().collect();
         let mut key = None;
         for suffix in &suffixes {

@@ -294,7 +294,8 @@ impl TopicRoute {
         if self.complete.load(Ordering::Acquire) {
             return 0;
         }
-        let (mut failed, mut alone) = (0, false);
+        let mut failed = 0;
+        let mut alone = false;
         for watch in &self.watches {
             match tokio::time::timeout_at(deadline, watch.ready()).await {
                 Ok(Ok(_)) => {}

@@ -259,7 +259,9 @@ impl TreeSubscribers {
         peers: &BTreeMap<NodeId, PeerInterest>,
         link: impl Fn(&Contact) -> Arc<Link>,
     ) -> Self {
-        let (mut members, mut outside, mut contacts) = (Vec::new(), Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut outside = Vec::new();
+        let mut contacts = Vec::new();
         for wanted in peers.values() {
             match wanted.patterns.get(&tree.pattern) {
                 Some(true) => members.push(link(&wanted.contact)),

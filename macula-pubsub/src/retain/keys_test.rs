@@ -13,7 +13,8 @@ fn name(topic: &str) -> Name {
 
 #[test]
 fn an_older_value_does_not_replace_a_newer_one() {
-    let (realm, mut table) = (Realm::default(), RetainedTable::default());
+    let realm = Realm::default();
+    let mut table = RetainedTable::default();
     let topic = name("a");
     table.set(&realm, &topic, value(5)).unwrap();
     table.set(&realm, &topic, value(4)).unwrap();
@@ -22,7 +23,8 @@ fn an_older_value_does_not_replace_a_newer_one() {
 
 #[test]
 fn there_are_only_so_many() {
-    let (realm, mut table) = (Realm::default(), RetainedTable::default());
+    let realm = Realm::default();
+    let mut table = RetainedTable::default();
     let long = "x".repeat(250);
     for n in 0..RETAINED_TOPICS_MAX {
         let topic = format!("{long}{n:04}");
@@ -63,8 +65,10 @@ proptest! {
         steps in prop::collection::vec((any::<bool>(), any_topic(), 0usize..200), 1..60),
         wanted in any_pattern(),
     ) {
-        let (realm, mut table) = (Realm::default(), RetainedTable::default());
-        let (mut told, mut topics) = (BTreeMap::new(), BTreeSet::new());
+        let realm = Realm::default();
+        let mut table = RetainedTable::default();
+        let mut told = BTreeMap::new();
+        let mut topics = BTreeSet::new();
         for (sequence, (sets, topic, padding)) in steps.into_iter().enumerate() {
             // Long names make many shards.
             let long = format!("{topic}.{}", "x".repeat(padding + 1));

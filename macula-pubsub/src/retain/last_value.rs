@@ -77,7 +77,8 @@ impl Claim {
         said: wire::Retained,
         announced: u64,
     ) -> Option<Self> {
-        let (epoch, sequence) = (said.epoch, said.sequence);
+        let epoch = said.epoch;
+        let sequence = said.sequence;
         let time = if said.published_unix_ms > 0 { said.published_unix_ms } else { announced };
         let [until, gone] =
             [said.expires_unix_ms, said.gone_unix_ms].map(|at| (at > 0).then_some(UnixMillis(at)));
@@ -92,7 +93,8 @@ impl Claim {
         if !is_unnamed && (said.topic != topic.as_str() || payload.check().is_err()) {
             return None;
         }
-        let (realm, topic) = (realm.clone(), topic.clone());
+        let realm = realm.clone();
+        let topic = topic.clone();
         let content = Content { realm, topic, payload, publisher, epoch, sequence, retained_as: sequence };
         Some(Self {
             publisher,

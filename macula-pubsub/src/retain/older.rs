@@ -65,7 +65,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         can_have: bool,
         before: &[Claim],
     ) {
-        let (realm, topic) = (&content.realm, &content.topic);
+        let realm = &content.realm;
+        let topic = &content.topic;
         if shared.has_older()
             && let Err(error) = self.resume_retained(realm).await
         {
@@ -194,7 +195,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         topic: &Name,
         records: Vec<wire::Signed>,
     ) {
-        let (mut values, mut claims) = (Vec::new(), Vec::new());
+        let mut values = Vec::new();
+        let mut claims = Vec::new();
         for signed in records {
             let bytes = wire::KeptValue { value: None, record: Some(signed) }.encode_to_vec().into();
             if let Ok(claim) = shared.reader.claim(realm, topic, &bytes, false) {

@@ -188,7 +188,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// All that is said of a topic, what is shared last; and how many had no answer.
     async fn said_of(&self, shared: &Shared, realm: &Realm, topic: &Name) -> (Vec<Claim>, usize) {
-        let (mut claims, mut failed) = (Vec::new(), 0);
+        let mut claims = Vec::new();
+        let mut failed = 0;
         if shared.has_older() {
             match self.claims(realm, topic).await {
                 Ok(older) => claims = older,
@@ -208,7 +209,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         realm: &Realm,
         mut values: Vec<FoundValue>,
     ) -> Vec<(Name, Claim)> {
-        let (realm, reader, now) = (realm.clone(), shared.reader.clone(), self.clock.unix());
+        let realm = realm.clone();
+        let reader = shared.reader.clone();
+        let now = self.clock.unix();
         let open = move |values: Vec<FoundValue>| -> Vec<Result<(Name, Claim), RefuseReason>> {
             let unproven = values.iter().filter(|value| !value.is_proven).map(|value| &value.bytes);
             reader.prove(&unproven.collect::<Vec<_>>());
@@ -225,7 +228,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             let mut tasks = Vec::new();
             while !values.is_empty() {
                 let rest = values.split_off(values.len().min(share));
-                let (some, open) = (std::mem::replace(&mut values, rest), open.clone());
+                let some = std::mem::replace(&mut values, rest);
+                let open = open.clone();
                 tasks.push(tokio::task::spawn_blocking(move || open(some)));
             }
             let mut opened = Vec::new();

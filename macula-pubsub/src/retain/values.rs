@@ -339,7 +339,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// What is said of a topic by those who may.
     pub(super) async fn claims(&self, realm: &Realm, topic: &Name) -> Result<Vec<Claim>, DirectoryError> {
-        let (directory, gate) = (self.directory.clone(), self.gate.clone());
+        let directory = self.directory.clone();
+        let gate = self.gate.clone();
         match sealed::find(directory, gate, realm.clone(), retained_at(realm, topic)).await {
             Ok(found) => Ok(self.read_claims(realm, topic, &found)),
             // Who knows nobody has nobody to ask.
@@ -474,7 +475,8 @@ pub(crate) async fn some_at_a_time<F>(lookups: impl Iterator<Item = F>) -> Vec<R
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    let (mut running, mut answers) = (JoinSet::new(), Vec::new());
+    let mut running = JoinSet::new();
+    let mut answers = Vec::new();
     for lookup in lookups {
         if running.len() >= LOOKUPS_MAX {
             answers.extend(running.join_next().await);

@@ -223,7 +223,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         let mut groups = JoinSet::new();
         for (pick, content) in unserved.into_iter().zip(content.iter().cycle()) {
-            let (inner, content, group) = (self.clone(), content.clone(), pick.group.clone());
+            let inner = self.clone();
+            let content = content.clone();
+            let group = pick.group.clone();
             groups.spawn(async move { (group, inner.serve_group(&content, pick, terms, deadline).await) });
         }
         self.settle_delivery(delivery, (Instant::now() + terms.options.wait).min(deadline)).await;
@@ -302,7 +304,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         options: PublishOptions,
         until: Instant,
     ) -> Result<Outcome, MissReason> {
-        let (audience, (tracker, outcome)) = (Audience::of(&self.local, content), Tracker::with_outcome());
+        let audience = Audience::of(&self.local, content);
+        let (tracker, outcome) = Tracker::with_outcome();
         let delivery = self.offer_here(&audience, content, options.wait, scope, Some(tracker));
         self.settle_delivery(delivery, (Instant::now() + options.wait).min(until)).await;
         read_outcome(tokio::time::timeout_at(until, outcome).await.ok().and_then(Result::ok))
@@ -330,7 +333,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         links: &[Arc<Link>],
         until: Instant,
     ) -> Result<Outcome, MissReason> {
-        let (peer, mut lost_at) = (errand.link.peer(), None);
+        let peer = errand.link.peer();
+        let mut lost_at = None;
         loop {
             let next_check = (Instant::now() + RESUME_EVERY).min(until);
             if let Ok(outcome) = tokio::time::timeout_at(next_check, &mut errand.outcome).await {

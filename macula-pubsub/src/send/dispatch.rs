@@ -63,7 +63,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         payload: Payload,
         terms: Terms,
     ) -> Result<Progress, PayloadError> {
-        let (plan, bytes) = (self.plan_for(route, &mut order.plan), payload.bytes.len());
+        let plan = self.plan_for(route, &mut order.plan);
+        let bytes = payload.bytes.len();
         plan.load(order.last_sequence + 1, payload, terms);
         plan.here.renew(&self.local, &plan.content);
         let progress = if plan.is_plain() && !terms.is_acknowledged {
@@ -95,10 +96,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if !plan.there.is_plain() || !plan.here.is_empty() {
             return None;
         }
-        let (first_bytes, content_type) = (first.bytes.len(), first.content_type.clone());
+        let first_bytes = first.bytes.len();
+        let content_type = first.content_type.clone();
         let (least, most) = payloads.size_hint();
         let bytes = (first_bytes + LENGTH_BYTES_MAX).saturating_mul(most.unwrap_or(least));
-        let (header, mut sizes, mut count) = (by_number(1).ok()?, Sizes::default(), 0_usize);
+        let header = by_number(1).ok()?;
+        let mut sizes = Sizes::default();
+        let mut count = 0_usize;
         let mut frame = header.builder(order.last_sequence + 1, bytes);
         // There must be room for a whole header, too.
         let fits = |next: &Payload, frame: &SeriesBuilder<'_>| {
@@ -147,7 +151,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         options: PublishOptions,
         progress: &mut Progress,
     ) -> Result<(), PayloadError> {
-        let (mut known, mut whole) = (known.iter_mut(), None);
+        let mut known = known.iter_mut();
+        let mut whole = None;
         for link in &there.links {
             let briefly = known.next().and_then(|known| link.send_briefly(batch, known, may_wait(options)));
             let offered = match briefly {

@@ -86,10 +86,12 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Result<Followed, PublishError> {
         let inner = &self.inner;
         let route = inner.route_for(realm, topic, &payload)?;
-        let (begun, patience) = (Instant::now(), within.min(inner.config.lookup_timeout));
+        let begun = Instant::now();
+        let patience = within.min(inner.config.lookup_timeout);
         let terms = Terms { is_acknowledged: true, ..options.into() };
         let (progress, unresolved) = inner.look_up(route, payload, terms, begun + patience).await?;
-        let (unnamed, sent) = (progress.published.unnamed, Instant::now());
+        let unnamed = progress.published.unnamed;
+        let sent = Instant::now();
         let copies = inner.follow_all(progress, options, sent, begun + within).await;
         Ok(Followed { looked_up: sent - begun, copies, unnamed, unresolved })
     }
@@ -114,7 +116,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             });
         }
         for (pick, content) in unserved.into_iter().zip(content.iter().cycle()) {
-            let (inner, content, group) = (self.clone(), content.clone(), pick.group.clone());
+            let inner = self.clone();
+            let content = content.clone();
+            let group = pick.group.clone();
             fates.spawn(async move {
                 let node = inner.serve_group(&content, pick, options.into(), deadline).await;
                 let outcome = if node.is_some() { CopyOutcome::Taken } else { CopyOutcome::Unserved };

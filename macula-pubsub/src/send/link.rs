@@ -186,7 +186,8 @@ impl Link {
         may_wait: bool,
     ) -> Option<Offered> {
         let mut state = self.state.lock();
-        let (lane, numbers) = (state.lanes, state.numbers?);
+        let lane = state.lanes;
+        let numbers = state.numbers?;
         if state.draining || state.lane.is_none() {
             return None;
         }

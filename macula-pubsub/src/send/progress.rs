@@ -133,7 +133,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let Progress { mut published, messages, pending } = progress;
         let Some(pending) = pending else { return published };
         let Pending { waiting, delivery, mut unserved, content, .. } = *pending;
-        let (before, now) = (published, Instant::now());
+        let before = published;
+        let now = Instant::now();
         for WaitingCopy { what_for, sent, picks } in waiting {
             let patience = if what_for == WaitsFor::Room { options.wait } else { options.connect };
             match timeout_at(now + patience, sent).await {

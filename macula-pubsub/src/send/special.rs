@@ -52,7 +52,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         terms: Terms,
     ) -> Result<Progress, PayloadError> {
         let Terms { options, is_acknowledged, .. } = terms;
-        let (copies, Plan { content, there, here, .. }) = (self.copies(plan, is_acknowledged), plan);
+        let copies = self.copies(plan, is_acknowledged);
+        let Plan { content, there, here, .. } = plan;
         let number = is_acknowledged.then(|| self.next_number());
         let has_trees = !copies.spread.is_empty();
         let everybody: &[Arc<Link>] = if is_acknowledged { &there.links } else { there.direct() };

@@ -206,7 +206,8 @@ fn document(payload: &Payload) -> Option<serde_json::Value> {
 fn received(payload: &Payload) -> Payload {
     let publisher = NodeId::from_bytes([1; 32]);
     let topic = "a".parse().unwrap();
-    let (realm, payload) = (Realm::default(), payload.clone());
+    let realm = Realm::default();
+    let payload = payload.clone();
     let content = Content { realm, topic, payload, publisher, epoch: 1, sequence: 1, retained_as: 0 };
     let frame = content.to_frame(Duration::ZERO, &Scope::default()).unwrap();
     Incoming::from_frame(publisher, frame).unwrap().content.payload

@@ -231,7 +231,9 @@ async fn unacknowledged_messages_are_bounded() {
     let large = Payload::new(vec![b'1'; 3_000]);
     let publishing: Vec<JoinHandle<Acknowledged>> = (0..10)
         .map(|_| {
-            let (anna, large, options) = (anna.clone(), large.clone(), PublishOptions::default());
+            let anna = anna.clone();
+            let large = large.clone();
+            let options = PublishOptions::default();
             tokio::spawn(async move {
                 anna.publish_acknowledged(&realm(), &name("t"), large, options, WITHIN).await.unwrap()
             })
@@ -254,8 +256,9 @@ async fn messages_to_all_leave_nobody_out_however_much_is_unacknowledged() {
     let [anna, bert] = mesh.nodes();
     let mut slow = subscribe(&bert, "t").await;
     let publish = |number: u8| {
-        let (anna, large, options) =
-            (anna.clone(), Payload::new(vec![number; 3_000]), PublishOptions::default());
+        let anna = anna.clone();
+        let large = Payload::new(vec![number; 3_000]);
+        let options = PublishOptions::default();
         tokio::spawn(async move { anna.publish_to_all(&realm(), &name("t"), large, options, WITHIN).await })
     };
     let publishing: Vec<_> = (0..10).map(publish).collect();

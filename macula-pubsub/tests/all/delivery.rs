@@ -234,7 +234,8 @@ async fn hand_over(rows: &[Row], joined: bool, options: SubscribeOptions) -> Got
     let anna = NodeId::from_bytes([9; 32]);
     let pattern = "#".parse().unwrap();
     let mut subscription = bert.subscribe(&Realm::default(), pattern, options).await.unwrap();
-    let (mut got, mut taken) = (Got::default(), Vec::new());
+    let mut got = Got::default();
+    let mut taken = Vec::new();
     for row in rows {
         for frame in row.frames(joined) {
             bert.on_lane_frame(anna, frame).await;

@@ -39,7 +39,8 @@ async fn a_peer_that_cannot_be_reached_holds_up_nobody_else() {
 async fn while_a_link_is_cut_it_is_known_who_does_not_answer() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
-    let (mut cut_off, mut near) = (subscribe(&bert, "t").await, subscribe(&cleo, "t").await);
+    let mut cut_off = subscribe(&bert, "t").await;
+    let mut near = subscribe(&cleo, "t").await;
     let silent = || anna.silent_subscribers(&realm(), &name("t"));
     assert_eq!((publish(&anna, "t", 0).await.peers, silent()), (2, Vec::new()));
     let_pass(Duration::from_millis(1)).await;
@@ -128,7 +129,8 @@ async fn a_publisher_may_drop_or_wait_when_a_peer_does_not_read() {
 
     let patient = PublishOptions { wait: Duration::from_secs(5), ..PublishOptions::default() };
     let waiting = tokio::spawn({
-        let (anna, large) = (anna.clone(), large.clone());
+        let anna = anna.clone();
+        let large = large.clone();
         async move { anna.publish_with(&realm(), &name("t"), large, patient).await.unwrap() }
     });
     let_pass(Duration::from_secs(1)).await;

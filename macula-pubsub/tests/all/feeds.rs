@@ -78,8 +78,10 @@ async fn a_message_is_acknowledged_when_the_feed_is_done_with_it() {
     let mut feed = feed(&bert);
     let _interests = (add(&bert, &feed, "a.#").await, add(&bert, &feed, "a.b").await);
     let publishing = tokio::spawn(async move {
-        let (realm, topic) = (realm(), name("a.b"));
-        let (options, within) = (PublishOptions::default(), Duration::from_secs(5));
+        let realm = realm();
+        let topic = name("a.b");
+        let options = PublishOptions::default();
+        let within = Duration::from_secs(5);
         anna.publish_acknowledged(&realm, &topic, Payload::new("1"), options, within).await.unwrap()
     });
     let messages = take(&mut feed, 1).await;

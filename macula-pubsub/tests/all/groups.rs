@@ -43,7 +43,8 @@ async fn only_the_picked_node_gets_a_copy() {
         assert_eq!(report, Published { peers: 1, groups: 1, ..Published::default() });
     }
     let_pass(Duration::from_secs(1)).await;
-    let (here, there) = (numbers(&mut here), numbers(&mut there));
+    let here = numbers(&mut here);
+    let there = numbers(&mut there);
     assert_eq!((here.len(), there.len()), (10, 10));
     assert_eq!(bert.metrics().received.get() + cleo.metrics().received.get(), 20);
     assert_eq!(anna.routes()[0].peers, [mesh.id(2), mesh.id(3)]);
@@ -109,7 +110,8 @@ async fn within_a_node_the_member_with_room_and_the_shortest_queue_gets_it() {
     while bert.metrics().received.get() < 10 {
         tokio::task::yield_now().await;
     }
-    let (tiny, large) = (numbers(&mut tiny), numbers(&mut large));
+    let tiny = numbers(&mut tiny);
+    let large = numbers(&mut large);
     assert_eq!((tiny.len(), large.len()), (2, 8));
     assert!(tiny.is_sorted() && large.is_sorted());
 }
@@ -181,7 +183,8 @@ async fn a_member_that_does_not_answer_is_passed_over() {
 async fn a_publisher_that_knows_no_groups_reaches_one_member_of_each_node() {
     let mut mesh = Mesh::new();
     let [bert] = mesh.nodes();
-    let (mut first, mut second) = (join(&bert, "t", workers()).await, join(&bert, "t", workers()).await);
+    let mut first = join(&bert, "t", workers()).await;
+    let mut second = join(&bert, "t", workers()).await;
     let anna = NodeId::from_bytes([9; 32]);
     let send = async |header: wire::Publish| {
         let header = wire::Publish { topic: "t".into(), epoch: 1, ..header };

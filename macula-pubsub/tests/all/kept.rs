@@ -103,7 +103,8 @@ impl LastValues for Store {
 
 /// A mesh whose nodes share a store.
 fn mesh() -> (Mesh, Arc<Store>) {
-    let (mut mesh, store) = (Mesh::new(), Arc::new(Store::default()));
+    let mut mesh = Mesh::new();
+    let store = Arc::new(Store::default());
     let values: Arc<dyn LastValues> = store.clone();
     (mesh.has_trees, mesh.values) = (true, Some(values));
     (mesh, store)
@@ -237,7 +238,8 @@ async fn subscribers_miss_nothing_and_get_nothing_twice_while_others_publish() {
     let mut random = StdRng::seed_from_u64(7);
     let mut subscribers = Vec::new();
     for _ in 0..60 {
-        let (bert, pause) = (bert.clone(), random.random_range(0..3_000));
+        let bert = bert.clone();
+        let pause = random.random_range(0..3_000);
         subscribers.push(tokio::spawn(async move {
             let_pass(Duration::from_millis(pause)).await;
             let mut news = subscribe(&bert, "news.#", 2_000).await;

@@ -38,7 +38,8 @@ async fn numbers_are_given_again_and_every_message_keeps_its_header() {
 async fn a_peer_that_knows_no_numbers_is_sent_whole_headers() {
     let mut mesh = Mesh::new();
     let old = MemoryConfig { capabilities: Capabilities::DIRECTORY, ..MemoryConfig::from(2) };
-    let (anna, bert) = (mesh.node(1), mesh.node_with(2, old));
+    let anna = mesh.node(1);
+    let bert = mesh.node_with(2, old);
     let mut subscription = subscribe(&bert, "t.*").await;
     let publisher = anna.publisher(&realm(), &name("t.many"));
     for _ in 0..3 {

@@ -130,7 +130,8 @@ async fn messages_published_together_wait_for_room() {
 async fn large_messages_published_one_after_the_other_find_room() {
     let mut mesh = Mesh::new();
     let config = MemoryConfig { lane_queue_bytes: 1024 * 1024, ..MemoryConfig::from(1) };
-    let (anna, bert) = (mesh.node_with(1, config), mesh.node(2));
+    let anna = mesh.node_with(1, config);
+    let bert = mesh.node(2);
     let _subscription = subscribe(&bert, "t").await;
     let payload = Payload::new(vec![7_u8; 8 * 1024]);
     for _ in 0..1_000 {

@@ -93,7 +93,8 @@ async fn a_value_of_somebody_who_is_lost_can_be_replaced_and_cleared_for_good() 
     retain(&lost, "t", 1).await;
     mesh.network.crash(mesh.id(1));
     mesh.clock = early;
-    let (bert, cleo) = (mesh.node(2), mesh.node(3));
+    let bert = mesh.node(2);
+    let cleo = mesh.node(3);
     retain(&bert, "t", 2).await;
     assert_eq!(found(&cleo, "#").await, ["t=2"]);
     let clear = async |node: &Node| node.clear_retained(&realm(), &name("t")).await.unwrap();
@@ -105,7 +106,8 @@ async fn a_value_of_somebody_who_is_lost_can_be_replaced_and_cleared_for_good() 
     // Who is restarted announces again what it retained, which changes nothing.
     mesh.network.crash(mesh.id(2));
     mesh.network.crash(mesh.id(3));
-    let (bert, cleo) = (mesh.node(2), mesh.node(3));
+    let bert = mesh.node(2);
+    let cleo = mesh.node(3);
     retain(&cleo, "other", 4).await;
     retain(&bert, "other", 5).await;
     bert.replay().await.unwrap();
@@ -147,7 +149,9 @@ async fn what_is_published_while_somebody_subscribes_comes_once() {
     let mut mesh = Mesh::new();
     let transport = mesh.network.node(1);
     let directory = Late(mesh.directory.directory_of(transport.local()));
-    let (gate, liveness, clock) = (Arc::new(AllowAll), Arc::new(Unwatched), Arc::new(TokioClock::default()));
+    let gate = Arc::new(AllowAll);
+    let liveness = Arc::new(Unwatched);
+    let clock = Arc::new(TokioClock::default());
     let anna = PubSub::new(transport, directory, gate, liveness, clock, 9, PubSubConfig::default());
     let bert = mesh.node(2);
     for (at, pattern) in [(0, "t.0"), (1, "t.1.#"), (2, "t.2"), (3, "t.3.#")] {
@@ -246,7 +250,9 @@ async fn restarted(mesh: &mut Mesh, topics: &[&str]) -> (PubSub<impl Transport, 
     let transport = mesh.network.node(1);
     let directory = mesh.directory.directory_of(transport.local());
     let directory = Anew { directory, announced: Arc::default(), is_cut_off: Arc::default() };
-    let (gate, liveness, clock) = (Arc::new(AllowAll), Arc::new(Unwatched), Arc::new(TokioClock::default()));
+    let gate = Arc::new(AllowAll);
+    let liveness = Arc::new(Unwatched);
+    let clock = Arc::new(TokioClock::default());
     let config = PubSubConfig::default();
     (PubSub::new(transport, directory.clone(), gate, liveness, clock, 9, config), directory)
 }

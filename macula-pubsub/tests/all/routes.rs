@@ -171,7 +171,9 @@ async fn a_message_to_all_is_sent_once_all_are_looked_up_or_not_at_all() {
     let (node, directory, _) = moody(Mood::Silent);
     let mut subscription =
         node.subscribe(&realm(), "a".parse().unwrap(), SubscribeOptions::default()).await.unwrap();
-    let (realm, topic, within) = (realm(), name("a"), Duration::from_secs(10));
+    let realm = realm();
+    let topic = name("a");
+    let within = Duration::from_secs(10);
     let publish = |text| node.publish_to_all(&realm, &topic, Payload::new(text), Default::default(), within);
     let unsent = publish("1").await.unwrap();
     assert!(unsent.unresolved > 0 && unsent.taken.is_empty(), "{unsent:?}");
@@ -359,7 +361,8 @@ fn numbers_rise_though_routes_are_evicted_under_publishers_on_many_threads() {
             threads.spawn(move || runtime().block_on(publish_many(node, thread)));
         }
     });
-    let (mut subscription, mut last) = (subscribed.unwrap(), BTreeMap::new());
+    let mut subscription = subscribed.unwrap();
+    let mut last = BTreeMap::new();
     for _ in 0..8 * 500 {
         let message = subscription.try_recv().unwrap();
         let before = last.insert(message.topic.clone(), message.sequence).unwrap_or(0);

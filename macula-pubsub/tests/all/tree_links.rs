@@ -49,7 +49,8 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let (now, mut out) = (Timestamp::ZERO, Vec::new());
+        let now = Timestamp::ZERO;
+        let mut out = Vec::new();
         let mut tree = Tree::new(now, contact(1), TreeConfig::default(), TreeMetrics::default(), 7);
         for neighbour in [FIRST, SECOND, THIRD] {
             tree.on_word(now, &contact(neighbour), Word::Ask { urgent: false }, &mut out);
@@ -133,7 +134,8 @@ fn who_does_not_push_in_time_is_replaced_and_told_so_if_its_copy_comes_after_all
 
 #[test]
 fn only_the_publisher_whose_messages_come_twice_is_not_pushed_any_more() {
-    let (mut node, mut neighbour) = (Node::new(), Node::new());
+    let mut node = Node::new();
+    let mut neighbour = Node::new();
     let want = |publisher| Word::Want { spans: vec![span(publisher, 1)], graft: true };
     for publisher in [PUBLISHER, OTHER] {
         neighbour.gets(SECOND, parcel(publisher, 1, false)).hears(FIRST, want(publisher));

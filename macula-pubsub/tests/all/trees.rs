@@ -325,8 +325,10 @@ async fn acknowledged_messages_reach_all_and_those_without_a_record_are_said_to_
     let mut subscribers = subscribers(&mut mesh, "news").await;
     let publisher = mesh.node(100);
     let first = until_announced(&publisher, &subscribers, "news").await;
-    let (realm, topic) = (realm(), name("news"));
-    let (payload, options) = (Payload::new(first.to_string()), PublishOptions::default());
+    let realm = realm();
+    let topic = name("news");
+    let payload = Payload::new(first.to_string());
+    let options = PublishOptions::default();
     let publishing = publisher.publish_acknowledged(&realm, &topic, payload, options, Duration::from_secs(5));
     let (acknowledged, ()) = tokio::join!(publishing, async {
         let_pass(Duration::from_secs(2)).await;

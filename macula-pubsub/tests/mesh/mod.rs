@@ -104,12 +104,14 @@ impl Mesh {
         }
         let stop = CancellationToken::new();
         tokio::spawn({
-            let (handler, stop) = (Handler(node.clone()), stop.clone());
+            let handler = Handler(node.clone());
+            let stop = stop.clone();
             let transport = transport.clone();
             async move { transport.serve(handler, stop).await }
         });
         tokio::spawn({
-            let (node, stop) = (node.clone(), stop.clone());
+            let node = node.clone();
+            let stop = stop.clone();
             async move { node.run(stop).await }
         });
         self.ids.insert(n, transport.local().id);

@@ -74,7 +74,8 @@ impl Answers for LocalAnswers {
                 Step::Progress(part) => Event::Progress(part),
                 Step::Done(answer) => {
                     let outcome = answer.map_err(|failed| self.judge.failed(failed));
-                    let (load, cache_for) = (Some(self.running.load()), self.running.cache_for());
+                    let load = Some(self.running.load());
+                    let cache_for = self.running.cache_for();
                     Event::Done { outcome, load, cache_for }
                 }
             }

@@ -320,7 +320,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return None;
         }
         let session = self.sessions.with(&provider, &self.transport, &self.metrics)?;
-        let (body, payload) = (mux::call_body(ask.request), ask.request.payload.clone());
+        let body = mux::call_body(ask.request);
+        let payload = ask.request.payload.clone();
         ask.limits.delivery.begins();
         let asked = session.ask(body, payload, ask.limits.remaining(), ask.limits.patience.deadline)?;
         self.metrics.calls_shared.inc();
@@ -353,7 +354,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Tracked::untracked(choice.id);
         };
         let penalty = Penalty { base: self.config.penalty, max: self.config.penalty_max };
-        let (clock, deadline) = (self.clock.clone(), ask.limits.patience.deadline);
+        let clock = self.clock.clone();
+        let deadline = ask.limits.patience.deadline;
         Tracked::new(choice.id, entry.clone(), choice.sequence, penalty, clock, deadline)
     }
 

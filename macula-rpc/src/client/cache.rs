@@ -238,9 +238,11 @@ mod tests {
             let mut cache = Cache::new(ROOM);
             let mut model = BTreeMap::new();
             for (now, (name, bytes, good_for, puts)) in steps.into_iter().enumerate() {
-                let (now, name) = (at(now as u64), name.to_string());
+                let now = at(now as u64);
+                let name = name.to_string();
                 if puts {
-                    let (reply, good_for) = (Reply::new(vec![1; bytes]), Duration::from_secs(good_for));
+                    let reply = Reply::new(vec![1; bytes]);
+                    let good_for = Duration::from_secs(good_for);
                     cache.put(question(&name), &reply, now, good_for, now);
                     model.insert(name, (bytes, now + good_for));
                 } else if let Some(reply) = cache.get(&question(&name), now) {

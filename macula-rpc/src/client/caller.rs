@@ -57,7 +57,8 @@ impl<T: Transport, D: Directory> Caller<T, D> {
     /// # Errors
     /// [`CallError`]: why there is no answer.
     pub async fn call(&self, payload: impl Into<Bytes>, content_type: &str) -> Result<Reply, CallError> {
-        let (inner, payload) = (self.rpc.inner(), payload.into());
+        let inner = self.rpc.inner();
+        let payload = payload.into();
         let mut record = CallRecord::start(&inner.metrics, &inner.clock, &self.request);
         let now = record.started();
         let quick = match self.send(&payload, content_type, now) {

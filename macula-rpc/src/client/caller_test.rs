@@ -30,7 +30,8 @@ async fn asked(caller: &Caller<impl Transport, impl Directory>) -> String {
 #[tokio::test(start_paused = true)]
 async fn it_calls_as_others_do_and_keeps_the_way() {
     let mesh = TestMesh::default();
-    let ((_, provider), (_, node)) = (mesh.add(1), mesh.add(2));
+    let (_, provider) = mesh.add(1);
+    let (_, node) = mesh.add(2);
     let _offer = offer(&provider, "first", None).await;
     let caller = node.caller(id());
     for _ in 0..3 {
@@ -50,7 +51,9 @@ async fn it_calls_as_others_do_and_keeps_the_way() {
 #[tokio::test(start_paused = true)]
 async fn it_notices_who_comes_and_who_goes() {
     let mesh = TestMesh::default();
-    let ((_, first), (_, second), (_, node)) = (mesh.add(1), mesh.add(2), mesh.add(3));
+    let (_, first) = mesh.add(1);
+    let (_, second) = mesh.add(2);
+    let (_, node) = mesh.add(3);
     let offered = offer(&first, "first", None).await;
     let caller = node.caller(id());
     assert_eq!((asked(&caller).await, asked(&caller).await), ("first 4".into(), "first 4".into()));
@@ -64,7 +67,8 @@ async fn it_notices_who_comes_and_who_goes() {
 #[tokio::test(start_paused = true)]
 async fn it_gets_answers_that_are_kept() {
     let mesh = TestMesh::default();
-    let ((_, provider), (_, node)) = (mesh.add(1), mesh.add(2));
+    let (_, provider) = mesh.add(1);
+    let (_, node) = mesh.add(2);
     let _offer = offer(&provider, "first", Some(Duration::from_secs(9))).await;
     let caller = node.caller(id().caching(crate::Caching::Refresh));
     for _ in 0..3 {

@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn answers_are_good_until_the_rules_change() {
-        let (rules, clock) = (Arc::new(Rules(AtomicU64::new(1))), Arc::new(SystemClock::default()));
+        let rules = Arc::new(Rules(AtomicU64::new(1)));
+        let clock = Arc::new(SystemClock::default());
         let kept = KeptAnswers::new(&RpcConfig::default(), clock.clone(), Arc::default(), rules.clone());
         let request = CallRequest::new("text.echo".parse().unwrap()).caching(Caching::On);
         let call = |meanwhile: &dyn Fn()| match kept.look_up(&request, clock.now()) {

@@ -207,7 +207,8 @@ impl ProcedureProviders {
             return body.bytes.clone();
         }
         let bytes = mux::call_body(request);
-        let (content_type, idempotent) = (request.content_type.clone(), request.idempotent);
+        let content_type = request.content_type.clone();
+        let idempotent = request.idempotent;
         *latest = Some(Body { content_type, idempotent, bytes: bytes.clone() });
         bytes
     }
@@ -268,7 +269,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_is_alone_finds_nobody_however_often_it_looks() {
-        let (clock, here) = (Arc::new(TokioClock::default()), NodeId::from_bytes([1; 32]));
+        let clock = Arc::new(TokioClock::default());
+        let here = NodeId::from_bytes([1; 32]);
         let providers = Providers::new(Alone, 8, clock, Arc::new(AllowAll), here);
         let entry = providers.entry(&Procedure { realm: Realm::default(), name: "p".parse().unwrap() });
         for _ in 0..3 {

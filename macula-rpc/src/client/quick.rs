@@ -51,7 +51,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let generation = entry.generation();
         let found = entry.current();
         let [only] = &found.records[..] else { return None };
-        let (provider, sequence) = (only.announcer.id, only.sequence);
+        let provider = only.announcer.id;
+        let sequence = only.sequence;
         let session = self.sessions.open(&provider)?;
         let body = entry.body(request);
         let way = Way { entry, generation, provider, sequence, session, body };
@@ -60,7 +61,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Whether the provider is still the only one, and there, as far as this node knows.
     pub(crate) fn is_good(&self, way: &Way) -> bool {
-        let (host, entry) = (&self.host, &way.entry);
+        let host = &self.host;
+        let entry = &way.entry;
         let is_offered_here = || !host.registry.is_empty() && host.registry.get(entry.procedure()).is_some();
         entry.generation() == way.generation
             && way.provider != host.node

@@ -32,7 +32,8 @@ async fn echo(call: Call) -> Result<Reply, HandlerError> {
 
 /// A provider, and a caller with an open stream to it.
 async fn two(mesh: &TestMesh) -> ((NodeId, Node), (NodeId, Node)) {
-    let (provider, caller) = (mesh.add(1), mesh.add(2));
+    let provider = mesh.add(1);
+    let caller = mesh.add(2);
     offer(&provider.1, "ready", echo).await.keep();
     for _ in 0..2 {
         caller.1.call(ask("ready")).await.unwrap();

@@ -89,7 +89,8 @@ mod tests {
         let frame = Frame::new(FrameKind::CALL_PART, &wire::CallPart {}, Bytes::from(vec![0; 50])).unwrap();
         let mut outbox = Outbox::default();
         assert!(outbox.take().is_none());
-        let (first, bytes) = (outbox.push(frame.clone()), frame.wire_len());
+        let first = outbox.push(frame.clone());
+        let bytes = frame.wire_len();
         assert!(!outbox.was_taken(first));
         let leaving = outbox.take().unwrap();
         let payload = frame.payload().clone();

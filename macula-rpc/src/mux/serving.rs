@@ -126,7 +126,8 @@ impl Work<Asker> {
 
 impl AnswerTo for Asker {
     fn answer(self, answer: Result<Reply, Failed>, offer: &Offer) {
-        let (number, load) = (self.number, offer.in_flight());
+        let number = self.number;
+        let load = offer.in_flight();
         let word = match answer {
             Ok(reply) => frames::answer(number, reply, load, offer.options().cache_for),
             Err(failed) => frames::failure(number, Failure::Failed(failed), load),
@@ -172,7 +173,8 @@ impl Serving {
         }
         let admitted =
             self.host.admit(&incoming, &self.share).map_err(|refused| self.refuse(number, refused)).ok()?;
-        let (deadline, cancel) = (self.host.deadline(incoming.timeout), CancellationToken::new());
+        let deadline = self.host.deadline(incoming.timeout);
+        let cancel = CancellationToken::new();
         let call = incoming.into_call(deadline, cancel.clone());
         let is_earlier = {
             let mut state = self.state.lock();
@@ -200,7 +202,8 @@ impl Serving {
     /// Starts handlers that came together: their threads are woken up once for all of them.
     fn start(self: &Arc<Self>, begun: &mut Vec<Begun>) {
         if begun.len() > 1 {
-            let (serving, together) = (self.clone(), std::mem::take(begun));
+            let serving = self.clone();
+            let together = std::mem::take(begun);
             self.host.spawn(async move { serving.run_together(together) });
         }
         begun.drain(..).for_each(|(number, work)| self.spawn(number, work));
@@ -274,7 +277,8 @@ impl Serving {
     /// Sends what came of a handler, or leaves that to whoever runs it, unless its call has been answered. Gives back the handler if it was
     /// in the table.
     fn settle(&self, number: u64, word: Word, is_sent_later: bool) -> Option<Started> {
-        let (mut handler, mut is_last) = (None, false);
+        let mut handler = None;
+        let mut is_last = false;
         let filled = self.queue(number, word, is_sent_later, |state| {
             handler = state.running.remove(&number);
             is_last = state.running.is_empty();
@@ -349,7 +353,9 @@ impl Serving {
 
 /// Reads calls until the caller has no more.
 async fn read<Rx: StreamRx>(serving: &Arc<Serving>, rx: &mut Rx) -> Result<(), StreamError> {
-    let (mut calls, mut begun, mut read) = (CallReader::new(serving.caller), Vec::new(), 0_usize);
+    let mut calls = CallReader::new(serving.caller);
+    let mut begun = Vec::new();
+    let mut read = 0_usize;
     while let Some(frame) = next(rx, || serving.start(&mut begun)).await? {
         begun.extend(serving.on_frame(&mut calls, frame));
         read = read.wrapping_add(1);
@@ -415,7 +421,8 @@ async fn send_large<T: Transport>(serving: &Arc<Serving>, transport: &T) {
     loop {
         let next = if sending.len() < LARGE_MAX { serving.state.lock().large.pop_front() } else { None };
         if let Some((number, frame)) = next {
-            let (serving, transport) = (serving.clone(), transport.clone());
+            let serving = serving.clone();
+            let transport = transport.clone();
             sending.spawn(async move {
                 let bytes = frame.wire_len();
                 // If it fails, its caller is gone, or the stream that it waits on fails as well.

@@ -297,7 +297,9 @@ async fn converse<T: Transport>(session: &Arc<Session>, transport: &T, metrics: 
 
 async fn read<Rx: StreamRx>(session: &Session, rx: &mut Rx, metrics: &RpcMetrics) -> Result<(), StreamError> {
     // Callers are woken up together, so that their next calls leave together.
-    let (mut answers, mut woken, mut read) = (AnswerReader::default(), Wakeups::new().await, 0_usize);
+    let mut answers = AnswerReader::default();
+    let mut woken = Wakeups::new().await;
+    let mut read = 0_usize;
     loop {
         let frame = match next(rx, || woken.send()).await {
             Ok(Some(frame)) => frame,

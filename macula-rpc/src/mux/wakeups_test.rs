@@ -37,9 +37,11 @@ fn ask() -> CallRequest {
 
 /// Somebody who has called the provider before.
 async fn caller(mesh: &TestMesh) -> Node {
-    let ((_, provider), (_, caller)) = (mesh.add(1), mesh.add(2));
+    let (_, provider) = mesh.add(1);
+    let (_, caller) = mesh.add(2);
     let echo = |call: Call| async move { Ok(call.payload.into()) };
-    let (name, options) = ("echo".parse().unwrap(), RegisterOptions::default());
+    let name = "echo".parse().unwrap();
+    let options = RegisterOptions::default();
     provider.register(Realm::default(), name, options, echo).await.unwrap().keep();
     for _ in 0..2 {
         caller.call(ask()).await.unwrap();
@@ -55,7 +57,8 @@ async fn callers_that_block_their_runtime_get_their_answers() {
     let program = Builder::new_current_thread().enable_time().build().unwrap();
     let mut callers = JoinSet::new();
     for _ in 0..8 {
-        let (caller, program) = (caller.clone(), program.handle().clone());
+        let caller = caller.clone();
+        let program = program.handle().clone();
         callers.spawn_blocking(move || {
             let _there = program.enter();
             (0..100).for_each(|_| assert_eq!(block_on(caller.call(ask())).unwrap().payload, "x"));

@@ -108,7 +108,8 @@ impl Host {
         offer.calls.fetch_add(1, Ordering::Relaxed);
         self.metrics.handlers_started.inc();
         self.metrics.handlers_in_flight.inc();
-        let (metrics, share) = (self.metrics.clone(), share.clone());
+        let metrics = self.metrics.clone();
+        let share = share.clone();
         let room = Room { metrics, share, registration: offer.id, _permits: permits };
         Ok(Admitted { offer, room })
     }

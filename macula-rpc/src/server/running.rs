@@ -49,7 +49,8 @@ impl Host {
     /// Starts the handler of a call, or says why not. Never waits.
     pub(crate) fn start(&self, incoming: Incoming) -> Result<Running, Refused> {
         let admitted = self.admit(&incoming, &self.share_of(incoming.caller))?;
-        let (cancel, deadline) = (CancellationToken::new(), self.deadline(incoming.timeout));
+        let cancel = CancellationToken::new();
+        let deadline = self.deadline(incoming.timeout);
         let (progress_tx, progress) = mpsc::channel(PARTS_QUEUED_MAX);
         let (parts_tx, parts_rx) = mpsc::channel(PARTS_QUEUED_MAX);
         let Shape { streamed, parts } = incoming.shape;
@@ -58,7 +59,8 @@ impl Host {
             parts: parts.then_some(parts_rx),
             ..incoming.into_call(deadline, cancel.clone())
         };
-        let (offer, (to, answer)) = (admitted.offer.clone(), oneshot::channel());
+        let offer = admitted.offer.clone();
+        let (to, answer) = oneshot::channel();
         let task = self.spawn(Work::new(call, admitted, to));
         Ok(Running {
             handler: Started { cancel, deadline, task: Some(task) },

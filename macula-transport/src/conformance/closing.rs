@@ -67,7 +67,8 @@ pub async fn a_graceful_stop_takes_what_was_under_way<H: Harness>(harness: &H) {
 /// A node that has stopped neither dials nor answers.
 pub async fn a_stopped_node_is_closed<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
-    let (id, contact) = (a.id(), a.contact());
+    let id = a.id();
+    let contact = a.contact();
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     let stopped = a.stopped().await;
     let connect = within("connect", stopped.connect(Target::Contact(b.contact()))).await.map(|info| info.id);
@@ -81,7 +82,8 @@ pub async fn a_stopped_node_is_closed<H: Harness>(harness: &H) {
 
 /// Lanes, streams and stream handlers end with their connection, on both sides.
 pub async fn everything_ends_with_the_connection<H: Harness>(harness: &H) {
-    let (a, b) = (start_holding(harness, 1).await, start_holding(harness, 2).await);
+    let a = start_holding(harness, 1).await;
+    let b = start_holding(harness, 2).await;
     a.connect(&b).await;
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     let (mut tx, mut rx) =
@@ -148,7 +150,8 @@ pub async fn a_restarted_node_is_met_again<H: Harness>(harness: &H) {
 /// A connection without application frames closes after the idle time, on both sides.
 pub async fn an_idle_connection_closes<H: Harness>(harness: &H) {
     let idle = |n| NodeSpec { idle_timeout: Duration::from_millis(500), ..NodeSpec::numbered(n) };
-    let (a, b) = (start_with(harness, idle(1)).await, start_with(harness, idle(2)).await);
+    let a = start_with(harness, idle(1)).await;
+    let b = start_with(harness, idle(2)).await;
     a.connect(&b).await;
     a.until("it is down at the dialler", |log| log.downs(b.id()).len() == 1).await;
     b.until("it is down at the acceptor", |log| log.downs(a.id()).len() == 1).await;

@@ -13,7 +13,8 @@ const MOMENT: Duration = Duration::from_millis(1);
 
 /// `connect` returns after both sides accepted, and both know the other.
 pub async fn connect_says_who_answered<H: Harness>(harness: &H) {
-    let (a, b) = (start(harness, 1).await, start(harness, 2).await);
+    let a = start(harness, 1).await;
+    let b = start(harness, 2).await;
     let info = a.connect(&b).await;
     assert_eq!((info.id, info.dialled), (b.id(), true));
     assert_eq!(info.contact, b.contact());
@@ -39,7 +40,8 @@ pub async fn a_known_id_can_be_connected_to<H: Harness>(harness: &H) {
 
 /// Whoever listens at an address is learned in the handshake.
 pub async fn an_address_alone_is_enough<H: Harness>(harness: &H) {
-    let (a, b) = (start(harness, 1).await, start(harness, 2).await);
+    let a = start(harness, 1).await;
+    let b = start(harness, 2).await;
     let addr = b.contact().addrs[0];
     let info =
         within("connect by address", a.transport.connect(Target::Addr(addr))).await.expect("connected");
@@ -49,7 +51,8 @@ pub async fn an_address_alone_is_enough<H: Harness>(harness: &H) {
 
 /// Another node at the address than the one asked for is an error that names both.
 pub async fn a_wrong_id_is_an_error<H: Harness>(harness: &H) {
-    let (a, b) = (start(harness, 1).await, start(harness, 2).await);
+    let a = start(harness, 1).await;
+    let b = start(harness, 2).await;
     let stranger = NodeId::from_bytes([9; 32]);
     let target = Target::Contact(Contact { id: stranger, addrs: b.contact().addrs });
     match within("connect to a stranger", a.transport.connect(target)).await {
@@ -104,10 +107,12 @@ pub async fn nodes_without_a_common_realm_refuse_each_other<H: Harness>(harness:
 
 /// However many ask at once, there is one connection.
 pub async fn many_connects_make_one_connection<H: Harness>(harness: &H) {
-    let (a, b) = (start(harness, 1).await, start(harness, 2).await);
+    let a = start(harness, 1).await;
+    let b = start(harness, 2).await;
     let dials: Vec<_> = (0..16)
         .map(|_| {
-            let (transport, target) = (a.transport.clone(), Target::Contact(b.contact()));
+            let transport = a.transport.clone();
+            let target = Target::Contact(b.contact());
             tokio::spawn(async move { transport.connect(target).await.map(|info| info.id) })
         })
         .collect();
@@ -120,8 +125,10 @@ pub async fn many_connects_make_one_connection<H: Harness>(harness: &H) {
 
 /// Two nodes that dial each other at once end up with one connection, the same on both sides.
 pub async fn simultaneous_connects_converge<H: Harness>(harness: &H) {
-    let (a, b) = (start(harness, 1).await, start(harness, 2).await);
-    let (to_b, to_a) = (Target::Contact(b.contact()), Target::Contact(a.contact()));
+    let a = start(harness, 1).await;
+    let b = start(harness, 2).await;
+    let to_b = Target::Contact(b.contact());
+    let to_a = Target::Contact(a.contact());
     let both = async { tokio::join!(a.transport.connect(to_b), b.transport.connect(to_a)) };
     let (at_a, at_b) = within("both connect", both).await;
     assert_eq!(at_a.expect("connected").id, b.id());
@@ -176,7 +183,9 @@ async fn send<T: Transport>(from: &Node<T>, to: &Node<T>, number: u32) {
 pub async fn a_full_pool_evicts_the_least_recently_used<H: Harness>(harness: &H) {
     let spec = NodeSpec { connections_max: 2, ..NodeSpec::numbered(1) };
     let a = start_with(harness, spec).await;
-    let (b, c, d) = (start(harness, 2).await, start(harness, 3).await, start(harness, 4).await);
+    let b = start(harness, 2).await;
+    let c = start(harness, 3).await;
+    let d = start(harness, 4).await;
     a.connect(&b).await;
     a.connect(&c).await;
     // Now b is the more recently used one.
@@ -198,7 +207,8 @@ pub async fn a_full_pool_evicts_the_least_recently_used<H: Harness>(harness: &H)
 pub async fn a_full_pool_spares_what_is_in_use<H: Harness>(harness: &H) {
     let spec = NodeSpec { connections_max: 1, ..NodeSpec::numbered(1) };
     let a = start_with(harness, spec).await;
-    let (mut b, c) = (start(harness, 2).await, start(harness, 3).await);
+    let mut b = start(harness, 2).await;
+    let c = start(harness, 3).await;
     a.connect(&b).await;
     let stream = within("a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
     let opened = b.next_stream().await;

@@ -25,7 +25,8 @@ pub async fn datagrams_arrive<H: Harness>(harness: &H) {
 
 /// A datagram never dials.
 pub async fn a_datagram_needs_a_connection<H: Harness>(harness: &H) {
-    let (a, b) = (start(harness, 1).await, start(harness, 2).await);
+    let a = start(harness, 1).await;
+    let b = start(harness, 2).await;
     let sent = a.transport.datagram(b.id(), frame(1, 10));
     assert!(matches!(sent, Err(TransportError::NotConnected(id)) if id == b.id()), "{sent:?}");
     assert!(a.transport.peers().is_empty());

@@ -72,7 +72,8 @@ pub async fn a_one_way_partition_times_out_as_well<H: Faulty>(harness: &H) {
 
 /// A dial to where nothing passes says so.
 pub async fn a_dial_into_a_partition_fails_in_time<H: Faulty>(harness: &H) {
-    let (a, b) = (start(harness, 1).await, start(harness, 2).await);
+    let a = start(harness, 1).await;
+    let b = start(harness, 2).await;
     harness.partition(a.id(), b.id());
     let outcome =
         within("connect", a.transport.connect(Target::Contact(b.contact()))).await.map(|info| info.id);

@@ -91,7 +91,8 @@ pub(super) async fn start_holding<H: Harness>(harness: &H, n: u8) -> Node<H::Tra
 
 /// Starts nodes 1 and 2 and connects the first to the second.
 pub(super) async fn connected_pair<H: Harness>(harness: &H) -> (Node<H::Transport>, Node<H::Transport>) {
-    let (a, b) = (start(harness, 1).await, start(harness, 2).await);
+    let a = start(harness, 1).await;
+    let b = start(harness, 2).await;
     a.connect(&b).await;
     (a, b)
 }
@@ -101,7 +102,9 @@ fn run<T: Transport>(transport: T, hold_streams: bool) -> Node<T> {
     let seen = Arc::new(Seen { log: Mutex::default(), changed: Notify::new(), opened, hold_streams });
     let stop = CancellationToken::new();
     let serving = tokio::spawn({
-        let (transport, seen, stop) = (transport.clone(), seen.clone(), stop.clone());
+        let transport = transport.clone();
+        let seen = seen.clone();
+        let stop = stop.clone();
         async move { transport.serve(Handler(seen), stop).await }
     });
     Node { transport, seen, streams, stop, serving }

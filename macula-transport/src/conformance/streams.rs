@@ -68,9 +68,11 @@ pub async fn a_slow_reader_holds_the_sender_back<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (mut tx, _rx) = within("a stream", a.transport.stream(b.id(), frame(0, 0))).await.expect("connected");
     let mut opened = b.next_stream().await;
-    let (sent, progress) = (Arc::new(AtomicU32::new(0)), Arc::new(Notify::new()));
+    let sent = Arc::new(AtomicU32::new(0));
+    let progress = Arc::new(Notify::new());
     let sender = tokio::spawn({
-        let (sent, progress) = (sent.clone(), progress.clone());
+        let sent = sent.clone();
+        let progress = progress.clone();
         async move {
             for n in 0..FRAMES {
                 tx.send(frame(n, FRAME_BYTES)).await.expect("the stream is open");
@@ -154,7 +156,8 @@ pub async fn many_streams_at_once<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let callers: Vec<_> = (0..STREAMS)
         .map(|n| {
-            let (transport, to) = (a.transport.clone(), b.id());
+            let transport = a.transport.clone();
+            let to = b.id();
             tokio::spawn(async move { call(&transport, to, n).await })
         })
         .collect();

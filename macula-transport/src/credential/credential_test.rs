@@ -40,8 +40,9 @@ fn as_saved(pem: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
 
 #[test]
 fn files_are_read_as_people_save_them() {
-    let (key, node, list) =
-        (private_key(KEY).unwrap(), certificates(NODE).unwrap(), revocation_lists(LIST).unwrap());
+    let key = private_key(KEY).unwrap();
+    let node = certificates(NODE).unwrap();
+    let list = revocation_lists(LIST).unwrap();
     for (form, content) in as_saved(KEY) {
         assert_eq!(private_key(&content).unwrap().node_id(), key.node_id(), "{form}");
     }

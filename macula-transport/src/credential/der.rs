@@ -131,7 +131,8 @@ impl Date {
 
 impl fmt::Display for Date {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (hour, minute) = (self.second / 3_600, self.second / 60 % 60);
+        let hour = self.second / 3_600;
+        let minute = self.second / 60 % 60;
         write!(f, "{:04}-{:02}-{:02} {hour:02}:{minute:02} UTC", self.year, self.month, self.day)
     }
 }

@@ -80,13 +80,16 @@ pub(crate) fn decrypt(der: &[u8], passphrase: &str) -> Result<SecretKey, Credent
 pub(crate) fn read(der: &[u8]) -> Option<(Scheme<'_>, &[u8])> {
     let (outer, _) = split(der)?;
     let mut parts = elements(outer.content);
-    let (scheme, encrypted) = (parts.next()?, parts.next()?);
+    let scheme = parts.next()?;
+    let encrypted = parts.next()?;
     let scheme = parameters(scheme.content, PBES2)?;
     let mut parts = elements(scheme);
-    let (derivation, cipher) = (parts.next()?, parts.next()?);
+    let derivation = parts.next()?;
+    let cipher = parts.next()?;
     let first_block = parameters(cipher.content, AES_256_CBC)?.try_into().ok()?;
     let mut parts = elements(parameters(derivation.content, PBKDF2)?);
-    let (salt, rounds) = (parts.next()?, parts.next()?);
+    let salt = parts.next()?;
+    let rounds = parts.next()?;
     // The length of the key may stand in between. Without a function, it is an older one.
     let function = parts.find(|part| part.tag == SEQUENCE)?;
     let is_known = elements(function.content).next()?.content == HMAC_SHA_256;

@@ -17,7 +17,8 @@ pub(crate) fn read(name: &[u8]) -> Option<DistinguishedName> {
         let mut attributes = elements(set.content);
         let (attribute, None) = (attributes.next()?, attributes.next()) else { return None };
         let mut parts = elements(attribute.content);
-        let (kind, text) = (parts.next()?, parts.next()?);
+        let kind = parts.next()?;
+        let text = parts.next()?;
         read.push(DnType::CustomDnType(arcs(kind.content)?), value(text)?);
     }
     Some(read)
@@ -35,7 +36,8 @@ fn value(text: Element<'_>) -> Option<DnValue> {
 
 /// The numbers of an object identifier (X.690 §8.19); the first of the encoded ones holds two.
 fn arcs(oid: &[u8]) -> Option<Vec<u64>> {
-    let (mut arcs, mut arc) = (Vec::new(), 0_u64);
+    let mut arcs = Vec::new();
+    let mut arc = 0_u64;
     for byte in oid {
         arc = arc << 7 | u64::from(byte & 0x7f);
         if byte & 0x80 == 0 {

@@ -276,7 +276,8 @@ fn close_both(connection: &Arc<Connection>, reason: CloseReason) {
 
 /// Waits until the other side hears that this one has closed, or gives up on it; says what it makes of it.
 async fn news_of_closing(connection: &Connection, closed: usize) -> CloseReason {
-    let (from, to) = (connection.id(closed), connection.id(1 - closed));
+    let from = connection.id(closed);
+    let to = connection.id(1 - closed);
     let reason = connection.sides[closed].reason.get().copied().unwrap_or(CloseReason::Lost);
     let is_told = !matches!(reason, CloseReason::Lost | CloseReason::TimedOut);
     let left = Instant::now();
@@ -336,7 +337,8 @@ impl End {
 
     /// The peer and the state of the connection.
     pub(super) fn info(&self) -> PeerInfo {
-        let (mine, hello) = (self.mine(), &self.theirs().hello);
+        let mine = self.mine();
+        let hello = &self.theirs().hello;
         PeerInfo {
             id: hello.contact.id,
             remote: hello.listen,

@@ -47,7 +47,8 @@ pub(super) async fn connect(endpoint: &Arc<Endpoint>, target: Target) -> Result<
     };
     if mine {
         // In a task of its own: whoever asked first may lose interest, the others have not.
-        let (endpoint, dial) = (endpoint.clone(), dial.clone());
+        let endpoint = endpoint.clone();
+        let dial = dial.clone();
         tokio::spawn(async move {
             let outcome = run(&endpoint, &key).await;
             endpoint.pool.lock().forget_dial(&key);

@@ -42,7 +42,8 @@ const HELD_BACK_MAX: Duration = Duration::from_millis(20);
 impl Faults {
     /// A local network: 0.2 ms, a little jitter, nothing lost.
     pub fn lan() -> Self {
-        let (latency, jitter) = (Duration::from_micros(200), Duration::from_micros(100));
+        let latency = Duration::from_micros(200);
+        let jitter = Duration::from_micros(100);
         Self { latency, jitter, ..Self::default() }
     }
 

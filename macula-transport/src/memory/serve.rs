@@ -128,7 +128,8 @@ impl<H: Inbound<MemoryTransport>> Serving<H> {
 /// Reports a connection up, reads from it until it ends, and reports it down.
 async fn run_side<H: Inbound<MemoryTransport>>(end: End, handler: Arc<H>) {
     handler.on_peer(PeerEvent::Up(end.info()));
-    let (mut lanes, mut streams) = (JoinSet::new(), JoinSet::new());
+    let mut lanes = JoinSet::new();
+    let mut streams = JoinSet::new();
     streams.spawn(read_datagrams(end.clone(), handler.clone()));
     loop {
         tokio::select! {

@@ -66,7 +66,8 @@ impl Transport for MemoryTransport {
 
     fn datagram(&self, to: NodeId, frame: Frame) -> Result<(), TransportError> {
         let end = self.live(to)?;
-        let (bytes, bytes_max) = (frame.wire_len(), self.endpoint.config.datagram_bytes_max);
+        let bytes = frame.wire_len();
+        let bytes_max = self.endpoint.config.datagram_bytes_max;
         if bytes > bytes_max {
             return Err(TransportError::TooLarge { bytes, bytes_max });
         }

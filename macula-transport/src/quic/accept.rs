@@ -79,7 +79,8 @@ impl Inner {
             self.metrics.dropped(Dropped::HalfOpen);
             return incoming.ignore();
         }
-        let (from, is_proven) = (canonical(incoming.remote_address()), incoming.remote_address_validated());
+        let from = canonical(incoming.remote_address());
+        let is_proven = incoming.remote_address_validated();
         let has_time = self.is_exempt(from.ip())
             || self.sources.pace.lock().take(from.ip(), is_proven, self.config.clock.now());
         if (half_open >= self.config.retry_above || !has_time) && !is_proven && incoming.may_retry() {
@@ -103,7 +104,8 @@ impl Inner {
         server.crypto = Arc::new(tls);
         // At once, so that the next attempt finds this one counted.
         let connecting = incoming.accept_with(Arc::new(server));
-        let (inner, guard) = (self.clone(), HalfOpen::new(&self.sources));
+        let inner = self.clone();
+        let guard = HalfOpen::new(&self.sources);
         let accepted = async move {
             let limit = inner.config.handshake_timeout;
             let accepted = inner.accept(from, connecting, &handshake, slot);
@@ -157,7 +159,8 @@ impl Inner {
             return Err(());
         }
         let mut unwelcome = CloseUnlessWelcome(None);
-        let (taken_in, connected) = (&mut unwelcome.0, connection.clone());
+        let taken_in = &mut unwelcome.0;
+        let connected = connection.clone();
         let admit = |acquaintance: Acquaintance| async move {
             self.refuse_duplicate(peer, &acquaintance, from).await?;
             let _turn = self.crossings.begin_accepting(peer).ok_or(Refusal::Crossed)?;

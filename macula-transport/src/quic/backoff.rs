@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn pauses_double_with_jitter_up_to_the_longest_and_a_success_clears_them() {
-        let (min, max) = (Duration::from_secs(1), Duration::from_secs(8));
+        let min = Duration::from_secs(1);
+        let max = Duration::from_secs(8);
         let mut backoff = Backoff::new(min, max);
         let mut rng = StdRng::seed_from_u64(1);
         let mut now = Timestamp::ZERO;

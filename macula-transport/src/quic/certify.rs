@@ -126,7 +126,8 @@ impl Credentials {
         let issuing = self.issuing.read().clone().ok_or(Refusal::Version)?;
         let leaf = chain.first().ok_or_else(|| Refusal::BadCertificate("the peer showed none".into()))?;
         let (key, names_it) = key_and_subject(leaf)?;
-        let (key, trust) = (key.node_id(), self.trust());
+        let key = key.node_id();
+        let trust = self.trust();
         if !names_it {
             return Err(Refusal::SubjectMismatch);
         }

@@ -104,7 +104,8 @@ async fn the_holder_of_a_ticket_gets_an_answer_and_others_learn_what_is_wrong_wi
 #[tokio::test]
 async fn whom_the_authority_has_certified_may_ask_again_even_late_but_do_nothing_else() {
     let authority = Authority::generate("home");
-    let (current, late) = (certified(&authority, UNTIL), certified(&authority, UnixMillis(1_000_000)));
+    let current = certified(&authority, UNTIL);
+    let late = certified(&authority, UnixMillis(1_000_000));
     for trust in [Trust::Open, trust_in(&authority)] {
         let is_closed = matches!(trust, Trust::Authority { .. });
         let (node, asked) = issuer(&authority, trust, &[]);
@@ -128,7 +129,8 @@ async fn whom_the_authority_has_certified_may_ask_again_even_late_but_do_nothing
 
 #[tokio::test]
 async fn who_issues_nothing_or_is_somebody_else_says_so() {
-    let (authority, ticket) = (Authority::generate("home"), Identity::generate());
+    let authority = Authority::generate("home");
+    let ticket = Identity::generate();
     let (node, _) = issuer(&authority, Trust::Open, &[(&ticket, Ok(()))]);
     let other = Identity::generate().id();
     let found = ask_issuer(&ticket, other, &[node.addr()], |_, _| Some(numbered(7, 0)), PATIENCE).await;
@@ -139,7 +141,8 @@ async fn who_issues_nothing_or_is_somebody_else_says_so() {
 
 #[tokio::test]
 async fn whoever_does_anything_else_than_ask_once_is_cut_off() {
-    let (authority, ticket) = (Authority::generate("home"), Identity::generate());
+    let authority = Authority::generate("home");
+    let ticket = Identity::generate();
     let (node, asked) = issuer(&authority, Trust::Open, &[(&ticket, Ok(()))]);
     let transport = asking_transport(&ticket, &[node.addr()]).unwrap();
     let connect = || transport.inner.race(vec![node.addr()], Some(node.id()));
@@ -161,7 +164,8 @@ async fn whoever_does_anything_else_than_ask_once_is_cut_off() {
 
 #[tokio::test]
 async fn whoever_says_nothing_is_cut_off_after_the_time_of_a_handshake() {
-    let (authority, ticket) = (Authority::generate("home"), Identity::generate());
+    let authority = Authority::generate("home");
+    let ticket = Identity::generate();
     let mut config = config();
     config.handshake_timeout = Duration::from_millis(300);
     let node = start(config);

@@ -155,7 +155,8 @@ fn changed_mind(reason: &str) -> Refusal {
 pub(crate) fn refusal_of(error: &ConnectionError) -> Option<Refusal> {
     match error {
         ConnectionError::ApplicationClosed(close) => {
-            let (code, reason) = (close.error_code.into_inner(), String::from_utf8_lossy(&close.reason));
+            let code = close.error_code.into_inner();
+            let reason = String::from_utf8_lossy(&close.reason);
             if code == u64::from(CloseReason::Revoked.code()) {
                 return Some(changed_mind(&reason));
             }

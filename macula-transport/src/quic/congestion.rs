@@ -43,7 +43,8 @@ impl ProbingConfig {
 impl ControllerFactory for ProbingConfig {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let cubic = Cubic::new(self.cubic.clone(), now, mtu);
-        let (mtu, mtu_max) = (mtu.into(), self.mtu_max.into());
+        let mtu = mtu.into();
+        let mtu_max = self.mtu_max.into();
         Box::new(Probing { cubic, mtu, mtu_max, bytes_in_flight: 0, heard: now })
     }
 }

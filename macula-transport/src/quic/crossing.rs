@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn of_two_crossing_hellos_exactly_the_smaller_ids_is_accepted() {
-        let (small, large) = (Crossings::new(SMALL), Crossings::new(LARGE));
+        let small = Crossings::new(SMALL);
+        let large = Crossings::new(LARGE);
         let _dials = small.begin_dialling(LARGE, || false).unwrap();
         let _dials_too = large.begin_dialling(SMALL, || false).unwrap();
         assert!(small.begin_accepting(LARGE).is_none());

@@ -133,7 +133,8 @@ impl Inner {
             connection.close(ABANDONED.into(), b"");
             return Ok(self.linked(Some(id)).await);
         };
-        let (me, begun) = (self.introduction(), Instant::now());
+        let me = self.introduction();
+        let begun = Instant::now();
         match introduce(&connection, &me, &self.credentials.identity(), id).await {
             Ok(peer) => Ok(self.add(place, id, connection, peer, Some(addr), None)),
             // The peer's own dial goes on and will arrive here.
@@ -218,7 +219,8 @@ async fn attempt_one(
     {
         return Err(TransportError::Family { addr, listen });
     }
-    let (verdict, begun) = (Arc::new(Mutex::new(None)), Instant::now());
+    let verdict = Arc::new(Mutex::new(None));
+    let begun = Instant::now();
     let connecting = inner
         .client_config(expected, verdict.clone())
         .map_err(|error| error.to_string())

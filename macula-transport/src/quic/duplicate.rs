@@ -185,7 +185,8 @@ impl Inner {
     pub(crate) async fn receive_own_key(self: &Arc<Self>, connection: &Connection, from: SocketAddr) {
         let me = self.introduction();
         let judge = |theirs: Acquaintance| {
-            let (age, instance) = (me.age, me.instance);
+            let age = me.age;
+            let instance = me.instance;
             async move {
                 if theirs.instance == instance {
                     return Err(Refusal::Crossed);

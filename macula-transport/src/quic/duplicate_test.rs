@@ -23,7 +23,8 @@ fn refused_for(error: &TransportError, other: &Node) -> bool {
 #[tokio::test]
 async fn a_copy_is_refused_and_stands_by_while_the_original_is_served() {
     let identity = Identity::generate();
-    let (hub, original) = (start(config()), start(process(&identity, 1)));
+    let hub = start(config());
+    let original = start(process(&identity, 1));
     original.transport.connect(Target::Addr(hub.addr())).await.unwrap();
     hub.until_up(&original).await;
     let copy = start(process(&identity, 2));
@@ -41,7 +42,9 @@ async fn a_copy_is_refused_and_stands_by_while_the_original_is_served() {
 #[tokio::test]
 async fn a_copy_is_refused_by_members_that_only_know_where_the_original_is() {
     let identity = Identity::generate();
-    let (hub, original, copy) = (start(config()), start(process(&identity, 1)), start(process(&identity, 2)));
+    let hub = start(config());
+    let original = start(process(&identity, 1));
+    let copy = start(process(&identity, 2));
     hub.knows(&original);
     let error = copy.transport.connect(Target::Addr(hub.addr())).await.unwrap_err();
     assert!(refused_for(&error, &original), "{error}");
@@ -54,7 +57,9 @@ async fn a_node_that_was_killed_gets_back_in_at_another_address() {
     let lines = LineFaults::default();
     let mut doomed = process(&identity, 1);
     doomed.line_faults = Some(lines.clone());
-    let (hub, other, before) = (start(config()), start(config()), start(doomed));
+    let hub = start(config());
+    let other = start(config());
+    let before = start(doomed);
     before.transport.connect(Target::Addr(hub.addr())).await.unwrap();
     hub.until_up(&before).await;
     other.knows(&before);
@@ -70,8 +75,10 @@ async fn a_node_that_was_killed_gets_back_in_at_another_address() {
 #[tokio::test]
 async fn who_has_served_for_longer_stays_wherever_the_other_one_is_known() {
     let identity = Identity::generate();
-    let (here, there) = (start(config()), start(config()));
-    let (original, copy) = (start(process(&identity, 1)), start(process(&identity, 2)));
+    let here = start(config());
+    let there = start(config());
+    let original = start(process(&identity, 1));
+    let copy = start(process(&identity, 2));
     original.transport.connect(Target::Addr(here.addr())).await.unwrap();
     copy.transport.connect(Target::Addr(there.addr())).await.unwrap();
     // A partition heals: the members on the other side know only the copy.
@@ -86,7 +93,8 @@ async fn who_has_served_for_longer_stays_wherever_the_other_one_is_known() {
 #[tokio::test]
 async fn a_process_that_hears_of_another_one_with_its_key_goes_to_see_it() {
     let identity = Identity::generate();
-    let (original, copy) = (start(process(&identity, 1)), start(process(&identity, 2)));
+    let original = start(process(&identity, 1));
+    let copy = start(process(&identity, 2));
     let error = original.transport.connect(Target::Contact(copy.contact())).await.unwrap_err();
     assert!(matches!(error, TransportError::Myself), "{error}");
     eventually("the copy gives way", || copy.transport.stands_by_for() == Some(original.addr())).await;
@@ -98,7 +106,8 @@ async fn a_process_that_hears_of_another_one_with_its_key_goes_to_see_it() {
 #[tokio::test]
 async fn who_stands_by_does_not_displace_an_original_that_was_restarted() {
     let identity = Identity::generate();
-    let (hub, original) = (start(config()), start(process(&identity, 1)));
+    let hub = start(config());
+    let original = start(process(&identity, 1));
     original.transport.connect(Target::Addr(hub.addr())).await.unwrap();
     let copy = start(process(&identity, 2));
     copy.transport.connect(Target::Addr(hub.addr())).await.unwrap_err();

@@ -91,10 +91,13 @@ mod tests {
     fn both_sides_get_one_secret_and_so_does_the_group_that_it_stands_for() {
         let usual = rustls::crypto::aws_lc_rs::kx_group::X25519;
         for other in [&X25519 as &dyn SupportedKxGroup, usual] {
-            let (one, two) = (X25519.start().unwrap(), other.start().unwrap());
-            let (from_one, from_two) = (one.pub_key().to_vec(), two.pub_key().to_vec());
+            let one = X25519.start().unwrap();
+            let two = other.start().unwrap();
+            let from_one = one.pub_key().to_vec();
+            let from_two = two.pub_key().to_vec();
             assert_ne!(from_one, from_two);
-            let (one, two) = (one.complete(&from_two).unwrap(), two.complete(&from_one).unwrap());
+            let one = one.complete(&from_two).unwrap();
+            let two = two.complete(&from_one).unwrap();
             assert_eq!(one.secret_bytes(), two.secret_bytes());
         }
     }

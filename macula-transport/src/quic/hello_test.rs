@@ -67,7 +67,8 @@ fn other_versions_and_realms_have_their_own_refusals() {
 
 #[test]
 fn a_node_is_in_the_realms_that_its_certificate_names_and_serves_all_of_the_mesh() {
-    let (default, acme): (Realm, Realm) = (Realm::default(), "acme".parse().unwrap());
+    let default: Realm = Realm::default();
+    let acme: Realm = "acme".parse().unwrap();
     let realms = |named: &Realm, said: &[&Realm]| {
         let said = said.iter().map(|realm| (*realm).clone()).collect();
         judged_with(Some(vec![named.clone()]), |theirs| theirs.realms = said).unwrap().realms

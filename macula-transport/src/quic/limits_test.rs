@@ -48,7 +48,8 @@ async fn silent_socket() -> (UdpSocket, SocketAddr) {
 
 #[tokio::test]
 async fn a_dialler_that_says_nothing_is_cut_off() {
-    let (a, b) = (start(config()), start(hasty()));
+    let a = start(config());
+    let b = start(hasty());
     let connection = a.mere_tls(&b).await;
     connection.closed().await;
     assert!(b.transport.peers().is_empty());
@@ -56,7 +57,8 @@ async fn a_dialler_that_says_nothing_is_cut_off() {
 
 #[tokio::test]
 async fn a_peer_without_a_hello_has_one_stream_and_says_little() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     let connection = a.mere_tls(&b).await;
     let (mut tx, _rx) = connection.open_bi().await.unwrap();
     assert!(timeout(Duration::ZERO, connection.open_bi()).await.is_err(), "another stream");
@@ -68,7 +70,8 @@ async fn a_peer_without_a_hello_has_one_stream_and_says_little() {
 
 #[tokio::test]
 async fn a_hello_that_is_not_of_this_connection_is_refused_with_its_code() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     let connection = a.mere_tls(&b).await;
     let (mut tx, _rx) = connection.open_bi().await.unwrap();
     let body = prost::Message::encode_to_vec(&wire::HelloBody {
@@ -92,7 +95,9 @@ async fn a_hello_that_is_not_of_this_connection_is_refused_with_its_code() {
 async fn silent_handshakes_neither_pile_up_nor_disturb_a_peer() {
     let mut narrow = config();
     (narrow.half_open_max, narrow.retry_above) = (4, 2);
-    let (a, b, c) = (start(config()), start(narrow), start(hasty()));
+    let a = start(config());
+    let b = start(narrow);
+    let c = start(hasty());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
     let mut silent = Vec::new();
     for _ in 0..4 {
@@ -109,7 +114,8 @@ async fn silent_handshakes_neither_pile_up_nor_disturb_a_peer() {
 
 #[tokio::test]
 async fn garbage_packets_do_not_disturb_a_peer() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     let lane = a.knows(&b).transport.lane(b.id(), LaneId::DATA).await.unwrap();
     let (socket, _) = silent_socket().await;
     for n in 0..2_000_u32 {
@@ -128,7 +134,9 @@ async fn garbage_packets_do_not_disturb_a_peer() {
 
 #[tokio::test]
 async fn one_peer_has_so_many_brief_requests_served_at_a_time_and_others_do_not_wait_for_them() {
-    let (a, b, c) = (start(config()), start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
+    let c = start(config());
     let find = || Frame::new(FrameKind::DHT_FIND, &wire::Ping {}, Bytes::new()).unwrap();
     a.knows(&b);
     let mut served = Vec::new();
@@ -149,7 +157,9 @@ async fn one_peer_has_so_many_brief_requests_served_at_a_time_and_others_do_not_
 async fn a_source_has_its_share_unless_it_is_exempt() {
     let mut strict = config();
     (strict.loopback_exempt, strict.per_source_max) = (false, 1);
-    let (a, b, c) = (start(strict), start(config()), start(config()));
+    let a = start(strict);
+    let b = start(config());
+    let c = start(config());
     b.transport.connect(Target::Addr(a.addr())).await.unwrap();
     let refused = c.transport.connect(Target::Addr(a.addr())).await.unwrap_err();
     assert!(matches!(refused, TransportError::Refused { refusal: Refusal::Full, .. }), "{refused}");
@@ -165,7 +175,9 @@ async fn neighbours_on_the_same_machine_are_no_crowd() {
         (config.listen, config.per_source_max) = ("0.0.0.0:0".parse().unwrap(), per_source_max);
         start(config)
     };
-    let (a, b, c) = (everywhere(1), everywhere(1), everywhere(1));
+    let a = everywhere(1);
+    let b = everywhere(1);
+    let c = everywhere(1);
     // The address that others elsewhere would use, if this machine has one.
     let reachable = Target::Addr(a.contact().addrs[0]);
     b.transport.connect(reachable.clone()).await.unwrap();
@@ -175,7 +187,8 @@ async fn neighbours_on_the_same_machine_are_no_crowd() {
 #[tokio::test]
 async fn a_lane_opened_twice_or_beyond_the_last_ends_the_connection() {
     for lanes in [[1, 1], [0, 8]] {
-        let (a, b) = (start(config()), start(config()));
+        let a = start(config());
+        let b = start(config());
         a.transport.connect(Target::Addr(b.addr())).await.unwrap();
         let link = a.link(&b);
         for lane in lanes {
@@ -189,7 +202,8 @@ async fn a_lane_opened_twice_or_beyond_the_last_ends_the_connection() {
 
 #[tokio::test]
 async fn bytes_that_are_no_frames_end_the_connection() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
     let mut stream = a.link(&b).connection.open_uni().await.unwrap();
     stream.write_all(&[0xff; 64]).await.unwrap();
@@ -199,7 +213,8 @@ async fn bytes_that_are_no_frames_end_the_connection() {
 
 #[tokio::test]
 async fn a_datagram_that_is_no_frame_is_counted_and_dropped() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
     a.link(&b).connection.send_datagram(Bytes::from_static(&[0xff; 20])).unwrap();
     eventually("it is counted", || b.transport.metrics().drops(Dropped::BadFrame) == 1).await;
@@ -208,7 +223,8 @@ async fn a_datagram_that_is_no_frame_is_counted_and_dropped() {
 
 #[tokio::test]
 async fn a_stream_whose_first_frame_does_not_come_is_given_up_alone() {
-    let (a, b) = (start(config()), start(hasty()));
+    let a = start(config());
+    let b = start(hasty());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
     let (mut tx, _rx) = a.link(&b).connection.open_bi().await.unwrap();
     tx.write_all(&[40]).await.unwrap();
@@ -219,7 +235,8 @@ async fn a_stream_whose_first_frame_does_not_come_is_given_up_alone() {
 
 #[tokio::test]
 async fn after_a_failed_dial_there_is_a_pause_which_an_address_dial_ignores_and_ends() {
-    let (a, b) = (start(hasty()), start(config()));
+    let a = start(hasty());
+    let b = start(config());
     let (_socket, nowhere) = silent_socket().await;
     let absent = Target::Contact(Contact::new(b.id(), nowhere));
     let first = a.transport.connect(absent.clone()).await.unwrap_err();
@@ -268,7 +285,8 @@ async fn an_address_of_the_other_family_is_refused_at_once() {
 
 #[tokio::test]
 async fn a_peer_that_moved_is_reached_while_its_old_address_is_still_being_tried() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     let (_socket, nowhere) = silent_socket().await;
     let old = a.transport.connect(Target::Contact(Contact::new(b.id(), nowhere)));
     let new = async {
@@ -287,7 +305,8 @@ async fn a_peer_that_moved_is_reached_while_its_old_address_is_still_being_tried
 
 #[tokio::test]
 async fn an_address_that_does_not_answer_does_not_hold_up_the_next() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     let (_socket, nowhere) = silent_socket().await;
     let contact = Contact { id: b.id(), addrs: vec![nowhere, b.addr()] };
     let info = a.transport.connect(Target::Contact(contact)).await.unwrap();
@@ -301,7 +320,9 @@ async fn one_port_serves_ipv4_and_ipv6() {
     both.listen = "[::]:0".parse().unwrap();
     let mut six = config();
     six.listen = "[::1]:0".parse().unwrap();
-    let (both, four, six) = (start(both), start(config()), start(six));
+    let both = start(both);
+    let four = start(config());
+    let six = start(six);
     let port = both.addr().port();
     let info = four.transport.connect(Target::Addr(([127, 0, 0, 1], port).into())).await.unwrap();
     assert!(info.remote.is_ipv4());
@@ -323,7 +344,9 @@ async fn one_port_serves_ipv4_and_ipv6() {
 async fn an_evicted_connection_delivers_what_its_lanes_had_accepted() {
     let mut narrow = config();
     narrow.connections_max = 1;
-    let (a, b, c) = (start(narrow), start_slow(config(), Duration::from_millis(1)), start(config()));
+    let a = start(narrow);
+    let b = start_slow(config(), Duration::from_millis(1));
+    let c = start(config());
     let lane = a.knows(&b).transport.lane(b.id(), LaneId::DATA).await.unwrap();
     for n in 0..100 {
         lane.send(numbered(n, 2_000)).await.unwrap();
@@ -343,7 +366,8 @@ async fn an_evicted_connection_delivers_what_its_lanes_had_accepted() {
 
 #[tokio::test]
 async fn nonsense_settings_are_named() {
-    let (mut hasty, mut nameless) = (config(), config());
+    let mut hasty = config();
+    let mut nameless = config();
     hasty.dead_after = hasty.keep_alive;
     nameless.alpn = vec![String::new()];
     for (name, config) in [("`dead_after`", hasty), ("`alpn`", nameless)] {

@@ -84,7 +84,8 @@ struct Late {
 }
 
 async fn send_late(socket: Arc<dyn AsyncUdpSocket>, mut waiting: mpsc::Receiver<Late>) {
-    let (mut late, mut sequence) = (BTreeMap::new(), 0u64);
+    let mut late = BTreeMap::new();
+    let mut sequence = 0u64;
     loop {
         let due = late.first_key_value().map(|((due, _), _)| *due);
         tokio::select! {
@@ -135,7 +136,8 @@ impl AsyncUdpSocket for FaultySocket {
             }
             Some(Fault::Slow(by)) => {
                 let Transmit { destination: to, segment_size, .. } = *transmit;
-                let (due, contents) = (Instant::now() + by, transmit.contents.to_vec());
+                let due = Instant::now() + by;
+                let contents = transmit.contents.to_vec();
                 let queued = self.late.try_send(Late { due, to, contents, segment_size });
                 let counted = if queued.is_ok() { &self.faults.0.late } else { &self.faults.0.lost };
                 counted.fetch_add(1, Relaxed);
@@ -178,10 +180,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_cut_line_loses_and_a_slow_one_delays() {
-        let (faults, patience) = (LineFaults::default(), Duration::from_millis(300));
+        let faults = LineFaults::default();
+        let patience = Duration::from_millis(300);
         let mut lossy = config();
         lossy.line_faults = Some(faults.clone());
-        let (a, b) = (start(lossy), start(config()));
+        let a = start(lossy);
+        let b = start(config());
         faults.cut(b.addr());
         let dialled = tokio::time::timeout(patience, a.transport.connect(Target::Addr(b.addr()))).await;
         assert!(dialled.is_err() && faults.lost() > 0, "{dialled:?}");

@@ -217,7 +217,8 @@ impl Link {
     }
 
     pub(crate) fn count_sent(&self, frame: &Frame) {
-        let (kind, bytes) = (frame.kind(), frame.wire_len());
+        let kind = frame.kind();
+        let bytes = frame.wire_len();
         self.count_sent_many(Count { kind, frames: 1, bytes });
         self.touch();
     }

@@ -82,7 +82,8 @@ impl AsyncUdpSocket for MemorySocket {
         };
         let mut unread = inbox.0.lock();
         if unread.packets.len() < UNREAD_MAX {
-            let (ecn, contents) = (transmit.ecn, transmit.contents.to_vec());
+            let ecn = transmit.ecn;
+            let contents = transmit.contents.to_vec();
             unread.packets.push_back(Packet { from: self.addr, ecn, contents });
             if let Some(reader) = unread.reader.take() {
                 reader.wake();
@@ -152,7 +153,8 @@ mod tests {
             config.memory_udp = Some(network.clone());
             config
         };
-        let (a, b) = (start(on(&network)), start(on(&network)));
+        let a = start(on(&network));
+        let b = start(on(&network));
         a.transport.connect(Target::Contact(b.contact())).await.unwrap();
         assert!(std::net::UdpSocket::bind(b.addr()).is_ok(), "the machine's port is free");
 

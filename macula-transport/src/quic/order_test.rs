@@ -15,7 +15,8 @@ async fn send(from: &Node, to: &Node, n: u32) {
 #[tokio::test]
 async fn frames_on_a_new_connection_come_after_those_on_the_one_before() {
     // It still handles the first connection's frames when the next ones arrive.
-    let (a, b) = (start(config()), start_slow(config(), Duration::from_millis(5)));
+    let a = start(config());
+    let b = start_slow(config(), Duration::from_millis(5));
     a.knows(&b);
     for n in 0..40 {
         if n > 0 && n % 10 == 0 {
@@ -36,7 +37,8 @@ async fn a_dead_connection_does_not_hold_up_the_next_one_for_long() {
     config_before.line_faults = Some(lines.clone());
     let mut config_after = config_of(config_before.identity.clone());
     config_after.instance = config_before.instance;
-    let (before, b) = (start(config_before), start(config()));
+    let before = start(config_before);
+    let b = start(config());
     send(before.knows(&b), &b, 1).await;
     assert_eq!(b.until_lane_number().await, 1);
 

@@ -54,7 +54,8 @@ impl Pace {
 
 impl Budget {
     fn take(&mut self, now: Timestamp) -> bool {
-        let (each, spent) = (Duration::from_secs(1) / A_SECOND, self.0.max(now));
+        let each = Duration::from_secs(1) / A_SECOND;
+        let spent = self.0.max(now);
         let has_time = spent.since(now) < each * AT_ONCE;
         if has_time {
             self.0 = spent + each;
@@ -70,7 +71,8 @@ mod tests {
     #[test]
     fn strangers_take_their_own_time_alone() {
         let mut pace = Pace::default();
-        let (stranger, peer) = ("192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap());
+        let stranger = "192.0.2.1".parse().unwrap();
+        let peer = "2001:db8::1".parse().unwrap();
         pace.know("2001:db8::2".parse().unwrap());
         let at = |ms| Timestamp::from_start(Duration::from_millis(ms));
         assert_eq!((0..1_000).filter(|_| pace.take(stranger, true, at(0))).count(), AT_ONCE as usize);

@@ -138,7 +138,8 @@ impl<L: Pooled> Pool<L> {
         let peer = self.peers.entry(id).or_insert_with(|| Peer { instance, slots: Vec::new() });
         let restarted = !is_new && peer.instance != instance;
         peer.instance = instance;
-        let (mut superseded, mut dead) = (Vec::new(), Vec::new());
+        let mut superseded = Vec::new();
+        let mut dead = Vec::new();
         for slot in peer.slots.iter_mut().filter(|slot| slot.is_usable()) {
             if restarted {
                 dead.push(slot.link.clone());

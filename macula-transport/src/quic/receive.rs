@@ -133,7 +133,8 @@ async fn read_lane<H: Inbound<QuicTransport>>(
     mut reader: FrameReader<RecvStream>,
 ) {
     reader.widen();
-    let (pause, mut memory) = (Pause { handler, link, lane }, LaneMemory::default());
+    let pause = Pause { handler, link, lane };
+    let mut memory = LaneMemory::default();
     loop {
         let next = match reader.buffered() {
             Ok(None) => {

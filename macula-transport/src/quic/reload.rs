@@ -148,7 +148,8 @@ impl Inner {
             return;
         }
         self.begin_drain(link, CloseReason::Evicted);
-        let (link, patience) = (link.clone(), self.config.drain * 2);
+        let link = link.clone();
+        let patience = self.config.drain * 2;
         let close = async move {
             let _ = timeout(patience, link.connection.closed()).await;
             link.close(CloseReason::Evicted);

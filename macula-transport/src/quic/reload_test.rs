@@ -13,11 +13,13 @@ use crate::{AddressBook, Authority, Claims, LaneError, LaneId, Target, Transport
 #[tokio::test]
 async fn a_peer_that_is_revoked_between_its_handshake_and_its_hello_goes() {
     let authority = TestAuthority::new(7);
-    let (a, config) = (start(config_under(&authority)), config_under(&authority));
+    let a = start(config_under(&authority));
+    let config = config_under(&authority);
     let identity = config.identity.clone();
     // It is not served: the test does its part.
     let peer = QuicTransport::bind(config, Arc::new(AddressBook::new(1))).unwrap();
-    let (dialler, addr) = (a.transport.clone(), peer.local_addr());
+    let dialler = a.transport.clone();
+    let addr = peer.local_addr();
     let dial = tokio::spawn(async move { dialler.connect(Target::Addr(addr)).await });
     let connection = peer.inner.endpoint.accept().await.unwrap().await.unwrap();
 
@@ -37,7 +39,8 @@ async fn a_peer_that_is_revoked_between_its_handshake_and_its_hello_goes() {
 #[tokio::test]
 async fn a_peer_goes_once_another_one_shows_who_signed_the_list_that_it_is_on() {
     let root = TestAuthority::new(7);
-    let (old, new) = (root.below(8, 8, |_| {}), root.below(8, 9, |_| {}));
+    let old = root.below(8, 8, |_| {});
+    let new = root.below(8, 9, |_| {});
     let revoked = old.issue(Dates::Good);
     let crls = vec![new.list(2021, &[&revoked]), root.list(2021, &[])];
     let trust = |crls| Trust::Authority { roots: vec![root.root.clone()], crls };
@@ -47,7 +50,8 @@ async fn a_peer_goes_once_another_one_shows_who_signed_the_list_that_it_is_on() 
         start(config)
     };
     let a = node(old.issue(Dates::Good), crls);
-    let (b, c) = (node(revoked, Vec::new()), node(new.issue(Dates::Good), Vec::new()));
+    let b = node(revoked, Vec::new());
+    let c = node(new.issue(Dates::Good), Vec::new());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
     a.transport.inner.recheck_on_news();
     assert!(a.transport.is_connected(&b.id()));
@@ -63,7 +67,8 @@ async fn a_node_that_is_refused_knows_it_until_it_shows_another_certificate() {
     let authority = TestAuthority::new(7);
     let config = config_under(&authority);
     let identity = config.identity.clone();
-    let (a, b) = (start(config_under(&authority)), start(config));
+    let a = start(config_under(&authority));
+    let b = start(config);
     b.transport.connect(Target::Addr(a.addr())).await.unwrap();
     assert_eq!(b.transport.refused_by_peers(), None);
 
@@ -86,7 +91,8 @@ async fn a_node_is_not_warned_of_a_certificate_that_it_has_replaced() {
     let authority = TestAuthority::new(7);
     let config = config_under(&authority);
     let old = config.identity.clone();
-    let (a, b) = (start(config_under(&authority)), start(config));
+    let a = start(config_under(&authority));
+    let b = start(config);
     b.transport.connect(Target::Addr(a.addr())).await.unwrap();
     b.transport.reload_identity(authority.renew(old.secret())).unwrap();
     a.transport.reload_trust(&authority.trust(&[&old])).unwrap();
@@ -100,7 +106,8 @@ async fn a_node_that_shows_no_certificate_of_the_authority_learns_it_when_it_dia
     let authority = TestAuthority::new(7);
     let mut outsider = config();
     outsider.trust = authority.trust(&[]);
-    let (a, b) = (start(config_under(&authority)), start(outsider));
+    let a = start(config_under(&authority));
+    let b = start(outsider);
     b.transport.connect(Target::Addr(a.addr())).await.unwrap_err();
     let told = CertificateWarning::by_peer(a.id(), Refusal::UnknownAuthority);
     assert_eq!(b.transport.refused_by_peers(), Some(told));
@@ -127,7 +134,8 @@ async fn a_peer_goes_when_its_certificate_expires_and_comes_back_with_a_new_one(
 
 #[tokio::test]
 async fn a_peer_stays_when_its_certificate_expires_where_anybody_is_believed() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
     let link = a.transport.inner.pool.lock().current(&b.id()).unwrap();
     let after = UnixTime::since_unix_epoch(Duration::from_secs(link.expiries[0] + 1));
@@ -138,7 +146,8 @@ async fn a_peer_stays_when_its_certificate_expires_where_anybody_is_believed() {
 /// What an authority says of a node from the given second on.
 fn certify(authority: &Authority, node: &Node, from: u64) -> Identity {
     let secret = node.transport.inner.credentials.identity().secret().clone();
-    let (from, until) = (UnixMillis(from * 1_000), UnixMillis(4_000_000_000_000));
+    let from = UnixMillis(from * 1_000);
+    let until = UnixMillis(4_000_000_000_000);
     let certificate = authority.certify(&secret.public_key(), &Claims::default(), from, until).unwrap();
     Identity::with_chain(secret, vec![certificate]).unwrap()
 }
@@ -161,12 +170,15 @@ async fn send_number(from: &QuicTransport, to: NodeId, n: u32) {
 async fn a_mesh_is_closed_under_full_lanes_without_losing_anything() {
     const COUNT: u32 = 4_000;
     let authority = Authority::generate("home");
-    let (a, b, stranger) = (start(config()), start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
+    let stranger = start(config());
     a.knows(&b);
     b.knows(&a);
     a.transport.connect(Target::Id(b.id())).await.unwrap();
     stranger.transport.connect(Target::Addr(a.addr())).await.unwrap();
-    let (back, to) = (b.transport.clone(), a.id());
+    let back = b.transport.clone();
+    let to = a.id();
     let sending_back = tokio::spawn(async move {
         for n in 0..COUNT {
             send_number(&back, to, n).await;
@@ -200,7 +212,9 @@ async fn a_mesh_is_closed_under_full_lanes_without_losing_anything() {
 #[tokio::test]
 async fn a_revoked_key_is_out_at_once_until_the_authority_certifies_it_anew() {
     let authority = Authority::generate("home");
-    let (a, b, c) = (start(config()), start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
+    let c = start(config());
     for node in [&a, &b, &c] {
         node.transport.reload_identity(certify(&authority, node, 1_000)).unwrap();
         node.transport.reload_trust(&trust_in(&authority)).unwrap();

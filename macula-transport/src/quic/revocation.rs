@@ -90,11 +90,15 @@ impl RevocationList {
     fn verify(&self, key: &[u8], algorithms: Algorithms) -> Option<()> {
         let (outer, _) = der::split(&self.der)?;
         let mut parts = der::elements(outer.content);
-        let (signed, algorithm, signature) = (parts.next()?, parts.next()?, parts.next()?);
+        let signed = parts.next()?;
+        let algorithm = parts.next()?;
+        let signature = parts.next()?;
         let mut key = der::elements(key);
-        let (key_algorithm, key) = (key.next()?, key.next()?);
+        let key_algorithm = key.next()?;
+        let key = key.next()?;
         // Both bit strings begin with the number of unused bits.
-        let (signature, key) = (signature.content.strip_prefix(&[0])?, key.content.strip_prefix(&[0])?);
+        let signature = signature.content.strip_prefix(&[0])?;
+        let key = key.content.strip_prefix(&[0])?;
         let fits = |known: &&&dyn SignatureVerificationAlgorithm| {
             known.signature_alg_id().as_ref() == algorithm.content
                 && known.public_key_alg_id().as_ref() == key_algorithm.content

@@ -61,7 +61,8 @@ async fn what_is_sent_into_a_cut_arrives_once_and_in_order_soon_after_it() {
 async fn a_connection_to_an_address_that_its_peer_has_left_is_given_up() {
     walk();
     let lines = LineFaults::default();
-    let (a, b) = (start_with(&lines, "[::]:0"), start_with(&LineFaults::default(), "[::]:0"));
+    let a = start_with(&lines, "[::]:0");
+    let b = start_with(&LineFaults::default(), "[::]:0");
     let [old, new] = ["127.0.0.1", "::1"].map(|ip| SocketAddr::new(ip.parse().unwrap(), b.addr().port()));
     a.transport.connect(Target::Addr(old)).await.unwrap();
     // By then everything is acknowledged.

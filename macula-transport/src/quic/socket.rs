@@ -152,7 +152,8 @@ mod tests {
 
     #[tokio::test]
     async fn what_comes_is_read_whether_it_was_there_before_or_comes_one_by_one() {
-        let (from, to) = (Port::open(socket()).unwrap(), Port::open(socket()).unwrap());
+        let from = Port::open(socket()).unwrap();
+        let to = Port::open(socket()).unwrap();
         let addr = to.local_addr().unwrap();
         let mut read = 0;
         for burst in [1, 3, 1, 40, 1, 33, 32] {

@@ -91,7 +91,8 @@ impl QuicRx {
 /// Both halves, counted as open until they are dropped.
 pub(crate) fn halves(link: &Arc<Link>, tx: SendStream, rx: FrameReader<RecvStream>) -> (QuicTx, QuicRx) {
     let stream = OpenStream::new(link);
-    let (tx_open, rx_open) = (OpenHalf::new(&stream), OpenHalf::new(&stream));
+    let tx_open = OpenHalf::new(&stream);
+    let rx_open = OpenHalf::new(&stream);
     (
         QuicTx { link: link.clone(), stream: Some(tx), unwritten: Vec::new(), finished: None, open: tx_open },
         QuicRx { link: link.clone(), reader: rx, open: rx_open },

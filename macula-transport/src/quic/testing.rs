@@ -107,7 +107,8 @@ pub(crate) fn start_slow(config: QuicConfig, lane_pause: Duration) -> Node {
     let (seen, receiver) = mpsc::channel(SEEN_MAX);
     let stop = CancellationToken::new();
     let serving = tokio::spawn({
-        let (transport, stop) = (transport.clone(), stop.clone());
+        let transport = transport.clone();
+        let stop = stop.clone();
         async move { transport.serve(Recorder { seen, lane_pause }, stop).await }
     });
     Node { transport, book, seen: Mutex::new(receiver), stop, serving }

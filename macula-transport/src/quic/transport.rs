@@ -436,7 +436,8 @@ impl Inner {
             // This node's own state says nothing about the peer.
             Err(TransportError::PoolFull(_) | TransportError::Closed) => {}
             Err(error) => {
-                let (cause, now) = (error.to_string(), self.config.clock.now());
+                let cause = error.to_string();
+                let now = self.config.clock.now();
                 backoff.failed(id, addrs, cause, now, &mut *self.rng.lock());
             }
         }

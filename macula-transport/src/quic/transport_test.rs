@@ -10,7 +10,8 @@ use macula_proto::{Clock, FrameKind, SystemClock, Timestamp, UnixMillis};
 
 #[tokio::test]
 async fn a_dial_returns_after_the_hello_and_both_sides_know_each_other() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     let info = a.transport.connect(Target::Addr(b.addr())).await.unwrap();
     assert_eq!((info.id, info.remote, info.dialled), (b.id(), b.addr(), true));
     b.until_up(&a).await;
@@ -25,7 +26,8 @@ async fn a_dial_returns_after_the_hello_and_both_sides_know_each_other() {
 
 #[tokio::test]
 async fn lanes_keep_order_and_do_not_wait_for_each_other() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     a.knows(&b);
     let data = a.transport.lane(b.id(), LaneId::DATA).await.unwrap();
     for n in 0..2_000 {
@@ -64,11 +66,13 @@ impl Clock for Ahead {
 
 #[tokio::test]
 async fn a_peer_that_acknowledges_nothing_is_silent_until_it_does() {
-    let (lines, clock) = (LineFaults::default(), Arc::new(Ahead::default()));
+    let lines = LineFaults::default();
+    let clock = Arc::new(Ahead::default());
     let mut faulty = config();
     faulty.line_faults = Some(lines.clone());
     faulty.clock = clock.clone();
-    let (a, b) = (start(faulty), start(config()));
+    let a = start(faulty);
+    let b = start(config());
     a.knows(&b);
     let lane = a.transport.lane(b.id(), LaneId::DATA).await.unwrap();
     let silent = || a.transport.silent_for(&b.id());
@@ -89,7 +93,8 @@ async fn a_peer_that_acknowledges_nothing_is_silent_until_it_does() {
 
 #[tokio::test]
 async fn a_stream_goes_both_ways_and_ends_in_order() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     a.knows(&b);
     let (mut tx, mut rx) = a.transport.stream(b.id(), numbered(0, 10)).await.unwrap();
     for n in 1..50 {
@@ -107,7 +112,8 @@ async fn a_stream_goes_both_ways_and_ends_in_order() {
 
 #[tokio::test]
 async fn dropping_a_stream_cancels_it_at_the_other_end() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     a.knows(&b);
     let (tx, mut rx) = a.transport.stream(b.id(), numbered(0, 10)).await.unwrap();
     assert!(rx.recv().await.unwrap().is_some(), "the handler runs");
@@ -133,7 +139,8 @@ async fn dropping_a_stream_cancels_it_at_the_other_end() {
 
 #[tokio::test]
 async fn datagrams_arrive_and_those_that_do_not_fit_are_refused() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     assert!(matches!(a.transport.datagram(b.id(), numbered(1, 10)), Err(TransportError::NotConnected(_))));
     a.transport.connect(Target::Contact(b.contact())).await.unwrap();
     a.transport.datagram(b.id(), numbered(1, 100)).unwrap();
@@ -148,7 +155,8 @@ async fn datagrams_arrive_and_those_that_do_not_fit_are_refused() {
 
 #[tokio::test]
 async fn a_graceful_close_loses_nothing_in_either_direction() {
-    let (a, b) = (start(config()), start_slow(config(), Duration::from_micros(10)));
+    let a = start(config());
+    let b = start_slow(config(), Duration::from_micros(10));
     a.knows(&b);
     let there = a.transport.lane(b.id(), LaneId::DATA).await.unwrap();
     b.until_up(&a).await;
@@ -210,7 +218,8 @@ async fn a_taken_port_is_a_clear_error() {
 
 #[tokio::test]
 async fn unknown_kinds_are_skipped_and_counted() {
-    let (a, b) = (start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
     a.knows(&b);
     let unknown =
         |n| Frame::new(FrameKind(n), &macula_proto::wire::LaneOpen { lane: 1 }, bytes::Bytes::new()).unwrap();

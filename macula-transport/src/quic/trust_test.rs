@@ -12,7 +12,8 @@ use crate::{CloseReason, Identity, QuicConfig, Target, Transport as _, Transport
 /// Dials a good node from a bad one, and the other way round. Both times the dial must fail as the refusal says, and
 /// the good node must count it.
 async fn refused_both_ways(good: QuicConfig, bad: QuicConfig, refusal: Refusal) {
-    let (good, bad) = (start(good), start(bad));
+    let good = start(good);
+    let bad = start(bad);
     let found = bad.transport.connect(Target::Addr(good.addr())).await.map(|info| info.id);
     assert!(
         matches!(&found, Err(TransportError::Refused { refusal: said, .. }) if *said == refusal),
@@ -39,7 +40,9 @@ fn signed_by(signer: &SecretKey, subject: NodeId, past: bool) -> Identity {
 
 #[tokio::test]
 async fn another_node_at_the_address_is_a_wrong_peer() {
-    let (a, b, c) = (start(config()), start(config()), start(config()));
+    let a = start(config());
+    let b = start(config());
+    let c = start(config());
     let mut contact = c.contact();
     contact.addrs = vec![b.addr()];
     let error = a.transport.connect(Target::Contact(contact)).await.unwrap_err();
@@ -68,7 +71,8 @@ async fn a_subject_that_names_another_id_is_refused() {
 #[tokio::test]
 async fn the_dates_of_a_self_signed_certificate_mean_nothing() {
     let secret = SecretKey::from_seed([9; 32]);
-    let (a, late) = (start(config()), start(config_of(signed_by(&secret, secret.node_id(), true))));
+    let a = start(config());
+    let late = start(config_of(signed_by(&secret, secret.node_id(), true)));
     late.transport.connect(Target::Addr(a.addr())).await.unwrap();
     let other = start(config());
     other.transport.connect(Target::Addr(late.addr())).await.unwrap();
@@ -77,7 +81,8 @@ async fn the_dates_of_a_self_signed_certificate_mean_nothing() {
 #[tokio::test]
 async fn nodes_that_believe_anyone_take_those_in_whom_an_authority_certified() {
     let certified = config_of(TestAuthority::new(8).issue(Dates::Past));
-    let (open, certified) = (start(config()), start(certified));
+    let open = start(config());
+    let certified = start(certified);
     open.transport.connect(Target::Addr(certified.addr())).await.unwrap();
     let other = start(config());
     certified.transport.connect(Target::Addr(other.addr())).await.unwrap();
@@ -102,7 +107,8 @@ fn an_open_node_shows_released_ones_what_they_believe_and_a_closed_one_its_certi
 #[tokio::test]
 async fn nodes_under_one_authority_connect() {
     let authority = TestAuthority::new(7);
-    let (a, b) = (start(config_under(&authority)), start(config_under(&authority)));
+    let a = start(config_under(&authority));
+    let b = start(config_under(&authority));
     assert_eq!(a.transport.connect(Target::Addr(b.addr())).await.unwrap().id, b.id());
 }
 
@@ -137,7 +143,9 @@ async fn a_peer_that_is_revoked_while_connected_goes_and_the_others_stay() {
     let authority = TestAuthority::new(7);
     let bad = config_under(&authority);
     let identity = bad.identity.clone();
-    let (a, b, c) = (start(config_under(&authority)), start(bad), start(config_under(&authority)));
+    let a = start(config_under(&authority));
+    let b = start(bad);
+    let c = start(config_under(&authority));
     for peer in [&b, &c] {
         a.transport.connect(Target::Addr(peer.addr())).await.unwrap();
     }
@@ -156,7 +164,8 @@ async fn a_renewed_certificate_is_shown_without_a_restart_and_another_key_is_not
     late.trust = authority.trust(&[]);
     let key = late.identity.key_pem();
     let secret = late.identity.secret().clone();
-    let (a, b) = (start(config_under(&authority)), start(late));
+    let a = start(config_under(&authority));
+    let b = start(late);
     assert!(b.transport.connect(Target::Addr(a.addr())).await.is_err());
     let renewed = authority.renew(&secret);
     assert_eq!(renewed.key_pem(), key);
@@ -193,7 +202,8 @@ fn lets_in(
 fn the_newest_list_of_a_key_counts_wherever_it_stands() {
     let authority = TestAuthority::new(7);
     let peer = authority.issue(Dates::Good);
-    let (old, new) = (authority.list(2020, &[]), authority.list(2021, &[&peer]));
+    let old = authority.list(2020, &[]);
+    let new = authority.list(2021, &[&peer]);
     assert!(!lets_in(&[&authority], &[&old, &new], &peer));
     let released = authority.list(2022, &[]);
     assert!(lets_in(&[&authority], &[&new, &released], &peer));
@@ -201,8 +211,11 @@ fn the_newest_list_of_a_key_counts_wherever_it_stands() {
 
 #[test]
 fn an_authority_that_renewed_its_key_locks_nobody_out_and_lets_nobody_back_in() {
-    let (old, new) = (TestAuthority::new(7), TestAuthority::named_as(7, 8));
-    let (before, after, revoked) = (old.issue(Dates::Good), new.issue(Dates::Good), old.issue(Dates::Good));
+    let old = TestAuthority::new(7);
+    let new = TestAuthority::named_as(7, 8);
+    let before = old.issue(Dates::Good);
+    let after = new.issue(Dates::Good);
+    let revoked = old.issue(Dates::Good);
     let lists = [&old.list(2020, &[&revoked]), &new.list(2021, &[])];
     for peer in [&before, &after] {
         assert!(lets_in(&[&old, &new], &lists, peer));
@@ -215,7 +228,8 @@ fn an_authority_that_renewed_its_key_locks_nobody_out_and_lets_nobody_back_in() 
 
 #[test]
 fn a_list_of_nobody_who_certifies_is_an_error() {
-    let (authority, stranger) = (TestAuthority::new(7), TestAuthority::new(8));
+    let authority = TestAuthority::new(7);
+    let stranger = TestAuthority::new(8);
     let trust = Trust::Authority { roots: vec![authority.root], crls: vec![stranger.list(2020, &[])] };
     let stored = TrustStore::new(&trust, &[], provider().signature_verification_algorithms.all);
     assert!(matches!(stored, Err(TrustError::Foreign { .. })));
@@ -224,8 +238,11 @@ fn a_list_of_nobody_who_certifies_is_an_error() {
 #[test]
 fn an_authority_below_revokes_with_its_new_key_what_its_old_one_certified() {
     let root = TestAuthority::new(7);
-    let (old, new) = (root.below(8, 8, |_| {}), root.below(8, 9, |_| {}));
-    let (before, after, revoked) = (old.issue(Dates::Good), new.issue(Dates::Good), old.issue(Dates::Good));
+    let old = root.below(8, 8, |_| {});
+    let new = root.below(8, 9, |_| {});
+    let before = old.issue(Dates::Good);
+    let after = new.issue(Dates::Good);
+    let revoked = old.issue(Dates::Good);
     let crls = vec![new.list(2021, &[&revoked]), root.list(2021, &[])];
     let trust = Trust::Authority { roots: vec![root.root], crls };
     let store = |own: &Identity| {
@@ -250,7 +267,8 @@ fn an_authority_below_revokes_with_its_new_key_what_its_old_one_certified() {
 fn chains_are_checked_with_the_list_of_an_authority_that_they_alone_name() {
     let root = TestAuthority::new(7);
     let below = root.below(8, 8, |_| {});
-    let (peer, revoked) = (below.issue(Dates::Good), below.issue(Dates::Good));
+    let peer = below.issue(Dates::Good);
+    let revoked = below.issue(Dates::Good);
     let trust = Trust::Authority { roots: vec![root.root], crls: vec![below.list(2021, &[&revoked])] };
     let checker = crate::ChainChecker::new(&trust).unwrap();
     assert_eq!(checker.check(peer.chain()).map(|found| found.id), Ok(peer.id()));
@@ -261,7 +279,8 @@ fn chains_are_checked_with_the_list_of_an_authority_that_they_alone_name() {
 fn files_that_cannot_be_used_are_named() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
-    let (authority, stranger) = (TestAuthority::new(7), TestAuthority::new(8));
+    let authority = TestAuthority::new(7);
+    let stranger = TestAuthority::new(8);
     let own = authority.issue(Dates::Good);
     for (name, content) in [
         ("authority.crt", authority.root.to_vec()),
@@ -305,8 +324,9 @@ async fn peers_share_an_application_protocol_or_do_not_connect() {
         config.alpn = names.iter().map(|name| (*name).to_owned()).collect();
         config
     };
-    let (both, own, usual) =
-        (start(speaking(&["acme/1", "macula/1"])), start(speaking(&["acme/1"])), start(config()));
+    let both = start(speaking(&["acme/1", "macula/1"]));
+    let own = start(speaking(&["acme/1"]));
+    let usual = start(config());
     both.transport.connect(Target::Addr(own.addr())).await.unwrap();
     both.transport.connect(Target::Addr(usual.addr())).await.unwrap();
     let refused = own.transport.connect(Target::Addr(usual.addr())).await.unwrap_err();

@@ -19,7 +19,8 @@ fn trust(authority: &TestAuthority) -> Trust {
 
 #[test]
 fn what_peers_refuse_is_explained() {
-    let (authority, other) = (TestAuthority::new(7), TestAuthority::new(8));
+    let authority = TestAuthority::new(7);
+    let other = TestAuthority::new(8);
     let own = |change: fn(&mut CertificateParams)| authority.issue_with(change);
     let usual = trust(&authority);
     let good = authority.issue(Dates::Good);
@@ -94,7 +95,8 @@ fn an_end_is_announced_a_week_before_or_for_a_tenth_of_a_short_life() {
 
 #[test]
 fn lists_that_are_late_or_of_nobody_known_are_named_unless_they_are_replaced() {
-    let (authority, stranger) = (TestAuthority::new(7), TestAuthority::new(8));
+    let authority = TestAuthority::new(7);
+    let stranger = TestAuthority::new(8);
     let lists = |years: &[i32]| {
         let own = years.iter().map(|year| authority.list(*year, &[]));
         let crls = std::iter::once(stranger.list(2026, &[])).chain(own).collect();

@@ -115,7 +115,8 @@ fn source(to: IpAddr) -> Option<IpAddr> {
 fn neighbour(route: &str) -> Option<Ipv4Addr> {
     let mut words = route.split_whitespace().skip(1);
     let number = |word: Option<&str>| u32::from_str_radix(word?, 16).ok();
-    let (network, router) = (number(words.next())?, number(words.next())?);
+    let network = number(words.next())?;
+    let router = number(words.next())?;
     let first = u32::from_be_bytes(network.to_ne_bytes()) | 1;
     (router == 0 && network != 0).then(|| first.into())
 }
@@ -143,7 +144,8 @@ mod tests {
             last.iter().map(|n| SocketAddr::from(([192, 0, 2, *n], 4000))).collect()
         };
         let here = |has: &'static [u8]| move |ip: IpAddr| addrs(has).iter().any(|addr| addr.ip() == ip);
-        let (lan, vpn) = (1, 2);
+        let lan = 1;
+        let vpn = 2;
         assert_eq!(next(addrs(&[lan]), &addrs(&[lan]), here(&[1])), None);
         assert_eq!(next(addrs(&[vpn]), &addrs(&[lan]), here(&[1, 2])), Some(addrs(&[vpn, lan])));
         assert_eq!(next(addrs(&[lan]), &addrs(&[vpn, lan]), here(&[1])), Some(addrs(&[lan])));

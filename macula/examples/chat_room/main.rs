@@ -130,7 +130,8 @@ impl Chat {
         if !self.rooms.contains_key(room) {
             // Subscribed first: whoever sees this nick in the room can count on its hearing what is said.
             let mut messages = self.node.subscribe(&topic(room)).await?;
-            let (me, shown_as) = (self.node.node_id(), room.to_owned());
+            let me = self.node.node_id();
+            let shown_as = room.to_owned();
             let reader = tokio::spawn(async move {
                 while let Some(message) = messages.recv().await {
                     if message.publisher != me {

@@ -89,7 +89,8 @@ impl Cursor {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(self.at_bytes))?;
         let mut lines = BufReader::new(file.take(end - self.at_bytes));
-        let (mut events, mut line) = (Vec::new(), String::new());
+        let mut events = Vec::new();
+        let mut line = String::new();
         while events.len() < events_max && lines.read_line(&mut line)? > 0 {
             self.at_bytes += line.len() as u64;
             let event: Event = serde_json::from_str(&line)?;

@@ -29,14 +29,12 @@ pub(crate) async fn keep(node: &Node, topics: &str, path: &Path) -> Result<(), B
     println!("{} holds {} events", path.display(), file.next());
     let (length, _) = watch::channel(file.next());
     let log = Arc::new(Log { file: Mutex::new(file), length });
-    let (to_read, options) = (
-        log.clone(),
-        RegisterOptions {
-            concurrency_max: FOLLOWERS_MAX,
-            description: format!("{topics} from any offset"),
-            ..RegisterOptions::default()
-        },
-    );
+    let to_read = log.clone();
+    let options = RegisterOptions {
+        concurrency_max: FOLLOWERS_MAX,
+        description: format!("{topics} from any offset"),
+        ..RegisterOptions::default()
+    };
     let read = move |call: Call| {
         let log = to_read.clone();
         async move { log.read(call).await }
@@ -60,7 +58,8 @@ impl Log {
             println!("declined: {} is no text with an id", message.topic);
             return Ok(());
         };
-        let (log, topic) = (self.clone(), message.topic.clone());
+        let log = self.clone();
+        let topic = message.topic.clone();
         let written =
             tokio::task::spawn_blocking(move || log.file().append(topic.as_str(), &id, text)).await?;
         match written {

@@ -16,7 +16,8 @@ const AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 pub(crate) async fn publish(node: &Node, topic: &str) -> Result<(), Box<dyn Error>> {
     // Ids are drawn by the node's own id, which is a new one at each start of this program.
-    let (me, mut number) = (node.node_id(), 0_u64);
+    let me = node.node_id();
+    let mut number = 0_u64;
     let mut lines = typed_lines();
     while let Some(line) = lines.recv().await {
         until_kept(node, topic, &format!("{me}/{number}"), &line).await?;

@@ -87,7 +87,8 @@ impl Coordinator {
         let entry = Entry { version: self.store.next_version(seen), value };
         let mut writes = JoinSet::new();
         for owner in &owners {
-            let (node, owner) = (self.node.clone(), *owner);
+            let node = self.node.clone();
+            let owner = *owner;
             let request = Request::Put(key.to_owned(), entry.clone());
             writes.spawn(async move { (owner, ask::<()>(&node, owner, &request).await) });
         }
@@ -109,7 +110,8 @@ impl Coordinator {
     }
 
     pub(crate) async fn status(&self) -> Result<String, Unavailable> {
-        let (holders, held) = (holders(&self.node).await?.len(), self.store.digest().len());
+        let holders = holders(&self.node).await?.len();
+        let held = self.store.digest().len();
         Ok(format!("status: {holders} nodes hold the store, this one has {held} keys"))
     }
 
@@ -125,14 +127,17 @@ impl Coordinator {
     fn reads(&self, key: &str, owners: &[NodeId]) -> JoinSet<(NodeId, Result<Option<Entry>, Error>)> {
         let mut reads = JoinSet::new();
         for owner in owners {
-            let (node, owner, request) = (self.node.clone(), *owner, Request::Get(key.to_owned()));
+            let node = self.node.clone();
+            let owner = *owner;
+            let request = Request::Get(key.to_owned());
             reads.spawn(async move { (owner, ask(&node, owner, &request).await) });
         }
         reads
     }
 
     fn repair(&self, owner: NodeId, key: &str, entry: Entry) {
-        let (node, request) = (self.node.clone(), Request::Put(key.to_owned(), entry));
+        let node = self.node.clone();
+        let request = Request::Put(key.to_owned(), entry);
         // If it fails, the next reader or the repair of its holders does it.
         tokio::spawn(async move { ask::<()>(&node, owner, &request).await });
     }
@@ -149,7 +154,8 @@ async fn quorum<A: Send + 'static>(
     owners: usize,
 ) -> Result<Vec<(NodeId, A)>, Unavailable> {
     let needed = owners / 2 + 1;
-    let (mut answers, mut failures) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut failures = Vec::new();
     while answers.len() < needed {
         match asked.join_next().await {
             Some(Ok((owner, Ok(answer)))) => answers.push((owner, answer)),

@@ -110,7 +110,8 @@ async fn offer(
     node: &Node,
     coordinator: &Arc<Coordinator>,
 ) -> Result<[macula::Registration; 2], macula::Error> {
-    let (reads, writes) = (coordinator.clone(), coordinator.clone());
+    let reads = coordinator.clone();
+    let writes = coordinator.clone();
     let get = move |call: Call| {
         let reads = reads.clone();
         async move { served(reads.get(&call.text()?).await) }

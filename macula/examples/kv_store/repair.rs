@@ -20,7 +20,8 @@ const ROUNDS_MAX: u32 = 15;
 const KEYS_MAX: usize = 2_000;
 
 pub(crate) async fn keep(node: Node, store: Arc<Store>) {
-    let (mut known, mut rounds) = (Vec::new(), 0);
+    let mut known = Vec::new();
+    let mut rounds = 0;
     let mut ticks = tokio::time::interval(EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

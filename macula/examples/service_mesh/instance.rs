@@ -97,9 +97,11 @@ where
     H: Fn(Call) -> W + Clone + Send + Sync + 'static,
     W: Future<Output = Result<Reply, HandlerError>> + Send + 'static,
 {
-    let (state, handle) = (state.clone(), handle.clone());
+    let state = state.clone();
+    let handle = handle.clone();
     let counted = move |call: Call| {
-        let (state, work) = (state.clone(), handle(call));
+        let state = state.clone();
+        let work = handle(call);
         async move {
             let slow = Duration::from_millis(state.slow_ms.load(Ordering::Relaxed));
             tokio::time::sleep(slow).await;
@@ -117,8 +119,10 @@ async fn offer_health(
     service: &Service,
     state: &Arc<State>,
 ) -> Result<Registration, macula::Error> {
-    let (name, procedure) = (service.name, service.procedure);
-    let (state, of) = (state.clone(), node.clone());
+    let name = service.name;
+    let procedure = service.procedure;
+    let state = state.clone();
+    let of = node.clone();
     let answer = move |_: Call| {
         let running = of.registrations().into_iter().find(|info| info.procedure.as_str() == procedure);
         let health = Health {

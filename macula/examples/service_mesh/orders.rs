@@ -79,8 +79,11 @@ async fn order_once(node: &Node, order: &Order) -> Result<Outcome, macula::Error
 }
 
 fn report(node: &Node, outcomes: Vec<(Outcome, Duration)>) {
-    let (mut charged, mut cents, mut took) = (BTreeMap::<String, u64>::new(), 0, Vec::new());
-    let (mut failed, mut unclear) = (0, 0);
+    let mut charged = BTreeMap::<String, u64>::new();
+    let mut cents = 0;
+    let mut took = Vec::new();
+    let mut failed = 0;
+    let mut unclear = 0;
     for (outcome, time) in outcomes {
         match outcome {
             Outcome::Charged(receipt) => {

@@ -32,7 +32,8 @@ pub(crate) async fn watch(node: &Node) -> Result<(), Box<dyn Error>> {
 }
 
 async fn line(node: &Node, instance: ProviderInfo) -> String {
-    let (service, id) = (instance.description, instance.contact.id);
+    let service = instance.description;
+    let id = instance.contact.id;
     match health(node, id).await {
         Ok(health) => {
             let state = if health.draining { "draining" } else { "ready" };

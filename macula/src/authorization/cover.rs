@@ -50,7 +50,8 @@ impl Rule {
         let positions = |are: &dyn Fn(&usize) -> bool| {
             (0..segments.len()).filter(are).fold(0, |positions, at| positions | (1 << at))
         };
-        let (many, endless) = (positions(&is_many), positions(&is_endless));
+        let many = positions(&is_many);
+        let endless = positions(&is_endless);
         Self { pattern, line, segments, many, endless }
     }
 
@@ -72,7 +73,8 @@ impl Rule {
 
     /// Where one more segment leads to; `None` is one that no rule spells out.
     fn step(&self, at: Positions, segment: Option<&str>) -> Positions {
-        let (mut next, mut left) = (0, at);
+        let mut next = 0;
+        let mut left = at;
         while left != 0 {
             let position = left.trailing_zeros() as usize;
             left &= left - 1;

@@ -201,7 +201,8 @@ impl NodeGate {
         let roles = self.roles(&peer, Some(realm).filter(|_| question != Question::Announce))?;
         let policy = self.policy.load();
         let Some(policy) = &*policy else { return Ok(()) };
-        let (who, roles) = (Principal::Node(peer), roles.as_slice());
+        let who = Principal::Node(peer);
+        let roles = roles.as_slice();
         let is_allowed = match question {
             Question::Name(right, name) => policy.allows(&who, roles, realm, right, name),
             Question::Announce | Question::Enter => true,

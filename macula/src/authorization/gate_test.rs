@@ -91,7 +91,8 @@ fn standing_comes_before_the_policy_and_brings_roles() {
 #[test]
 fn gateways_talk_without_a_line_in_the_policy() {
     let gate = gate(Closed::mesh(), Arc::new(AllowAll), "[everybody]\npublish = [\"a\"]\n");
-    let (sessions, other) = (SESSIONS_PROCEDURE.parse().unwrap(), "-_24gateway.other".parse().unwrap());
+    let sessions = SESSIONS_PROCEDURE.parse().unwrap();
+    let other = "-_24gateway.other".parse().unwrap();
     for (peer, realm, name, is_allowed) in [
         (OTHER, "home", &sessions, true),
         (OTHER, "home", &other, false),

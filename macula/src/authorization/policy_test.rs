@@ -101,7 +101,8 @@ fn rules_count_in_their_realms() {
 
 #[test]
 fn keepers_may_see_all_unless_no_node_may() {
-    let (who, realm) = (Principal::User("x".into()), Realm::default());
+    let who = Principal::User("x".into());
+    let realm = Realm::default();
     let may_keep = |text: &str, roles: &[&str]| {
         let roles: Vec<String> = roles.iter().copied().map(String::from).collect();
         parse(text).may_keep(&who, &roles, &realm, Right::State, &[Right::State])

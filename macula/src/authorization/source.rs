@@ -57,7 +57,8 @@ impl Authorization {
         events: Events,
     ) -> Self {
         let gate = Arc::new(NodeGate::new(standings, program, events.clone()));
-        let (source, has_changed) = (Mutex::default(), Notify::new());
+        let source = Mutex::default();
+        let has_changed = Notify::new();
         Self { gate, source, has_changed, clock, events, listener: OnceLock::new() }
     }
 
@@ -120,7 +121,9 @@ impl Authorization {
     fn enforce(&self, source: &mut Source, policy: Option<Policy>, file: Option<PolicyFile>) {
         let since = policy.is_some().then(|| self.clock.now());
         if let Some(policy) = &policy {
-            let (file, rules, warnings) = (policy.path().display(), policy.len(), policy.warnings().len());
+            let file = policy.path().display();
+            let rules = policy.len();
+            let warnings = policy.warnings().len();
             report!(
                 self.events,
                 Info,
@@ -171,7 +174,8 @@ impl Authorization {
         if !self.source.lock().file.as_ref().is_some_and(is_changed) {
             return;
         }
-        let (at, content) = (path.to_owned(), text.clone());
+        let at = path.to_owned();
+        let content = text.clone();
         let Ok(policy) = tokio::task::spawn_blocking(move || read(&at, &content)).await else { return };
         let mut source = self.source.lock();
         // It may have been told of another one meanwhile.

@@ -20,7 +20,8 @@ type Records = Arc<Mutex<Vec<SrvRecord>>>;
 
 async fn server() -> (SocketAddr, Records) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (addr, records) = (socket.local_addr().unwrap(), Records::default());
+    let addr = socket.local_addr().unwrap();
+    let records = Records::default();
     let known = records.clone();
     tokio::spawn(async move {
         let mut query = [0; 512];
@@ -36,7 +37,8 @@ async fn server() -> (SocketAddr, Records) {
 fn answer(query: &[u8], records: &[SrvRecord]) -> Vec<u8> {
     let name = query[12..].iter().position(|byte| *byte == 0).unwrap() + 1;
     let question = &query[12..12 + name + 4];
-    let (mut answers, mut further) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut further = Vec::new();
     if question == [&labels(SERVICE)[..], &[0, SRV, 0, 1]].concat() {
         for SrvRecord { priority, weight, port, target, addrs } in records {
             let mut data: Vec<u8> =

@@ -173,7 +173,8 @@ proptest! {
         for n in 0..6 {
             plan.add(Timestamp::ZERO, if n % 2 == 0 { seed(n) } else { peer(n) });
         }
-        let (mut now, mut under_way) = (Timestamp::ZERO, Vec::new());
+        let mut now = Timestamp::ZERO;
+        let mut under_way = Vec::new();
         for (pass, members, reached) in steps {
             now = now + Duration::from_millis(pass);
             plan.on_members(now, members);

@@ -262,7 +262,8 @@ fn is_exposed(addr: SocketAddr) -> bool {
 
 fn files(limit: u64, setup: &Setup, config: &Config) -> Check {
     let clients = if setup.doors.is_empty() { 0 } else { config.gateway.clients_max as u64 };
-    let (found, needed) = (format!("the process may open {limit} files"), FILES_MIN + clients);
+    let found = format!("the process may open {limit} files");
+    let needed = FILES_MIN + clients;
     if limit >= needed {
         return Check::ok(Subject::Files, found);
     }

@@ -124,7 +124,8 @@ fn no_single_machine_or_seed_is_relied_on() {
 
 #[test]
 fn ports_that_other_machines_reach_need_passwords_and_tls() {
-    let (anonymous, certified) = (("gateway.anonymous", "always"), ("gateway.cert_file", "cert.pem"));
+    let anonymous = ("gateway.anonymous", "always");
+    let certified = ("gateway.cert_file", "cert.pem");
     let never = ("gateway.anonymous", "never");
     assert_eq!(findings(&with_door("gateway.mqtt", "127.0.0.1:1883"), &[never]), []);
     finds(

@@ -270,7 +270,8 @@ mod tests {
     use super::*;
 
     fn met(name: &str, ahead_ms: i64, mtu: u16) -> PeerReport {
-        let (rtt, build) = (Duration::from_millis(1), "macula/1".into());
+        let rtt = Duration::from_millis(1);
+        let build = "macula/1".into();
         PeerReport {
             name: name.into(),
             outcome: Ok(PeerFacts { rtt, mtu: Some(mtu), ahead_ms: Some(ahead_ms), build }),
@@ -322,7 +323,8 @@ mod tests {
 
     #[test]
     fn sizes_versions_and_buckets_are_compared() {
-        let (wide, narrow) = (met("a", 0, 1_452), met("b", 0, MTU_MIN));
+        let wide = met("a", 0, 1_452);
+        let narrow = met("b", 0, MTU_MIN);
         assert_eq!(mtu(from_ref(&wide)).unwrap().verdict, Verdict::Ok);
         assert!(mtu(&[wide.clone(), narrow.clone()]).unwrap().found.ends_with("to b"));
         assert_eq!(versions(from_ref(&wide), "macula/1").unwrap().verdict, Verdict::Ok);

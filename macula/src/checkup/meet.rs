@@ -63,11 +63,13 @@ pub(super) async fn meet(transport: &QuicTransport, nodes: Vec<(String, Target)>
 /// Asks a connected node for the time until it is known what the path carries.
 pub(super) async fn question(transport: &QuicTransport, peer: &PeerInfo) -> PeerFacts {
     let begun = Instant::now();
-    let (mut ahead_ms, mut quickest) = (None, Duration::MAX);
+    let mut ahead_ms = None;
+    let mut quickest = Duration::MAX;
     let mtu = loop {
         let asked = Instant::now();
         let answer = timeout(ANSWER_MAX, time_at(transport, peer.id)).await.ok().flatten();
-        let (took, own) = (asked.elapsed(), SystemClock::default().unix());
+        let took = asked.elapsed();
+        let own = SystemClock::default().unix();
         // Of several answers the quickest one is the most exact.
         if let Some(theirs) = answer.filter(|_| took < quickest) {
             let halfway = i64::try_from(took.as_millis() / 2).unwrap_or(i64::MAX);

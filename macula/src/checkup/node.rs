@@ -37,7 +37,8 @@ impl Node {
     /// # Errors
     /// [`Error::Closed`](crate::Error::Closed) if the node is shut down.
     pub fn check(&self, addr: Option<&str>) -> Answer<Vec<Check>> {
-        let (node, addr) = (self.clone(), addr.map(String::from));
+        let node = self.clone();
+        let addr = addr.map(String::from);
         self.on_node(async move { Ok(node.checks(addr.as_deref()).await) })
     }
 
@@ -71,7 +72,8 @@ impl Node {
     }
 
     async fn checks(&self, addr: Option<&str>) -> Vec<Check> {
-        let (core, presence) = (&self.inner.core, &self.inner.presence);
+        let core = &self.inner.core;
+        let presence = &self.inner.presence;
         let mut checks = vec![certificate(&core.transport), self.membership()];
         let seeds = presence.seeds.lock().entries().into_iter().map(|entry| entry.seed).collect();
         checks.extend(door::names(&presence.resolver, seeds).await);
@@ -86,7 +88,8 @@ impl Node {
         checks.extend(judge::advertised(core.transport.local_addr(), &core.transport.local().addrs));
         checks.extend(judge::mtu(&met));
         checks.extend(judge::clock(&met));
-        let (is_on, nearby) = (self.config().bootstrap.multicast, &presence.nearby);
+        let is_on = self.config().bootstrap.multicast;
+        let nearby = &presence.nearby;
         checks.push(judge::multicast(is_on, nearby.failure(), nearby.heard(), presence.is_alone()));
         if let Ok(table) = core.directory.routing_table().await {
             let others = core.swim.members_len() - 1;
@@ -102,7 +105,8 @@ impl Node {
 
     /// Some of the other members, drawn at random.
     async fn meet_members(&self) -> Vec<PeerReport> {
-        let (core, me) = (&self.inner.core, self.node_id());
+        let core = &self.inner.core;
+        let me = self.node_id();
         let mut others: Vec<_> = core.swim.members().iter().map(Member::id).filter(|id| *id != me).collect();
         let first = rand::random::<u64>() as usize % others.len().max(1);
         others.rotate_left(first);
@@ -117,7 +121,8 @@ impl Node {
             let mend = "`macula_ctl join ADDR` takes it back in";
             return Check::failure(Subject::Mesh, "this node was told to leave its mesh", mend);
         }
-        let (members, expected) = (self.members().len(), self.config().platform.founders_expected);
+        let members = self.members().len();
+        let expected = self.config().platform.founders_expected;
         let through = self.bootstrap_targets().into_iter().find(|target| target.has_joined);
         match (members, self.join_failure()) {
             (2.., _) => {
@@ -154,7 +159,8 @@ impl Node {
             let group = checks.iter().find(|check| check.name == GROUP)?;
             return Some(Check::ok(Subject::Quorum, &*group.message));
         };
-        let (found, mend) = (&*trouble.message, trouble.mend.as_deref().unwrap_or_default());
+        let found = &*trouble.message;
+        let mend = trouble.mend.as_deref().unwrap_or_default();
         Some(match trouble.verdict < Verdict::Failure && has_majority {
             true => Check::warning(Subject::Quorum, found, mend),
             false => Check::failure(Subject::Quorum, found, mend),
@@ -171,7 +177,8 @@ impl Node {
         let mut checks = self.health_checks();
         checks.retain(|check| !OF_MESH.contains(&check.name));
         let Some(trouble) = worst(&checks) else { return Check::ok(Subject::Node, "its tasks run") };
-        let (found, mend) = (&*trouble.message, trouble.mend.as_deref().unwrap_or_default());
+        let found = &*trouble.message;
+        let mend = trouble.mend.as_deref().unwrap_or_default();
         match trouble.verdict {
             Verdict::Failure => Check::failure(Subject::Node, found, mend),
             Verdict::Warning | Verdict::Ok => Check::warning(Subject::Node, found, mend),
@@ -187,7 +194,8 @@ pub(super) fn policies(members: &[Member], name: impl Fn(NodeId) -> String) -> V
 
 /// What peers make of the certificate that this transport shows.
 pub(super) fn certificate(transport: &QuicTransport) -> Check {
-    let (warnings, subject) = (transport.certificate_warnings(), Subject::Certificate);
+    let warnings = transport.certificate_warnings();
+    let subject = Subject::Certificate;
     let is_refusal = |warning: &&CertificateWarning| matches!(warning, CertificateWarning::Refused { .. });
     if let Some(refused) = warnings.iter().find(is_refusal).cloned().or(transport.refused_by_peers()) {
         return Check::failure(subject, refused.to_string(), CERTIFICATES);

@@ -76,7 +76,8 @@ pub(super) enum Medium {
 impl Node {
     pub(super) async fn setup(&self) -> Setup {
         let anonymous: Principal = "user:anonymous".parse().expect("that is a valid name of a user");
-        let (members, presence) = (self.members(), &self.inner.presence);
+        let members = self.members();
+        let presence = &self.inner.presence;
         let seeds = self.seeds().into_iter().map(|entry| entry.seed).collect();
         let mut own = self.contact().addrs;
         own.extend(self.listen_addrs());
@@ -170,7 +171,8 @@ const fn file_system(_path: &Path) -> Option<u32> {
 
 /// Members that share an IP address share a machine. Those on the loopback are on this one.
 pub(super) fn machines<'a>(members: impl Iterator<Item = &'a [SocketAddr]>) -> usize {
-    let (mut seen, mut machines) = (BTreeSet::new(), 0);
+    let mut seen = BTreeSet::new();
+    let mut machines = 0;
     for addrs in members {
         let ips: Vec<IpAddr> = addrs.iter().map(SocketAddr::ip).filter(|ip| !ip.is_loopback()).collect();
         machines += usize::from(!ips.is_empty() && !ips.iter().any(|ip| seen.contains(ip)));

@@ -29,7 +29,8 @@ pub(crate) fn edits(a: &str, b: &str) -> usize {
     if a.len() > BYTES_MAX || b.len() > BYTES_MAX {
         return usize::MAX;
     }
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
+    let a: Vec<char> = a.chars().collect();
+    let b: Vec<char> = b.chars().collect();
     let mut rows = vec![(0..=b.len()).collect::<Vec<usize>>()];
     for i in 1..=a.len() {
         let mut row = vec![i];

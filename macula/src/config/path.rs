@@ -46,7 +46,8 @@ pub(super) fn resolve(written: &str, origin: &Origin) -> Result<Found, String> {
     }
     let is_another = beside.exists() && beside.canonicalize().ok() != path.canonicalize().ok();
     let warning = is_another.then(|| {
-        let (path, beside) = (path.display(), beside.display());
+        let path = path.display();
+        let beside = beside.display();
         format!("`{path}` is taken from the current directory, not {beside}: write the whole path to choose")
     });
     Ok(Found { path, warning })

@@ -198,7 +198,8 @@ impl RawConfig {
             self.errors.push(ConfigError::Unknown { key: name.into(), origin, hint });
             return;
         };
-        let (key, slot) = (&KEYS[at], &mut self.values[at]);
+        let key = &KEYS[at];
+        let slot = &mut self.values[at];
         if let (Some((hidden, Origin::Env(first))), Origin::Env(second)) = (&*slot, &origin)
             && first != second
             && key.read(hidden) != key.read(&raw)

@@ -69,7 +69,8 @@ impl Groups {
         }
         core.feed.follow(Layer::Coordination, layer.events());
         core.feed.follow(Layer::State, state.events());
-        let (is_durable, is_older) = (data.is_some(), extras.is_older);
+        let is_durable = data.is_some();
+        let is_older = extras.is_older;
         let founded_early =
             if settings.founders_expected > 0 { config.node.realms.clone() } else { Vec::new() };
         Ok(Self {
@@ -90,9 +91,13 @@ impl Groups {
         supervisor: &Supervisor,
         presence: &Arc<Presence<QuicTransport>>,
     ) -> Result<(), SpawnError> {
-        let (layer, presence, realms) = (self.layer.clone(), presence.clone(), self.founded_early.clone());
+        let layer = self.layer.clone();
+        let presence = presence.clone();
+        let realms = self.founded_early.clone();
         supervisor.spawn(task::COORDINATION, move |stop| {
-            let (layer, presence, realms) = (layer.clone(), presence.clone(), realms.clone());
+            let layer = layer.clone();
+            let presence = presence.clone();
+            let realms = realms.clone();
             async move {
                 // A group that is founded before the neighbours have answered is never merged with theirs.
                 tokio::select! {

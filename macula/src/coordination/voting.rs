@@ -37,7 +37,9 @@ impl Node {
         if !self.lacks_data_dir() {
             return None;
         }
-        let (realm, voters, wanted) = (&group.realm, group.voters.len(), self.config().platform.voters);
+        let realm = &group.realm;
+        let voters = group.voters.len();
+        let wanted = self.config().platform.voters;
         if group.member.is_some() {
             return Some(format!(
                 "elections, locks and logs of realm `{realm}` are only in this node's memory, and lost when it stops, as it has no data \
@@ -89,7 +91,8 @@ impl Node {
             return Some(HealthCheck { verdict, ..HealthCheck::failure(STORE, why, SHOWN) });
         }
         if let Some(foreign) = status.foreign {
-            let (node, kinship) = (foreign.node.short(), foreign.kinship);
+            let node = foreign.node.short();
+            let kinship = foreign.kinship;
             let found = format!("realm `{realm}` has two groups, the other one at {node}: {kinship}");
             return Some(HealthCheck::warning(GROUP, found, SHOWN));
         }
@@ -134,7 +137,9 @@ impl Node {
 
 /// What is wrong with a group of which some voters are silent.
 fn silence(status: &RealmStatus) -> Option<HealthCheck> {
-    let (realm, silent, voters) = (&status.realm, status.silent.len(), status.voters.len());
+    let realm = &status.realm;
+    let silent = status.silent.len();
+    let voters = status.voters.len();
     if !status.has_majority() {
         let found = format!(
             "the group of realm `{realm}` has no majority: {silent} of its {voters} voters are silent"
@@ -226,7 +231,8 @@ mod tests {
 
         founder.log("orders").unwrap().append("one").await.unwrap();
         client.log("orders").unwrap().append("two").await.unwrap();
-        let (lost, few) = (concern(&founder), concern(&client));
+        let lost = concern(&founder);
+        let few = concern(&client);
         assert!(lost.contains("memory") && lost.contains("node.data_dir"), "{lost}");
         assert!(few.contains("1 of 3 voters") && few.contains("node.data_dir"), "{few}");
         client.shutdown().await;

@@ -102,7 +102,8 @@ mod tests {
 
     fn open() -> (Feed, Events, Events) {
         let feed = Feed::default();
-        let (loud, quiet) = (feed.events(Layer::Transport), feed.events(Layer::Rpc));
+        let loud = feed.events(Layer::Transport);
+        let quiet = feed.events(Layer::Rpc);
         (feed, loud, quiet)
     }
 

@@ -133,7 +133,8 @@ pub struct NodeEvents {
 
 impl NodeEvents {
     pub(crate) fn of(feed: Feed, closed: CancellationToken) -> Self {
-        let (latest, (kept, position)) = (feed.latest(), feed.since(0));
+        let latest = feed.latest();
+        let (kept, position) = feed.since(0);
         Self { feed, latest, closed, position, at_hand: kept.into() }
     }
 

@@ -110,7 +110,8 @@ impl Node {
 
     /// Whether the directory's routing table has the contacts that there are, as far as it has room.
     fn routing_table_fill(&self, tasks: &[TaskStatus]) -> HealthCheck {
-        let (core, me) = (&self.inner.core, self.node_id());
+        let core = &self.inner.core;
+        let me = self.node_id();
         let is_settled = |member: &&Member| {
             member.state == MemberState::Alive
                 && member.id() != me

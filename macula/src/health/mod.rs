@@ -169,8 +169,8 @@ mod tests {
             HealthReport { checks: checks.to_vec(), not_live: None, not_ready: None }.health()
         };
         let fine = HealthCheck::ok("rpc", "fine");
-        let (slow, down) =
-            (HealthCheck::warning("mesh", "slow", "wait"), HealthCheck::failure("disk", "down", "buy one"));
+        let slow = HealthCheck::warning("mesh", "slow", "wait");
+        let down = HealthCheck::failure("disk", "down", "buy one");
         assert_eq!(report(std::slice::from_ref(&fine)), Health::Healthy);
         assert_eq!(
             report(&[fine.clone(), slow.clone(), slow.clone()]),

@@ -14,7 +14,8 @@ impl Node {
     /// One for each configured certificate that is in use.
     pub(super) fn port_certificates(&self) -> Vec<HealthCheck> {
         let config = self.config();
-        let (admin, gateway) = (&config.admin, &config.gateway);
+        let admin = &config.admin;
+        let gateway = &config.gateway;
         let has_doors = self.doors().is_some_and(|doors| !doors.open().is_empty());
         let is_shared = has_doors && gateway.cert_file.is_none();
         let mut checks = Vec::new();

@@ -36,7 +36,8 @@ impl<T: Transport> Presence<T> {
     }
 
     async fn save_peers(&self, file: PeersFile) {
-        let (own, last_seen): (_, UnixMillis) = (self.core.transport.local().id, self.clock.unix());
+        let own = self.core.transport.local().id;
+        let last_seen: UnixMillis = self.clock.unix();
         let members = self.core.swim.members();
         let others = members.iter().filter(|member| member.state.is_present() && member.contact.id != own);
         let mut peers: Vec<_> =

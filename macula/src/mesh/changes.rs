@@ -31,7 +31,8 @@ impl Keeper {
             return self.found(authority, Vec::new()).await;
         }
         if !self.notices.authorities().contains(authority.certificate()) {
-            let (theirs, ours) = (name_of(authority.certificate()), self.mesh_name());
+            let theirs = name_of(authority.certificate());
+            let ours = self.mesh_name();
             return Err(MeshError::OtherMesh { theirs, ours, directory: self.files.directory().to_owned() });
         }
         let _one_at_a_time = self.changing.lock().await;
@@ -119,7 +120,8 @@ impl Keeper {
             claims.roles.push(AUTHORITY_ROLE.into());
         }
         claims.check()?;
-        let (ticket, now) = (Ticket::new(&self.core.transport.local()), self.clock.unix());
+        let ticket = Ticket::new(&self.core.transport.local());
+        let now = self.clock.unix();
         let millis = u64::try_from(invite.expires.as_millis()).unwrap_or(u64::MAX);
         let dated = |node| Some((node, self.notices.revoked_until(&node).filter(|until| *until >= now)?));
         let supersedes = self.notices.revoked().into_iter().filter_map(dated).collect();

@@ -62,7 +62,8 @@ impl Desk {
         metrics: MeshMetrics,
     ) -> Self {
         let invitations = InvitationBook::open(files.tickets());
-        let (authority, former) = (ArcSwapOption::empty(), ArcSwapOption::empty());
+        let authority = ArcSwapOption::empty();
+        let former = ArcSwapOption::empty();
         let shared = Shared {
             id,
             authority,
@@ -140,7 +141,8 @@ impl Desk {
         claims: &Claims,
     ) -> Result<CertificateDer<'static>, MeshError> {
         let shared = &self.shared;
-        let (authority, id) = (self.authority().ok_or(MeshError::NoKey(Vec::new()))?, key.node_id());
+        let authority = self.authority().ok_or(MeshError::NoKey(Vec::new()))?;
+        let id = key.node_id();
         let now = shared.clock.unix();
         // A certificate dated after a postdated revocation would not be valid yet.
         if shared.notices.revoked_until(&id).is_some_and(|until| is_postdated(until, now)) {
@@ -231,7 +233,8 @@ impl Desk {
     /// What a member's next certificate says: the same as its last one, which need not be the one that it shows. Else it would get back roles
     /// and realms that it has lost.
     pub(super) fn renewed(&self, id: NodeId, shown: Option<Certified>) -> Result<Claims, Refused> {
-        let (notices, now) = (&self.shared.notices, self.shared.clock.unix());
+        let notices = &self.shared.notices;
+        let now = self.shared.clock.unix();
         if notices.standing(&id) == Standing::Revoked {
             return Err(Refused::Revoked);
         }
@@ -273,7 +276,8 @@ impl Desk {
 
     /// Lets a node in by a ticket. That is on disk before the node hears of it.
     async fn redeem(&self, ticket: NodeId, node: NodeId, name: String) -> Result<Claims, Refused> {
-        let (desk, now) = (self.clone(), self.shared.clock.unix());
+        let desk = self.clone();
+        let now = self.shared.clock.unix();
         let revoked_until = self.shared.notices.revoked_until(&node);
         let is_revoked = self.shared.notices.standing(&node) == Standing::Revoked;
         let redeemed = tokio::task::spawn_blocking(move || {
@@ -364,7 +368,8 @@ mod tests {
         let trust = Trust::Authority { roots: vec![authority.certificate().clone()], crls: Vec::new() };
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let notices = Notices::new(Base::of(trust.clone()), clock.clone(), None).unwrap();
-        let (files, hour) = (MeshFiles::of(place.path()), Duration::from_secs(3_600));
+        let files = MeshFiles::of(place.path());
+        let hour = Duration::from_secs(3_600);
         std::fs::create_dir(files.directory()).unwrap();
         let desk = Desk::open(&files, authority.id(), notices, clock, hour, grace, MeshMetrics::default());
         desk.set_authority(authority.clone());
@@ -393,7 +398,8 @@ mod tests {
 
     #[test]
     fn with_a_certificate_of_a_compromised_authority_nobody_gets_more_than_was_known_of_him() {
-        let (old, new) = (Authority::generate("home"), Authority::generate("home"));
+        let old = Authority::generate("home");
+        let new = Authority::generate("home");
         let (desk, checker, _place) = desk_of(&old);
         let [known, unknown] = [7, 8].map(|seed| SecretKey::from_seed([seed; 32]).public_key());
         desk.issue(&known, &roles(&["sensor", AUTHORITY_ROLE])).unwrap();
@@ -402,7 +408,8 @@ mod tests {
         says(&old, 0, &Statement::Authority(new.certificate().clone()));
         says(&new, 1, &Statement::Compromised(fingerprint(old.certificate())));
         for (key, expected) in [(&known, Some("sensor")), (&unknown, None)] {
-            let (from, until) = (UnixMillis(now.0 - 1_000), UnixMillis(now.0 + 60_000));
+            let from = UnixMillis(now.0 - 1_000);
+            let until = UnixMillis(now.0 + 60_000);
             let forged = old.certify(key, &roles(&["admin", AUTHORITY_ROLE]), from, until).unwrap();
             let renewed = desk.renewed(key.node_id(), Some(checker.check(&[forged]).unwrap()));
             assert_eq!(renewed.ok().map(|claims| claims.roles.join(" ")).as_deref(), expected);
@@ -411,10 +418,13 @@ mod tests {
 
     #[test]
     fn whom_a_former_authority_has_let_in_last_is_known_by_its_ticket() {
-        let (old, new) = (Authority::generate("home"), Authority::generate("home"));
+        let old = Authority::generate("home");
+        let new = Authority::generate("home");
         let (desk, _, _place) = desk_of(&old);
-        let (now, key) = (desk.shared.clock.unix(), SecretKey::from_seed([7; 32]).public_key());
-        let (ticket, node) = (NodeId::from_bytes([1; 32]), key.node_id());
+        let now = desk.shared.clock.unix();
+        let key = SecretKey::from_seed([7; 32]).public_key();
+        let ticket = NodeId::from_bytes([1; 32]);
+        let node = key.node_id();
         let invitation = Invitation {
             id: ticket,
             claims: roles(&["sensor", AUTHORITY_ROLE]),
@@ -461,7 +471,8 @@ mod tests {
     #[test]
     fn certificates_begin_before_they_are_issued_and_after_the_last_one() {
         const DAY: u64 = 24 * 3_600 * 1_000;
-        let (now, month) = (UnixMillis(100 * DAY), Duration::from_secs(30 * 24 * 3_600));
+        let now = UnixMillis(100 * DAY);
+        let month = Duration::from_secs(30 * 24 * 3_600);
         assert_eq!(dates(now, month, None), (UnixMillis(99 * DAY), UnixMillis(130 * DAY)));
         assert_eq!(dates(now, month, Some(UnixMillis(3 * DAY))).0, UnixMillis(99 * DAY));
         assert_eq!(dates(now, month, Some(now)).0, UnixMillis(100 * DAY + 1_000));

@@ -100,7 +100,8 @@ fn enrolled(own: &Identity, answer: &wire::Certified) -> Result<Enrolled, String
         all.iter().map(|der| CertificateDer::from(der.to_vec())).collect()
     };
     let own = Identity::with_chain(own.secret().clone(), certificates(&answer.chain));
-    let (own, authorities) = (own.map_err(|error| error.to_string())?, certificates(&answer.authorities));
+    let own = own.map_err(|error| error.to_string())?;
+    let authorities = certificates(&answer.authorities);
     let trust = Trust::Authority { roots: authorities.clone(), crls: Vec::new() };
     let checker = ChainChecker::new(&trust).map_err(|error| error.to_string())?;
     checker.check(own.chain()).map_err(|refusal| refusal.to_string())?;
@@ -126,7 +127,8 @@ pub(super) async fn enrol(
     let shown = Identity::from_secret(ticket.key());
     let known = if files.is_member() { files.known_authorities()? } else { Vec::new() };
     // Another authority of the same name may have replaced those that this node knows.
-    let (ours, mut other) = (known.last().map(name_of), None);
+    let ours = known.last().map(name_of);
+    let mut other = None;
     let is_ours = |theirs: String| {
         other = Some(theirs).filter(|theirs| ours.as_ref().is_some_and(|ours| ours != theirs));
         other.is_none()
@@ -136,12 +138,13 @@ pub(super) async fn enrol(
         return Err(MeshError::OtherMesh { theirs, ours, directory: files.directory().to_owned() });
     }
     let enrolled = enrolled?;
-    let (saved, id) = (files.clone(), ticket.id());
+    let saved = files.clone();
+    let id = ticket.id();
     let saving = tokio::task::spawn_blocking(move || saved.enrol(&enrolled, Some(id)).map(|()| enrolled));
     let saved = saving.await.map_err(|error| MeshError::content(files.directory(), &error))?;
     saved.inspect(|enrolled| {
-        let (mesh, roles) =
-            (enrolled.authorities.last().map(name_of).unwrap_or_default(), roles(&enrolled.own));
+        let mesh = enrolled.authorities.last().map(name_of).unwrap_or_default();
+        let roles = roles(&enrolled.own);
         tracing::info!(%mesh, %roles, "this node was taken into a mesh");
     })
 }
@@ -157,7 +160,8 @@ pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(),
     let Some(data) = data else {
         return if ticket.is_some() { Err(MeshError::NoDirectory.into()) } else { Ok(()) };
     };
-    let (files, credentials) = (MeshFiles::of(data.path()), CredentialFiles::of(config));
+    let files = MeshFiles::of(data.path());
+    let credentials = CredentialFiles::of(config);
     if let Some(key) = credentials.configured() {
         let directory = files.directory().to_owned();
         let is_both = ticket.is_some() || files.is_member();

@@ -348,7 +348,8 @@ mod tests {
         let files = MeshFiles::of(place.path());
         let kept = || files.keys().unwrap().map(|keys| (keys.current.id(), keys.former.map(|it| it.id())));
         assert!(!files.is_member() && !files.is_closed() && kept().is_none());
-        let (authority, ticket) = (Authority::generate("home"), NodeId::from_bytes([7; 32]));
+        let authority = Authority::generate("home");
+        let ticket = NodeId::from_bytes([7; 32]);
         let enrolled = enrolled(&authority);
         files.enrol(&enrolled, Some(ticket)).unwrap();
         assert!(files.is_member() && files.is_closed());
@@ -384,7 +385,8 @@ mod tests {
     fn a_key_under_a_passphrase_is_read_by_whoever_knows_it() {
         let place = tempfile::tempdir().unwrap();
         let files = MeshFiles::of(place.path());
-        let (former, authority) = (Authority::generate("home"), Authority::generate("home"));
+        let former = Authority::generate("home");
+        let authority = Authority::generate("home");
         files.enrol(&enrolled(&former), None).unwrap();
         files.replace_authority(&former, &authority).unwrap();
         let replaced_at = files.replaced_at();
@@ -405,7 +407,8 @@ mod tests {
     fn remains_of_an_enrolment_that_was_cut_short_do_not_count() {
         let place = tempfile::tempdir().unwrap();
         let files = MeshFiles::of(place.path());
-        let (first, second) = (Authority::generate("first"), Authority::generate("second"));
+        let first = Authority::generate("first");
+        let second = Authority::generate("second");
         files.enrol(&enrolled(&first), None).unwrap();
         fs::remove_file(files.certificate()).unwrap();
         files.enrol(&enrolled(&second), None).unwrap();
@@ -416,8 +419,8 @@ mod tests {
     fn a_ticket_is_used_once_its_certificate_is_there() {
         let place = tempfile::tempdir().unwrap();
         let files = MeshFiles::of(place.path());
-        let (authority, [first, second]) =
-            (Authority::generate("home"), [1, 2].map(|n| NodeId::from_bytes([n; 32])));
+        let authority = Authority::generate("home");
+        let [first, second] = [1, 2].map(|n| NodeId::from_bytes([n; 32]));
         files.enrol(&enrolled(&authority), Some(first)).unwrap();
         fs::remove_file(files.certificate()).unwrap();
         fs::create_dir(files.certificate()).unwrap();

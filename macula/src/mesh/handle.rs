@@ -146,7 +146,8 @@ impl Node {
 impl Mesh {
     /// What is known of it; `None` if it has no authority: then any node that reaches one of its nodes may join.
     pub fn info(&self) -> Option<MeshInfo> {
-        let (notices, core) = (&self.node.inner.notices, &self.node.inner.core);
+        let notices = &self.node.inner.notices;
+        let core = &self.node.inner.core;
         let authority = notices.authorities().pop()?;
         let own = core.transport.local().id;
         let is_stranger = |id: &NodeId| *id != own && self.lacks_certificate(id);
@@ -194,7 +195,8 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`]: what is wrong with the ticket.
     pub fn join(&self, ticket: &str) -> Answer<()> {
-        let (ticket, node) = (ticket.parse::<Ticket>().map_err(MeshError::from), self.node.clone());
+        let ticket = ticket.parse::<Ticket>().map_err(MeshError::from);
+        let node = self.node.clone();
         self.ask(|keeper| async move {
             let ticket = ticket?;
             keeper.join(&ticket).await?;

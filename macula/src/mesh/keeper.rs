@@ -97,8 +97,10 @@ impl Keeper {
         credentials: CredentialFiles,
         (presence, gate): (Arc<Presence<QuicTransport>>, Arc<NodeGate>),
     ) -> Result<Self, MeshError> {
-        let (files, metrics) = (MeshFiles::of(data.path()), MeshMetrics::default());
-        let (id, life) = (core.transport.local().id, config.security.certificate_life);
+        let files = MeshFiles::of(data.path());
+        let metrics = MeshMetrics::default();
+        let id = core.transport.local().id;
+        let life = config.security.certificate_life;
         let grace = config.security.renewal_grace;
         let desk = Desk::open(&files, id, notices.clone(), clock.clone(), life, grace, metrics.clone());
         core.feed.follow(Layer::Node, desk.events());
@@ -303,7 +305,8 @@ impl Keeper {
         let own = Identity::with_chain(own.secret().clone(), vec![certificate])
             .map_err(|error| MeshError::content(&self.files.certificate(), &error))?;
         let is_closed = self.notices.is_closed();
-        let (authorities, realm_keys) = (self.notices.authorities(), self.desk.realm_keys(&claims));
+        let authorities = self.notices.authorities();
+        let realm_keys = self.desk.realm_keys(&claims);
         Ok(Enrolled { own, authorities, is_closed, authority: None, realm_keys })
     }
 
@@ -474,7 +477,8 @@ impl Keeper {
         if now.authorities != saved.authorities {
             self.open_desk();
         }
-        let (authorities, is_closed) = (now.authorities.clone(), now.is_closed);
+        let authorities = now.authorities.clone();
+        let is_closed = now.is_closed;
         let written = self.on_disk(move |files| {
             files.add_authorities(&authorities).and_then(|()| files.set_closed(is_closed))
         });

@@ -68,7 +68,8 @@ fn found(config: &Config, authority: &Authority, realms: &[Realm]) -> Result<Pat
     if let Some(unnamed) = unnamed {
         return Err(MeshError::Realm(unnamed.clone()).into());
     }
-    let (now, life) = (SystemClock::default().unix(), config.security.certificate_life);
+    let now = SystemClock::default().unix();
+    let life = config.security.certificate_life;
     files.enrol(&first_member(&own, authority, realms, true, now, life)?, None)?;
     Ok(data.path().to_owned())
 }

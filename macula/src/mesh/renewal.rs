@@ -159,7 +159,8 @@ mod tests {
     #[test]
     fn nodes_take_turns_when_the_authority_was_replaced() {
         let outdated = Term { is_outdated: true, ..MONTH };
-        let (mut first, mut last) = (RenewalPlan::new(0.0), RenewalPlan::new(1.0));
+        let mut first = RenewalPlan::new(0.0);
+        let mut last = RenewalPlan::new(1.0);
         assert!(is_due(&mut first, DAY, outdated) && !is_due(&mut last, DAY, outdated));
         assert!(is_due(&mut last, DAY + 20_000, outdated), "1,000 members take 20 s");
         first.failed(UnixMillis(DAY));

@@ -43,7 +43,8 @@ impl Keeper {
                 return Err(MeshError::Rotating);
             }
             let next = Authority::generate(&name_of(former.certificate()));
-            let (old, new) = (former.clone(), next.clone());
+            let old = former.clone();
+            let new = next.clone();
             self.on_disk(move |files| files.replace_authority(&old, &new)).await?;
             self.say(&former, &Statement::Authority(next.certificate().clone()));
             if is_compromised {

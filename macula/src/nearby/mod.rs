@@ -158,7 +158,9 @@ impl Nearby {
         };
         *self.presence.nearby.failure.lock() = None;
         let opened = self.clock.now();
-        let (mut buffer, mut heard, mut spell) = ([0; BEACON_BYTES_MAX], 0, opened);
+        let mut buffer = [0; BEACON_BYTES_MAX];
+        let mut heard = 0;
+        let mut spell = opened;
         loop {
             let now = self.clock.now();
             if neighbours.poll(now, self.presence.is_alone())
@@ -262,7 +264,8 @@ pub(crate) async fn who_is_there(
     // Nobody dials the port of a visitor.
     let question = Beacon { instance: rand::random(), port: 1, is_alone: true, is_visitor: true, scopes };
     sockets.speak(&question.encode()).await?;
-    let (mut buffer, mut there) = ([0; BEACON_BYTES_MAX], BTreeSet::new());
+    let mut buffer = [0; BEACON_BYTES_MAX];
+    let mut there = BTreeSet::new();
     let listening = async {
         loop {
             let (length, mut from) = match sockets.hear(&mut buffer).await {

@@ -27,7 +27,8 @@ async fn has_members(node: &Node, count: usize) {
 #[tokio::test]
 async fn nodes_find_each_other_without_seeds_and_say_how() {
     let protocol = format!("test/{:016x}", rand::random::<u64>());
-    let (stranger, first) = (node(&format!("{protocol}x")).await, node(&protocol).await);
+    let stranger = node(&format!("{protocol}x")).await;
+    let first = node(&protocol).await;
     first.arrived().await;
     assert_eq!(first.members().len(), 1);
     let second = node(&protocol).await;

@@ -228,7 +228,8 @@ mod tests {
     #[test]
     fn however_many_ask_answers_are_few_and_memory_is_bounded() {
         let mut node = Neighbours::new(Timestamp::ZERO, 1);
-        let (mut spoke, mut now) = (0, Timestamp::ZERO);
+        let mut spoke = 0;
+        let mut now = Timestamp::ZERO;
         for n in 0..10_000_u32 {
             now = now + Duration::from_millis(1);
             node.on_stranger(now, SocketAddr::from((n.to_be_bytes(), 4000)), n.into(), true, false);

@@ -182,7 +182,8 @@ fn interfaces() -> Vec<u32> {
 /// Of a line such as `4    eth0     ff02000…01     1 0000000C 0`.
 fn interface(line: &str) -> Option<u32> {
     let mut words = line.split_whitespace();
-    let (index, name) = (words.next()?.parse().ok()?, words.next()?);
+    let index = words.next()?.parse().ok()?;
+    let name = words.next()?;
     (name != "lo").then_some(index)
 }
 
@@ -195,7 +196,8 @@ mod tests {
     #[tokio::test]
     async fn all_nodes_of_a_machine_hear_what_one_says_on_the_loopback() {
         let here = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let (one, other) = (Sockets::open(here, &[]).unwrap(), Sockets::open(here, &[]).unwrap());
+        let one = Sockets::open(here, &[]).unwrap();
+        let other = Sockets::open(here, &[]).unwrap();
         let said: [u8; 16] = rand::random();
         one.speak(&said).await.unwrap();
         let mut buffer = [0; BEACON_BYTES_MAX];

@@ -147,7 +147,8 @@ impl State {
     /// # Errors
     /// [`Error::State`] if the node is not in the realm.
     pub fn objects(&self, prefix: &str, content_max: usize) -> Answer<Vec<ObjectInfo>> {
-        let (Self { node, realm }, prefix) = (self.clone(), prefix.to_owned());
+        let Self { node, realm } = self.clone();
+        let prefix = prefix.to_owned();
         let layer = node.inner.groups.state.clone();
         node.on_node(async move { Ok(layer.objects(&realm, &prefix, content_max).await?) })
     }
@@ -189,7 +190,8 @@ impl Shared {
     /// are [too few keepers](crate::StateError::TooFewKeepers). After [`Unsaved`](crate::StateError::Unsaved)
     /// or [`Copies`](crate::StateError::Copies) the change is made, but is on fewer disks than requested.
     pub fn edit(&self, edit: Edit) -> Answer<()> {
-        let (inner, copies) = (self.inner.clone(), self.copies);
+        let inner = self.inner.clone();
+        let copies = self.copies;
         self.node.on_node(async move { Ok(inner.edit(edit, copies).await?) })
     }
 
@@ -199,7 +201,8 @@ impl Shared {
     /// # Errors
     /// As [`edit`](Self::edit).
     pub fn delete(&self) -> Answer<()> {
-        let (inner, copies) = (self.inner.clone(), self.copies);
+        let inner = self.inner.clone();
+        let copies = self.copies;
         self.node.on_node(async move { Ok(inner.delete(copies).await?) })
     }
 

@@ -18,7 +18,9 @@ use crate::core::{Around, Core};
 pub(crate) fn share_retained(core: &Core<QuicTransport>, state: &SharedState, gate: Arc<dyn Gate>) {
     let reader = KeptReader::new(gate, Arc::new(Ed25519Verifier));
     state.with_proofs(Arc::new(Signatures(reader.clone())));
-    let (state, around, directory) = (state.clone(), core.around.clone(), core.directory.clone());
+    let state = state.clone();
+    let around = core.around.clone();
+    let directory = core.directory.clone();
     core.pubsub.keep_in(Arc::new(RetainedValues { state, around, directory }), reader);
 }
 

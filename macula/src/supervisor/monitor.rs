@@ -49,7 +49,8 @@ impl Monitor {
 
     /// One life of the task. `None` if it ended because it was told to.
     async fn run_once(&self, restarted: bool) -> Option<Failure> {
-        let (factory, stop) = (self.factory.clone(), self.stop.clone());
+        let factory = self.factory.clone();
+        let stop = self.stop.clone();
         // The factory is called within the task, so that its own panic is the task's.
         let mut task = AbortOnDropHandle::new(tokio::spawn(async move { factory(stop).await }));
         self.started(task.abort_handle(), restarted);

@@ -112,7 +112,8 @@ mod tests {
             let policy = RestartPolicy::default();
             let mut intensity = Intensity::new(policy);
             let mut rng = StdRng::seed_from_u64(seed);
-            let (mut now, mut restarts) = (0, vec![]);
+            let mut now = 0;
+            let mut restarts = vec![];
             for gap in gaps {
                 now += gap;
                 if let Verdict::Restart(pause) = intensity.on_failure(at(now), &mut rng) {

@@ -27,9 +27,11 @@ async fn a_panicking_task_restarts_alone_and_its_intent_is_replayed() {
     let supervisor = supervisor();
     let mut events = supervisor.events();
     let (replayed, mut replays) = mpsc::channel(8);
-    let (crash, crashes) = (Arc::new(tokio::sync::Notify::new()), Arc::new(AtomicUsize::new(0)));
+    let crash = Arc::new(tokio::sync::Notify::new());
+    let crashes = Arc::new(AtomicUsize::new(0));
     supervisor.spawn("steady", |stop| async move { stop.cancelled().await }).unwrap();
-    let (trigger, lives) = (crash.clone(), crashes.clone());
+    let trigger = crash.clone();
+    let lives = crashes.clone();
     supervisor
         .task("fragile")
         .on_restart(move || {
@@ -37,7 +39,8 @@ async fn a_panicking_task_restarts_alone_and_its_intent_is_replayed() {
             async move { replayed.send(()).await.unwrap() }
         })
         .spawn(move |_stop| {
-            let (trigger, lives) = (trigger.clone(), lives.clone());
+            let trigger = trigger.clone();
+            let lives = lives.clone();
             async move {
                 lives.fetch_add(1, Ordering::Relaxed);
                 trigger.notified().await;
@@ -65,7 +68,8 @@ async fn a_panicking_task_restarts_alone_and_its_intent_is_replayed() {
 #[tokio::test(start_paused = true)]
 async fn a_task_that_fails_too_often_stays_down_and_is_reported() {
     let supervisor = supervisor();
-    let (mut events, mut failed) = (supervisor.events(), supervisor.failed());
+    let mut events = supervisor.events();
+    let mut failed = supervisor.failed();
     supervisor.spawn("steady", |stop| async move { stop.cancelled().await }).unwrap();
     supervisor.spawn("hopeless", |_stop| async { panic!("again") }).unwrap();
 

@@ -14,7 +14,8 @@ use crate::{Error, Node};
 pub(super) async fn follow(node: Node, request: CallRequest, options: TraceOptions) -> Result<Trace, Error> {
     let request = node.with_defaults(request);
     node.inner.presence.arrived_at_best(request.timeout.unwrap_or(options.within)).await;
-    let (realm, name) = (request.realm.clone(), request.procedure.clone());
+    let realm = request.realm.clone();
+    let name = request.procedure.clone();
     let mut inquiry = Inquiry::new(node, Question { realm, name, of: TracedKind::Procedure });
     if let Err(refusal) = inquiry.is_allowed() {
         let verdict = judge::refused(&inquiry.question, &refusal);

@@ -154,7 +154,8 @@ impl<T: Transport> TraceExchange<T> {
 
     /// As much as fits into an answer.
     fn tell_all(&self, asker: NodeId, realm: &Realm) -> wire::TraceTold {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for entry in self.all(asker, realm).iter().map(entry_to_wire) {
             bytes += entry.encoded_len();
             if bytes > SURVEY_BYTES_MAX {
@@ -206,7 +207,8 @@ impl<T: Transport> TraceExchange<T> {
         let Question { realm, name, .. } = question;
         let is_like = |pattern: &Pattern| distance(pattern.as_str(), name.as_str()).is_some();
         let found = self.pubsub.subscriptions_about(name, is_like).into_iter().filter_map(|state| {
-            let (of, pattern) = (&state.info.realm, &state.info.pattern);
+            let of = &state.info.realm;
+            let pattern = &state.info.pattern;
             let away = match (of == realm, pattern.matches(name)) {
                 (true, true) => 0,
                 (false, true) => 1,
@@ -235,7 +237,8 @@ impl<T: Transport> TraceExchange<T> {
     fn procedures(&self, asker: NodeId, question: &Question) -> Vec<(u32, TracedEntry)> {
         let Question { realm, name, .. } = question;
         let found = self.rpc.registrations().into_iter().filter_map(|info| {
-            let (of, procedure) = (&info.realm, &info.procedure);
+            let of = &info.realm;
+            let procedure = &info.procedure;
             let away = match (of == realm, procedure == name) {
                 (true, true) => 0,
                 (false, true) => 1,
@@ -323,7 +326,8 @@ impl Subject {
             Self::Realm(realm) => return wire::TraceAsk { realm: realm.to_wire(), ..Default::default() },
             Self::Name(question) => question,
         };
-        let (realm, name) = (realm.to_wire(), name.to_string());
+        let realm = realm.to_wire();
+        let name = name.to_string();
         match of {
             TracedKind::Topic => wire::TraceAsk { realm, topic: name, ..Default::default() },
             TracedKind::Procedure => wire::TraceAsk { realm, procedure: name, ..Default::default() },

@@ -54,7 +54,8 @@ impl Inquiry {
         node: Option<NodeId>,
         outcome: Result<String, String>,
     ) {
-        let (at, is_ok) = (began.duration_since(self.begun), outcome.is_ok());
+        let at = began.duration_since(self.begun);
+        let is_ok = outcome.is_ok();
         let text = outcome.unwrap_or_else(|failure| failure);
         let node = node.filter(|id| *id != self.node.node_id());
         self.steps.push(TraceStep { stage, at, took, node, text, is_ok });
@@ -160,16 +161,19 @@ pub(super) async fn survey(node: &Node, realm: &Realm) -> Vec<TracedNode> {
 
 /// What this node has, and what others say.
 async fn ask_all(node: &Node, subject: &Subject, own: Vec<TracedEntry>, first: &[NodeId]) -> Vec<TracedNode> {
-    let (exchange, peers) = (&node.inner.core.traces, node.peers());
+    let exchange = &node.inner.core.traces;
+    let peers = node.peers();
     let is_cut = own.len() >= SURVEYED_MAX;
     let me = TracedNode { id: node.node_id(), rtt: None, answer: TracedAnswer::Told, entries: own, is_cut };
-    let (mut nodes, mut answers) = (vec![me], JoinSet::new());
+    let mut nodes = vec![me];
+    let mut answers = JoinSet::new();
     let mut targets = targets(node, first).into_iter();
     loop {
         while answers.len() < AT_ONCE_MAX
             && let Some(id) = targets.next()
         {
-            let (exchange, subject) = (exchange.clone(), subject.clone());
+            let exchange = exchange.clone();
+            let subject = subject.clone();
             answers.spawn(async move { exchange.ask(id, &subject).await });
         }
         match answers.join_next().await {
@@ -185,7 +189,8 @@ async fn ask_all(node: &Node, subject: &Subject, own: Vec<TracedEntry>, first: &
 
 fn targets(node: &Node, first: &[NodeId]) -> Vec<NodeId> {
     let core = &node.inner.core;
-    let (members, peers) = (core.swim.members(), core.transport.peers());
+    let members = core.swim.members();
+    let peers = core.transport.peers();
     let connected = peers.iter().map(|peer| peer.id).filter(|id| core.swim.is_member(id));
     let mut seen = BTreeSet::from([node.node_id()]);
     let all = first.iter().copied().chain(connected).chain(members.iter().map(Member::id));

@@ -252,7 +252,8 @@ fn untold(evidence: &Evidence<'_>, nodes: &[TracedNode]) -> Vec<TraceReason> {
     };
     let mut reasons: Vec<_> = nodes.iter().filter_map(why).take(OF_A_KIND_MAX).collect();
     let count = |answer| nodes.iter().filter(|node| node.answer == answer).count();
-    let (old, busy) = (count(TracedAnswer::TooOld), count(TracedAnswer::Busy));
+    let old = count(TracedAnswer::TooOld);
+    let busy = count(TracedAnswer::Busy);
     reasons.extend((old > 0).then(|| reasons::too_old(old)));
     reasons.extend((busy > 0).then(|| reasons::busy(busy)));
     reasons

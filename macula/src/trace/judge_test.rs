@@ -146,7 +146,8 @@ fn who_does_not_answer_would_not_get_it() {
 #[test]
 fn a_failed_call_has_its_reason() {
     let asked = question(TracedKind::Procedure, "math.add");
-    let (realm, procedure) = (asked.realm.clone(), asked.name.clone());
+    let realm = asked.realm.clone();
+    let procedure = asked.name.clone();
     let offers = |name: &str| vec![node(OTHER, TracedAnswer::Told, vec![entry("home", name)])];
     let unknown = Err(CallError::UnknownProcedure { realm, procedure: procedure.clone() });
     let verdict = judged(&asked, offers("math.ad"), &around(), Some(&unknown));

@@ -49,7 +49,8 @@ impl TracedKind {
 
 /// This node's policy, or that of another one, says no.
 pub(super) fn refused(question: &Question, refusal: &str) -> TraceReason {
-    let (right, name) = (question.of.right(), &question.name);
+    let right = question.of.right();
+    let name = &question.name;
     let mend = format!(
         "allow it in the policy, as in `{right} = [\"{name}\"]`; `macula_ctl authz show` names the file, and docs/POLICY.md its sections"
     );
@@ -78,7 +79,9 @@ pub(super) fn kept(
     entry: &TracedEntry,
     cause: TraceCause,
 ) -> TraceReason {
-    let (who, name, of) = ((evidence.name_of)(&node), &entry.name, evidence.question.of);
+    let who = (evidence.name_of)(&node);
+    let name = &entry.name;
+    let of = evidence.question.of;
     let (text, mend) = match (cause, of) {
         (TraceCause::Filter, _) => (
             format!(
@@ -122,7 +125,8 @@ pub(super) fn unfinished(evidence: &Evidence<'_>, node: NodeId, waiting: u64) ->
 
 /// A node that should get it cannot be reached.
 pub(super) fn unreachable(evidence: &Evidence<'_>, node: NodeId, why: &str) -> TraceReason {
-    let (who, of) = ((evidence.name_of)(&node), evidence.question.of);
+    let who = (evidence.name_of)(&node);
+    let of = evidence.question.of;
     let text = format!("{who} {} `{}`, but cannot be reached: {why}", of.has(), evidence.question.name);
     TraceReason::new(TraceCause::Dead, text, SEE_PROCESS).at(node)
 }
@@ -130,7 +134,8 @@ pub(super) fn unreachable(evidence: &Evidence<'_>, node: NodeId, why: &str) -> T
 /// There is something of that name in another realm.
 pub(super) fn other_realm(evidence: &Evidence<'_>, node: NodeId, entry: &TracedEntry) -> TraceReason {
     let Evidence { question, around, name_of } = evidence;
-    let (realm, who) = (&entry.realm, name_of(&node));
+    let realm = &entry.realm;
+    let who = name_of(&node);
     let text = format!(
         "{who} {} `{}` in realm `{realm}`, and this went to realm `{}`",
         question.of.has(),
@@ -146,7 +151,9 @@ pub(super) fn other_realm(evidence: &Evidence<'_>, node: NodeId, entry: &TracedE
 
 /// There is something of another name, which may be meant.
 pub(super) fn other_name(evidence: &Evidence<'_>, node: NodeId, entry: &TracedEntry) -> TraceReason {
-    let (name, other, of) = (&evidence.question.name, &entry.name, evidence.question.of);
+    let name = &evidence.question.name;
+    let other = &entry.name;
+    let of = evidence.question.of;
     let who = (evidence.name_of)(&node);
     let text = format!("{who} {} `{other}`, which is not `{name}`", of.has());
     let mend = match of {
@@ -163,7 +170,8 @@ pub(super) fn other_name(evidence: &Evidence<'_>, node: NodeId, entry: &TracedEn
 
 /// A member has died, and nobody knows what it had.
 pub(super) fn died(evidence: &Evidence<'_>, node: NodeId, ago: Duration) -> TraceReason {
-    let (who, secs) = ((evidence.name_of)(&node), ago.as_secs());
+    let who = (evidence.name_of)(&node);
+    let secs = ago.as_secs();
     let what = match evidence.question.of {
         TracedKind::Topic => "subscribed to",
         TracedKind::Procedure => "offered",

@@ -16,7 +16,8 @@ const MISTYPED_BYTES_MAX: usize = 24;
 
 /// How much would have to change for `pattern` to match `name`; `None` if they have little in common.
 pub(super) fn distance(pattern: &str, name: &str) -> Option<u32> {
-    let (wanted, given): (Vec<&str>, Vec<&str>) = (pattern.split('.').collect(), name.split('.').collect());
+    let wanted: Vec<&str> = pattern.split('.').collect();
+    let given: Vec<&str> = name.split('.').collect();
     let is_wildcard = |segment: &&str| matches!(*segment, "*" | "#");
     let is_shared = |segment: &&str| given.iter().any(|other| apart(segment, other) < OTHER);
     let mut literals = wanted.iter().filter(|segment| !is_wildcard(segment)).peekable();

@@ -135,7 +135,8 @@ async fn requests_and_results_in_parts_wait_for_whoever_takes_them() {
     let go = CancellationToken::new();
     let gate = go.clone();
     let sizes = move |mut call: Call| {
-        let (taken, gate) = (counted.clone(), gate.clone());
+        let taken = counted.clone();
+        let gate = gate.clone();
         async move {
             gate.cancelled().await;
             while let Some(part) = call.next_part().await {

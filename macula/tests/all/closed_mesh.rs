@@ -43,7 +43,8 @@ async fn invited(place: &Path, name: &str, by: &Node, invite: Invite, life: &str
 
 /// Receives numbers until the last one, and says which are missing; and how many this test was too slow to take.
 async fn missing(mut messages: Subscription, last: Arc<AtomicBool>) -> (Vec<u64>, u64) {
-    let (mut next, mut missing) = (0, Vec::new());
+    let mut next = 0;
+    let mut missing = Vec::new();
     loop {
         let received = tokio::time::timeout(PATIENCE, messages.recv()).await;
         let message = received.expect("the last one comes").expect("the node runs");
@@ -64,7 +65,9 @@ async fn a_mesh_is_closed_while_it_works_and_no_message_is_lost() {
     let place = tempfile::tempdir().unwrap();
     let first = builder(place.path(), "first").start().await.unwrap();
     let door = first.listen_addrs()[0].to_string();
-    let (mut others, mut receivers, is_over) = (Vec::new(), Vec::new(), Arc::new(AtomicBool::new(false)));
+    let mut others = Vec::new();
+    let mut receivers = Vec::new();
+    let is_over = Arc::new(AtomicBool::new(false));
     for at in 1..count {
         let node = builder(place.path(), &format!("n{at}")).seed(&door).start().await.unwrap();
         node.joined().await.unwrap();
@@ -73,7 +76,8 @@ async fn a_mesh_is_closed_while_it_works_and_no_message_is_lost() {
     }
     until("all are there", || first.members().len() == count).await;
 
-    let (publisher, stop) = (first.clone(), Arc::new(AtomicBool::new(false)));
+    let publisher = first.clone();
+    let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();
     let publishing = tokio::spawn(async move {
         let mut number = 0u64;

@@ -68,7 +68,8 @@ async fn a_call_goes_to_the_leader_and_to_the_next_one_only_if_it_ran_nowhere() 
     first.node.election(ELECTION).unwrap().campaign("first").await.unwrap();
 
     // It dies in the middle of a call: that may have run, so it is not made again.
-    let (ran_first, ran_second) = (first.runs(), second.runs());
+    let ran_first = first.runs();
+    let ran_second = second.runs();
     let calling = tokio::spawn({
         let election = election.clone();
         async move { election.call("hang", "").await }

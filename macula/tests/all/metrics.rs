@@ -60,7 +60,8 @@ fn shown() -> BTreeSet<String> {
 
 /// The values of a node's metrics, by name; those of one name are added up.
 fn values(node: &Node) -> BTreeMap<String, f64> {
-    let (text, mut values) = (node.metrics(), BTreeMap::new());
+    let text = node.metrics();
+    let mut values = BTreeMap::new();
     let mut name = "";
     for line in text.lines() {
         if let Some(about) = line.strip_prefix("# TYPE macula_") {
@@ -176,7 +177,8 @@ async fn make_calls(from: &Node, to: &Node) {
     assert!(from.call("panics", "").await.is_err() && from.call("fails", "").await.is_err());
     let soon = CallRequest::new("never".parse().unwrap()).timeout(Duration::from_millis(300));
     let first = tokio::spawn({
-        let (from, soon) = (from.clone(), soon.clone());
+        let from = from.clone();
+        let soon = soon.clone();
         async move { from.call_with(soon).await }
     });
     until("the handler runs", async || values(to)["rpc_handlers_in_flight"] > 0.0).await;
@@ -206,8 +208,10 @@ async fn coordinate(one: &Node, other: &Node) {
 async fn each_metric_counts_something_once_nodes_have_done_everything() {
     let place = tempfile::tempdir().unwrap();
     let a = member("a", place.path(), None).await;
-    let (b, c) = (member("b", place.path(), Some(&a)).await, member("c", place.path(), Some(&a)).await);
-    let (lost, gone) = (member("d", place.path(), Some(&a)).await, member("e", place.path(), Some(&a)).await);
+    let b = member("b", place.path(), Some(&a)).await;
+    let c = member("c", place.path(), Some(&a)).await;
+    let lost = member("d", place.path(), Some(&a)).await;
+    let gone = member("e", place.path(), Some(&a)).await;
     all_know(&[&a, &b, &c, &lost, &gone]).await;
     let ticket = a.mesh().invite(Invite::new()).await.unwrap().to_string();
     a.mesh().withdraw(&ticket).await.unwrap();
@@ -235,8 +239,8 @@ async fn each_metric_counts_something_once_nodes_have_done_everything() {
         let (names, more) = counted(&nodes);
         counting.extend(more);
         let silent: BTreeSet<String> = names.difference(&counting).cloned().collect();
-        let (unexcused, unknown): (Vec<_>, Vec<_>) =
-            (silent.difference(&excused).collect(), named.difference(&names).collect());
+        let unexcused: Vec<_> = silent.difference(&excused).collect();
+        let unknown: Vec<_> = named.difference(&names).collect();
         if unexcused.is_empty() && unknown.is_empty() {
             break;
         }

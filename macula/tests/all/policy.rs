@@ -64,7 +64,8 @@ async fn a_certificate_brings_the_roles_that_a_policy_knows() {
     let rules = "[everybody]\nsubscribe = [\"#\"]\n[role.sensor]\npublish = [\"#\"]\n";
     door.set_policy(Some(Policy::parse("test", rules).unwrap()));
     let mut heard = door.subscribe("#").await.unwrap();
-    let (wanted, mut nodes) = (Permission::new("publish", "a").unwrap(), Vec::new());
+    let wanted = Permission::new("publish", "a").unwrap();
+    let mut nodes = Vec::new();
     for role in ["display", "sensor"] {
         let ticket = door.mesh().invite(Invite::new().role(role)).await.unwrap().to_string();
         let node = builder(role).ticket(&ticket).start().await.unwrap();

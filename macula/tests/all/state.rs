@@ -39,15 +39,17 @@ async fn what_nodes_share_is_seen_by_others_and_outlives_all_of_them() {
 /// The first life of these nodes.
 async fn live(folder: &Path) {
     let data = Some(folder);
-    let (a, b) = (node("state-a", data, None).await, node("state-b", data, None).await);
+    let a = node("state-a", data, None).await;
+    let b = node("state-b", data, None).await;
     b.join(&a.listen_addrs()[0].to_string()).await.unwrap();
     let c = node("state-c", None, Some(&a)).await;
 
-    let (present, visits) =
-        (a.state().set("present").await.unwrap(), a.state().counter("visits").await.unwrap());
+    let present = a.state().set("present").await.unwrap();
+    let visits = a.state().counter("visits").await.unwrap();
     present.add("ada").await.unwrap();
     let at_c = c.state().set("present").await.unwrap();
-    let (mut seen, mut counted) = (at_c.changes(), b.state().counter("visits").await.unwrap().changes());
+    let mut seen = at_c.changes();
+    let mut counted = b.state().counter("visits").await.unwrap().changes();
     until(&mut seen, names(&["ada"])).await;
     at_c.add_all(["bob", "eve"]).await.unwrap();
     present.remove("ada").await.unwrap();

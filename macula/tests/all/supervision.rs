@@ -188,7 +188,8 @@ async fn shutdown_says_goodbye_first_and_lets_what_is_under_way_finish() {
     let (entered, mut is_in) = tokio::sync::mpsc::channel::<()>(1);
     let (release, released) = tokio::sync::watch::channel(false);
     let slow = move |_call: Call| {
-        let (entered, mut released) = (entered.clone(), released.clone());
+        let entered = entered.clone();
+        let mut released = released.clone();
         async move {
             let _ = entered.send(()).await;
             let _ = released.wait_for(|released| *released).await;

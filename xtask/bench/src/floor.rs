@@ -141,7 +141,9 @@ pub(crate) async fn hub() -> Result<(), String> {
     let options = SubscribeOptions { lag: LagPolicy::Wait, ..SubscribeOptions::default() };
     let mut messages = node.subscribe_in(node.realm(), TOPIC, options).await.map_err(text)?;
     say(&node.listen_addrs()[0].to_string());
-    let (mut tally, mut parent, mut taken) = (Tally::default(), Parent::new(), Vec::new());
+    let mut tally = Tally::default();
+    let mut parent = Parent::new();
+    let mut taken = Vec::new();
     loop {
         tokio::select! {
             biased;
@@ -174,7 +176,8 @@ pub(crate) async fn peers(peers: Peers) -> Result<(), String> {
     parent.go().await?;
     let mut watch = Stopwatch::start();
     let end = watch.began + Duration::from_secs_f64(peers.seconds);
-    let (mut publishing, mut calling) = (JoinSet::new(), JoinSet::new());
+    let mut publishing = JoinSet::new();
+    let mut calling = JoinSet::new();
     for node in &nodes {
         publishing.spawn(publish(node.clone(), peers.messages, end));
         calling.spawn(call(node.clone(), peers.calls, end));
@@ -183,7 +186,8 @@ pub(crate) async fn peers(peers: Peers) -> Result<(), String> {
     for done in publishing.join_all().await {
         published += done?;
     }
-    let (mut answered, mut failed) = (0, 0);
+    let mut answered = 0;
+    let mut failed = 0;
     for (times, failures) in calling.join_all().await {
         answered += times.len() as u64;
         failed += failures;
@@ -232,7 +236,9 @@ impl Pace {
 async fn publish(node: Node, a_second: f64, end: Instant) -> Result<u64, String> {
     let publisher = node.publisher(TOPIC).map_err(text)?.wait(WAIT);
     let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
-    let (mut pace, mut published, mut ticks) = (Pace::new(a_second), 0, ticks());
+    let mut pace = Pace::new(a_second);
+    let mut published = 0;
+    let mut ticks = ticks();
     while Instant::now() < end {
         for _ in 0..pace.due() {
             published += publisher.publish(payload.clone()).await.map_err(text)?.peers as u64;
@@ -245,10 +251,13 @@ async fn publish(node: Node, a_second: f64, end: Instant) -> Result<u64, String>
 /// Calls at a steady pace, without waiting for earlier answers; says how long each took, and how many failed.
 async fn call(node: Node, a_second: f64, end: Instant) -> (Vec<Duration>, u64) {
     let payload = Bytes::from(vec![7; PAYLOAD_BYTES]);
-    let (mut pace, mut calls, mut ticks) = (Pace::new(a_second), JoinSet::new(), ticks());
+    let mut pace = Pace::new(a_second);
+    let mut calls = JoinSet::new();
+    let mut ticks = ticks();
     while Instant::now() < end {
         for _ in 0..pace.due() {
-            let (node, payload) = (node.clone(), payload.clone());
+            let node = node.clone();
+            let payload = payload.clone();
             calls.spawn(async move {
                 let began = Instant::now();
                 node.call(PROCEDURE, payload).await.map(|_| began.elapsed())
@@ -256,7 +265,8 @@ async fn call(node: Node, a_second: f64, end: Instant) -> (Vec<Duration>, u64) {
         }
         ticks.tick().await;
     }
-    let (mut times, mut failed) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut failed = 0;
     for outcome in calls.join_all().await {
         match outcome {
             Ok(took) => times.push(took),

@@ -97,7 +97,8 @@ impl Case {
 /// Measures all cases, and prints them.
 pub(crate) async fn run(options: &Options) -> Result<(), String> {
     raise_open_files();
-    let (brokers, mut rows) = (start(options).await?, Vec::new());
+    let brokers = start(options).await?;
+    let mut rows = Vec::new();
     let wanted = |case: &Case| {
         let name = case.name();
         options.only.is_empty() || options.only.iter().any(|part| name.contains(part))

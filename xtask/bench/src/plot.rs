@@ -31,10 +31,10 @@ fn draw(curve: Curve, lines: &[&Line], file: &Path) -> Result<(), String> {
         ("raw QUIC", RED, points(&|line| Some(line.raw?.rate))),
     ];
     let all = || series.iter().flat_map(|(_, _, points)| points.iter().copied());
-    let (left, right) =
-        (all().map(|at| at.0).fold(f64::MAX, f64::min), all().map(|at| at.0).fold(1.0, f64::max));
-    let (bottom, top) =
-        (all().map(|at| at.1).fold(f64::MAX, f64::min) / 2.0, all().map(|at| at.1).fold(1.0, f64::max) * 2.0);
+    let left = all().map(|at| at.0).fold(f64::MAX, f64::min);
+    let right = all().map(|at| at.0).fold(1.0, f64::max);
+    let bottom = all().map(|at| at.1).fold(f64::MAX, f64::min) / 2.0;
+    let top = all().map(|at| at.1).fold(1.0, f64::max) * 2.0;
     let area = SVGBackend::new(file, SIZE).into_drawing_area();
     area.fill(&WHITE).map_err(text)?;
     let mut chart = ChartBuilder::on(&area)

@@ -38,7 +38,8 @@ pub(crate) fn start(node: SocketAddr, lines: usize, loss: f64) -> io::Result<(Ve
             socket.set_nonblocking(true)?;
             Ok::<_, io::Error>(socket)
         };
-        let (front, back) = (bind()?, bind()?);
+        let front = bind()?;
+        let back = bind()?;
         back.connect(node)?;
         Ok(Line { front, back, rng: StdRng::seed_from_u64(n as u64) })
     };
@@ -63,7 +64,8 @@ impl Line {
     async fn forward(mut self, loss: f64, counts: &Counts) -> io::Result<()> {
         let front = tokio::net::UdpSocket::from_std(self.front)?;
         let back = tokio::net::UdpSocket::from_std(self.back)?;
-        let (mut there, mut here) = (vec![0; PACKET_BYTES_MAX], vec![0; PACKET_BYTES_MAX]);
+        let mut there = vec![0; PACKET_BYTES_MAX];
+        let mut here = vec![0; PACKET_BYTES_MAX];
         let mut peer = None;
         loop {
             let (to_node, packet) = tokio::select! {

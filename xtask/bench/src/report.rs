@@ -116,7 +116,8 @@ const CPU: usize = 7;
 
 impl Line {
     fn cells(&self) -> [String; COLUMNS.len()] {
-        let (ours, is_call) = (&self.ours, matches!(self.case.load, Load::Call { .. }));
+        let ours = &self.ours;
+        let is_call = matches!(self.case.load, Load::Call { .. });
         let memory = format!("{:.1}/{:.1}", ours.source_mib, ours.sink_mib);
         if self.case.load == Load::Idle {
             let mut cells = [const { String::new() }; COLUMNS.len()];
@@ -159,7 +160,8 @@ pub(crate) fn table(lines: &[Line], plan: &Plan) -> String {
         format!("| {} |\n", padded.join(" | "))
     };
     let rule: Vec<String> = widths.iter().map(|width| "-".repeat(width + 2)).collect();
-    let (head, body) = (row(&rows[0]), rows[1..].iter().map(row).collect::<String>());
+    let head = row(&rows[0]);
+    let body = rows[1..].iter().map(row).collect::<String>();
     let runs = format!("Medians of {} runs of {} s each, in turns.", plan.runs, plan.seconds);
     let ratios = match plan.policy {
         true => "with a policy divided by without",

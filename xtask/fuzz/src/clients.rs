@@ -119,7 +119,8 @@ fn head(text: &str) -> bool {
     let Ok(request) = Request::get(target).header("host", host).header("origin", origin).body(()) else {
         return false;
     };
-    let (request, names) = (received(request, b""), ["example.org".to_owned()]);
+    let request = received(request, b"");
+    let names = ["example.org".to_owned()];
     let sent = &request.head.headers;
     headers::check_host(sent, &names).is_ok()
         & headers::check_origin(sent, &names).is_ok()

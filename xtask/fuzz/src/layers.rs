@@ -125,8 +125,8 @@ fn topic() -> Name {
 }
 
 fn retained_values() -> Inputs {
-    let (realm, headers) =
-        (Realm::default(), vec![wire::PublishHeader { name: "k".into(), value: "v".into() }]);
+    let realm = Realm::default();
+    let headers = vec![wire::PublishHeader { name: "k".into(), value: "v".into() }];
     let value = wire::Retained {
         realm: realm.to_wire(),
         topic: topic().to_string(),
@@ -134,8 +134,8 @@ fn retained_values() -> Inputs {
         published_unix_ms: 1,
         ..Default::default()
     };
-    let (key, value) =
-        (Bytes::copy_from_slice(retained_at(&realm, &topic()).as_bytes()), value.encode_to_vec());
+    let key = Bytes::copy_from_slice(retained_at(&realm, &topic()).as_bytes());
+    let value = value.encode_to_vec();
     let record = wire::DhtRecord { key, value: value.clone().into(), ..Default::default() };
     vec![value, record.encode_to_vec()]
 }

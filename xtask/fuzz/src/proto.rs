@@ -77,7 +77,8 @@ fn frames(input: &[u8], chunk_bytes: usize) -> (Vec<Frame>, Result<usize, String
 /// A message, whose type the first byte picks, is refused or settles on one encoding; either way memory stays within the bound.
 fn message(input: &[u8]) -> bool {
     let Some((which, message)) = input.split_first() else { return false };
-    let (shape, message) = (&MESSAGES[usize::from(*which) % MESSAGES.len()], Bytes::copy_from_slice(message));
+    let shape = &MESSAGES[usize::from(*which) % MESSAGES.len()];
+    let message = Bytes::copy_from_slice(message);
     let bytes_max = DECODED_BYTES_PER_BYTE * message.len() + DECODED_BYTES_FREE;
     let Ok(once) = within(bytes_max, || (shape.reencode)(message)) else { return false };
     assert_eq!((shape.reencode_unlimited)(&once), once, "{}", shape.name);
@@ -116,7 +117,8 @@ fn names(text: &str) -> bool {
     if let Some((pattern, topic)) = text.split_once(' ')
         && let (Ok(pattern), Ok(topic)) = (pattern.parse::<Pattern>(), topic.parse())
     {
-        let (mut trie, mut found) = (Trie::new(), 0);
+        let mut trie = Trie::new();
+        let mut found = 0;
         trie.insert(&pattern, (), ());
         trie.matching(&topic, |(), ()| found += 1);
         assert_eq!(found, usize::from(pattern.matches(&topic)));

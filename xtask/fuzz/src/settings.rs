@@ -87,7 +87,8 @@ fn policy(text: &str) -> bool {
     let Ok(policy) = Policy::parse("policy.toml", text).map_err(|errors| errors.to_string()) else {
         return false;
     };
-    let (realm, anybody) = (Realm::default(), Principal::User("anybody".into()));
+    let realm = Realm::default();
+    let anybody = Principal::User("anybody".into());
     let pattern: Pattern = "home.*.temperature".parse().expect("it is a pattern");
     for who in policy.principals().take(4).chain([&anybody]) {
         for right in [Right::Publish, Right::Subscribe, Right::Call] {

@@ -65,7 +65,8 @@ pub enum Stops {
 impl Partition {
     /// Whether it stops what `from` sends to `to`, while it lasts.
     pub fn stops(&self, from: NodeIndex, to: NodeIndex) -> bool {
-        let (leaves, enters) = (self.side.contains(&from), self.side.contains(&to));
+        let leaves = self.side.contains(&from);
+        let enters = self.side.contains(&to);
         match self.stops {
             Stops::Both => leaves != enters,
             Stops::Outgoing => leaves && !enters,

@@ -137,9 +137,11 @@ impl Forest {
         };
         for number in 0..forest.options.nodes {
             let metrics = TreeMetrics::default();
-            let (config, seed) = (forest.options.tree.clone(), forest.rng.random());
+            let config = forest.options.tree.clone();
+            let seed = forest.rng.random();
             let tree = Tree::new(forest.now, contact(NodeIndex(number)), config, metrics.clone(), seed);
-            let (wakes, next) = (None, BTreeMap::new());
+            let wakes = None;
+            let next = BTreeMap::new();
             forest.nodes.push(Subscriber { tree, metrics, alive: true, wakes, published: 0, sent: 0, next });
             forest.tell_of_others(NodeIndex(number));
             forest.run_for(COMES_AFTER);
@@ -257,7 +259,8 @@ impl Forest {
     }
 
     fn handle(&mut self, event: Event) {
-        let (now, mut out) = (self.now, Vec::new());
+        let now = self.now;
+        let mut out = Vec::new();
         let (to, kind, what) = match &event {
             Event::Word { to, from, .. } => (*to, 1, u64::from(from.0)),
             Event::Copy { to, parcel, .. } => (*to, 2, parcel.number),

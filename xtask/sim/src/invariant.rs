@@ -141,7 +141,8 @@ impl<T> Default for Memory<T> {
 impl<T: Copy> Memory<T> {
     /// The place of what a belief's observer remembers about its subject. A new life begins with nothing.
     pub(crate) fn of(&mut self, belief: &Belief) -> &mut Option<T> {
-        let (observer, subject) = (belief.observer.place(), belief.subject.place());
+        let observer = belief.observer.place();
+        let subject = belief.subject.place();
         if self.observers.len() <= observer {
             self.observers.resize_with(observer + 1, || (0, Vec::new()));
         }

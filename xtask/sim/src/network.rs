@@ -88,7 +88,8 @@ impl Network {
             if self.ends.len() <= node.place() {
                 self.ends.resize_with(node.place() + 1, Vec::new);
             }
-            let (ends, fresh) = (&mut self.ends[node.place()], End { peer, used: now, last: now });
+            let ends = &mut self.ends[node.place()];
+            let fresh = End { peer, used: now, last: now };
             match ends.binary_search_by_key(&peer, |end| end.peer) {
                 Ok(at) => ends[at] = fresh,
                 Err(at) => ends.insert(at, fresh),
@@ -183,7 +184,8 @@ impl Network {
     pub(crate) fn datagram(&mut self, now: Timestamp, from: NodeIndex, to: NodeIndex) -> Fate {
         let cut = self.is_cut(now, from, to);
         let lost = self.happens(self.faults.loss);
-        let (delay, ordered) = (self.latency(), !self.happens(self.faults.reordering));
+        let delay = self.latency();
+        let ordered = !self.happens(self.faults.reordering);
         let again = self.happens(self.faults.duplication).then(|| now + self.latency() * 2);
         let live = self.is_linked(to, from);
         if !self.is_linked(from, to) {
@@ -291,7 +293,8 @@ mod tests {
     #[test]
     fn the_link_that_was_not_used_for_longest_is_known() {
         let mut network = linked(Faults::default());
-        let (c, later) = (NodeIndex(2), Timestamp::ZERO + Duration::from_secs(1));
+        let c = NodeIndex(2);
+        let later = Timestamp::ZERO + Duration::from_secs(1);
         network.link(later, A, c);
         assert_eq!(network.least_used(A), Some(B));
         network.datagram(later + Duration::from_secs(1), B, A);

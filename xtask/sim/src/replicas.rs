@@ -305,7 +305,8 @@ impl Replicas {
             }
             Event::Lost { node, lives, peer, link } => self.on_lost(node, lives, peer, link),
             Event::Told { node, of } => {
-                let (is_there, keeper) = (self.is_open(node, of), Keeper { node: id(of), is_durable: true });
+                let is_there = self.is_open(node, of);
+                let keeper = Keeper { node: id(of), is_durable: true };
                 let around = &mut self.nodes[node.place()].around;
                 if is_there {
                     around.insert(keeper);
@@ -353,7 +354,8 @@ impl Replicas {
     }
 
     fn send_frame(&mut self, from: NodeIndex, to: NodeIndex, frame: Frame) {
-        let (is_open, arrivals) = (self.is_open(from, to), [self.now; 2]);
+        let is_open = self.is_open(from, to);
+        let arrivals = [self.now; 2];
         if !self.links.contains_key(&pair(from, to)) {
             self.last_number += 1;
             let number = self.last_number;

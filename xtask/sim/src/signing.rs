@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn a_signature_fits_its_key_domain_and_bytes_only() {
-        let (one, other) = (CheapSigner::new(1, 0), CheapSigner::new(1, 1));
+        let one = CheapSigner::new(1, 0);
+        let other = CheapSigner::new(1, 1);
         let signature = one.sign(Domain::ALIVE, b"here");
         let fits = |key: &CheapSigner, domain, bytes: &[u8]| {
             CheapVerifier.verify(&key.public_key(), domain, bytes, &signature)

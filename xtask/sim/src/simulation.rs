@@ -362,7 +362,8 @@ impl Simulation {
     fn clocks(&self, node: NodeIndex) -> Now {
         let node = &self.nodes[node.place()];
         let at = node.clock(self.now);
-        let (passed, back) = (at.since_start().as_millis() as u64, node.clock_back_ms);
+        let passed = at.since_start().as_millis() as u64;
+        let back = node.clock_back_ms;
         Now { at, unix: UnixMillis((UNIX_START.0 + passed).saturating_sub(back)) }
     }
 

@@ -16,7 +16,8 @@ pub fn sweep(runs: &[(Scenario, Setting)], jobs: NonZeroUsize, mut done: impl Fn
     let (sender, outcomes) = mpsc::sync_channel(jobs.get());
     thread::scope(|scope| {
         for _ in 0..jobs.get().min(runs.len()) {
-            let (sender, next) = (sender.clone(), &next);
+            let sender = sender.clone();
+            let next = &next;
             scope.spawn(move || {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
@@ -28,7 +29,8 @@ pub fn sweep(runs: &[(Scenario, Setting)], jobs: NonZeroUsize, mut done: impl Fn
             });
         }
         drop(sender);
-        let (mut early, mut wanted) = (BTreeMap::new(), 0);
+        let mut early = BTreeMap::new();
+        let mut wanted = 0;
         for (number, outcome) in outcomes {
             early.insert(number, outcome);
             while let Some(outcome) = early.remove(&wanted) {

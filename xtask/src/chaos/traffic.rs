@@ -58,10 +58,13 @@ pub(crate) struct Traffic {
 
 impl Traffic {
     pub(crate) fn start() -> Self {
-        let (counts, nodes, stop) =
-            (Arc::<Counts>::default(), Arc::<Mutex<Vec<Admin>>>::default(), Arc::default());
+        let counts = Arc::<Counts>::default();
+        let nodes = Arc::<Mutex<Vec<Admin>>>::default();
+        let stop = Arc::default();
         let talker = thread::spawn({
-            let (counts, nodes, stop) = (counts.clone(), nodes.clone(), Arc::clone(&stop));
+            let counts = counts.clone();
+            let nodes = nodes.clone();
+            let stop = Arc::clone(&stop);
             move || talk(&counts, &nodes, &stop)
         });
         Self { counts, nodes, stop, talker: Some(talker) }
@@ -76,7 +79,8 @@ impl Traffic {
     /// [`probe`] that reached it can be read from what this returns.
     pub(crate) fn attach(&self, node: &Admin) -> Result<Arc<AtomicU64>, String> {
         let messages = node.lines("/v1/subscribe?pattern=chaos.*", Duration::from_secs(30))?;
-        let (counts, heard) = (self.counts.clone(), Arc::<AtomicU64>::default());
+        let counts = self.counts.clone();
+        let heard = Arc::<AtomicU64>::default();
         let latest = heard.clone();
         thread::spawn(move || {
             each(messages, |event| match event["topic"].as_str() {

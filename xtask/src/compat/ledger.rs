@@ -28,10 +28,12 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Begins to write.
     pub(super) fn open(nodes: Vec<Admin>) -> Self {
-        let (stop, acknowledged) =
-            (Arc::<AtomicBool>::default(), Arc::<Mutex<BTreeMap<u64, u64>>>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let acknowledged = Arc::<Mutex<BTreeMap<u64, u64>>>::default();
         let writer = thread::spawn({
-            let (nodes, stop, acknowledged) = (nodes.clone(), stop.clone(), acknowledged.clone());
+            let nodes = nodes.clone();
+            let stop = stop.clone();
+            let acknowledged = acknowledged.clone();
             move || {
                 let mut tried = 0;
                 while !stop.load(Ordering::Relaxed) {

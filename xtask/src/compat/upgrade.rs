@@ -110,7 +110,8 @@ fn upgrade(
     results.extend(devices.map(|devices| devices.finish(&mqtt[2])).transpose()?);
     mesh.traffic.hush();
     let counts = &mesh.traffic.counts;
-    let (called, answered) = (counts.called.load(Ordering::Relaxed), counts.answered.load(Ordering::Relaxed));
+    let called = counts.called.load(Ordering::Relaxed);
+    let answered = counts.answered.load(Ordering::Relaxed);
     results.push(format!("{answered} of {called} calls answered; {} publications reached all", mesh.probes));
     Ok(results.join("; "))
 }

@@ -31,7 +31,8 @@ pub(super) struct Line {
 /// Terminals in which a command goes on stand in pairs, above the one for all other commands.
 pub(super) fn draw(running: &[Vec<Line>], shell: &[Line]) -> String {
     let clock = Clock::of(running.iter().flatten().chain(shell));
-    let (mut body, mut top) = (String::new(), 0);
+    let mut body = String::new();
+    let mut top = 0;
     for pair in running.chunks(2) {
         let rows = pair.iter().map(Vec::len).max().unwrap_or(0);
         for (lines, left) in pair.iter().zip([0, NARROW + GAP]) {
@@ -59,7 +60,8 @@ fn terminal(lines: &[Line], [left, top, width, height]: [usize; 4], clock: &Cloc
     for (row, line) in lines.iter().enumerate() {
         let log = log_message(&line.text);
         let text = cut(log.as_deref().unwrap_or(&line.text), (width - 2 * PADDING) / CHARACTER);
-        let (top, length) = (PADDING + row * LINE, text.chars().count() * CHARACTER);
+        let top = PADDING + row * LINE;
+        let length = text.chars().count() * CHARACTER;
         let (begun, entered) = clock.typing[line.step];
         let (class, shown) = match (line.is_typed, log.is_some()) {
             (true, _) => ("typed", begun),
@@ -67,14 +69,16 @@ fn terminal(lines: &[Line], [left, top, width, height]: [usize; 4], clock: &Cloc
             (false, false) => ("output", entered + BEFORE_OUTPUT),
         };
         let appears = clock.animate("opacity", "discrete", &[(0, 0), (shown, 1)]);
-        let (baseline, text) = (top + 14, escaped(&text));
+        let baseline = top + 14;
+        let text = escaped(&text);
         drawn += &format!(
             "<text class=\"{class}\" x=\"{PADDING}\" y=\"{baseline}\" textLength=\"{length}\">{text}{appears}</text>\n"
         );
         if line.is_typed {
             // A cover shrinks towards the end of the line.
             let shrinks = [(0, length), (begun, length), (entered, 0), (clock.total, 0)];
-            let (shrinks, end) = (clock.animate("width", "linear", &shrinks), PADDING + length + 1);
+            let shrinks = clock.animate("width", "linear", &shrinks);
+            let end = PADDING + length + 1;
             drawn += &format!(
                 "<rect class=\"terminal\" transform=\"matrix(-1 0 0 1 {end} {top})\" width=\"0\" height=\"{LINE}\">{shrinks}</rect>\n"
             );
@@ -94,7 +98,8 @@ impl Clock {
     fn of<'l>(lines: impl Iterator<Item = &'l Line>) -> Self {
         let mut commands: Vec<&Line> = lines.filter(|line| line.is_typed).collect();
         commands.sort_by_key(|line| line.step);
-        let (mut typing, mut now) = (Vec::new(), BEFORE_OUTPUT);
+        let mut typing = Vec::new();
+        let mut now = BEFORE_OUTPUT;
         for command in commands {
             let entered = now + command.text.chars().count() * KEYSTROKE;
             typing.push((now, entered));

@@ -79,7 +79,8 @@ impl Measured {
     }
 
     fn figure(&self) -> Figure {
-        let ([cpu, memory], limit) = (self.growth(), self.size.job_growth * EXCESS_MAX);
+        let [cpu, memory] = self.growth();
+        let limit = self.size.job_growth * EXCESS_MAX;
         let what = format!("{}: growth of CPU time, of memory", self.size.name);
         Figure::new(
             what,
@@ -91,7 +92,8 @@ impl Measured {
 
     /// A row of a Markdown table.
     fn row(&self) -> String {
-        let (Size { name, usual, job_growth, .. }, [cpu, memory]) = (self.size, self.growth());
+        let Size { name, usual, job_growth, .. } = self.size;
+        let [cpu, memory] = self.growth();
         let both = [self.usual, self.tenfold];
         let [s1, s10] = both.map(|usage| usage.cpu.as_secs_f64());
         let [m1, m10] = both.map(|usage| usage.memory_kib as f64 / 1024.0);

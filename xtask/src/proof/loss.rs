@@ -36,7 +36,8 @@ pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
     network.set(Conditions { loss: LOSS, ..Conditions::default() });
     let clients: Vec<_> = (1..=CLIENTS)
         .map(|first| {
-            let (node, numbers) = (mesh.nodes[0].admin(), (first..=NUMBERS).step_by(CLIENTS as usize));
+            let node = mesh.nodes[0].admin();
+            let numbers = (first..=NUMBERS).step_by(CLIENTS as usize);
             thread::spawn(move || numbers.map(|number| attempt(&node, number)).collect::<Vec<_>>())
         })
         .collect();

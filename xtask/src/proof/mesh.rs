@@ -84,7 +84,8 @@ impl Mesh {
     }
 
     fn prepare(rig: &Rig, count: usize, settings: Settings) -> Result<Self, String> {
-        let (binary, home) = (rig.binary()?, rig.home()?);
+        let binary = rig.binary()?;
+        let home = rig.home()?;
         let nodes = (0..count).map(|n| NodeProcess::new(&binary, &home, format!("n{n}"), settings));
         Ok(Self { nodes: nodes.collect::<Result<_, _>>()? })
     }

@@ -59,13 +59,16 @@ impl Network {
     pub(super) fn between(nodes: &[SocketAddr]) -> io::Result<Self> {
         let state = Arc::default();
         let (queue, packets) = sync_channel::<Packet>(QUEUE_PACKETS_MAX);
-        let (mut sockets, mut fronts) = (Vec::new(), Vec::new());
+        let mut sockets = Vec::new();
+        let mut fronts = Vec::new();
         for to in 0..nodes.len() {
             let front = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
             front.set_read_timeout(Some(LINGER))?;
             fronts.push(front.local_addr()?);
             sockets.push(front.try_clone()?);
-            let (nodes, state, queue) = (nodes.to_vec(), Arc::downgrade(&state), queue.clone());
+            let nodes = nodes.to_vec();
+            let state = Arc::downgrade(&state);
+            let queue = queue.clone();
             thread::spawn(move || receive(&front, to, &nodes, &state, &queue));
         }
         thread::spawn(move || {

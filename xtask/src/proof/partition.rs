@@ -58,7 +58,8 @@ pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
     network.set(Conditions { cut_off: MINORITY, ..Conditions::default() });
     let cut = Instant::now();
     let [minority, majority] = write_until_split(&mesh)?;
-    let (during, split) = (lock(&leases).clone(), cut.elapsed());
+    let during = lock(&leases).clone();
+    let split = cut.elapsed();
     let packets = network.set(Conditions::default());
     let healed = wait("all five are one mesh with one leader", || mesh.is_whole() && have_one_leader(&mesh))?;
     let takeover =

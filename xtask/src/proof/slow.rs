@@ -30,7 +30,9 @@ pub(super) fn run(rig: &Rig) -> Result<Vec<Figure>, String> {
     application::attach(&mesh)?;
     network.set(Conditions { delay: DELAY, ..Conditions::default() });
     let node = mesh.nodes[0].admin();
-    let (mut hurried, mut patient, mut splits) = (Attempts::default(), Attempts::default(), 0);
+    let mut hurried = Attempts::default();
+    let mut patient = Attempts::default();
+    let mut splits = 0;
     for _ in 0..ROUNDS {
         hurried.time(|| call(&node, 1, SHORT).is_err_and(|error| error.starts_with("timeout")));
         hurried.time(|| publish(&node, 1, SHORT) == Ok(0));

@@ -27,7 +27,8 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
     if is_rust {
         findings.extend(whole_file(path, &lines).map(|(rule, advice)| Finding::new(path, 1, rule, advice)));
     }
-    let (tests, is_paused) = (first_test_line(path, &lines), runs_under_paused_time(&lines));
+    let tests = first_test_line(path, &lines);
+    let is_paused = runs_under_paused_time(&lines);
     for (at, line) in lines.iter().enumerate() {
         let mut broken: Vec<Broken> = place(line).into_iter().collect();
         if is_rust {
@@ -138,7 +139,10 @@ fn runs_under_paused_time(lines: &[&str]) -> bool {
 
 /// A line without its strings and its comment.
 fn code(line: &str) -> String {
-    let (mut code, mut in_string, mut escaped, mut last) = (String::new(), false, false, ' ');
+    let mut code = String::new();
+    let mut in_string = false;
+    let mut escaped = false;
+    let mut last = ' ';
     for c in line.replace("'\"'", "").chars() {
         match c {
             _ if escaped => escaped = false,

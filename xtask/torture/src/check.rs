@@ -25,8 +25,12 @@ type Events<C, R> = Vec<Event<String, C, R>>;
 
 /// Checks records and visits.
 pub(crate) fn all(lines: Vec<Line>, visits: &[Visit]) -> Report {
-    let (mut logs, mut locks, mut reigns) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut relied, mut tailed, mut leaders) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut logs = Vec::new();
+    let mut locks = Vec::new();
+    let mut reigns = Vec::new();
+    let mut relied = Vec::new();
+    let mut tailed = Vec::new();
+    let mut leaders = BTreeSet::new();
     for line in lines {
         match line {
             Line::Log(event) => logs.push(event),
@@ -37,7 +41,8 @@ pub(crate) fn all(lines: Vec<Line>, visits: &[Visit]) -> Report {
             Line::Leads { term, leader } => drop(leaders.insert((term, leader))),
         }
     }
-    let (mut report, leases) = (Report::default(), leases(relied));
+    let mut report = Report::default();
+    let leases = leases(relied);
     let [unknown, refused, from_tails] = MAY_LACK;
     report.count("operations on logs", invoked(&logs));
     report.count("operations on locks", invoked(&locks));
@@ -163,7 +168,8 @@ fn overlaps(leases: &[Lease]) -> Vec<String> {
     for leases in by_key.values_mut() {
         leases.sort_by_key(|lease| (lease.from, lease.until));
         // Of those that began before, the one that lasts longest, among all and among those who were alone.
-        let (mut longest, mut alone): (Option<&Lease>, Option<&Lease>) = (None, None);
+        let mut longest: Option<&Lease> = None;
+        let mut alone: Option<&Lease> = None;
         for lease in leases.iter().copied() {
             let before = if lease.shared { alone } else { longest };
             if let Some(before) = before.filter(|before| before.until >= lease.from) {
@@ -255,7 +261,8 @@ fn resolve(events: Events<LogCall, LogReturn>, entries: &Entries) -> Events<LogC
         entries.iter().map(|((key, offset), value)| ((key.as_str(), *value), *offset)).collect();
     let end = events.iter().map(|event| event.time).max().unwrap_or(0) + 1;
     let mut open: BTreeMap<u64, Event<String, LogCall, LogReturn>> = BTreeMap::new();
-    let (mut resolved, mut unheard) = (Vec::new(), Vec::new());
+    let mut resolved = Vec::new();
+    let mut unheard = Vec::new();
     for event in events {
         match &event.what {
             Outcome::Invoke(_) => unheard.extend(open.insert(event.process, event)),
@@ -350,7 +357,8 @@ mod tests {
 
     fn relied(node: u64, token: u64, shared: bool, span: (u64, u64)) -> [Line; 2] {
         let relied = |at| {
-            let (key, token) = ("lock x".into(), Token(0, token));
+            let key = "lock x".into();
+            let token = Token(0, token);
             Line::Relied(Relied { key, node, token, shared, after: at, before: at })
         };
         [relied(span.0), relied(span.1)]

@@ -48,7 +48,8 @@ impl Clock for NodeClock {
         let passed = self.begun.map_or_else(|| read(ClockId::Boottime), |begun| begun.elapsed());
         let drift = passed * self.drift_ppm.unsigned_abs() / 1_000_000;
         let passed = if self.drift_ppm < 0 { passed.saturating_sub(drift) } else { passed + drift };
-        let (now, offset) = (START + passed, self.offset_millis.load(Relaxed));
+        let now = START + passed;
+        let offset = self.offset_millis.load(Relaxed);
         let by = Duration::from_millis(offset.unsigned_abs());
         Timestamp::from_start(if offset < 0 { now.saturating_sub(by) } else { now + by })
     }

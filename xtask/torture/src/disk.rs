@@ -66,7 +66,9 @@ impl Disk {
     pub(crate) fn open(path: &Path, lies: bool) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let length = file.metadata()?.len();
-        let (condition, unsynced, synced) = (Condition::Fine, BTreeMap::new(), Instant::now());
+        let condition = Condition::Fine;
+        let unsynced = BTreeMap::new();
+        let synced = Instant::now();
         let state = Mutex::new(State { condition, length, unsynced, synced });
         Ok(Self(Arc::new(Shared { file, lies, state, faults: AtomicU64::new(0) })))
     }
@@ -95,7 +97,8 @@ impl Shared {
         if let Some(page) = state.unsynced.get(&at) {
             return Ok(page.clone());
         }
-        let (mut page, mut read) = (vec![0; PAGE_BYTES as usize], 0);
+        let mut page = vec![0; PAGE_BYTES as usize];
+        let mut read = 0;
         while read < page.len() {
             match self.file.read_at(&mut page[read..], at * PAGE_BYTES + read as u64)? {
                 0 => break,
@@ -112,7 +115,8 @@ impl Shared {
         length: usize,
         mut with: impl FnMut(u64, std::ops::Range<usize>, std::ops::Range<usize>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (mut done, page_bytes) = (0, PAGE_BYTES as usize);
+        let mut done = 0;
+        let page_bytes = PAGE_BYTES as usize;
         while done < length {
             let at = offset + done as u64;
             let from = (at % PAGE_BYTES) as usize;

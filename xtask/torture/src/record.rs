@@ -109,7 +109,8 @@ impl Record {
 pub(crate) fn read(path: &Path) -> Result<Vec<Line>, String> {
     let failed = |cause: &dyn std::fmt::Display| format!("{}: {cause}", path.display());
     let mut file = BufReader::new(File::open(path).map_err(|cause| failed(&cause))?);
-    let (mut lines, mut text) = (Vec::new(), String::new());
+    let mut lines = Vec::new();
+    let mut text = String::new();
     while file.read_line(&mut text).map_err(|cause| failed(&cause))? > 0 {
         match serde_json::from_str(&text) {
             Ok(line) => lines.push(line),

@@ -51,7 +51,9 @@ impl Resource {
         let mut line = String::new();
         BufReader::new(stream).read_line(&mut line).ok()?;
         let mut words = line.split_whitespace();
-        let (name, token, how) = (words.next()?, words.next()?, words.next()?);
+        let name = words.next()?;
+        let token = words.next()?;
+        let how = words.next()?;
         self.visit(name.parse().ok()?, token.parse().ok()?, how == "shared");
         Some(())
     }

@@ -45,7 +45,8 @@ pub(crate) fn seeds(text: &str) -> Result<Range<u64>, String> {
 
 /// Runs all seeds, and says what happened in them together; an error if anything was wrong, or too little happened.
 pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<Plant>) -> Result<(), String> {
-    let (next, total) = (AtomicU64::new(seeds.start), Mutex::new(Report::default()));
+    let next = AtomicU64::new(seeds.start);
+    let total = Mutex::new(Report::default());
     let work = || {
         loop {
             let seed = next.fetch_add(1, Relaxed);
@@ -73,7 +74,8 @@ pub(crate) fn run(seeds: Range<u64>, jobs: usize, plant: Option<Plant>) -> Resul
 
 async fn live(seed: u64, plant: Option<Plant>) -> Report {
     let mut rng = StdRng::seed_from_u64(seed);
-    let (mut faults, mut problems) = (Vec::new(), Vec::new());
+    let mut faults = Vec::new();
+    let mut problems = Vec::new();
     let mut mesh = Mesh::new(seed, rng.random_range(3..=5), plant);
     if !mesh.until(PATIENCE, Mesh::has_three_voters).await {
         problems.push("no three voters".to_owned());

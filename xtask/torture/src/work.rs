@@ -97,7 +97,9 @@ impl<T: Transport, S: LogStore> Worker<T, S> {
     fn look(&self, key: String, shared: bool, token: impl FnOnce() -> Option<FencingToken>) -> bool {
         let after = self.record.now();
         let Some(token) = token() else { return false };
-        let (node, token, before) = (self.number, token.into(), self.record.now());
+        let node = self.number;
+        let token = token.into();
+        let before = self.record.now();
         self.record.write(Line::Relied(Relied { key, node, token, shared, after, before }));
         true
     }
@@ -119,7 +121,8 @@ impl<T: Transport, S: LogStore> Worker<T, S> {
             return None;
         };
         let values: Vec<u64> = page.entries.iter().map(|entry| number(&entry.entry)).collect();
-        let (until, next) = (from + values.len() as u64, page.log.map_or(0, |log| log.next.0));
+        let until = from + values.len() as u64;
+        let next = page.log.map_or(0, |log| log.next.0);
         let end = until >= next;
         self.record.log(process, name, Outcome::Ok(LogReturn::Entries { values, end }));
         Some((until, end))
@@ -148,7 +151,8 @@ fn number(text: &[u8]) -> u64 {
 
 /// Campaigns, records while it leads, and resigns now and then.
 async fn campaign<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64, name: &'static str) {
-    let (mut rng, election) = (worker.rng(task), worker.election(name));
+    let mut rng = worker.rng(task);
+    let election = worker.election(name);
     loop {
         while election.campaign(worker.number.to_string().into()).await.is_err() {
             sleep(LOOK * 10).await;
@@ -167,7 +171,8 @@ async fn campaign<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u6
 
 /// Uses the resource of an election while the node leads.
 async fn lead<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64, name: &'static str) {
-    let (mut rng, election) = (worker.rng(task), worker.election(name));
+    let mut rng = worker.rng(task);
+    let election = worker.election(name);
     loop {
         match election.token() {
             Some(token) => worker.use_resource(&mut rng, name, token, false).await,
@@ -178,7 +183,9 @@ async fn lead<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64, n
 
 /// Asks the group who leads.
 async fn observe<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64, name: &'static str) {
-    let (mut rng, process, election) = (worker.rng(task), worker.process(task), worker.election(name));
+    let mut rng = worker.rng(task);
+    let process = worker.process(task);
+    let election = worker.election(name);
     loop {
         worker.record.reign(process, name, Outcome::Invoke(ReignCall::Observe));
         let outcome = match timeout(PATIENCE, election.get_leader()).await {
@@ -195,14 +202,16 @@ async fn observe<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64
 
 /// Takes the lock again and again, alone or with others, and uses the resource under it.
 async fn take_turns<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64) {
-    let (mut rng, process) = (worker.rng(task), worker.process(task));
+    let mut rng = worker.rng(task);
+    let process = worker.process(task);
     let name = LOCK.parse().expect("a valid name");
     let lock = worker.service.lock(&Realm::default(), name).expect("the node's only realm");
     let note =
         |time, what| worker.record.write(Line::Lock(Event { process, time, key: LOCK.to_owned(), what }));
     for turn in 0.. {
         let client = worker.unique(task, turn);
-        let (shared, tries) = (rng.random_bool(0.3), rng.random_bool(0.2));
+        let shared = rng.random_bool(0.3);
+        let tries = rng.random_bool(0.2);
         note(worker.record.now(), Outcome::Invoke(LockCall::Acquire { client, shared }));
         let acquired = match (tries, shared) {
             (true, true) => lock.try_lock(LockMode::Shared).await,
@@ -237,7 +246,9 @@ async fn take_turns<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: 
 }
 
 async fn append<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64, name: &'static str) {
-    let (mut rng, process, log) = (worker.rng(task), worker.process(task), worker.log(name));
+    let mut rng = worker.rng(task);
+    let process = worker.process(task);
+    let log = worker.log(name);
     for count in 0.. {
         let value = worker.unique(task, count);
         worker.record.log(process, name, Outcome::Invoke(LogCall::Append(value)));
@@ -251,7 +262,8 @@ async fn append<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64,
 }
 
 async fn read<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64, name: &'static str) {
-    let (mut rng, mut from) = (worker.rng(task), 0);
+    let mut rng = worker.rng(task);
+    let mut from = 0;
     loop {
         if let Some((until, _)) = worker.read_page(task, name, from).await {
             // Some are read again.
@@ -266,7 +278,9 @@ async fn tail<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, name: &'stat
     loop {
         match tail.next().await {
             Ok(entry) => {
-                let (key, offset, value) = (name.to_owned(), entry.offset.0, number(&entry.entry));
+                let key = name.to_owned();
+                let offset = entry.offset.0;
+                let value = number(&entry.entry);
                 worker.record.write(Line::Tailed { key, offset, value });
             }
             Err(_) => sleep(LOOK * 10).await,

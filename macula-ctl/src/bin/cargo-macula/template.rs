@@ -80,7 +80,8 @@ fn manifest(name: &str, is_example: bool, source: &Source) -> String {
 /// The crate `macula` brings its examples along.
 fn copy_example(name: &str, project: &Path) -> Result<(), String> {
     let examples = macula_of(project)?.join("examples");
-    let (from, known) = (examples.join(name), names(&examples)?);
+    let from = examples.join(name);
+    let known = names(&examples)?;
     if !known.iter().any(|known| known == name) {
         return Err(format!("there is no example `{name}`, only {}", known.join(", ")));
     }

@@ -71,7 +71,8 @@ async fn member(mesh: &mut Mesh, kind: &str, names: u32) -> Result<(Node, Vec<St
 
 impl Report {
     async fn of(clients: Vec<Client>, total: u64, mesh: &Mesh) -> Result<Self, CliError> {
-        let (progress, number) = (Progress::new(total, &mesh.stop), clients.len() as u32);
+        let progress = Progress::new(total, &mesh.stop);
+        let number = clients.len() as u32;
         let tally = progress.during(run(clients, total, &progress)).await?;
         Ok(Self {
             clients: number,

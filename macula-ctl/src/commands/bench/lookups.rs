@@ -40,9 +40,11 @@ pub(super) async fn measure(args: &Lookup, mesh: &mut Mesh) -> Result<(), CliErr
         }
         Ok(node)
     });
-    let (node, all) = (node.await?, Arc::new(LookUps::default()));
+    let node = node.await?;
+    let all = Arc::new(LookUps::default());
     let clients = (0..args.in_flight).map(|_| Client::Asker(node.clone(), all.clone())).collect();
-    let (total, progress) = (args.lookups.get(), Progress::new(args.lookups.get(), &stop));
+    let total = args.lookups.get();
+    let progress = Progress::new(args.lookups.get(), &stop);
     let tally = progress.during(run(clients, total, &progress)).await?;
     let done = tally.latencies.len();
     let mean = |sum: &AtomicU64| sum.load(Relaxed) as f64 / done.max(1) as f64;

@@ -100,7 +100,8 @@ pub(super) async fn measure(args: &Pubsub, mesh: &mut Mesh) -> Result<(), CliErr
     let (subscriptions, publishers) = prepared(&stop, prepare(args, mesh, &topic)).await?;
     let mut receiving = JoinSet::new();
     for messages in subscriptions {
-        let (progress, done) = (progress.clone(), published_all.clone());
+        let progress = progress.clone();
+        let done = published_all.clone();
         let alone = (args.publishers == 0).then_some(total);
         receiving.spawn(on_thread(move || receive(messages, stamp, progress, done, alone)));
     }
@@ -109,7 +110,8 @@ pub(super) async fn measure(args: &Pubsub, mesh: &mut Mesh) -> Result<(), CliErr
         let size = args.size as usize;
         let rate = args.rate.map(u32::from);
         let subscribers = args.subscribers.into();
-        let (wait, together) = (args.wait, args.together.into());
+        let wait = args.wait;
+        let together = args.together.into();
         let plan = Plan { topic: topic.clone(), messages, size, wait, rate, together, stamp, subscribers };
         let progress = progress.clone();
         sending.spawn(on_thread(move || publish(node, plan, progress)));
@@ -190,7 +192,8 @@ struct Plan {
 }
 
 async fn publish(node: Node, plan: Plan, progress: Progress) -> Result<Sent, CliError> {
-    let (mut sent, began) = (Sent::default(), Instant::now());
+    let mut sent = Sent::default();
+    let began = Instant::now();
     let published = progress.work(publish_all(&node, &plan, &progress, &mut sent)).await;
     sent.took = began.elapsed();
     published.unwrap_or(Ok(())).map(|()| sent)
@@ -198,7 +201,8 @@ async fn publish(node: Node, plan: Plan, progress: Progress) -> Result<Sent, Cli
 
 async fn publish_all(node: &Node, plan: &Plan, progress: &Progress, sent: &mut Sent) -> Result<(), CliError> {
     let publisher = node.publisher(&plan.topic).map_err(failed)?.wait(plan.wait);
-    let (began, mut since_turn) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut since_turn = 0;
     while sent.published < plan.messages {
         if let Some(rate) = plan.rate {
             let due = Duration::from_secs_f64(sent.published as f64 / f64::from(rate));

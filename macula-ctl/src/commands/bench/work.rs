@@ -62,7 +62,8 @@ impl Client {
 
 /// Has clients go on until they have done their work `total` times together.
 pub(super) async fn run(clients: Vec<Client>, total: u64, progress: &Progress) -> Result<Tally, CliError> {
-    let (began, shares) = (Instant::now(), shares(total, clients.len() as u32));
+    let began = Instant::now();
+    let shares = shares(total, clients.len() as u32);
     let mut working = JoinSet::new();
     for (client, times) in clients.into_iter().zip(shares) {
         let progress = progress.clone();

@@ -67,7 +67,8 @@ pub(crate) async fn bundle(client: &Client, file: Option<&Path>) -> Result<(), C
     let status: Status = client.get("/v1/status").await?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let progress = super::progress("asking the node");
-    let (mut text, mut parts) = (introduction(&status, now), Vec::new());
+    let mut text = introduction(&status, now);
+    let mut parts = Vec::new();
     let machine = pretty(&mut system::facts(status.pid));
     let mut add = |part, holds, content: &str| {
         let before = text.len();
@@ -95,7 +96,8 @@ pub(crate) async fn bundle(client: &Client, file: Option<&Path>) -> Result<(), C
         return output::one(&done, String::new);
     }
     output::rows(&done.parts)?;
-    let (file, size) = (done.file.display(), output::size(done.bytes));
+    let file = done.file.display();
+    let size = output::size(done.bytes);
     output::say(&format!(
         "wrote {file} ({size}). It names nodes, addresses, topics and procedures, and holds no keys, tickets, tokens or payloads: look \
          through it before you hand it on"

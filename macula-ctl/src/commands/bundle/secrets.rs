@@ -69,9 +69,11 @@ pub(super) fn cleared(text: &str) -> String {
 /// A text without private keys. If one has lost its beginning or its end, as in the last lines of a log, what looks like the rest of it
 /// goes as well.
 fn without_keys(text: &str) -> String {
-    let (mut kept, mut rest) = (String::with_capacity(text.len()), text);
+    let mut kept = String::with_capacity(text.len());
+    let mut rest = text;
     while let Some(Mark { at, is_beginning }) = next_mark(rest) {
-        let (before, behind) = (&rest[..at.start], &rest[at.end..]);
+        let before = &rest[..at.start];
+        let behind = &rest[at.end..];
         let key = match next_mark(behind) {
             _ if !is_beginning => start_of_key(before)..at.end,
             Some(end) if !end.is_beginning => at.start..at.end + end.at.end,
@@ -129,7 +131,8 @@ fn is_of_key(line: &str) -> bool {
 
 /// A line whose addresses say neither names nor passwords, as `postgres://anna:secret@db` does.
 fn without_passwords(line: &str) -> String {
-    let (mut kept, mut rest) = (String::with_capacity(line.len()), line);
+    let mut kept = String::with_capacity(line.len());
+    let mut rest = line;
     while let Some((scheme, address)) = rest.split_once("://") {
         let is_end = |c: char| c.is_whitespace() || "/?#\"'`<>\\".contains(c);
         let host = &address[..address.find(is_end).unwrap_or(address.len())];
@@ -142,7 +145,8 @@ fn without_passwords(line: &str) -> String {
 
 /// A line without the values that stand behind telling names.
 fn without_values(line: &str) -> String {
-    let (mut kept, mut rest) = (String::with_capacity(line.len()), line);
+    let mut kept = String::with_capacity(line.len());
+    let mut rest = line;
     while let Some(value) = first_value(rest) {
         kept += &rest[..value.start];
         kept += REMOVED;
@@ -166,7 +170,8 @@ fn value_behind(text: &str, end: usize) -> Option<Range<usize>> {
     let schemes = ["Bearer ", "bearer ", "Basic ", "basic "];
     let value = schemes.iter().find_map(|scheme| value.strip_prefix(*scheme)).unwrap_or(value);
     let is_end = |c: char| c.is_whitespace() || is_quote(c) || ",;&)]}".contains(c);
-    let (start, length) = (text.len() - value.len(), value.find(is_end).unwrap_or(value.len()));
+    let start = text.len() - value.len();
+    let length = value.find(is_end).unwrap_or(value.len());
     (length > 0).then_some(start..start + length)
 }
 
@@ -232,7 +237,8 @@ mod tests {
         let [begins, ends] =
             ["BEGIN", "END"].map(|word| format!("12:00 app: -----{word} RSA PRIVATE KEY-----\n"));
         let full = format!("12:00 app: {}\n", "MIIEpAIBAAKCAQEA".repeat(4));
-        let (last, id) = ("12:00 app: Zm9v\n", format!("12:00 met {}\n", "abcdefg2".repeat(6)));
+        let last = "12:00 app: Zm9v\n";
+        let id = format!("12:00 met {}\n", "abcdefg2".repeat(6));
         for (log, shown) in [
             (format!("{id}{begins}{full}{full}{last}{ends}{id}"), format!("{id}12:00 app: [removed]\n{id}")),
             (format!("{full}{full}{last}{ends}{id}"), format!("[removed]\n{id}")),

@@ -9,7 +9,9 @@ use serde_json::{Map, Value, json};
 /// What matters of a machine on which something does not work.
 pub(super) fn facts(pid: u32) -> Value {
     let process = |file: &str| read(format!("/proc/{pid}/{file}"));
-    let (memory, status, limits) = (read("/proc/meminfo"), process("status"), process("limits"));
+    let memory = read("/proc/meminfo");
+    let status = process("status");
+    let limits = process("limits");
     json!({
         "system": named(&read("/etc/os-release"), "PRETTY_NAME=").map(|name| name.trim_matches('"').to_owned()),
         "kernel": read("/proc/sys/kernel/osrelease").trim(),

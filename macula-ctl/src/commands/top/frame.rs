@@ -40,7 +40,8 @@ impl Frame {
 
     /// A key was pressed that does not end the program.
     pub(super) fn press(&mut self, key: Key) {
-        let (page, views) = (self.room.max(1), View::ALL.len());
+        let page = self.room.max(1);
+        let views = View::ALL.len();
         let at = View::ALL.iter().position(|view| *view == self.view).unwrap_or_default();
         let view = match key {
             Key::NextView => Some((at + 1) % views),
@@ -199,7 +200,8 @@ mod tests {
 
     #[test]
     fn it_fits_every_screen_and_scrolls() {
-        let (mut frame, begun) = (Frame::default(), Instant::now());
+        let mut frame = Frame::default();
+        let begun = Instant::now();
         assert_eq!(texts(&mut frame, (80, 24)), ["asking the node"]);
         frame.take_in(Ok(sample(100, 10.0, begun)));
         frame.take_in(Ok(sample(100, 50.0, begun + Duration::from_secs(2))));

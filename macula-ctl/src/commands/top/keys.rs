@@ -39,7 +39,8 @@ const SEQUENCES: [(&str, Key); 16] = [
 
 /// The keys behind what was read.
 pub(super) fn keys(typed: &[u8]) -> Vec<Key> {
-    let (mut keys, mut rest) = (Vec::new(), typed);
+    let mut keys = Vec::new();
+    let mut rest = typed;
     while let Some((first, behind)) = rest.split_first() {
         let sequence = SEQUENCES.iter().find(|(sequence, _)| rest.starts_with(sequence.as_bytes()));
         if let Some((sequence, key)) = sequence {

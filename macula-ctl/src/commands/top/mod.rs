@@ -57,10 +57,13 @@ async fn on_screen(client: &Client) -> Result<(), CliError> {
     let mut told = pin!(told_to_stop());
     let mut changes =
         Signals::of([SignalKind::window_change(), SignalKind::from_raw(Signal::CONT.as_raw())])?;
-    let (view, (samples, mut sampled)) = (watch::Sender::default(), mpsc::channel(1));
+    let view = watch::Sender::default();
+    let (samples, mut sampled) = mpsc::channel(1);
     let following = tokio::spawn(follow(client.clone(), view.subscribe(), samples));
-    let (mut keyboard, mut typed) = (tokio::io::stdin(), [0; 64]);
-    let (mut frame, mut is_stopped) = (Frame::default(), false);
+    let mut keyboard = tokio::io::stdin();
+    let mut typed = [0; 64];
+    let mut frame = Frame::default();
+    let mut is_stopped = false;
     let screen = Screen::open().map_err(failed)?;
     loop {
         if !is_stopped {

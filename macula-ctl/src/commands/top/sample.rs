@@ -81,7 +81,8 @@ pub(super) struct Sample {
 impl Sample {
     pub(super) async fn take(client: &Client, view: View) -> Result<Self, CliError> {
         let status = client.get("/v1/status").await?;
-        let (at, metrics) = (Instant::now(), client.text("/metrics").await?);
+        let at = Instant::now();
+        let metrics = client.text("/metrics").await?;
         let rows = match view {
             View::Members => rows::<Named<Member>>(client, "/v1/members").await?,
             View::Connections => rows::<Peer>(client, "/v1/peers").await?,

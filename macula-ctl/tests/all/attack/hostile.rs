@@ -38,7 +38,9 @@ impl Noise {
 /// Sends noise of all sizes from many ports, for a while; returns how many packets.
 pub(crate) fn garbage(to: SocketAddr, time: Duration) -> usize {
     let sockets: Vec<_> = (0..64).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
-    let (mut noise, begun, mut sent) = (Noise::new(1), Instant::now(), 0);
+    let mut noise = Noise::new(1);
+    let begun = Instant::now();
+    let mut sent = 0;
     while begun.elapsed() < time {
         for socket in &sockets {
             let len = (noise.next() % 1_400) as usize;

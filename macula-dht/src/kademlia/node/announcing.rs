@@ -200,7 +200,8 @@ impl Node {
     /// Replaces a lost node as a holder. Its records are stored elsewhere once fewer than half of their holders are
     /// left, if there are other nodes; until then, the next republish is soon enough.
     pub(super) fn replace_holder(&mut self, now: Now, id: &NodeId) {
-        let (enough, known) = (self.config.k.div_ceil(2), self.table.len());
+        let enough = self.config.k.div_ceil(2);
+        let known = self.table.len();
         for (key, own) in &mut self.own {
             if own.holders.remove(id).is_none() || own.holders.len() >= enough {
                 continue;

@@ -239,7 +239,8 @@ impl Node {
     pub(super) fn drive(&mut self, now: Now, id: LookupId, out: &mut Vec<Effect>) {
         let hedge_after = self.pace.hedge_after();
         let Some(running) = self.running.get_mut(&id) else { return };
-        let (mut asks, mut known) = (Vec::new(), 0);
+        let mut asks = Vec::new();
+        let mut known = 0;
         loop {
             running.lookup.poll(now.at, hedge_after, &mut asks);
             let silent = asks[known..].iter().map(|(to, _)| to.id).filter(|id| self.silent.contains(id));

@@ -115,7 +115,8 @@ impl Node {
             if self.handovers.len() >= HANDOVERS_MAX {
                 return None;
             }
-            let (to, number) = (to.clone(), self.number());
+            let to = to.clone();
+            let number = self.number();
             let (own, sent, is_under_way, keys, rest, failures) = Default::default();
             let handover = Handover { to, number, own, sent, is_under_way, keys, rest, failures };
             self.handovers.insert(handover.to.id, handover);
@@ -136,7 +137,8 @@ impl Node {
         let is_current = handover.is_some();
         if let Some(handover) = handover {
             handover.is_under_way = false;
-            let (by, sent) = (handover.to.clone(), std::mem::take(&mut handover.sent));
+            let by = handover.to.clone();
+            let sent = std::mem::take(&mut handover.sent);
             for (key, outcome) in sent.iter().zip(&outcomes) {
                 self.own_taken(now, key, &by, outcome.refusal);
             }
@@ -183,7 +185,8 @@ impl Node {
         let Some(handover) = self.handovers.get_mut(to) else { return };
         if !batch.is_empty() {
             handover.is_under_way = true;
-            let (to, purpose) = (handover.to.clone(), Purpose::Handover(handover.number));
+            let to = handover.to.clone();
+            let purpose = Purpose::Handover(handover.number);
             self.send(now, to, Request::Store(batch), purpose, self.config.request_timeout, out);
         } else if handover.rest.is_some() {
             self.timers.set(Timer::HandOver(*to), now.at + PAUSE);
@@ -206,7 +209,8 @@ impl Node {
 
     /// The next records stored for others, at the keys found.
     fn next_held(&mut self, to: &NodeId) -> Vec<wire::Signed> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         let Some(handover) = self.handovers.get_mut(to) else { return batch };
         'keys: while let Some((key, after)) = handover.keys.front_mut() {
             // The new node does not know which nodes died before it came, and would show their records.

@@ -179,7 +179,8 @@ impl Node {
         record: &Arc<SignedRecord>,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let (key, announcer) = (record.body().key, record.body().announcer.id);
+        let key = record.body().key;
+        let announcer = record.body().announcer.id;
         let records_max = 2 * self.config.quotas.per_key;
         let Some(watched) = self.watched.get_mut(&key) else { return false };
         let held = watched.records.get(&announcer);

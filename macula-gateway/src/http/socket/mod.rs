@@ -48,7 +48,8 @@ pub(super) async fn open(
     Query(options): Query<SocketOptions>,
 ) -> Result<Switched, Failure> {
     let (upgrade, upgraded, line) = upgrade(&mut request)?;
-    let (hub, headers) = (request.hub.clone(), request.head.headers.clone());
+    let hub = request.hub.clone();
+    let headers = request.head.headers.clone();
     let stranger = upgraded.of_stranger();
     let framing = if options.parts { Framing::Parts } else { Framing::Fragments };
     let serve = move |socket, progress| {
@@ -60,7 +61,8 @@ pub(super) async fn open(
 /// For another mesh.
 pub(super) async fn open_link(mut request: Request) -> Result<Switched, Failure> {
     let (upgrade, upgraded, line) = upgrade(&mut request)?;
-    let (hub, headers) = (request.hub.clone(), &request.head.headers);
+    let hub = request.hub.clone();
+    let headers = &request.head.headers;
     let client = sign_in(&hub, &line, &Credentials::of(headers)?, Protocol::WebSocket).await?;
     let serve = move |socket, progress| upgraded.run(links::accept(hub, client, socket, progress));
     Ok(Switched(upgrade.on_upgrade(serve)))

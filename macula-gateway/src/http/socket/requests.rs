@@ -94,7 +94,9 @@ impl Requests {
         answers: Answers,
         calls: mpsc::Sender<Asked>,
     ) -> Self {
-        let (under_way, publishing, served) = (JoinSet::new(), JoinSet::new(), Served::new(calls));
+        let under_way = JoinSet::new();
+        let publishing = JoinSet::new();
+        let served = Served::new(calls);
         let calls = HashMap::new();
         Self { hub, client, session, answers, under_way, publishing, calls, served, last_call: 0 }
     }
@@ -148,7 +150,8 @@ impl Requests {
                 Ok(())
             }
             "ping" => {
-                let (id, Nothing {}) = (needed(command.id)?, command.rest()?);
+                let id = needed(command.id)?;
+                let Nothing {} = command.rest()?;
                 self.answers.answer(Some(id), Ok(json!({}))).await;
                 Ok(())
             }
@@ -159,11 +162,13 @@ impl Requests {
     }
 
     async fn publish(&mut self, mut command: Command<'_>) -> Result<(), Failure> {
-        let (id, payload) = (command.id, command.content()?);
+        let id = command.id;
+        let payload = command.content()?;
         let topic: String = command.take("topic")?;
         let mut message = command.rest::<topics::How>()?.message(&topic, payload)?;
         message.session = Some(self.session.session());
-        let (hub, client) = (self.hub.clone(), self.client.clone());
+        let hub = self.hub.clone();
+        let client = self.client.clone();
         let publishing =
             async move { hub.publish(&client, message).await.map(Sent::from).map_err(Failure::from) };
         if let Some(publishing) = self.begin_now(id, publishing).await? {
@@ -198,7 +203,8 @@ impl Requests {
     async fn unsubscribe(&mut self, command: Command<'_>) -> Result<(), Failure> {
         let id = command.id;
         let Unsubscribe { pattern: wanted, group } = command.rest()?;
-        let (wanted, group) = (pattern(&wanted)?, group.map(Into::into));
+        let wanted = pattern(&wanted)?;
+        let group = group.map(Into::into);
         let session = self.session.clone();
         self.start(id, async move {
             let was_there = session.unsubscribe(&wanted, group.as_ref());
@@ -210,10 +216,12 @@ impl Requests {
     }
 
     async fn call(&mut self, mut command: Command<'_>) -> Result<(), Failure> {
-        let (id, payload) = (needed(command.id)?, command.content()?);
+        let id = needed(command.id)?;
+        let payload = command.content()?;
         let procedure: String = command.take("procedure")?;
         let how: procedures::How = command.rest()?;
-        let (hub, client) = (self.hub.clone(), self.client.clone());
+        let hub = self.hub.clone();
+        let client = self.client.clone();
         let call = async move { how.call(&hub, &client, &procedure, payload).await.map(Shown::of_reply) };
         if let Some(call) = self.start(Some(id), call).await? {
             self.calls.retain(|_, call| !call.is_finished());
@@ -234,7 +242,8 @@ impl Requests {
     pub(super) fn pass_on(&mut self, asked: Asked) {
         if self.has_room() {
             self.last_call += 1;
-            let (served, answers) = (self.served.clone(), self.answers.clone());
+            let served = self.served.clone();
+            let answers = self.answers.clone();
             self.under_way.spawn(served.pass_on(self.last_call, asked, answers));
         }
     }

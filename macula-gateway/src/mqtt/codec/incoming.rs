@@ -122,7 +122,8 @@ impl<'a> Incoming<'a> {
     /// # Errors
     /// What the specification forbids, packets that only servers send included.
     pub(crate) fn read(frame: &'a Frame, version: Version) -> Result<Self, Fault> {
-        let (kind, flags) = (frame.first >> 4, frame.first & 0x0F);
+        let kind = frame.first >> 4;
+        let flags = frame.first & 0x0F;
         // 3.1 let clients set the flags for repetitions in any packet.
         let expected = if matches!(kind, 6 | 8 | 10) { 0b0010 } else { 0 };
         if kind != 3 && flags != expected && version != Version::V31 {
@@ -231,7 +232,8 @@ impl<'a> Will<'a> {
 
 impl<'a> Publish<'a> {
     fn read(frame: &'a Frame, version: Version) -> Result<Self, Fault> {
-        let (qos, is_repeated) = (qos_of(frame.first >> 1)?, frame.first & 0b1000 != 0);
+        let qos = qos_of(frame.first >> 1)?;
+        let is_repeated = frame.first & 0b1000 != 0;
         if qos == Quality::AtMostOnce && is_repeated && version != Version::V31 {
             return Err(Fault::malformed("a repetition at QoS 0"));
         }
@@ -273,7 +275,8 @@ impl<'a> Subscribe<'a> {
 
 impl<'a> Wish<'a> {
     fn read(fields: &mut Fields<'a>, version: Version) -> Result<Self, Fault> {
-        let (filter, options) = (fields.text()?, fields.u8()?);
+        let filter = fields.text()?;
+        let options = fields.u8()?;
         if options & (if version == Version::V5 { 0b1100_0000 } else { 0b1111_1100 }) != 0 {
             return Err(Fault::malformed("reserved options of a subscription are set"));
         }
@@ -283,7 +286,8 @@ impl<'a> Wish<'a> {
             2 => RetainHandling::Never,
             _ => return Err(Fault::malformed("unknown retain handling")),
         };
-        let (no_local, retain_as_published) = (options & 0b100 != 0, options & 0b1000 != 0);
+        let no_local = options & 0b100 != 0;
+        let retain_as_published = options & 0b1000 != 0;
         Ok(Self { filter, qos: qos_of(options)?, no_local, retain_as_published, retained })
     }
 }

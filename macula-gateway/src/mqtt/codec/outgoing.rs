@@ -73,7 +73,8 @@ impl Outbox {
         match (version, reason.connect_return_code()) {
             (_, None) if matches!(reason, Reason::Malformed | Reason::Protocol) => {}
             (Version::V5, _) => {
-                let (mut body, mut properties) = (vec![0, reason as u8], Vec::new());
+                let mut body = vec![0, reason as u8];
+                let mut properties = Vec::new();
                 if !why.is_empty() {
                     put_text(&mut properties, id::REASON_STRING, why);
                 }

@@ -78,7 +78,8 @@ impl<'a> Properties<'a> {
     pub(super) fn read(fields: &mut Fields<'a>, allowed: &[u8]) -> Result<Self, Fault> {
         let length = fields.variable()?;
         let mut block = Fields(fields.take(length as usize)?);
-        let (mut properties, mut seen) = (Self::default(), 0_u64);
+        let mut properties = Self::default();
+        let mut seen = 0_u64;
         while !block.is_empty() {
             let id = block.u8()?;
             if id == id::USER {

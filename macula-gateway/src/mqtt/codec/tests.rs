@@ -113,7 +113,8 @@ fn what_the_specification_forbids_is_refused() {
 #[test]
 fn a_publish_that_is_too_long_is_cut_and_the_next_packet_is_read() {
     let long = written(&PublishPacket::new_v311("a", vec![7; 5_000], QoS::AtLeastOnce).with_packet_id(9));
-    let (mut framer, mut pending) = (Framer::default(), BytesMut::new());
+    let mut framer = Framer::default();
+    let mut pending = BytesMut::new();
     let mut frames = Vec::new();
     for byte in long.into_iter().chain([0xC0, 0]) {
         pending.extend_from_slice(&[byte]);
@@ -135,7 +136,8 @@ fn a_publish_that_is_too_long_is_cut_and_the_next_packet_is_read() {
 
 #[test]
 fn a_large_payload_is_shared() {
-    let (payload, mut outbox) = (Bytes::from(vec![1; 100_000]), Outbox::default());
+    let payload = Bytes::from(vec![1; 100_000]);
+    let mut outbox = Outbox::default();
     let message = message(b"\0\x01a", &payload);
     assert!(outbox.publish(Version::V311, &message, ANY));
     assert!(!outbox.publish(Version::V311, &message, 100_000), "longer than the client wants");
@@ -240,7 +242,9 @@ proptest! {
         packet_id in 1_u16.., expiry in prop::option::of(any::<u32>()), ids in prop::collection::vec(1_u32..1 << 28, 0..3),
         is_5 in any::<bool>(), retain in any::<bool>(),
     ) {
-        let (mut field, mut outbox, payload) = (Vec::new(), Outbox::default(), Bytes::from(payload));
+        let mut field = Vec::new();
+        let mut outbox = Outbox::default();
+        let payload = Bytes::from(payload);
         put_field(&mut field, topic.as_bytes());
         let written = Message { qos: qos.0, retain, packet_id, expiry, subscription_ids: &ids, ..message(&field, &payload) };
         let version = if is_5 { Version::V5 } else { Version::V311 };

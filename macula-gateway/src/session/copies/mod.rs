@@ -128,7 +128,9 @@ impl Copies {
             tracing::warn!(%error, "other gateways cannot take over the sessions of this one's clients");
         }
         let _ = timeout(ARRIVES_WITHIN, node.arrived()).await;
-        let (closed, mut events, begun) = (node.closed(), node.member_events(), Instant::now());
+        let closed = node.closed();
+        let mut events = node.member_events();
+        let begun = Instant::now();
         let mut listed = BTreeMap::new();
         while !closed.is_cancelled() {
             let has_found = self.look(&sessions, &mut listed).await;

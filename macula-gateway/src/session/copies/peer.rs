@@ -66,7 +66,9 @@ impl From<Note> for Written {
 
 impl Peer {
     pub(super) fn new(node: Node, id: NodeId, instance: u64, sessions: Sessions) -> Arc<Self> {
-        let (waiting, filled, told) = (Mutex::default(), Notify::new(), watch::Sender::new(0));
+        let waiting = Mutex::default();
+        let filled = Notify::new();
+        let told = watch::Sender::new(0);
         let shared = Arc::new(Shared { waiting, filled, told });
         let task = AbortOnDropHandle::new(tokio::spawn(serve(shared.clone(), node, id, sessions)));
         Arc::new(Self { instance, shared, _task: task })

@@ -58,7 +58,8 @@ impl Snapshot {
         let Head { record, is_doubtful, is_partial, seen, done } = serde_json::from_slice(&take()?).ok()?;
         let mut queue = Vec::new();
         while let Some(mut number) = take() {
-            let (entry, message) = (take()?, take()?);
+            let entry = take()?;
+            let message = take()?;
             let message = std::sync::Arc::new(read_message(message)?);
             let (_, saved) = read_queued(number.try_get_u64_le().ok()?, &entry, |_| Some(message))?;
             queue.push(saved);

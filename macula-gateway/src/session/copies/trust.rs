@@ -75,7 +75,8 @@ impl Gateway {
         }
         let Some(known) = sessions.known(name) else { return true };
         let state = known.state.lock();
-        let (is_home, record) = (state.copy.home == Some(self.id), state.record());
+        let is_home = state.copy.home == Some(self.id);
+        let record = state.record();
         drop(state);
         is_home || self.may_have(&record)
     }
@@ -85,7 +86,8 @@ impl Gateway {
         let is_allowed =
             self.is_trusted() || sessions.known(name).is_none_or(|session| self.may_have_all(&session));
         if !is_allowed {
-            let (gateway, user) = (self.id.short(), name.user.escape_debug());
+            let gateway = self.id.short();
+            let user = name.user.escape_debug();
             tracing::info!(%gateway, %user, "the policy does not let another gateway go on with a client's session: its node may not do all that the client does");
         }
         is_allowed
@@ -153,7 +155,8 @@ mod tests {
     #[tokio::test]
     async fn a_session_is_for_nodes_that_may_do_all_that_it_does() {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
-        let (other, full) = (NodeId::from_bytes([1; 32]), NodeId::from_bytes([2; 32]));
+        let other = NodeId::from_bytes([1; 32]);
+        let full = NodeId::from_bytes([2; 32]);
         let hearing = |id| Hearing::of(Gateway::new(node.clone(), id));
         let mut others = hearing(other);
         assert!(others.may_hear(&Note::Session(session("#", Some("a")))), "there is no policy");
@@ -173,7 +176,8 @@ mod tests {
         assert!(others.may_hear(&Note::Session(session("home.*", None))) && others.may_hear(&done));
         let one_more = |pattern| {
             let mut session = session(pattern, None);
-            let (of, subscription) = (Of::from(&session.name()), session.subscriptions.remove(0));
+            let of = Of::from(&session.name());
+            let subscription = session.subscriptions.remove(0);
             Note::Subscription { of, subscription, has_ended: false }
         };
         assert!(others.may_hear(&one_more("home.door")));

@@ -30,7 +30,8 @@ impl Site {
 
     /// Two of one mesh.
     pub(super) async fn two() -> [Self; 2] {
-        let (a, b) = (Self::start(&[]).await, Self::start(&[]).await);
+        let a = Self::start(&[]).await;
+        let b = Self::start(&[]).await;
         b.node.join(&a.node.listen_addrs()[0].to_string()).await.unwrap();
         [a, b]
     }

@@ -354,7 +354,8 @@ async fn answers_that_nobody_reads_are_bounded() {
     for id in 2..10 {
         quick.ask(json!({ "id": id, "do": "ping" })).await.unwrap();
     }
-    let (mut got, mut refused) = (0, 0);
+    let mut got = 0;
+    let mut refused = 0;
     while got + refused < CALLS {
         let answer = slow.next().await.unwrap();
         match answer["error"]["code"].as_str() {

@@ -12,7 +12,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn the_wills_of_all_clients_are_out_before_their_node_stops() {
-    let (here, there) = (Broker::ours().await, Broker::ours().await);
+    let here = Broker::ours().await;
+    let there = Broker::ours().await;
     there.node().join(&here.node().listen_addrs()[0].to_string()).await.unwrap();
     let mut wills = there.node().subscribe("wills.*").await.unwrap();
     let mut clients = vec![];

@@ -117,7 +117,8 @@ impl Probe {
     /// Returns the next packet as bytes.
     pub(crate) async fn bytes(&mut self) -> Option<Vec<u8>> {
         let mut packet = vec![self.stream.read_u8().await.ok()?];
-        let (mut length, mut shift) = (0, 0);
+        let mut length = 0;
+        let mut shift = 0;
         loop {
             let byte = self.stream.read_u8().await.ok()?;
             packet.push(byte);

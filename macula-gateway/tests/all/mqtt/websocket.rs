@@ -18,7 +18,8 @@ async fn packets_may_begin_and_end_anywhere_in_the_messages_of_a_websocket() {
     let (mut socket, _) = connect_async(request).await.unwrap();
 
     let connect = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01a";
-    let (subscribe, publish) = (b"\x82\x06\0\x01\0\x01t\0", b"\x30\x05\0\x01ton");
+    let subscribe = b"\x82\x06\0\x01\0\x01t\0";
+    let publish = b"\x30\x05\0\x01ton";
     for part in [&connect[..], subscribe, publish].concat().chunks(6) {
         socket.send(Message::binary(part.to_vec())).await.unwrap();
     }

@@ -114,7 +114,9 @@ impl<T: Transport> FocaMembership<T> {
             dialling: BTreeMap::new(),
             fed_by: None,
         };
-        let (events, wake, fed) = (broadcast::channel(EVENTS_MAX).0, Notify::new(), Notify::new());
+        let events = broadcast::channel(EVENTS_MAX).0;
+        let wake = Notify::new();
+        let fed = Notify::new();
         let shared = Shared { transport, clock, core: Mutex::new(core), events, wake, fed };
         let node = Self { shared: Arc::new(shared) };
         node.turn(|_, _| ());
@@ -345,7 +347,8 @@ impl<T: Transport> Membership for FocaMembership<T> {
                 foca.change_identity(next, runtime).expect("a new life is another identity");
             });
         }
-        let (mut failures, mut joined) = (Vec::new(), Joined::default());
+        let mut failures = Vec::new();
+        let mut joined = Joined::default();
         for target in seeds {
             match self.join_through(target.clone()).await {
                 Ok(()) => {

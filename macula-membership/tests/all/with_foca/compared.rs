@@ -135,7 +135,8 @@ async fn join_all<N: Membership>(nodes: &[N]) -> Duration {
     let begun = Instant::now();
     let seed = Target::Contact((*nodes[0].local().contact).clone());
     for node in &nodes[1..] {
-        let (node, seed) = (node.clone(), seed.clone());
+        let node = node.clone();
+        let seed = seed.clone();
         tokio::spawn(async move { node.join(vec![seed]).await.expect("the seed is there") });
     }
     while nodes.iter().any(|node| node.members().len() < usize::from(NODES)) {

@@ -62,7 +62,9 @@ impl Harness for Pond {
         let node = FocaMembership::new(transport.clone(), config(self.suspect_timeout), self.clock, n.into());
         let stop = CancellationToken::new();
         tokio::spawn({
-            let (transport, route, stop) = (transport.clone(), Route(node.clone()), stop.clone());
+            let transport = transport.clone();
+            let route = Route(node.clone());
+            let stop = stop.clone();
             async move { transport.serve(route, stop).await }
         });
         let driver = tokio::spawn(node.clone().run(stop.clone()));

@@ -105,7 +105,8 @@ impl<T: Transport, S: LogStore> Election<T, S> {
     pub async fn resign(&self) -> Result<()> {
         self.observed.stand_down();
         let Some(session) = self.client.session_now().session else { return Ok(()) };
-        let (election, campaign) = (self.name.clone(), *self.observed.request.lock());
+        let election = self.name.clone();
+        let campaign = *self.observed.request.lock();
         let resign = Request::Resign { session, election, campaign };
         let reply = self.client.agent.ask(Question::Request(resign), PATIENCE).await?;
         let mut resigned = self.observed.resigned.lock();

@@ -133,7 +133,9 @@ struct Place<T: Transport, S: LogStore> {
 
 impl<T: Transport, S: LogStore> Place<T, S> {
     async fn ask(&self, wait: bool, patience: Duration) -> Result<Standing> {
-        let (session, request, mode) = (self.session, self.request, self.mode);
+        let session = self.session;
+        let request = self.request;
+        let mode = self.mode;
         let acquire = Request::Acquire { session, lock: self.lock.name.clone(), request, mode, wait };
         match self.lock.client.agent.request(acquire, patience).await {
             Ok(Answer::Standing(standing)) => Ok(standing),
@@ -172,7 +174,8 @@ impl<T: Transport, S: LogStore> Place<T, S> {
 
     /// Leaves the line, unless it was granted meanwhile.
     async fn give_up(mut self, waited: Duration) -> Result<LockGuard<T, S>> {
-        let (session, acquired) = (self.session, self.request);
+        let session = self.session;
+        let acquired = self.request;
         let withdraw = Request::Withdraw { session, lock: self.lock.name.clone(), acquired };
         match self.lock.client.agent.request(withdraw, PATIENCE).await {
             Ok(Answer::Standing(Standing::Granted(token))) => return Ok(self.granted(token)),
@@ -227,7 +230,8 @@ impl<T: Transport, S: LogStore> LockGuard<T, S> {
 
     /// Waits until it is known whether the lock is held: `false` if it was lost before this node could rely on it.
     async fn counts(&self) -> bool {
-        let (mut session, mut hold) = (self.place.lock.client.session(), self.place.hold.clone());
+        let mut session = self.place.lock.client.session();
+        let mut hold = self.place.hold.clone();
         loop {
             let is_over = matches!(*hold.borrow_and_update(), Hold::Over);
             if is_over || session.borrow_and_update().session != Some(self.place.session) {
@@ -255,7 +259,8 @@ impl<T: Transport, S: LogStore> LockGuard<T, S> {
 
     /// Returns when the lock is lost: the session of this node ended, or its lease ran out.
     pub async fn lost(&self) {
-        let (mut session, mut hold) = (self.place.lock.client.session(), self.place.hold.clone());
+        let mut session = self.place.lock.client.session();
+        let mut hold = self.place.hold.clone();
         loop {
             hold.borrow_and_update();
             session.borrow_and_update();
@@ -278,7 +283,8 @@ impl<T: Transport, S: LogStore> LockGuard<T, S> {
     pub async fn release(mut self) -> Result<()> {
         self.place.is_over = true;
         let Place { lock, session, request, .. } = &self.place;
-        let (session, acquired) = (*session, *request);
+        let session = *session;
+        let acquired = *request;
         let release = Request::Release { session, lock: lock.name.clone(), acquired };
         let released = lock.client.agent.request(release, PATIENCE).await;
         lock.client.watched.release_hold(session, acquired);

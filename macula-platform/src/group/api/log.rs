@@ -163,7 +163,8 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     }
 
     fn append_by(&self, writer: Writer, token: Option<FencingToken>, entries: Vec<Bytes>) -> Request {
-        let (log, Writer { id: writer, sequence }) = (self.name.clone(), writer);
+        let log = self.name.clone();
+        let Writer { id: writer, sequence } = writer;
         match token {
             Some(token) => Request::AppendFenced { token, log, writer, sequence, entries },
             None => Request::Append { log, writer, sequence, entries },

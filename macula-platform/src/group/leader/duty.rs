@@ -234,7 +234,8 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
     }
 
     fn barrier(&mut self, term: u64, pause: Duration) {
-        let (group, agent) = (self.group.clone(), self.agent.clone());
+        let group = self.group.clone();
+        let agent = self.agent.clone();
         self.work.spawn(async move {
             tokio::time::sleep(pause).await;
             let is_ready =
@@ -302,7 +303,8 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
     }
 
     fn on_timeout(&mut self) {
-        let (now, mut out) = (self.now(), Vec::new());
+        let now = self.now();
+        let mut out = Vec::new();
         self.keeper.on_timeout(now, &mut out);
         self.carry_out(out);
     }
@@ -314,7 +316,8 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
                     let group = self.group.clone();
                     let config = &self.agent.config;
                     let skips = config.has(Plant::KeepWithoutRound);
-                    let (beat, since) = (config.timing.heartbeat, self.agent.state.lock().serving_since);
+                    let beat = config.timing.heartbeat;
+                    let since = self.agent.state.lock().serving_since;
                     let hurry = self.keeper.shortest() < beat * BEATS_OF_TTL
                         || since.is_some_and(|since| since.elapsed() < beat * BEATS_OF_CHANGE);
                     self.work.spawn(async move {
@@ -354,7 +357,8 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
                 self.tickets += 1;
                 let ticket = Ticket(self.tickets);
                 self.waiting.insert(ticket, answer);
-                let (now, mut out) = (self.now(), Vec::new());
+                let now = self.now();
+                let mut out = Vec::new();
                 self.keeper.on_keep_alive(now, ticket, keep_alive, &mut out);
                 self.carry_out(out);
             }
@@ -399,9 +403,11 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         }
         self.listen();
         self.see_dismissed();
-        let (env, status) = (&self.agent.env, self.group.status());
+        let env = &self.agent.env;
+        let status = self.group.status();
         if !self.stepping && self.failed_at.is_none_or(|failed| failed.elapsed() >= STEP_AGAIN) {
-            let (peers, heard) = (env.peers.clone(), self.group.heard());
+            let peers = env.peers.clone();
+            let heard = self.group.heard();
             let answered = |member: &VoterId| heard.get(member).copied().flatten();
             let presence = |member: &VoterId| match self.agent.may_be_member(member.node) {
                 true => Presence::of(member, answered(member), &*peers),
@@ -429,7 +435,8 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         let is_wanted = !self.upgrading.is_empty() || self.group.look(Objects::wants_version);
         if is_wanted && !self.stepping {
             self.stepping = true;
-            let (group, agent) = (self.group.clone(), self.agent.clone());
+            let group = self.group.clone();
+            let agent = self.agent.clone();
             self.work.spawn(async move { Done::Upgraded(agent.upgrade(&group).await) });
         }
     }
@@ -442,7 +449,8 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
 
     /// Says which members answer no more, and which do again.
     fn listen(&mut self) {
-        let (group, now) = (self.group.id(), self.agent.env.clock.now());
+        let group = self.group.id();
+        let now = self.agent.env.clock.now();
         let news = self.silence.note(now, &self.group.heard());
         self.agent.state.lock().silent = self.silence.members(now);
         for news in news {

@@ -113,7 +113,8 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
 
     /// A node leaves the mesh: others vote without it, and take it again when it is back.
     pub(super) fn let_go(&mut self, node: NodeId, answer: Answered) {
-        let (status, peers) = (self.group.status(), &self.agent.env.peers);
+        let status = self.group.status();
+        let peers = &self.agent.env.peers;
         let votes = status.voters.iter().any(|voter| voter.node == node);
         let is_parting = votes && self.planner.is_parting(self.agent.env.clock.now(), &node);
         let planned = match status.is_leader() {
@@ -133,7 +134,8 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
     /// done, and the group stand still.
     fn remove(&mut self, step: Step, removal: Removal, answer: Answered) {
         self.stepping = true;
-        let (group, agent) = (self.group.clone(), self.agent.clone());
+        let group = self.group.clone();
+        let agent = self.agent.clone();
         let patience = self.agent.config.timing.heartbeat * BEATS_MAX;
         self.work.spawn(async move {
             if let Step::SetVoters(rest) = &step
@@ -197,7 +199,8 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
 
     /// The voter to hand over to: the one asked for, or of those that answer the one that has most of the log.
     fn successor(&self, to: Option<NodeId>, status: &GroupStatus) -> Option<VoterId> {
-        let (peers, heard) = (&self.agent.env.peers, self.group.heard());
+        let peers = &self.agent.env.peers;
+        let heard = self.group.heard();
         let patience = self.agent.config.timing.heartbeat * BEATS_MAX;
         let answers =
             |voter: &VoterId| heard.get(voter).copied().flatten().is_some_and(|age| age <= patience);
@@ -219,7 +222,8 @@ async fn is_followed_by<S: LogStore>(
     // So that nobody waits for the next heartbeat.
     let _ = tokio::time::timeout(patience, group.next_round(true)).await;
     let is_followed = |_: &GroupStatus| {
-        let (since, heard) = (asked.elapsed(), group.heard());
+        let since = asked.elapsed();
+        let heard = group.heard();
         let has_answered = |voter: &&VoterId| {
             let age = heard.get(*voter).copied().flatten();
             **voter == group.me() || age.is_some_and(|age| age <= since)

@@ -146,7 +146,8 @@ pub(crate) struct Planner {
 impl Planner {
     pub(crate) fn new(wanted: usize, replace_after: Duration) -> Self {
         let (offers, gone, parting, here, mute) = Default::default();
-        let (invited, dismissed) = (BTreeSet::new(), BTreeSet::new());
+        let invited = BTreeSet::new();
+        let dismissed = BTreeSet::new();
         Self { wanted, replace_after, offers, gone, parting, leaving: 0, here, mute, invited, dismissed }
     }
 
@@ -228,7 +229,8 @@ impl Planner {
         let of_node = |members: &BTreeSet<VoterId>| -> BTreeSet<VoterId> {
             members.iter().filter(|member| member.node == node).copied().collect()
         };
-        let (voters, learners) = (of_node(&status.voters), of_node(&status.learners));
+        let voters = of_node(&status.voters);
+        let learners = of_node(&status.learners);
         if voters.is_empty() && learners.is_empty() {
             return Err(Unwilling::NoMember(node));
         }
@@ -275,8 +277,8 @@ impl Planner {
         presence: impl Fn(&VoterId) -> Presence,
     ) -> Option<Step> {
         if status.is_changing {
-            let (next, mut leaving) =
-                (status.next_voters.clone(), status.voters.difference(&status.next_voters));
+            let next = status.next_voters.clone();
+            let mut leaving = status.voters.difference(&status.next_voters);
             // openraft has a leader without a vote go on leading, but not one that is no member.
             let is_ordered = leaving.any(|voter| self.dismissed.contains(&voter.node) || *voter == status.me);
             return Some(if is_ordered { Step::SetVoters(next) } else { Step::ReplaceVoters(next) });

@@ -23,7 +23,8 @@ fn at(seconds: u64) -> Timestamp {
 
 /// A group with 100 entries, which all of its members have.
 fn status(voters: &[u8], learners: &[u8]) -> GroupStatus {
-    let (voters, learners) = (set(voters), set(learners));
+    let voters = set(voters);
+    let learners = set(learners);
     GroupStatus {
         group: GroupId(1),
         me: voter(1),
@@ -69,7 +70,8 @@ fn dead(number: u8) -> impl Fn(&VoterId) -> Presence + Copy {
 #[test]
 fn one_voter_becomes_three_once_two_others_have_caught_up() {
     let mut planner = planner(&[2, 3, 4]);
-    let (one, two) = (status(&[1], &[]), status(&[1], &[2]));
+    let one = status(&[1], &[]);
+    let two = status(&[1], &[2]);
     assert_eq!(planner.plan(at(1), &one, all_here), Some(Step::AddLearner(voter(2))));
     assert_eq!(planner.plan(at(1), &two, all_here), Some(Step::AddLearner(voter(3))));
     let mut behind = status(&[1], &[2, 3]);
@@ -100,7 +102,8 @@ fn a_voter_that_died_is_replaced_within_seconds_by_one_that_has_caught_up() {
 
 #[test]
 fn an_offer_from_before_an_upgrade_counts_no_more() {
-    let (mut planner, alone) = (planner(&[]), status(&[1], &[]));
+    let mut planner = planner(&[]);
+    let alone = status(&[1], &[]);
     planner.on_offer(at(0), voter(2), &alone);
     planner.forget_offers();
     assert_eq!(planner.plan(at(1), &alone, all_here), None);
@@ -111,7 +114,8 @@ fn an_offer_from_before_an_upgrade_counts_no_more() {
 #[test]
 fn a_planned_restart_changes_nothing() {
     for learners in [&[][..], &[4]] {
-        let (mut planner, members) = (planner(&[]), status(&[1, 2, 3], learners));
+        let mut planner = planner(&[]);
+        let members = status(&[1, 2, 3], learners);
         // One after the other, each for some seconds.
         for second in 0..90 {
             planner.on_offer(at(second), voter(5), &members);

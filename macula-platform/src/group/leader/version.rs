@@ -88,7 +88,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 "the log nears 4 GiB, which is all that the release of some member keeps of it: update that member, or the oldest \
                  entries are deleted"
             );
-            let (by, stamp) = (self.me(), self.env.clock.unix());
+            let by = self.me();
+            let stamp = self.env.clock.unix();
             self.propose(member, &Command::Asked { by, stamp, request }).await?;
         }
         Ok(member.group.look(|objects| objects.adapt(request)))

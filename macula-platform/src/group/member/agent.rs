@@ -231,7 +231,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             member.group.look(|objects| FencingToken::new(objects.epoch(), objects.last_index()))
         };
         let applied = self.state.lock().member.as_ref().map(at).unwrap_or_default();
-        let (info, version) = (self.info(), self.newest_version());
+        let info = self.info();
+        let version = self.newest_version();
         Reply {
             outcome,
             text: String::new(),
@@ -291,7 +292,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let mut effects = Vec::new();
         let (before, now) = {
             let State { place, member, .. } = &mut *self.state.lock();
-            let (before, key) = (place.group(), place.replica().map(|replica| replica.key));
+            let before = place.group();
+            let key = place.replica().map(|replica| replica.key);
             let is_fellow = |node: &NodeId| match (member.as_ref(), key) {
                 (Some(member), _) => {
                     let status = member.group.status();
@@ -337,7 +339,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Runs no engine from now on, and remembers who the other members are.
     pub(crate) fn step_aside(&self) {
-        let (info, now) = (self.info(), self.env.clock.now());
+        let info = self.info();
+        let now = self.env.clock.now();
         {
             let mut state = self.state.lock();
             state.member = None;
@@ -424,7 +427,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Puts a new replica on the disk, with the first entry of its log if this node founds the group.
     pub(crate) async fn create(&self, mut replica: Replica, first: Option<Write>) -> Result<Arc<Replica>> {
-        let (store, key) = (&self.env.store, replica.key);
+        let store = &self.env.store;
+        let key = replica.key;
         store.begin(key)?;
         replica.owner = Some(self.me());
         replica.starts.begin(self.env.clock.unix());

@@ -194,7 +194,8 @@ mod tests {
 
     #[test]
     fn voters_go_on_if_a_majority_has_what_any_of_them_knows_to_be_committed() {
-        let (old, new) = (kept((2, 10), (2, 10)), kept((3, 20), (3, 19)));
+        let old = kept((2, 10), (2, 10));
+        let new = kept((3, 20), (3, 19));
         assert_eq!(gap(&[new, new, old]), Ok(4));
         assert_eq!(gap(&[new, old, old]), Err(Gap::Committed));
         assert_eq!(gap(&[old, old, old]), Ok(3), "one backup of all");
@@ -206,7 +207,8 @@ mod tests {
 
     #[test]
     fn while_the_voters_change_both_sets_count() {
-        let (old, new) = (kept((2, 10), (2, 10)), kept((3, 20), (3, 19)));
+        let old = kept((2, 10), (2, 10));
+        let new = kept((3, 20), (3, 19));
         let sets: [BTreeSet<VoterId>; 2] = [[1].map(voter).into(), [1, 2, 3].map(voter).into()];
         let states =
             |first, others: Kept| BTreeMap::from([(voter(1), first), (voter(2), others), (voter(3), others)]);
@@ -234,7 +236,8 @@ mod tests {
     fn a_state_is_read_as_it_was_written() {
         for kept in [kept((3, 20), (3, 19)), Kept::default()] {
             let of_asker = Remembered { start: 30, acknowledged: 17 };
-            let (starts, floor) = (vec![50, 30], kept.last);
+            let starts = vec![50, 30];
+            let floor = kept.last;
             let state = VoterState { voter: voter(7), kept, starts, of_asker, floor, is_doubted: true };
             assert_eq!(VoterState::decode(state.encode().into()).unwrap(), state);
         }

@@ -212,7 +212,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Notes now and then that this node runs, before others hear of it. Returns its replica, and whether it was time for that.
     pub(crate) async fn note_start(&self) -> Result<(Arc<Replica>, bool)> {
-        let (now, start, me) = (self.env.clock.now(), self.env.clock.unix(), self.me());
+        let now = self.env.clock.now();
+        let start = self.env.clock.unix();
+        let me = self.me();
         let is_due = now >= self.state.lock().disks.next_start;
         let noting = self.change_replica(|replica| {
             replica.owner.get_or_insert(me);

@@ -185,7 +185,8 @@ async fn disks_that_were_swapped_are_named_and_work_once_they_are_back() {
     mesh.until_level().await;
     let names = [0, 1].map(|at| mesh.node(at).me().to_string());
     let swap = |mesh: &mut Mesh| {
-        let (first, second) = (mesh.places[0].disk.clone(), mesh.places[1].disk.clone());
+        let first = mesh.places[0].disk.clone();
+        let second = mesh.places[1].disk.clone();
         (mesh.places[0].disk, mesh.places[1].disk) = (second, first);
     };
     mesh.down(&[0, 1, 2]).await;
@@ -217,7 +218,8 @@ async fn an_old_snapshot_of_a_machine_is_noticed_by_the_other_voters() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         mesh.until_level().await;
         let leader = mesh.group_leader().unwrap();
-        let (old, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let old = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         let snapshot = mesh.places[old].disk.snapshot();
         if is_started_again {
             mesh.down(&[old]).await;
@@ -263,7 +265,8 @@ async fn a_copy_that_is_trusted_helps_nobody_to_lead_who_has_less() {
         mesh.append_all(0, &["before"]).await;
         mesh.until_level().await;
         let leader = mesh.group_leader().unwrap();
-        let (old, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let old = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         let backup = mesh.places[old].disk.copy();
         mesh.kill(other).await;
         mesh.append_all(leader, &["acknowledged"]).await;
@@ -323,7 +326,8 @@ async fn who_alone_has_what_was_committed_joins_the_group_that_went_on_without()
     tokio::time::sleep(Duration::from_secs(5)).await;
     mesh.until_level().await;
     let first = mesh.group_leader().unwrap();
-    let (old, behind) = ((first + 1) % 3, (first + 2) % 3);
+    let old = (first + 1) % 3;
+    let behind = (first + 2) % 3;
     let snapshot = mesh.places[old].disk.snapshot();
     mesh.kill(behind).await;
     mesh.append_all(first, &["lost", "lost as well"]).await;

@@ -177,7 +177,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Why they stay, and what to do.
     async fn begin_anew(&self, cause: &StoreError) -> Result<(), StoreError> {
         self.step_aside();
-        let (realm, cause) = (&self.realm, self.named(cause));
+        let realm = &self.realm;
+        let cause = self.named(cause);
         let obstacle = match self.replace_store().await {
             Ok(aside) => {
                 tracing::warn!(

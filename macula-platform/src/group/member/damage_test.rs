@@ -43,7 +43,8 @@ async fn a_voter_that_cannot_read_its_store_is_served_at_once_and_votes_soon_as_
     for seed in 80..83 {
         let mut mesh = Mesh::three_voters(seed, 0).await;
         mesh.log(0).append("before").await.unwrap();
-        let (at, before) = (seed as usize % 3, mesh.me(seed as usize % 3));
+        let at = seed as usize % 3;
+        let before = mesh.me(seed as usize % 3);
         mesh.damage(at).await;
         let begun = Instant::now();
         mesh.lock(at).acquire(PATIENCE).await.unwrap().release().await.unwrap();

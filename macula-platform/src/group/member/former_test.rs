@@ -27,7 +27,8 @@ impl Mesh {
 
     /// Gives the vote of `old` to `new`, as an operator at `new` does.
     async fn replace(&self, old: NodeId, new: usize) {
-        let (realm, node) = (Realm::default(), self.node(new));
+        let realm = Realm::default();
+        let node = self.node(new);
         node.manage(&realm, Manage::Add(node.me())).await.unwrap();
         self.until(|mesh| votes(&mesh.places[new])).await;
         let removing = async {
@@ -84,7 +85,8 @@ async fn a_former_voter_asks_its_leader_also_what_must_not_be_repeated() {
     let (mut mesh, cast) = Mesh::with_spares(91).await;
     let former = without_followers(&mut mesh, &cast).await;
     mesh.start_late(former).await;
-    let (me, leader) = (mesh.node(former).me(), mesh.node(cast.leader).me());
+    let me = mesh.node(former).me();
+    let leader = mesh.node(cast.leader).me();
     // Whoever is asked to hand the question on never answers.
     for at in [cast.followers[1], cast.clients[0], cast.clients[1]] {
         mesh.network.partition(me, mesh.node(at).me());

@@ -87,7 +87,8 @@ async fn warnings(configs: impl FnOnce(&[NodeId]) -> Vec<CoordinationConfig>) ->
     let mut numbers = [1, 2, 3];
     numbers.sort_by_key(|number| mesh.network.node(*number).local().id);
     let ids = numbers.map(|number| mesh.network.node(number).local().id);
-    let (heard, configs) = (Arc::new(Mutex::new(Vec::new())), configs(&ids));
+    let heard = Arc::new(Mutex::new(Vec::new()));
+    let configs = configs(&ids);
     for (at, config) in configs.into_iter().enumerate() {
         mesh.places.push(Place { number: numbers[at], config, disk: MemoryStore::default(), running: None });
         mesh.start(at);

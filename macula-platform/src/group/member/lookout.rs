@@ -38,7 +38,8 @@ impl Lookout {
 impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Looks for other groups, if it is time.
     pub(crate) async fn look_out(&self, running: &Running<S>, status: &GroupStatus, last: &mut Lookout) {
-        let (now, me) = (self.env.clock.now(), self.me());
+        let now = self.env.clock.now();
+        let me = self.me();
         let others: BTreeSet<NodeId> = self.env.peers.others(&self.realm).into_iter().collect();
         last.asked.retain(|node| others.contains(node));
         let newcomers: Vec<NodeId> = others.difference(&last.asked).copied().collect();

@@ -137,7 +137,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             let replica = Replica { owner: Some(self.me()), ..before.recovered_as(self.draw_group()) };
             // The seconds make the epochs of members that are recovered one after the other differ, whatever each knows.
             let epoch = Epoch(self.env.clock.unix().0 / 1_000);
-            let (store, written) = (&self.env.store, replica.write(&self.realm));
+            let store = &self.env.store;
+            let written = replica.write(&self.realm);
             let rebuilt = recovery::rebuild(store, replica.key, status.me, epoch, written).await?;
             store.trust(replica.key)?;
             self.forget(None);
@@ -174,7 +175,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let member = self.member().ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
         let question = Question::Outgrow(member.group.look(Objects::epoch));
         let ask = Ask { group: Some(foreign.group), ..self.question(question) };
-        let (mut node, mut why) = (foreign.node, String::new());
+        let mut node = foreign.node;
+        let mut why = String::new();
         let asking = async {
             loop {
                 let reply = tokio::time::timeout(WHERE_MAX, self.ask_node(node, &ask)).await;
@@ -229,7 +231,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         // Membership takes a while to be sure that somebody is dead.
         let votes = usize::from(status.voters.contains(&status.me));
         let others = status.voters.iter().map(|voter| voter.node).filter(|node| *node != self.me());
-        let (living, voters) = (self.look_around(others.collect()).await.len() + votes, status.voters.len());
+        let living = self.look_around(others.collect()).await.len() + votes;
+        let voters = status.voters.len();
         if living * 2 > voters {
             return unwilling(format!(
                 "{living} of the {voters} voters are running: a majority, which elects a leader by itself. If they have lost their data, \

@@ -37,7 +37,8 @@ impl Mesh {
 #[tokio::test(start_paused = true)]
 async fn the_last_member_goes_on_with_all_that_it_had_and_with_larger_tokens() {
     let mut mesh = Mesh::three_voters(40, 0).await;
-    let (survivor, others) = (1, [0, 2]);
+    let survivor = 1;
+    let others = [0, 2];
     for number in 0..20 {
         mesh.log(number % 3).append(format!("entry {number}")).await.unwrap();
     }

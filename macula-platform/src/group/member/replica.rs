@@ -72,8 +72,12 @@ impl Replica {
 
     /// What this says of the group, whose log names these voters.
     pub(crate) fn info(&self, voters: Vec<VoterId>) -> GroupInfo {
-        let (leader, term, replaces) = (None, 0, self.replaces.clone());
-        let (voters_since, is_wanted, silent) = (0, false, Vec::new());
+        let leader = None;
+        let term = 0;
+        let replaces = self.replaces.clone();
+        let voters_since = 0;
+        let is_wanted = false;
+        let silent = Vec::new();
         GroupInfo { group: self.group, leader, term, voters, voters_since, is_wanted, replaces, silent }
     }
 
@@ -126,7 +130,8 @@ impl Replica {
         let floor = floor.map(position_in);
         let starts = Starts { own: starts, seen, is_outdated: outdated, floor, had_copies: outgrows };
         let group = group.map_or(key, name_in);
-        let (replaces, owner) = (names_in(replaces), NodeId::try_from(owner.as_ref()).ok());
+        let replaces = names_in(replaces);
+        let owner = NodeId::try_from(owner.as_ref()).ok();
         Ok((of == realm.to_wire()).then_some(Self { key, group, storage, replaces, owner, starts }))
     }
 }
@@ -154,7 +159,8 @@ mod tests {
 
     #[test]
     fn a_replica_is_read_as_it_was_written_and_only_in_its_realm() {
-        let (home, away) = (Realm::default(), "away".parse().unwrap());
+        let home = Realm::default();
+        let away = "away".parse().unwrap();
         let owner = NodeId::from_bytes([7; 32]);
         let seen = [(VoterId { node: owner, storage: 9 }, 40)].into();
         let floor = Some(position_in(wire::RaftPosition { term: 2, index: 9 }));

@@ -51,7 +51,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Goes on with the replica that is on the disk, if there is one. `None`: there is none, or no more, or it waits for an operator.
     pub(crate) async fn resume(self: &Arc<Self>) -> Result<Option<Running<S>>> {
         let Some(replica) = self.replica() else { return Ok(None) };
-        let (store, key) = (&self.env.store, replica.key);
+        let store = &self.env.store;
+        let key = replica.key;
         if let Some(before) = self.member() {
             if before.group.is_contradicted() {
                 store.begin(key)?;
@@ -130,7 +131,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Ok(false);
         }
         if let Some(info) = leads.filter(|info| info.group == replica.group) {
-            let (realm, group) = (&self.realm, replica.group);
+            let realm = &self.realm;
+            let group = replica.group;
             tracing::warn!(%realm, %group, %doubt, "the group continued without this node, which rejoins as a new voter");
             self.give_up(&replica, Some(info)).await?;
             return Ok(false);
@@ -191,7 +193,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Relies on what is on the disk, once all voters know what this one is not to lead without: else some of them are silent. It votes in a later
     /// term than any in which a voter voted.
     async fn rely_on(&self, agreed: Agreed, voters: &BTreeSet<VoterId>) -> Result<Option<Gap>> {
-        let (me, store) = (self.my_voter(), &self.env.store);
+        let me = self.my_voter();
+        let store = &self.env.store;
         let replica = self.change_replica(|replica| {
             replica.starts.adopt(agreed.starts);
             replica.starts.floor = replica.starts.floor.max(agreed.newest);

@@ -86,7 +86,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let mut running: Option<Running<S>> = None;
         let mut pause = SEARCH_PAUSE;
         let mut lookout = Lookout::at(self.env.clock.now());
-        let (mut warned, mut was_called) = (None, false);
+        let mut warned = None;
+        let mut was_called = false;
         if matches!(self.stored_replica(), Ok(None)) {
             tokio::select! {
                 biased;
@@ -251,7 +252,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// `info` is known. What the other members have stays.
     pub(crate) async fn abandon(&self, info: Option<GroupInfo>) -> Result<GroupId> {
         let _moving = self.moving.lock().await;
-        let (member, is_superseded) = (self.member(), self.superseded().is_some());
+        let member = self.member();
+        let is_superseded = self.superseded().is_some();
         let replica = self.replica().filter(|_| member.is_some() || is_superseded);
         let replica = replica.ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
         if let Some(member) = member {
@@ -326,7 +328,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         // In one write: a replica without voters would wait for ever for a leader that lets it in.
         let running = self.open(self.create(replica, Some(Replica::founded_by(&voters))).await?).await?;
         if let Some(running) = &running {
-            let (events, group) = (&self.events, running.group.id());
+            let events = &self.events;
+            let group = running.group.id();
             report!(
                 events,
                 Info,
@@ -346,8 +349,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Has an engine run on a replica that is on the disk: from then on this node answers for the group. `None` if it turns out that it may not.
     pub(crate) async fn open(self: &Arc<Self>, replica: Arc<Replica>) -> Result<Option<Running<S>>> {
-        let (key, me) = (replica.key, VoterId { node: self.me(), storage: replica.storage });
-        let (transport, store) = (self.env.transport.clone(), self.env.store.clone());
+        let key = replica.key;
+        let me = VoterId { node: self.me(), storage: replica.storage };
+        let transport = self.env.transport.clone();
+        let store = self.env.store.clone();
         let group = Group::open_under(key, replica.group, me, transport, store, self.config.timing).await?;
         let (duties, inbox) = mpsc::channel(DUTIES_MAX);
         let may_run = {

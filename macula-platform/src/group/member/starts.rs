@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn a_copy_is_told_by_a_start_that_it_does_not_know() {
         let voter = VoterId { node: NodeId::from_bytes([1; 32]), storage: 1 };
-        let (mut other, first) = (Starts::new(), started(&Starts::new(), 30));
+        let mut other = Starts::new();
+        let first = started(&Starts::new(), 30);
         assert_eq!(other.see(voter, &first.own), 0);
         let second = started(&first, 50);
         assert_eq!(other.see(voter, &second.own), 30);

@@ -79,7 +79,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
 
     /// For how long this node may rely on a session if the group is not heard again; nothing once it is over.
     pub(crate) fn valid_for(&self, session: SessionId) -> Duration {
-        let (view, now) = (self.session_now(), self.now());
+        let view = self.session_now();
+        let now = self.now();
         match view.session == Some(session) && view.lease.valid(now) {
             true => view.lease.until().since(now),
             false => Duration::ZERO,
@@ -185,7 +186,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         loop {
             // Each try is for another session: its time counts from when it was first asked for, and tries may go on for minutes.
             // One that is opened late by an earlier try ends by itself.
-            let (nonce, sent) = (Nonce(self.agent.draw()), self.now());
+            let nonce = Nonce(self.agent.draw());
+            let sent = self.now();
             let request = Request::OpenSession { nonce, ttl: config.session_ttl };
             match self.agent.request(request, OPEN_MAX).await {
                 Ok(Answer::SessionOpened { session, ttl }) => {
@@ -230,7 +232,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             for effect in out.drain(..) {
                 match effect {
                     HolderEffect::Send(keep_alive) => {
-                        let (agent, ttl) = (self.agent.clone(), self.agent.config.session_ttl);
+                        let agent = self.agent.clone();
+                        let ttl = self.agent.config.session_ttl;
                         answers.spawn(async move {
                             let reply = agent.ask(Question::KeepAlive(keep_alive), ttl).await.ok()?;
                             KeptAlive::decode(reply.answer).ok()
@@ -263,7 +266,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         session: SessionId,
         request: Request,
     ) -> impl Future<Output = Result<()>> + Send + use<T, S> {
-        let (agent, session_now) = (self.agent.clone(), self.session());
+        let agent = self.agent.clone();
+        let session_now = self.session();
         async move {
             while session_now.borrow().session == Some(session) {
                 match agent.request(request.clone(), OPEN_MAX).await {

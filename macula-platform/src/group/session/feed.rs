@@ -114,18 +114,21 @@ pub(crate) fn change_out(change: &Change) -> Result<Frame, ProtoError> {
         }
         Change::Lock { at, lock, session, request, change } => {
             let (kind, token) = lock_change_out(*change);
-            let (session, token) = (Some(session.to_wire()), token.map(FencingToken::to_wire));
+            let session = Some(session.to_wire());
+            let token = token.map(FencingToken::to_wire);
             let lock = lock.to_string();
             (at, Kind::Lock(wire::ChangedLock { lock, session, request: request.0, kind, token }))
         }
         Change::Session { at, session, owner, change } => {
             let (kind, ttl) = session_change_out(*change);
-            let (session, owner) = (Some(session.to_wire()), id_out(owner));
+            let session = Some(session.to_wire());
+            let owner = id_out(owner);
             (at, Kind::Session(wire::ChangedSession { session, owner, kind, ttl_ms: millis(ttl) }))
         }
         Change::Log { at, log, id, bounds } => {
             let (first, next) = bounds.unwrap_or_default();
-            let (log, id) = (log.to_string(), Some(id.to_wire()));
+            let log = log.to_string();
+            let id = Some(id.to_wire());
             let log = wire::ChangedLog { log, id, gone: bounds.is_none(), first: first.0, next: next.0 };
             (at, Kind::Log(log))
         }

@@ -99,7 +99,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
 
     /// Keeps session and membership until told to stop. Sessions are closed before a member stops, or there would be nobody left to tell.
     async fn hold_place(self: Arc<Self>, stop: CancellationToken) {
-        let (mut tasks, member_stop) = (JoinSet::new(), CancellationToken::new());
+        let mut tasks = JoinSet::new();
+        let member_stop = CancellationToken::new();
         tasks.spawn(self.agent.clone().run(member_stop.clone()));
         tasks.spawn(async move {
             tokio::join!(self.clone().watch(stop.clone()), self.keep_session(stop));

@@ -6,14 +6,16 @@ impl Mesh {
     /// As the facade does it: what a node has goes to others, and then it says goodbye.
     async fn leave(&self, at: usize) {
         self.node(at).leave_mesh().await;
-        let (mut around, id) = (self.around.0.lock(), self.node(at).me());
+        let mut around = self.around.0.lock();
+        let id = self.node(at).me();
         around.1.insert(id);
         around.2.insert(id);
     }
 
     fn rejoin(&self, at: usize) {
         {
-            let (mut around, id) = (self.around.0.lock(), self.node(at).me());
+            let mut around = self.around.0.lock();
+            let id = self.node(at).me();
             around.1.remove(&id);
             around.2.remove(&id);
         }
@@ -94,7 +96,8 @@ async fn a_client_takes_the_vote_of_who_leaves_and_keeps_it() {
     mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
     let leaving =
         (mesh.group_leader().unwrap()..).map(|at| at % 4).skip(1).find(|at| votes(&mesh.places[*at]));
-    let (leaving, client) = (leaving.unwrap(), (0..4).find(|at| !votes(&mesh.places[*at])).unwrap());
+    let leaving = leaving.unwrap();
+    let client = (0..4).find(|at| !votes(&mesh.places[*at])).unwrap();
     mesh.log(leaving).append("before").await.unwrap();
     mesh.leave(leaving).await;
     mesh.until(|mesh| votes(&mesh.places[client]) && mesh.places[client].voters() == 3).await;
@@ -109,7 +112,8 @@ async fn who_leaves_beside_a_dead_voter_keeps_its_vote_for_when_it_is_back() {
     let mut mesh = Mesh::founded(84, 2).await;
     mesh.until_three_vote().await;
     let leader = mesh.group_leader().unwrap();
-    let (dead, leaving) = ((leader + 1) % 3, (leader + 2) % 3);
+    let dead = (leader + 1) % 3;
+    let leaving = (leader + 2) % 3;
     // Membership has not noticed yet.
     mesh.kill(dead).await;
     mesh.leave(leaving).await;

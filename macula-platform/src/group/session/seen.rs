@@ -258,12 +258,14 @@ fn session_in(seen: wire::SeenSession) -> Result<SessionInfo, MessageError> {
 }
 
 fn candidate_out(info: &CandidateInfo) -> wire::SeenCandidate {
-    let (session, owner) = (Some(info.session.to_wire()), id_out(&info.owner));
+    let session = Some(info.session.to_wire());
+    let owner = id_out(&info.owner);
     wire::SeenCandidate { session, owner, value: info.value.clone() }
 }
 
 fn candidate_in(seen: wire::SeenCandidate) -> Result<CandidateInfo, MessageError> {
-    let (session, owner) = (SessionId::from_wire(seen.session), node_in(&seen.owner)?);
+    let session = SessionId::from_wire(seen.session);
+    let owner = node_in(&seen.owner)?;
     Ok(CandidateInfo { session, owner, value: seen.value })
 }
 
@@ -292,6 +294,7 @@ fn entry_out(entry: &LogEntry) -> wire::SeenEntry {
 }
 
 fn entry_in(seen: wire::SeenEntry) -> LogEntry {
-    let (offset, stamp) = (LogOffset(seen.offset), UnixMillis(seen.stamp_ms));
+    let offset = LogOffset(seen.offset);
+    let stamp = UnixMillis(seen.stamp_ms);
     LogEntry { offset, stamp, entry: seen.entry }
 }

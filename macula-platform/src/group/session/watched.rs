@@ -288,7 +288,8 @@ impl Observed {
 
     /// Returns when this node does not stand for the election any more as it does at the call.
     pub(crate) fn stood_down(self: Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
-        let (mut told, ended) = (self.leader.subscribe(), self.candidacy.lock().ended);
+        let mut told = self.leader.subscribe();
+        let ended = self.candidacy.lock().ended;
         async move {
             while self.is_candidate() && self.candidacy.lock().ended == ended {
                 if told.changed().await.is_err() {

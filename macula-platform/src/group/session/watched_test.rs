@@ -5,7 +5,8 @@ fn name(number: usize) -> ElectionName {
 }
 
 fn led(by: NodeId, election: ElectionName, at: u64, token: &str) -> Change {
-    let (session, token) = ("0.1".parse().unwrap(), token.parse().unwrap());
+    let session = "0.1".parse().unwrap();
+    let token = token.parse().unwrap();
     let leader = Leader { session, owner: by, value: Bytes::new(), token };
     Change::Election { at: LogIndex(at), election, leader: Some(leader) }
 }
@@ -27,7 +28,8 @@ fn names_that_nobody_uses_any_more_are_forgotten() {
 
 #[test]
 fn old_news_of_an_election_that_was_resigned_and_forgotten_make_nobody_lead() {
-    let (watched, me) = (Watched::default(), NodeId::from_bytes([7; 32]));
+    let watched = Watched::default();
+    let me = NodeId::from_bytes([7; 32]);
     let session = "0.1".parse().unwrap();
     let first = watched.election(&name(0));
     first.stand(Bytes::new());

@@ -62,7 +62,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let mut changes = group.watch();
         let out_of_touch = until_out_of_touch(&group);
         tokio::pin!(out_of_touch);
-        let (mut interest, gate) = (Interest::default(), &self.env.gate);
+        let mut interest = Interest::default();
+        let gate = &self.env.gate;
         let generation = gate.generation();
         if let Err(code) = add(&mut interest, self.allowed(from, more), &group, tx).await {
             return code;
@@ -175,7 +176,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
 
     /// Watches at another member: at the leader, if it is known and can be reached.
     async fn watch_elsewhere(&self) {
-        let (info, me) = (self.agent.info(), self.agent.me());
+        let info = self.agent.info();
+        let me = self.agent.me();
         let Some(GroupInfo { group, leader, voters, .. }) = info else { return };
         let is_open = |node: &NodeId| *node != me && !self.agent.env.peers.is_gone(node);
         let is_reached = |node: &NodeId| !self.agent.is_out_of_reach(node);
@@ -196,7 +198,8 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             && has_other_leader
         {
             let leader = leader.as_ref().map_or_else(|| "nobody".into(), |leader| leader.owner.to_string());
-            let (events, realm) = (&self.agent.events, &self.agent.realm);
+            let events = &self.agent.events;
+            let realm = &self.agent.realm;
             report!(
                 events,
                 Debug,

@@ -55,7 +55,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Until there is an answer that counts; `last` is why the last one did not.
     async fn ask_again_and_again(&self, question: Question, last: &mut Option<String>) -> Result<Reply> {
-        let (mut pause, mut asked) = (PAUSE, Vec::new());
+        let mut pause = PAUSE;
+        let mut asked = Vec::new();
         // Why a change of the members may still be made, whatever is said afterwards.
         let mut open: Option<String> = None;
         loop {
@@ -124,7 +125,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Why nobody answered: `last` is what the last one asked said.
     fn unanswered(&self, waited: Duration, last: Option<String>) -> CoordinationError {
-        let (realm, trouble) = (self.realm.clone(), self.state.lock().trouble.clone());
+        let realm = self.realm.clone();
+        let trouble = self.state.lock().trouble.clone();
         let mut why = last.unwrap_or_else(|| "no answer".into());
         let status = self.status();
         if !status.has_majority() {

@@ -76,7 +76,8 @@ pub(crate) struct Reach {
 
 impl Reach {
     fn note(&self, node: NodeId, is_reached: bool) {
-        let (mut all, at) = (self.found.lock(), Instant::now());
+        let mut all = self.found.lock();
+        let at = Instant::now();
         if all.len() >= FOUND_MAX {
             all.clear();
         }
@@ -168,7 +169,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Asks a node for what it can tell at once, whatever its disk does.
     pub(crate) async fn look_whether_reached(&self, node: NodeId) -> bool {
-        let (reach, is_stale) = (&self.line.reach, self.line.reach.is_stale(&node));
+        let reach = &self.line.reach;
+        let is_stale = self.line.reach.is_stale(&node);
         let brief = self.config.timing.lease().min(ANSWER_MAX / 2);
         let patience = if is_stale { STALE_ANSWER } else { brief };
         let question = self.question(Question::Where);
@@ -223,8 +225,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let (ways_max, delay) = if may_repeat(&question) { (usize::MAX, Duration::ZERO) } else { (1, DOUBT) };
         let straight = self.question(question.clone());
         let around = self.question(Question::HandOn(Box::new(HandOn { asker: None, question })));
-        let (mut asked, mut busy) = (FuturesUnordered::new(), Vec::new());
-        let (mut is_reached, mut last) = (false, None);
+        let mut asked = FuturesUnordered::new();
+        let mut busy = Vec::new();
+        let mut is_reached = false;
+        let mut last = None;
         let mut next_way = tokio::time::interval_at(Instant::now() + delay, NEXT_WAY);
         let looking = self.look_again(leader);
         tokio::pin!(looking);

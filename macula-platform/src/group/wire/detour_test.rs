@@ -62,7 +62,8 @@ async fn who_is_cut_off_from_the_leader_alone_hears_of_changes() {
     let (mesh, leader, voter, client) = Mesh::with_client(64).await;
     for cut_off in [voter, client] {
         let held = mesh.lock(leader).acquire(PATIENCE).await.unwrap();
-        let (elections, lock) = ([mesh.election(leader), mesh.election(cut_off)], mesh.lock(cut_off));
+        let elections = [mesh.election(leader), mesh.election(cut_off)];
+        let lock = mesh.lock(cut_off);
         for election in &elections {
             election.campaign(Bytes::new()).await.unwrap();
         }
@@ -169,7 +170,8 @@ async fn a_question_without_a_number_takes_one_way_at_a_time() {
     let silent = Silent::default();
     for at in (0..4).filter(|at| ![leader, client].contains(at)) {
         mesh.kill(at).await;
-        let (transport, handler) = (mesh.network.node(mesh.places[at].number), silent.clone());
+        let transport = mesh.network.node(mesh.places[at].number);
+        let handler = silent.clone();
         mesh.network.introduce_all();
         let serving = transport.clone();
         tokio::spawn(async move { serving.serve(handler, CancellationToken::new()).await });

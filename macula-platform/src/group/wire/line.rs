@@ -211,7 +211,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         rx: &mut impl StreamRx,
     ) {
         self.need();
-        let (mut answers, mut is_over) = (FuturesOrdered::new(), false);
+        let mut answers = FuturesOrdered::new();
+        let mut is_over = false;
         answers.push_back(self.answer(from, first));
         while !(is_over && answers.is_empty()) {
             tokio::select! {

@@ -52,10 +52,13 @@ impl Between {
     fn new() -> Self {
         let network = MemoryNetwork::new(1);
         network.set_faults(Faults::lan());
-        let (here, there, echo) = (network.node(1), network.node(2), Echo::default());
+        let here = network.node(1);
+        let there = network.node(2);
+        let echo = Echo::default();
         network.introduce_all();
         for node in [&here, &there] {
-            let (node, echo) = (node.clone(), echo.clone());
+            let node = node.clone();
+            let echo = echo.clone();
             tokio::spawn(async move { node.serve(echo, CancellationToken::new()).await });
         }
         Self { line: Line::default(), here, there: there.local().id, streams: echo.0, network }

@@ -127,7 +127,8 @@ impl Refusal {
 
     fn from_wire(refusal: &wire::ObjectRefusal) -> Result<Self, CodecError> {
         let unknown = CodecError::Kind("a refusal");
-        let (number, bound) = (refusal.number, refusal.bound);
+        let number = refusal.number;
+        let bound = refusal.bound;
         let of = Bounded::from_wire(refusal.of);
         Ok(match refusal.code {
             1 => Self::SessionUnknown(SessionId::from_wire(refusal.place)),

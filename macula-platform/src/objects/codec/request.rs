@@ -38,7 +38,8 @@ impl Request {
                 Kind::SessionClose(wire::SessionClose { session: Some(session.to_wire()) })
             }
             Self::Campaign { session, election, request, value } => {
-                let (session, election) = (Some(session.to_wire()), election.as_str().into());
+                let session = Some(session.to_wire());
+                let election = election.as_str().into();
                 Kind::ElectionCampaign(wire::ElectionCampaign {
                     session,
                     election,
@@ -143,7 +144,8 @@ impl Request {
     }
 
     fn from_release(release: &wire::LockRelease) -> Result<Self, CodecError> {
-        let (session, lock) = (SessionId::from_wire(release.session), release.lock.parse()?);
+        let session = SessionId::from_wire(release.session);
+        let lock = release.lock.parse()?;
         let acquired = RequestId(release.request);
         Ok(match release.waiting_only {
             true => Self::Withdraw { session, lock, acquired },
@@ -160,7 +162,8 @@ impl Retention {
 }
 
 fn release(session: SessionId, lock: &str, acquired: RequestId, waiting_only: bool) -> Kind {
-    let (session, lock) = (Some(session.to_wire()), lock.into());
+    let session = Some(session.to_wire());
+    let lock = lock.into();
     Kind::LockRelease(wire::LockRelease { session, lock, request: acquired.0, waiting_only })
 }
 

@@ -148,7 +148,8 @@ impl Reader {
 
     fn session(&mut self, record: &wire::RecordSession) -> Result<(), Wrong> {
         let id = SessionId::from_wire(record.session);
-        let (owner, nonce) = (NodeId::try_from(record.owner.as_ref())?, Nonce(record.nonce));
+        let owner = NodeId::try_from(record.owner.as_ref())?;
+        let nonce = Nonce(record.nonce);
         let ttl = Duration::from_millis(record.ttl_ms);
         let sessions = &mut self.objects.sessions;
         let last = SessionId::new(self.objects.last.epoch, self.objects.last.index);
@@ -279,7 +280,8 @@ fn read_log(record: &wire::RecordLog) -> Result<Log, Wrong> {
 }
 
 fn add_chunk(log: &mut Log, record: &wire::RecordChunk) -> Result<(), Wrong> {
-    let (oldest, newest) = (UnixMillis(record.oldest_ms), UnixMillis(record.newest_ms));
+    let oldest = UnixMillis(record.oldest_ms);
+    let newest = UnixMillis(record.newest_ms);
     let after = log.chunks.back().is_none_or(|before| before.newest <= oldest);
     rule(record.entries > 0 && oldest <= newest && after, "chunks hold entries, in order of their stamps")?;
     let next = log.next.0.checked_add(record.entries).ok_or(Wrong::Rule("offsets add up"))?;

@@ -26,7 +26,8 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn write(mut self, objects: &Objects) -> Vec<u8> {
-        let (version, last) = (objects.version, Some(objects.last.to_wire()));
+        let version = objects.version;
+        let last = Some(objects.last.to_wire());
         let AgeClock { stamp, counted } = objects.logs.clock;
         let recovering = objects.recovering;
         let dismissed = objects.dismissed.iter().flat_map(|node| *node.as_bytes()).collect();
@@ -66,7 +67,8 @@ impl Writer {
     }
 
     fn election(&mut self, name: &ElectionName, election: &Election) {
-        let (name, token) = (name.as_str().into(), Some(election.token.to_wire()));
+        let name = name.as_str().into();
+        let token = Some(election.token.to_wire());
         self.put(Kind::Election(wire::RecordElection { name, token }));
         for Candidate { session, request, value } in election.candidates() {
             self.put(Kind::Candidate(wire::RecordCandidate {

@@ -31,7 +31,8 @@ impl<M: Body> Cache<M> {
     }
 
     pub(crate) fn put(&mut self, now: Timestamp, parcel: Parcel<M>) {
-        let (stream, number) = (parcel.stream, parcel.number);
+        let stream = parcel.stream;
+        let number = parcel.number;
         if self.parcels.contains_key(&(stream, number)) {
             return;
         }

@@ -173,7 +173,8 @@ impl<M: Body> Tree<M> {
     /// A message came by the tree, or from its publisher, which need not have a link: it comes in here.
     pub fn on_parcel(&mut self, now: Timestamp, from: NodeId, parcel: Parcel<M>, out: &mut Vec<Effect<M>>) {
         let is_linked = self.hear(now, &from);
-        let (origin, number) = (parcel.stream.origin, parcel.number);
+        let origin = parcel.stream.origin;
+        let number = parcel.number;
         if !is_linked && from != origin && !parcel.answer {
             return self.tell(now, Contact { id: from, addrs: Vec::new() }, Word::Leave, out);
         }
@@ -210,7 +211,9 @@ impl<M: Body> Tree<M> {
     /// A message came directly from its publisher, for this node alone: it has its place in the order, and goes no further. For
     /// neighbours that rely on this node, its publisher is asked for a copy that does.
     pub fn on_direct(&mut self, now: Timestamp, parcel: Parcel<M>, out: &mut Vec<Effect<M>>) {
-        let (patience, origin, number) = (self.config.patience, parcel.stream.origin, parcel.number);
+        let patience = self.config.patience;
+        let origin = parcel.stream.origin;
+        let number = parcel.number;
         let Some(stream) = self.stream(now, parcel.stream) else { return };
         if !stream.reorder.is_open() {
             stream.reorder.open_by(number);

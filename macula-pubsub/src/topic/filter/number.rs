@@ -107,7 +107,8 @@ mod tests {
     proptest! {
         #[test]
         fn floats_keep_their_order(a in -1e9..1e9, b in -1e9..1e9) {
-            let (a, b): (f64, f64) = (a, b);
+            let a: f64 = a;
+            let b: f64 = b;
             prop_assert_eq!(number(&a.to_string()).partial_cmp(&number(&b.to_string())), a.partial_cmp(&b));
         }
     }

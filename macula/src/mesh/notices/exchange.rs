@@ -140,7 +140,8 @@ impl<T: Transport + Admission> NoticeExchange<T> {
     pub(crate) async fn run(self, stop: CancellationToken) {
         let shared = &self.notices.shared;
         let mut changes = self.notices.subscribe();
-        let (mut enforced, mut saved) = (None, *changes.borrow_and_update());
+        let mut enforced = None;
+        let mut saved = *changes.borrow_and_update();
         let mut save_at: Option<Timestamp> = None;
         let mut errands = JoinSet::new();
         // Those of a task that failed ended with it.

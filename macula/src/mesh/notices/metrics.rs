@@ -47,7 +47,8 @@ pub(crate) struct NoticeMetrics {
 impl NoticeMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("notices");
-        let (taken, refused) = (self.taken.clone(), self.refused.clone());
+        let taken = self.taken.clone();
+        let refused = self.refused.clone();
         registry.register("taken", "Certificates and statements of authorities that were new here", taken);
         registry.register(
             "refused",

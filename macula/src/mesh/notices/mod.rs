@@ -218,7 +218,8 @@ impl Notices {
 
     /// Takes a notice in, and passes it on if it is news. Returns whether it had to be checked, or was known.
     fn take(&self, from: Option<NodeId>, notice: &Notice) -> Result<bool, Refused> {
-        let (shared, now) = (&self.shared, self.shared.clock.now());
+        let shared = &self.shared;
+        let now = self.shared.clock.now();
         if let Some(from) = &from {
             shared.peers.lock().knows(from, notice);
         }
@@ -241,7 +242,8 @@ impl Notices {
     fn change<R>(&self, act: impl FnOnce(&mut Table) -> R) -> R {
         let shared = &self.shared;
         let mut table = shared.table.write();
-        let (before, was_blind) = (table.changes(), table.is_blind());
+        let before = table.changes();
+        let was_blind = table.is_blind();
         let result = act(&mut table);
         let after = table.changes();
         shared.generation.store(after.standings + 1, Ordering::Release);

@@ -415,7 +415,8 @@ impl Table {
         if self.authorities.is_over(&said.by) {
             return Err(Refused::Outdated);
         }
-        let (hash, place) = (notice.hash(), (said.statement.subject(), said.by));
+        let hash = notice.hash();
+        let place = (said.statement.subject(), said.by);
         let known = self.statements.get(&place);
         if known.is_some_and(|known| (known.said.at, known.hash) >= (said.at, hash)) {
             return Err(Refused::Outdated);

@@ -74,7 +74,8 @@ fn a_revoked_node_is_out_until_it_has_a_newer_certificate_or_the_word_is_taken_b
 
 #[test]
 fn what_no_authority_of_the_mesh_says_changes_nothing() {
-    let (authority, foreign) = (Authority::generate("home"), Authority::generate("home"));
+    let authority = Authority::generate("home");
+    let foreign = Authority::generate("home");
     let mut table = table(&authority);
     let before = (table.sum(), table.changes());
     for notice in [certificate(&foreign, 1, 0, &realm("a")), revoked(&foreign, 5, 1)] {
@@ -97,7 +98,8 @@ fn a_closed_mesh_knows_nobody_without_a_certificate() {
 
 #[test]
 fn an_authority_is_heard_by_whichever_holder_it_speaks_although_the_clock_of_one_is_ahead() {
-    let (old, new) = (Authority::generate("old"), Authority::generate("new"));
+    let old = Authority::generate("old");
+    let new = Authority::generate("new");
     let mut table = table(&old);
     let says = |table: &mut Table, authority: &Authority, statement: Statement| {
         let date = table.date(NOW, &authority.id(), &statement);
@@ -128,7 +130,8 @@ fn an_authority_that_was_retired_while_the_clock_was_ahead_stays_retired() {
 
 #[test]
 fn a_new_authority_takes_over_from_an_old_one() {
-    let (old, new) = (Authority::generate("old"), Authority::generate("new"));
+    let old = Authority::generate("old");
+    let new = Authority::generate("new");
     let mut table = table(&old);
     let theirs = certificate(&new, 2, 5, &realm("b"));
     assert_eq!(table.take(NOW, &theirs), Err(Refused::UnknownAuthority));
@@ -208,7 +211,8 @@ fn a_postdated_certificate_ranks_last_until_its_date() {
 
 #[test]
 fn a_table_remembers_expired_certificates_and_judges_again_when_its_files_change() {
-    let (authority, other) = (Authority::generate("home"), Authority::generate("other"));
+    let authority = Authority::generate("home");
+    let other = Authority::generate("other");
     let mut table = table(&authority);
     let old = certificate(&authority, 1, 0, &realm("a"));
     assert_eq!(table.take(at(200 * 24 * 3_600), &old), Ok(true));
@@ -270,11 +274,13 @@ proptest! {
         order in proptest::collection::vec(0..29_usize, 1..60),
         endings in 0..3_usize,
     ) {
-        let (first, second) = (Authority::generate("first"), Authority::generate("second"));
+        let first = Authority::generate("first");
+        let second = Authority::generate("second");
         let all = notices(&first, &second);
         let told: Vec<Notice> = order.iter().filter_map(|n| all.get(*n).cloned()).collect();
         let sorted: Vec<Notice> = all.into_iter().filter(|notice| told.contains(notice)).collect();
-        let (mut one, mut other) = (table(&first), table(&first));
+        let mut one = table(&first);
+        let mut other = table(&first);
         tell(&mut one, &told);
         tell(&mut other, &sorted);
         // These come last, from every node.

@@ -64,7 +64,8 @@ async fn whoever_may_no_more_have_what_it_holds_loses_its_session() {
     let scene = Scene::new(&["use elections"]).await;
     scene.victim.log("orders").unwrap().append("first").await.unwrap();
     let session = open_session(&scene.friend).await;
-    let (election, value) = ("boss".into(), Bytes::new());
+    let election = "boss".into();
+    let value = Bytes::new();
     let stand = wire::ElectionCampaign { session, election, request: 1, value };
     let stand = request(wire::object_request::Kind::ElectionCampaign(stand));
     assert_eq!(told(&scene.friend, Question::Request, stand).await.0.outcome(), Outcome::Done);
@@ -102,7 +103,8 @@ async fn what_may_be_used_is_told_apart_by_name() {
     assert_eq!(seen.iter().map(|log| log.log.as_str()).collect::<Vec<_>>(), ["open"]);
 
     let group = scene.victim.groups()[0].group.unwrap().0;
-    let (group_high, group_low) = ((group >> 64) as u64, group as u64);
+    let group_high = (group >> 64) as u64;
+    let group_low = group as u64;
     let logs = vec!["open".into(), "orders".into()];
     let watch = wire::GroupWatch { group_high, group_low, logs, ..wire::GroupWatch::default() };
     let watch = frame(FrameKind::GROUP_WATCH, &watch, "");
@@ -117,8 +119,10 @@ async fn what_may_be_used_is_told_apart_by_name() {
 
 /// Asks for a vote, or, if it is no trial, also says that it leads.
 async fn stand(peer: &Peer, member: &GroupStatus, trial: bool) -> [Option<Frame>; 2] {
-    let (group, storage) = (member.group.0, member.me.storage);
-    let (group_high, group_low) = ((group >> 64) as u64, group as u64);
+    let group = member.group.0;
+    let storage = member.me.storage;
+    let group_high = (group >> 64) as u64;
+    let group_low = group as u64;
     let node = Bytes::copy_from_slice(peer.id().as_bytes());
     let voter = Some(wire::RaftVoter { node, storage: 1 });
     let ballot = Some(wire::RaftBallot { term: member.term + 5, voter, elected: !trial });
@@ -187,7 +191,8 @@ async fn a_keeper_gets_no_retained_value_that_it_may_not_read() {
         let builder = Node::builder().name(name).listen("127.0.0.1:0").gate(guard.clone());
         builder.seed(&nosy.listen_addrs()[0].to_string()).start()
     };
-    let (publisher, subscriber) = (start("publisher").await.unwrap(), start("subscriber").await.unwrap());
+    let publisher = start("publisher").await.unwrap();
+    let subscriber = start("subscriber").await.unwrap();
     let retain = || publisher.publish_retained(Publish::new("door.code", "1234").unwrap());
     while retain().await.unwrap().holders < 2 {
         tokio::time::sleep(Duration::from_millis(5)).await; // tidy: allow(sleep): they hear of each other soon

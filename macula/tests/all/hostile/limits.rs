@@ -28,7 +28,8 @@ impl Line {
         Box::pin(async move {
             let mut asking = JoinSet::new();
             loop {
-                let (line, question) = (line.clone(), question.clone());
+                let line = line.clone();
+                let question = question.clone();
                 asking.spawn(async move {
                     if let Ok((mut tx, mut rx)) = line.transport.stream(line.victim, question).await {
                         let _ = tx.finish();

@@ -46,7 +46,8 @@ async fn it_gets_nothing_though_the_directory_says_that_it_subscribes() {
 #[tokio::test]
 async fn it_announces_nothing() {
     let scene = Scene::new(&[]).await;
-    let (key, interest) = (scene.victim.topic_key("a.b").unwrap(), wire::Interest::default());
+    let key = scene.victim.topic_key("a.b").unwrap();
+    let interest = wire::Interest::default();
     assert_eq!(scene.hostile.announce(scene.hostile.record(key, &interest, 1)).await, 7);
     assert_eq!(scene.friend.announce(scene.friend.record(key, &interest, 1)).await, 0);
     scene.assert_refused("announce at key");

@@ -99,7 +99,8 @@ impl Scene {
 
     /// The log names the hostile node and what it was refused, and it was counted.
     pub(crate) fn assert_refused(&self, action: &str) {
-        let (id, log) = (self.hostile.id().to_string(), self.log.0.lock());
+        let id = self.hostile.id().to_string();
+        let log = self.log.0.lock();
         let is_named = log.iter().any(|line| line.contains(&id) && line.contains(action));
         assert!(is_named, "nothing about `{action}` of {id} in {log:#?}");
         let metrics = self.victim.metrics();
@@ -152,7 +153,8 @@ impl Peer {
         let transport = QuicTransport::bind(config, Arc::new(AddressBook::new(8))).unwrap();
         let (ears, heard) = mpsc::channel(1_024);
         let stop = CancellationToken::new();
-        let (serving, stopped) = (transport.clone(), stop.clone());
+        let serving = transport.clone();
+        let stopped = stop.clone();
         tokio::spawn(async move { serving.serve(Ears(ears), stopped).await });
         transport.connect(Target::Addr(victim.listen_addrs()[0])).await.unwrap();
         Self { transport, secret, victim: victim.node_id(), heard, _stop: stop.drop_guard() }

@@ -36,7 +36,8 @@ async fn it_calls_nothing_neither_on_a_stream_of_its_own_nor_on_a_shared_one() {
 #[tokio::test]
 async fn nobody_calls_what_it_offers() {
     let mut scene = Scene::new(&["announce"]).await;
-    let (key, offer) = (scene.victim.procedure_key("bank").unwrap(), wire::ProcedureOffer::default());
+    let key = scene.victim.procedure_key("bank").unwrap();
+    let offer = wire::ProcedureOffer::default();
     assert_eq!(scene.hostile.announce(scene.hostile.record(key, &offer, 1)).await, 0);
     let by_id = CallRequest::new("bank".parse().unwrap()).to(scene.hostile.id()).payload("my pin");
     for request in [CallRequest::new("bank".parse().unwrap()).payload("my pin"), by_id] {

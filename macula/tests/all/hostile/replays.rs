@@ -31,7 +31,8 @@ async fn received(subscription: &mut Subscription) -> Vec<u8> {
 async fn it_spreads_no_message_of_others_and_speaks_for_nobody() {
     let scene = Scene::new(&[]).await;
     let mut subscription = scene.victim.subscribe("a.b").await.unwrap();
-    let (hostile, friend) = (&scene.hostile, &scene.friend);
+    let hostile = &scene.hostile;
+    let friend = &scene.friend;
     hostile.tell(LaneId::DATA, spread(&friend.secret, friend.id())).await;
     hostile.tell(LaneId::DATA, spread(&hostile.secret, friend.id())).await;
     let named = wire::Publish {
@@ -57,8 +58,10 @@ async fn it_spreads_no_message_of_others_and_speaks_for_nobody() {
 #[tokio::test]
 async fn it_brings_back_no_record_that_was_withdrawn() {
     let scene = Scene::new(&[]).await;
-    let (key, interest) = (scene.victim.topic_key("a.b").unwrap(), wire::Interest::default());
-    let (old, new) = (scene.friend.record(key, &interest, 1), scene.friend.record(key, &interest, 2));
+    let key = scene.victim.topic_key("a.b").unwrap();
+    let interest = wire::Interest::default();
+    let old = scene.friend.record(key, &interest, 1);
+    let new = scene.friend.record(key, &interest, 2);
     assert_eq!(scene.friend.announce(new).await, 0);
     assert_eq!(scene.hostile.announce(old.clone()).await, 2, "a newer one is held");
     let forged = seal(&scene.hostile.secret, Domain::RECORD, old.body);

@@ -33,7 +33,8 @@ impl Cluster {
         let members: Vec<_> =
             peers_at.iter().enumerate().map(|(at, addr)| format!("n{at}=http://{addr}")).collect();
         let start = |at: usize| {
-            let (peers, clients) = (format!("http://{}", peers_at[at]), format!("http://{}", clients_at[at]));
+            let peers = format!("http://{}", peers_at[at]);
+            let clients = format!("http://{}", clients_at[at]);
             let child = Command::new(program)
                 .args(["--name", &format!("n{at}"), "--log-level", "error"])
                 .args(["--data-dir", &dir.join(at.to_string()).display().to_string()])

@@ -104,7 +104,8 @@ pub(crate) struct Gap {
 /// Nanoseconds of the clock that all processes share.
 pub(crate) fn now() -> u64 {
     let time = clock_gettime(ClockId::Monotonic);
-    let (seconds, nanos) = (u64::try_from(time.tv_sec), u64::try_from(time.tv_nsec));
+    let seconds = u64::try_from(time.tv_sec);
+    let nanos = u64::try_from(time.tv_nsec);
     seconds.unwrap_or(0) * 1_000_000_000 + nanos.unwrap_or(0)
 }
 
@@ -128,7 +129,8 @@ pub(crate) async fn run(member: Member) -> Result<(), String> {
     }
     let node = builder.start().await.map_err(text)?;
     say("ready");
-    let (answers, elected) = (Arc::<Mutex<Vec<u64>>>::default(), Arc::<Mutex<Option<u64>>>::default());
+    let answers = Arc::<Mutex<Vec<u64>>>::default();
+    let elected = Arc::<Mutex<Option<u64>>>::default();
     let mut held = Vec::new();
     let mut orders = BufReader::new(stdin()).lines();
     while let Ok(Some(line)) = orders.next_line().await {
@@ -190,7 +192,8 @@ fn status(node: &Node) -> Status {
 /// Each writer waits for the answer to one before it writes the next.
 async fn write(node: &Node, clients: usize, seconds: f64) -> Result<Wrote, String> {
     let mut writers = JoinSet::new();
-    let (begun, span) = (Instant::now(), Duration::from_secs_f64(seconds));
+    let begun = Instant::now();
+    let span = Duration::from_secs_f64(seconds);
     // A node has few writers of one log, and other ones for each measurement.
     let part = now();
     for client in 0..clients {
@@ -250,7 +253,8 @@ async fn campaign(node: &Node, elected: Arc<Mutex<Option<u64>>>) -> Result<(), S
 
 /// Campaigns in elections of its own, many at a time.
 async fn hold(node: &Node, numbers: Range<usize>) -> Result<Vec<Election>, String> {
-    let (mut held, mut begun) = (Vec::new(), JoinSet::new());
+    let mut held = Vec::new();
+    let mut begun = JoinSet::new();
     for number in numbers {
         if begun.len() == CAMPAIGNS_MAX
             && let Some(done) = begun.join_next().await

@@ -38,7 +38,8 @@ impl Group {
 
     fn ask(&mut self, request: Request) -> Answer {
         self.commands += 1;
-        let (by, stamp) = (NodeId::from_bytes([1; 32]), UnixMillis(self.commands));
+        let by = NodeId::from_bytes([1; 32]);
+        let stamp = UnixMillis(self.commands);
         let command = Command::Asked { by, stamp, request };
         let answer = self.objects.apply(LogIndex(self.commands), command, &mut Effects::default());
         assert!(!matches!(answer, Answer::Refused(_)), "{answer:?}");
@@ -55,7 +56,8 @@ impl Group {
 
     fn campaign(&mut self, session: SessionId, election: &str) -> RequestId {
         self.requests += 1;
-        let (request, election) = (RequestId(self.requests), name(election));
+        let request = RequestId(self.requests);
+        let election = name(election);
         self.ask(Request::Campaign { session, election, request, value: Bytes::new() });
         request
     }
@@ -66,7 +68,8 @@ impl Group {
 
     fn acquire(&mut self, session: SessionId, lock: &str) -> RequestId {
         self.requests += 1;
-        let (request, lock) = (RequestId(self.requests), name(lock));
+        let request = RequestId(self.requests);
+        let lock = name(lock);
         self.ask(Request::Acquire { session, lock, request, mode: LockMode::Exclusive, wait: true });
         request
     }
@@ -113,7 +116,8 @@ pub(super) fn elections() -> Newcomers {
 
 /// Who leads resigns, and stands again behind all others.
 pub(super) fn candidates() -> Newcomers {
-    let (mut group, mut line) = (Group::new(), VecDeque::new());
+    let mut group = Group::new();
+    let mut line = VecDeque::new();
     Box::new(move |_| {
         let newcomer = group.open();
         timed(|| {
@@ -141,7 +145,8 @@ pub(super) fn locks() -> Newcomers {
 
 /// Who has the lock gives it back, and waits for it behind all others.
 pub(super) fn waiters() -> Newcomers {
-    let (mut group, mut line) = (Group::new(), VecDeque::new());
+    let mut group = Group::new();
+    let mut line = VecDeque::new();
     let session = group.open();
     Box::new(move |_| {
         timed(|| {
@@ -155,7 +160,8 @@ pub(super) fn waiters() -> Newcomers {
 }
 
 pub(super) fn logs() -> Newcomers {
-    let (mut group, guest) = (Group::new(), name::<LogName>("guest"));
+    let mut group = Group::new();
+    let guest = name::<LogName>("guest");
     Box::new(move |number| {
         let log = name::<LogName>(&format!("log.{number}"));
         timed(|| {
@@ -168,7 +174,8 @@ pub(super) fn logs() -> Newcomers {
 
 /// A log forgets who was idle for longest.
 pub(super) fn writers() -> Newcomers {
-    let (mut group, log) = (Group::new(), name::<LogName>("log"));
+    let mut group = Group::new();
+    let log = name::<LogName>("log");
     Box::new(move |number| {
         let open = Request::OpenWriter { log: log.clone(), nonce: Nonce(number.into()) };
         timed(|| _ = group.ask(open))

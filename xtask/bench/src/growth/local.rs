@@ -30,7 +30,8 @@ fn alone() -> (MemoryTransport, MemoryDirectory) {
 
 pub(super) fn procedures() -> Newcomers {
     let (transport, directory) = alone();
-    let (gate, clock) = (Arc::new(AllowAll), Arc::new(TokioClock::default()));
+    let gate = Arc::new(AllowAll);
+    let clock = Arc::new(TokioClock::default());
     let rpc = Rpc::new(transport, directory, gate, Arc::new(Unwatched), clock, RpcConfig::default());
     let register = move |name: &str| -> Registration {
         let echo = |call: Call| async move { Ok(call.payload.into()) };
@@ -49,7 +50,8 @@ pub(super) fn procedures() -> Newcomers {
 
 pub(super) fn subscriptions() -> Newcomers {
     let (transport, directory) = alone();
-    let (gate, clock) = (Arc::new(AllowAll), Arc::new(TokioClock::default()));
+    let gate = Arc::new(AllowAll);
+    let clock = Arc::new(TokioClock::default());
     let config = PubSubConfig::default();
     let bus = PubSub::new(transport, directory, gate, Arc::new(Unwatched), clock, 1, config);
     let subscribe = move |pattern: &str| -> Subscription {

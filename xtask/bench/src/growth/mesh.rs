@@ -57,7 +57,8 @@ fn member(number: u32, metrics: &SwimMetrics) -> Machine {
 
 /// What a member says of itself.
 fn word(member: &mut Machine) -> SyncMessage {
-    let (asker, wants) = (NodeId::from_bytes([0; 32]), vec![member.id()]);
+    let asker = NodeId::from_bytes([0; 32]);
+    let wants = vec![member.id()];
     let question = SyncMessage::Exchange { updates: Vec::new(), wants, last: true };
     let mut answers = Vec::new();
     member.on_sync(NOW.at, asker, &question, &mut answers, &mut Effects::new());
@@ -68,7 +69,8 @@ pub(super) fn members() -> Newcomers {
     let metrics = SwimMetrics::default();
     let mut me = member(0, &metrics);
     Box::new(move |number| {
-        let (mut stays, mut leaves) = (member(2 * number + 1, &metrics), member(2 * number + 2, &metrics));
+        let mut stays = member(2 * number + 1, &metrics);
+        let mut leaves = member(2 * number + 2, &metrics);
         let mut words = vec![(stays.id(), word(&mut stays)), (leaves.id(), word(&mut leaves))];
         leaves.leave(NOW.at, &mut Effects::new());
         words.push((leaves.id(), word(&mut leaves)));
@@ -96,9 +98,12 @@ impl Directory {
             watches: usize::MAX,
             ..Quotas::default()
         };
-        let (key, config) = (key(0), KademliaConfig { quotas, ..KademliaConfig::default() });
-        let (local, metrics) = (contact(key.node_id()), DhtMetrics::default());
-        let (signer, verifier) = (Arc::new(key), Arc::new(Credulous));
+        let key = key(0);
+        let config = KademliaConfig { quotas, ..KademliaConfig::default() };
+        let local = contact(key.node_id());
+        let metrics = DhtMetrics::default();
+        let signer = Arc::new(key);
+        let verifier = Arc::new(Credulous);
         let node = Node::new(NOW, local, config, signer, verifier, Arc::new(AllowAll), metrics, 1);
         Self { node, effects: Vec::new() }
     }
@@ -119,7 +124,8 @@ fn place(name: &str) -> Key {
 }
 
 pub(super) fn announced() -> Newcomers {
-    let (mut directory, guest) = (Directory::new(), place("guest"));
+    let mut directory = Directory::new();
+    let guest = place("guest");
     Box::new(move |number| {
         let key = place(&number.to_string());
         timed(|| {
@@ -131,7 +137,8 @@ pub(super) fn announced() -> Newcomers {
 }
 
 pub(super) fn held() -> Newcomers {
-    let (mut directory, announcer) = (Directory::new(), key(1));
+    let mut directory = Directory::new();
+    let announcer = key(1);
     let from = contact(announcer.node_id());
     Box::new(move |number| {
         let body = RecordBody {
@@ -151,7 +158,8 @@ pub(super) fn held() -> Newcomers {
 }
 
 pub(super) fn watched() -> Newcomers {
-    let (mut directory, guest) = (Directory::new(), place("guest"));
+    let mut directory = Directory::new();
+    let guest = place("guest");
     Box::new(move |number| {
         let key = place(&number.to_string());
         timed(|| {
@@ -163,9 +171,11 @@ pub(super) fn watched() -> Newcomers {
 }
 
 pub(super) fn watchers() -> Newcomers {
-    let (mut directory, from) = (Directory::new(), contact(key(1).node_id()));
+    let mut directory = Directory::new();
+    let from = contact(key(1).node_id());
     Box::new(move |number| {
-        let (key, watch) = (place(&number.to_string()), Some(Duration::from_secs(60)));
+        let key = place(&number.to_string());
+        let watch = Some(Duration::from_secs(60));
         let find = Find { key, records: true, watch, after: None };
         timed(|| directory.ask(&from, Request::Find(find)))
     })

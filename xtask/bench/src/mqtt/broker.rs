@@ -73,7 +73,8 @@ impl Broker {
     /// `None`: it is not installed.
     pub(super) async fn start(program: Program, nodes: usize) -> Result<Option<Self>, String> {
         let place = tempfile::Builder::new().prefix("mqtt").tempdir().map_err(text)?;
-        let (addrs, name) = (free_addrs(nodes).map_err(text)?, program.name());
+        let addrs = free_addrs(nodes).map_err(text)?;
+        let name = program.name();
         let nodes = match program.start(&addrs, place.path()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 eprintln!("{name} is not installed: it is left out");
@@ -81,7 +82,8 @@ impl Broker {
             }
             started => started.map_err(|cause| format!("{name} does not start: {cause}"))?,
         };
-        let (broker, began) = (Self { program, addrs, nodes, _place: place }, Instant::now());
+        let broker = Self { program, addrs, nodes, _place: place };
+        let began = Instant::now();
         while let Err(error) = broker.carry_one().await {
             if began.elapsed() > PATIENCE {
                 return Err(format!("{name} carries no message: {error}"));
@@ -138,7 +140,8 @@ fn macula(at: SocketAddr, first: SocketAddr, place: &Path) -> io::Result<Process
 }
 
 fn mosquitto(at: SocketAddr, place: &Path) -> io::Result<Process> {
-    let (file, port) = (place.join("mosquitto.conf"), at.port());
+    let file = place.join("mosquitto.conf");
+    let port = at.port();
     let config = format!("listener {port} 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true\n");
     std::fs::write(&file, config)?;
     let start =

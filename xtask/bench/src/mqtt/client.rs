@@ -101,7 +101,8 @@ impl Reader {
 
 /// The first packet, if all of it has come, and what follows it.
 fn split(bytes: &[u8]) -> Option<(Packet<'_>, &[u8])> {
-    let (mut length, mut header) = (0, 1);
+    let mut length = 0;
+    let mut header = 1;
     loop {
         let byte = *bytes.get(header)?;
         length |= usize::from(byte & 0x7F) << (7 * (header - 1));
@@ -159,7 +160,8 @@ impl Template {
 }
 
 fn packet(first: u8, body: &[u8]) -> Vec<u8> {
-    let (mut packet, mut length) = (vec![first], body.len());
+    let mut packet = vec![first];
+    let mut length = body.len();
     loop {
         let more = if length > 0x7F { 0x80 } else { 0 };
         packet.push((length & 0x7F) as u8 | more);

@@ -61,7 +61,8 @@ impl Flow {
 
     pub(super) async fn measure(&self, broker: &Broker) -> io::Result<Vec<Figure>> {
         // Sessions of earlier runs stay.
-        let (run, topic) = (rand::random::<u64>(), format!("bench/{}", rand::random::<u32>()));
+        let run = rand::random::<u64>();
+        let topic = format!("bench/{}", rand::random::<u32>());
         let mut readers = Vec::new();
         for at in 0..self.subscribers {
             let id = format!("sub-{run}-{at}");
@@ -72,7 +73,9 @@ impl Flow {
         let publisher = Client::connect(broker.publishers_at(), &format!("pub-{run}"), false).await?;
         let template = Template::new(&topic, self.qos, false, &PAYLOAD);
         let progress = Progress::new(self.window);
-        let (began, cpu, brokers_cpu) = (Instant::now(), usage::cpu(), broker.cpu());
+        let began = Instant::now();
+        let cpu = usage::cpu();
+        let brokers_cpu = broker.cpu();
         let subscribe = try_join_all(readers.into_iter().map(|client| self.receive(client, &progress)));
         let Client { reader, writer } = publisher;
         let latency_max = PATIENCE.as_nanos() as u64;
@@ -82,7 +85,8 @@ impl Flow {
             Err(ended) = subscribe => return Err(ended),
             ended = count_answers(reader, &progress) => return Err(ended),
         }
-        let (took, cpu) = (began.elapsed().as_secs_f64(), usage::cpu().saturating_sub(cpu));
+        let took = began.elapsed().as_secs_f64();
+        let cpu = usage::cpu().saturating_sub(cpu);
         let brokers_cpu = broker.cpu().saturating_sub(brokers_cpu);
         if self.window == 1 {
             let micros = |quantile| latency.value_at_quantile(quantile) as f64 / 1e3;
@@ -107,7 +111,8 @@ impl Flow {
         progress: &Progress,
         latency: &mut Histogram<u64>,
     ) -> io::Result<()> {
-        let (began, mut packets) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut packets = Vec::new();
         while began.elapsed() < self.span {
             packets.clear();
             for _ in 0..progress.room(self.qos) {
@@ -127,7 +132,8 @@ impl Flow {
 
     async fn receive(&self, client: Client, progress: &Progress) -> io::Result<Infallible> {
         let Client { mut reader, mut writer } = client;
-        let (mut count, mut answers) = (0, Vec::new());
+        let mut count = 0;
+        let mut answers = Vec::new();
         loop {
             let take = |packet: Packet<'_>| {
                 if let Packet::Message(id) = packet {
@@ -200,7 +206,9 @@ impl Progress {
     }
 
     fn lost(&self) -> io::Error {
-        let (sent, complete, acknowledged) = (self.sent.get(), self.complete.get(), self.acknowledged.get());
+        let sent = self.sent.get();
+        let complete = self.complete.get();
+        let acknowledged = self.acknowledged.get();
         io::Error::other(format!(
             "of {sent} messages, {complete} have arrived everywhere and {acknowledged} are confirmed"
         ))

@@ -31,7 +31,8 @@ impl Retained {
         let mut client = Client::connect(broker.publishers_at(), &format!("retain-{run}"), false).await?;
         let began = Instant::now();
         let publish = async {
-            let (mut sent, mut confirmed) = (0, 0);
+            let mut sent = 0;
+            let mut confirmed = 0;
             while confirmed < self.topics {
                 let mut packets = Vec::new();
                 while sent < self.topics.min(confirmed + WINDOW) {

@@ -77,7 +77,9 @@ async fn subscribe(node: &Node, idle_subscriptions: usize, ready: impl Fn()) -> 
         SubscribeOptions { lag: LagPolicy::Wait, queue_messages: QUEUE, ..SubscribeOptions::default() };
     let mut messages = node.subscribe_in(node.realm(), "bench.*", options).await.map_err(text)?;
     ready();
-    let (mut tally, mut parent, mut told) = (Tally::default(), Parent::new(), false);
+    let mut tally = Tally::default();
+    let mut parent = Parent::new();
+    let mut told = false;
     let mut taken = Vec::new();
     while !told || !tally.is_quiet() {
         tokio::select! {
@@ -138,7 +140,8 @@ async fn publish(
 ) -> Result<(), String> {
     say("ready");
     Parent::new().go().await?;
-    let (watch, mut sent) = (Stopwatch::start(), 0);
+    let watch = Stopwatch::start();
+    let mut sent = 0;
     while watch.began.elapsed() < span {
         // The clock is not read for each message.
         for publisher in publishers.iter().cycle().take(publishers.len() * CLOCK.div_ceil(together.max(1))) {

@@ -20,12 +20,14 @@ pub(super) fn bare() -> Result<BareQuic, String> {
 
 /// Counts the frames of one stream.
 pub(super) async fn sink() -> Result<(), String> {
-    let (quic, mut parent) = (bare()?, Parent::new());
+    let quic = bare()?;
+    let mut parent = Parent::new();
     say(&quic.endpoint.local_addr().map_err(text)?.to_string());
     let incoming = quic.endpoint.accept().await.ok_or("the endpoint is closed")?;
     let connection = incoming.await.map_err(text)?;
     let mut stream = connection.accept_uni().await.map_err(text)?;
-    let (mut tally, mut counter) = (Tally::default(), Counter::default());
+    let mut tally = Tally::default();
+    let mut counter = Counter::default();
     let mut told = false;
     loop {
         tokio::select! {
@@ -53,7 +55,8 @@ async fn count(stream: &mut RecvStream, counter: &mut Counter) -> Result<Option<
 
 /// Writes frames to every sink until the time is up, and waits until all of them have them.
 pub(super) async fn source(payload: usize, to: &[SocketAddr], span: Duration) -> Result<(), String> {
-    let (quic, mut parent) = (bare()?, Parent::new());
+    let quic = bare()?;
+    let mut parent = Parent::new();
     let mut streams = Vec::new();
     for addr in to {
         streams.push(quic.connect(*addr).await?.open_uni().await.map_err(text)?);
@@ -62,7 +65,8 @@ pub(super) async fn source(payload: usize, to: &[SocketAddr], span: Duration) ->
     parent.go().await?;
     let payload = vec![7; payload];
     let frames = (BATCH_BYTES / (LENGTH_BYTES + payload.len())).max(1);
-    let (watch, mut sent) = (Stopwatch::start(), 0);
+    let watch = Stopwatch::start();
+    let mut sent = 0;
     while watch.began.elapsed() < span {
         let mut batch = BytesMut::with_capacity(frames * (LENGTH_BYTES + payload.len()));
         for _ in 0..frames {

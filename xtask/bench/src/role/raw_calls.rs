@@ -22,12 +22,15 @@ const LENGTH_BYTES: usize = 4;
 
 /// Sends each request back as its answer.
 pub(super) async fn sink() -> Result<(), String> {
-    let (quic, mut parent) = (bare()?, Parent::new());
+    let quic = bare()?;
+    let mut parent = Parent::new();
     say(&quic.endpoint.local_addr().map_err(text)?.to_string());
     let incoming = quic.endpoint.accept().await.ok_or("the endpoint is closed")?;
     let connection = incoming.await.map_err(text)?;
     let (mut tx, mut rx) = connection.accept_bi().await.map_err(text)?;
-    let (mut tally, mut frames, mut answers) = (Tally::default(), Frames::default(), BytesMut::new());
+    let mut tally = Tally::default();
+    let mut frames = Frames::default();
+    let mut answers = BytesMut::new();
     while let Some(chunk) = rx.read_chunk(usize::MAX, true).await.map_err(text)? {
         frames.feed(chunk.bytes);
         let mut served = 0;
@@ -98,11 +101,14 @@ pub(super) async fn source(
     to: &[SocketAddr],
     span: Duration,
 ) -> Result<(), String> {
-    let (quic, mut parent) = (bare()?, Parent::new());
+    let quic = bare()?;
+    let mut parent = Parent::new();
     let connection = quic.connect(*to.first().ok_or("nobody to call")?).await?;
     let (tx, rx) = connection.open_bi().await.map_err(text)?;
-    let (calls, local) = (Rc::new(Calls::default()), LocalSet::new());
-    let (writes, reads) = (calls.clone(), calls.clone());
+    let calls = Rc::new(Calls::default());
+    let local = LocalSet::new();
+    let writes = calls.clone();
+    let reads = calls.clone();
     let writing = local.spawn_local(async move { writes.write(tx).await });
     let reading = local.spawn_local(async move { reads.read(rx).await });
     say("ready");
@@ -111,7 +117,9 @@ pub(super) async fn source(
     let end = Instant::now() + span;
     let callers: VecDeque<_> = (0..in_flight)
         .map(|_| {
-            let (calls, watch, payload) = (calls.clone(), watch.clone(), vec![7; payload]);
+            let calls = calls.clone();
+            let watch = watch.clone();
+            let payload = vec![7; payload];
             local.spawn_local(async move {
                 let mut answered = 0_u64;
                 while Instant::now() < end {
@@ -182,7 +190,8 @@ mod tests {
         let mut bytes = BytesMut::new();
         (0..5).for_each(|number| put(&mut bytes, number, &vec![number as u8; number as usize * 7]));
         for size in 1..bytes.len() {
-            let (mut frames, mut seen) = (Frames::default(), Vec::new());
+            let mut frames = Frames::default();
+            let mut seen = Vec::new();
             for chunk in bytes.chunks(size) {
                 frames.feed(Bytes::copy_from_slice(chunk));
                 seen.extend(

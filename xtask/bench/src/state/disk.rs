@@ -63,7 +63,8 @@ fn name(number: usize) -> String {
 async fn rate(node: &Node, clients: usize) -> Result<f64, Error> {
     const TIME: Duration = Duration::from_secs(3);
     let count = |counter: Counter| async move {
-        let (begun, mut changes) = (Instant::now(), 0_u32);
+        let begun = Instant::now();
+        let mut changes = 0_u32;
         while begun.elapsed() < TIME {
             counter.add(1).await?;
             changes += 1;

@@ -65,7 +65,8 @@ pub(super) async fn measure(count: usize, changes: u64) -> Result<(), String> {
     let registers = try_join_all(opened).await?;
     let (sees, mut seen) = mpsc::channel(registers.len());
     for register in &registers {
-        let (mut changes, sees) = (register.changes(), sees.clone());
+        let mut changes = register.changes();
+        let sees = sees.clone();
         tokio::spawn(async move {
             while let Some(value) = changes.next().await {
                 let number = value.and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok());
@@ -77,7 +78,8 @@ pub(super) async fn measure(count: usize, changes: u64) -> Result<(), String> {
             }
         });
     }
-    let (mut each, mut last) = (Vec::new(), Vec::new());
+    let mut each = Vec::new();
+    let mut last = Vec::new();
     for number in 1..=changes {
         let author = &registers[number as usize * 7 % registers.len()];
         let begun = Instant::now();

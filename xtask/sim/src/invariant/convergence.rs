@@ -15,7 +15,8 @@ impl Invariant for Convergence {
     }
 
     fn at_end(&mut self, world: &World<'_>) -> Result<(), String> {
-        let (mut wrong, mut first) = (0usize, None);
+        let mut wrong = 0usize;
+        let mut first = None;
         for observer in NodeIndex::each(0..world.nodes.len() as u32) {
             let node = &world.nodes[observer.place()];
             if node.life() != Life::Running || !world.is_watched(observer) {

@@ -23,10 +23,12 @@ const DOWN: usize = 3;
 
 pub(super) fn run(setting: Setting) -> Outcome {
     let mut simulation = gathered(setting, lossy());
-    let (before, start) = (simulation.figures(), simulation.now());
+    let before = simulation.figures();
+    let start = simulation.now();
     let span = setting.span.unwrap_or(SPAN);
     let pause = Duration::from_secs(60) / (setting.nodes / ONE_IN_A_MINUTE).max(1);
-    let (mut down, mut turns) = (Vec::new(), 0u32);
+    let mut down = Vec::new();
+    let mut turns = 0u32;
     while simulation.now() - start < span {
         turn_over(&mut simulation, &mut down);
         turns += 1;

@@ -43,7 +43,8 @@ fn deaths(setting: Setting, options: Options, one_in: usize) -> Outcome {
     simulation.record_beliefs();
     let count = (setting.nodes as usize / one_in).max(1);
     let dead: BTreeSet<_> = draw(&mut simulation, count).into_iter().collect();
-    let (start, before) = (simulation.now(), simulation.figures());
+    let start = simulation.now();
+    let before = simulation.figures();
     dead.iter().for_each(|node| simulation.crash(*node));
     simulation.run_for(setting.span.unwrap_or(SPAN));
     let mut rows = vec![row("killed", dead.len().to_string())];
@@ -58,7 +59,8 @@ fn late_max(deaths: usize) -> usize {
         return deaths.div_ceil(2) - 1;
     }
     // Adds up, from the highest number down, the probability that this many are late.
-    let (mut likely, mut ways) = (0.0, 1.0);
+    let mut likely = 0.0;
+    let mut ways = 1.0;
     for late in (1..=deaths).rev() {
         likely += ways / 2f64.powi(deaths as i32);
         if likely >= CHANCE {
@@ -89,7 +91,8 @@ fn detection(simulation: &mut Simulation, dead: &BTreeSet<NodeIndex>, start: Tim
             | BeliefKind::Updated => {}
         }
     }
-    let (wanted, known) = (dead.len() * simulation.living().len(), confirmed.len());
+    let wanted = dead.len() * simulation.living().len();
+    let known = confirmed.len();
     if known < wanted {
         simulation.violate("detection", format!("{known} of {wanted} deaths were confirmed"));
     }

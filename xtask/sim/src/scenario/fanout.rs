@@ -74,7 +74,8 @@ pub(super) fn dying(setting: Setting) -> Outcome {
     let deaths = setting.nodes.div_ceil(10);
     let steps = setting.span.unwrap_or(SPAN).as_millis() / DEATHS_EVERY.as_millis();
     let at_once = deaths.div_ceil((steps as u32).max(1));
-    let (mut left, mut next) = (deaths, forest.now());
+    let mut left = deaths;
+    let mut next = forest.now();
     during(&mut forest, setting, |forest| {
         if left > 0 && forest.now() >= next {
             next = forest.now() + DEATHS_EVERY;
@@ -134,7 +135,9 @@ fn outcome(name: &'static str, setting: Setting, mut forest: Forest, hops_max: O
         let what = format!("{} nodes lack messages; {node} lacks {lacks}", lacking.len());
         forest.violate("delivery", what);
     }
-    let (now, events, trace) = (forest.now(), forest.events(), forest.trace_hash());
+    let now = forest.now();
+    let events = forest.events();
+    let trace = forest.trace_hash();
     let (measured, mut violations) = forest.finish();
     let mut broken = |rule, what| violations.push(crate::Violation { at: now, rule, what });
     let redundant = measured.redundant as f64 / measured.delivered.max(1) as f64;

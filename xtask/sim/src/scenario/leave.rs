@@ -31,8 +31,9 @@ pub(super) fn run(setting: Setting) -> Outcome {
     let beliefs = simulation.beliefs();
     let count =
         |kind| beliefs.iter().filter(|belief| belief.kind == kind && nodes.contains(&belief.subject)).count();
-    let (left, suspected, confirmed) =
-        (count(BeliefKind::Left), count(BeliefKind::Suspected), count(BeliefKind::Confirmed));
+    let left = count(BeliefKind::Left);
+    let suspected = count(BeliefKind::Suspected);
+    let confirmed = count(BeliefKind::Confirmed);
     if suspected + confirmed > 0 {
         let what =
             format!("{suspected} times a node that left was suspected, and {confirmed} times declared dead");

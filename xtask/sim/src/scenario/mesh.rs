@@ -38,7 +38,8 @@ pub(super) fn each_size<P>(
     measure: impl Fn(Setting) -> (P, Simulation),
 ) -> (Vec<P>, Simulation) {
     let at_most = setting.nodes.max(sizes[0]);
-    let (mut points, mut last) = (Vec::new(), None);
+    let mut points = Vec::new();
+    let mut last = None;
     for nodes in sizes.iter().copied().filter(|nodes| *nodes <= at_most) {
         // Not two meshes in memory at a time.
         drop(last.take());
@@ -81,7 +82,8 @@ pub(super) fn joined(setting: Setting, options: Options) -> (Simulation, Gatheri
             }
         }
     }
-    let (start, entries) = (simulation.now(), u64::from(setting.nodes).pow(2));
+    let start = simulation.now();
+    let entries = u64::from(setting.nodes).pow(2);
     let mut nearly = None;
     let complete = simulation.run_until(Duration::from_millis(100), PATIENCE, |simulation| {
         let machines = simulation.nodes().iter().filter_map(SimNode::membership);
@@ -94,7 +96,8 @@ pub(super) fn joined(setting: Setting, options: Options) -> (Simulation, Gatheri
     if complete.is_none() {
         simulation.violate("gathering", format!("the lists are not complete after {PATIENCE:?}"));
     }
-    let (nearly, complete) = (nearly.unwrap_or(PATIENCE), complete.unwrap_or(PATIENCE));
+    let nearly = nearly.unwrap_or(PATIENCE);
+    let complete = complete.unwrap_or(PATIENCE);
     (simulation, Gathering { nearly, complete })
 }
 

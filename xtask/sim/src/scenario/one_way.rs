@@ -24,7 +24,8 @@ pub(super) fn run(setting: Setting) -> Outcome {
     let span = setting.span.unwrap_or(SPAN);
     let each = (setting.nodes / 20).max(1);
     // The last ones: none is a seed.
-    let (deaf, dumb) = (setting.nodes - 2 * each, setting.nodes - each);
+    let deaf = setting.nodes - 2 * each;
+    let dumb = setting.nodes - each;
     simulation.cut(NodeIndex(deaf)..NodeIndex(dumb), Stops::Incoming, span);
     simulation.cut(NodeIndex(dumb)..NodeIndex(setting.nodes), Stops::Outgoing, span);
     simulation.run_for(span);

@@ -75,6 +75,7 @@ fn spells(setting: Setting, options: Options) -> (Simulation, Toll) {
         let beliefs = simulation.beliefs().iter();
         beliefs.filter(|belief| belief.kind == kind && !starved.contains(&belief.subject)).count()
     };
-    let (suspected, confirmed) = (count(BeliefKind::Suspected), count(BeliefKind::Confirmed));
+    let suspected = count(BeliefKind::Suspected);
+    let confirmed = count(BeliefKind::Confirmed);
     (simulation, Toll { starved: starved.len(), suspected, confirmed, before })
 }

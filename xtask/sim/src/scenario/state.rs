@@ -52,14 +52,16 @@ impl History {
     fn change(&mut self, replicas: &mut Replicas) {
         let node = one_of(replicas);
         let number = replicas.rng().random_range(0..OBJECTS) as usize;
-        let (by, element) = (replicas.rng().random_range(-3..10), replicas.rng().random::<u64>());
+        let by = replicas.rng().random_range(-3..10);
+        let element = replicas.rng().random::<u64>();
         if replicas.rng().random_bool(0.5) {
             if replicas.edit(node, &object(Kind::Counter, number), Edit::Count(by)) {
                 (self.counted[number], self.changes) = (self.counted[number] + by, self.changes + 1);
             }
             return;
         }
-        let (set, element) = (object(Kind::Set, number), Bytes::from(format!("{element:x}")));
+        let set = object(Kind::Set, number);
+        let element = Bytes::from(format!("{element:x}"));
         if replicas.edit(node, &set, Edit::Insert(vec![element.clone()])) {
             self.added[number].insert(element);
             self.changes += 1;
@@ -108,12 +110,14 @@ pub(super) fn run(setting: Setting) -> Outcome {
     for second in 0..span.as_secs() {
         churn(&mut replicas, second);
         history.change(&mut replicas);
-        let (reader, is_open) = (one_of(&mut replicas), replicas.rng().random_bool(0.5));
+        let reader = one_of(&mut replicas);
+        let is_open = replicas.rng().random_bool(0.5);
         let number = replicas.rng().random_range(0..OBJECTS) as usize;
         replicas.use_object(reader, &object(Kind::Set, number), is_open);
         replicas.run_for(SECOND);
     }
-    let (apart, healed) = (replicas.bytes(), replicas.now());
+    let apart = replicas.bytes();
+    let healed = replicas.now();
     replicas.heal();
     replicas.all().for_each(|node| replicas.start(node));
     while history.wrong(&replicas).is_some() && replicas.now().since(healed) < PATIENCE {
@@ -140,7 +144,9 @@ pub(super) fn run(setting: Setting) -> Outcome {
         row("bytes to agree, a node", each(merging)),
         row("bytes while idle, a node and second", idle.to_string()),
     ];
-    let (simulated, events, trace) = (replicas.now().since_start(), replicas.events(), replicas.trace_hash());
+    let simulated = replicas.now().since_start();
+    let events = replicas.events();
+    let trace = replicas.trace_hash();
     Outcome { scenario: "state", setting, simulated, events, rows, trace, violations: replicas.violations }
 }
 
@@ -157,7 +163,8 @@ pub(super) fn idle(setting: Setting) -> Outcome {
     replicas.run_for(Duration::from_secs(30));
     let nodes = setting.nodes as usize;
     for number in 0..nodes * KEPT {
-        let (author, lamp) = (NodeIndex((number % nodes) as u32), object(Kind::Lww, number));
+        let author = NodeIndex((number % nodes) as u32);
+        let lamp = object(Kind::Lww, number);
         replicas.edit(author, &lamp, Edit::Write(Bytes::from_static(b"on")));
         replicas.run_for(Duration::from_micros(200));
     }
@@ -178,7 +185,9 @@ pub(super) fn idle(setting: Setting) -> Outcome {
         row("open at each node", OPEN.to_string()),
         row("bytes, a node and second", format!("{bytes:.1}")),
     ];
-    let (simulated, events, trace) = (replicas.now().since_start(), replicas.events(), replicas.trace_hash());
+    let simulated = replicas.now().since_start();
+    let events = replicas.events();
+    let trace = replicas.trace_hash();
     Outcome {
         scenario: "state-idle",
         setting,
@@ -208,7 +217,8 @@ mod tests {
 
     #[test]
     fn what_is_lost_is_noticed() {
-        let (mut replicas, mut history) = (Replicas::new(4, 1), History::new());
+        let mut replicas = Replicas::new(4, 1);
+        let mut history = History::new();
         replicas.run_for(Duration::from_secs(30));
         (0..50).for_each(|_| history.change(&mut replicas));
         replicas.run_for(Duration::from_secs(5));

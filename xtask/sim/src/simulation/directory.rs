@@ -78,7 +78,8 @@ impl Simulation {
     ) {
         let now = self.clocks(node);
         let Some(directory) = self.nodes[node.place()].directory.as_mut() else { return };
-        let (now, mut out) = (directory.correct(now), Vec::new());
+        let now = directory.correct(now);
+        let mut out = Vec::new();
         act(directory, now, &mut out);
         for effect in out {
             self.carry_out(node, effect);

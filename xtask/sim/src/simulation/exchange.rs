@@ -53,7 +53,8 @@ pub(crate) struct Exchange {
 impl Simulation {
     pub(super) fn begin_exchange(&mut self, asker: NodeIndex, answerer: NodeIndex, join: Option<Join>) {
         let lives = |node: NodeIndex| self.nodes[node.place()].lives;
-        let (asker_lives, answerer_lives) = (lives(asker), lives(answerer));
+        let asker_lives = lives(asker);
+        let answerer_lives = lives(answerer);
         let join = join.map(|join| Join { seed: Some(answerer), ..join });
         if let Some(join) = join
             && self.nodes[asker.place()].joining.is_some_and(|since| self.now - since < JOIN_TURN)
@@ -147,7 +148,9 @@ impl Simulation {
 
     pub(super) fn on_exchange_refused(&mut self, id: ExchangeId) {
         let Some(exchange) = self.exchanges.get(&id) else { return };
-        let (from, lives, join) = (exchange.asker, exchange.asker_lives, exchange.join);
+        let from = exchange.asker;
+        let lives = exchange.asker_lives;
+        let join = exchange.join;
         self.end_exchange(id, false);
         if let Some(mut join) = join {
             join.attempts += 1;

@@ -76,7 +76,8 @@ impl Simulation {
             return;
         };
         liar.told += 1;
-        let (told, lies) = (liar.told, liar.lies.clone());
+        let told = liar.told;
+        let lies = liar.lies.clone();
         let mut updates = self.accusations(node, &lies);
         updates.extend(self.repetitions(node));
         if told.is_multiple_of(10)
@@ -150,7 +151,8 @@ impl Simulation {
 
     /// The statement of a member that never ran, as it would sign it itself.
     fn invented(&mut self, ghost: NodeIndex) -> Vec<Update> {
-        let (now, seed) = (self.clocks(ghost), self.rng.next_u64());
+        let now = self.clocks(ghost);
+        let seed = self.rng.next_u64();
         let parts = self.parts(ghost, now.unix, seed);
         let mut machine = Machine::new(parts, now.at);
         let ping = Packet { kind: PacketKind::Ping, sequence: 1, target: None, updates: Vec::new() };

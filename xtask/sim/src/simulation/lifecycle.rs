@@ -82,8 +82,10 @@ impl Simulation {
         }
         if self.options.layers.directory() {
             let state = &mut self.nodes[node.place()];
-            let (signer, verifier) = (Arc::new(state.signer.clone()), Arc::new(CheapVerifier));
-            let (contact, config) = (state.contact.clone(), self.options.kademlia.clone());
+            let signer = Arc::new(state.signer.clone());
+            let verifier = Arc::new(CheapVerifier);
+            let contact = state.contact.clone();
+            let config = self.options.kademlia.clone();
             let metrics = self.dht_metrics.clone();
             let gate = Arc::new(AllowAll);
             let directory = Directory::new(now, contact, config, signer, verifier, gate, metrics, seeds[1]);

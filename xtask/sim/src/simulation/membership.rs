@@ -121,7 +121,8 @@ impl Simulation {
         if let Some(beliefs) = &mut self.beliefs {
             beliefs.push(belief);
         }
-        let (id, life) = (member.id(), member.instance);
+        let id = member.id();
+        let life = member.instance;
         match kind {
             BeliefKind::Confirmed | BeliefKind::Left => {
                 self.directory_turn(observer, |directory, now, out| directory.peer_lost(now, &id, out));

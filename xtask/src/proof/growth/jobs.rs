@@ -109,7 +109,8 @@ fn between_gateways(
             .ok_or_else(|| "a node has no MQTT port".to_owned())
     };
     let mut publisher = Client::connect(&addr(0)?, "publisher", Session::Clean)?;
-    let (second, before) = (addr(1)?, mesh.usage()?);
+    let second = addr(1)?;
+    let before = mesh.usage()?;
     job(&mut publisher, &second)?;
     Ok(mesh.usage()?.since(before))
 }

@@ -74,7 +74,8 @@ impl Client {
     }
 
     fn send(&mut self, kind: u8, parts: &[&[u8]]) -> Result<(), String> {
-        let (mut packet, mut length) = (vec![kind], parts.iter().map(|part| part.len()).sum::<usize>());
+        let mut packet = vec![kind];
+        let mut length = parts.iter().map(|part| part.len()).sum::<usize>();
         while length >= 0x80 {
             packet.push(length as u8 | 0x80);
             length >>= 7;
@@ -98,7 +99,8 @@ impl Client {
             let mut byte = [0];
             self.stream.read_exact(&mut byte).map(|()| byte[0])
         };
-        let (kind, mut length) = (next()?, 0);
+        let kind = next()?;
+        let mut length = 0;
         for shift in [0, 7, 14, 21] {
             let byte = next()?;
             length |= usize::from(byte & 0x7f) << shift;

@@ -120,7 +120,8 @@ impl Mesh {
             running: None,
         };
         let places = (0..count).map(place).collect();
-        let (record, resource) = (Record::in_memory(), Resource::default());
+        let record = Record::in_memory();
+        let resource = Resource::default();
         let mut mesh = Self { network, all: Arc::default(), places, record, resource, seed, plant };
         (0..count).for_each(|at| mesh.start(at));
         mesh
@@ -146,9 +147,12 @@ impl Mesh {
             all.nodes.insert(me);
             all.killed.remove(&me);
         }
-        let (handler, network_stop) = (Handler::default(), CancellationToken::new());
+        let handler = Handler::default();
+        let network_stop = CancellationToken::new();
         let served = tokio::spawn({
-            let (transport, handler, stop) = (transport.clone(), handler.clone(), network_stop.clone());
+            let transport = transport.clone();
+            let handler = handler.clone();
+            let stop = network_stop.clone();
             async move { transport.serve(handler, stop).await }
         });
         let environment = CoordinationEnvironment {

@@ -31,8 +31,10 @@ pub(in crate::scenario) fn run(setting: Setting) -> Outcome {
     let spared = records.iter().map(|record| record.by).chain([NodeIndex(0)]).collect();
     let between = Duration::from_mins(1).div_f64(DEATHS_A_MINUTE * f64::from(setting.nodes));
     let mut churn = Churn { spared, between, next: simulation.now().since_start(), deaths: 0 };
-    let (mut asked, mut found) = (0, 0);
-    let (before, start) = (simulation.figures(), simulation.now());
+    let mut asked = 0;
+    let mut found = 0;
+    let before = simulation.figures();
+    let start = simulation.now();
     let end = start + setting.span.unwrap_or(SPAN);
     let mut rows = Vec::new();
     while simulation.now() < end {

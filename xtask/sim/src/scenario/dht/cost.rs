@@ -58,6 +58,7 @@ fn measure(setting: Setting) -> (Point, Simulation) {
     let count = TRACES_MAX.min(setting.nodes as usize);
     let finders = draw(&mut simulation, count);
     let traces = trace(&mut simulation, &finders, (0..count).map(|number| key(1_000 + number)));
-    let (referrals, requests) = (traces.referrals().0, traces.requests_each());
+    let referrals = traces.referrals().0;
+    let requests = traces.requests_each();
     (Point { nodes: setting.nodes, referrals, requests, to_find: finds.requests_each() }, simulation)
 }

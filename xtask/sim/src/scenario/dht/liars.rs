@@ -74,7 +74,8 @@ impl Measured {
     fn row(&self, label: &'static str) -> Row {
         let part =
             |finds: &Finds| format!("{:.2} % ({:.1} requests)", 100.0 * finds.share(), finds.requests_each());
-        let (one, disjoint) = (part(&self.one), part(&self.disjoint));
+        let one = part(&self.one);
+        let disjoint = part(&self.disjoint);
         row(label, format!("{one}; over {PATHS} paths {disjoint}; holders at least {}", self.holders))
     }
 }
