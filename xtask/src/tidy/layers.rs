@@ -14,7 +14,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its height and the crates of this workspace that it may use; `None`: all that are lower. Tests of a
 /// crate may use all that are lower, and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 19] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 23] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -22,19 +22,23 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 19] = [
     ("macula-transport", 1, Some(&["macula-proto"])),
     ("macula-membership", 2, Some(&["macula-proto", "macula-transport"])),
     ("macula-dht", 2, Some(&["macula-proto", "macula-transport"])),
+    ("macula-discovery", 2, Some(&["macula-proto", "macula-transport"])),
+    ("macula-trust", 2, Some(&["macula-proto", "macula-transport"])),
     ("macula-pubsub", 3, Some(&["macula-proto", "macula-transport", "macula-dht"])),
     ("macula-rpc", 3, Some(&["macula-proto", "macula-transport", "macula-dht"])),
     ("macula-platform", 3, Some(&["macula-proto", "macula-transport"])),
-    ("macula", 4, None),
-    ("macula-http", 5, Some(&["macula-proto", "macula"])),
-    ("macula-console", 6, Some(&["macula-proto", "macula", "macula-http"])),
-    ("macula-gateway", 6, Some(&["macula-proto", "macula", "macula-http"])),
-    ("macula-ctl", 7, Some(&["macula-proto", "macula", "macula-console", "macula-gateway"])),
-    ("macula-sim", 7, None),
-    ("macula-bench", 7, None),
-    ("macula-torture", 7, None),
-    ("macula-fuzz", 7, None),
-    ("xtask", 8, Some(&[])),
+    ("macula-config", 4, None),
+    ("macula-diagnostics", 4, None),
+    ("macula", 5, None),
+    ("macula-http", 6, Some(&["macula-proto", "macula"])),
+    ("macula-console", 7, Some(&["macula-proto", "macula", "macula-http"])),
+    ("macula-gateway", 7, Some(&["macula-proto", "macula", "macula-http"])),
+    ("macula-ctl", 8, Some(&["macula-proto", "macula", "macula-console", "macula-gateway"])),
+    ("macula-sim", 8, None),
+    ("macula-bench", 8, None),
+    ("macula-torture", 8, None),
+    ("macula-fuzz", 8, None),
+    ("xtask", 9, Some(&[])),
 ];
 
 pub(crate) fn check(packages: &[Package]) -> Vec<Finding> {

@@ -1,0 +1,1 @@
+//! Configuration schema and sources of a Macula node.

@@ -1,0 +1,1 @@
+//! Health, checks and traces of a Macula node, evaluated from collected facts.

@@ -1,0 +1,1 @@
+//! Peer discovery for the Macula mesh: seeds, DNS and multicast.

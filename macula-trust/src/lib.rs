@@ -1,0 +1,1 @@
+//! Certificate authority, tickets, revocation and access policy for the Macula mesh.
