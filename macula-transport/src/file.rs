@@ -7,6 +7,7 @@
 //! - Symbolic links are followed and stay links. No other file is touched.
 //! - A new file has mode 0600. If root creates it in another user's directory, it belongs to that user.
 
+use std::fmt::Display;
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
@@ -88,6 +89,43 @@ pub fn lock_directory(path: &Path) -> Option<File> {
     let directory = File::open(directory_of(&resolve(path).ok()?)).ok()?;
     directory.lock().ok()?;
     Some(directory)
+}
+
+/// Reads and parses a state file that the node can start without. `description` names it in log messages.
+///
+/// Returns `None` if the file is missing or unreadable. A file that exceeds `bytes_max` or fails to parse is
+/// renamed with the suffix `.broken`, and a warning is logged. Blocks on disk I/O.
+pub fn load_or_quarantine<T, E: Display>(
+    path: &Path,
+    description: &'static str,
+    bytes_max: u64,
+    parse: impl FnOnce(&[u8]) -> Result<T, E>,
+) -> Option<T> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        Err(error) => {
+            tracing::warn!(path = %path.display(), %error, "cannot read the file with {description}; starting without it");
+            return None;
+        }
+        Ok(_) => {}
+    }
+    let parsed = if bytes.len() as u64 > bytes_max {
+        Err(format!("it has more than {bytes_max} bytes"))
+    } else {
+        parse(&bytes).map_err(|error| error.to_string())
+    };
+    parsed
+        .inspect_err(|error| {
+            let mut aside = path.as_os_str().to_owned();
+            aside.push(".broken");
+            let moved = fs::rename(path, &aside).is_ok();
+            tracing::warn!(
+                path = %path.display(), %error, aside = %aside.display(), moved,
+                "the file with {description} is damaged; starting without it"
+            );
+        })
+        .ok()
 }
 
 /// Returns a hash of a file's content, or `None` if it is not a readable regular file.

@@ -119,7 +119,6 @@ mod events;
 mod followed;
 mod health;
 mod join;
-mod kept_file;
 mod life;
 pub mod mesh;
 mod message;

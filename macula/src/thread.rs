@@ -389,7 +389,8 @@ fn first_free_port(
             bound => {
                 let bound = bound?;
                 if last_run != Some(port)
-                    && let Err(error) = crate::kept_file::replace(kept, format!("{port}\n").as_bytes())
+                    && let Err(error) =
+                        macula_transport::file::replace_own(kept, format!("{port}\n").as_bytes())
                 {
                     tracing::warn!(%error, path = %kept.display(), "could not save the port; the next start may take another one");
                 }

@@ -8,7 +8,7 @@ use macula_proto::limits::CONTACT_ADDRS_MAX;
 use macula_proto::{Contact, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::kept_file::{load, replace};
+use macula_transport::file::{load_or_quarantine, replace_own};
 
 /// Most peers that are kept.
 pub const PEERS_MAX: usize = 64;
@@ -78,7 +78,7 @@ impl PeersFile {
     /// The peers in the file, the most recently seen first. No file means no peers; a damaged one is moved aside
     /// with a warning, and also means no peers: a node must start without them as well.
     pub fn load(&self) -> Vec<KnownPeer> {
-        load(&self.path, "the known peers", FILE_BYTES_MAX, read).unwrap_or_default()
+        load_or_quarantine(&self.path, "the known peers", FILE_BYTES_MAX, read).unwrap_or_default()
     }
 
     /// Replaces the file in one step: after a crash it holds the old peers or the new ones, nothing between. Of
@@ -95,7 +95,7 @@ impl PeersFile {
         let content = Content { version: VERSION, peers: peers.collect() };
         let mut json = serde_json::to_vec_pretty(&content)?;
         json.push(b'\n');
-        replace(&self.path, &json)
+        replace_own(&self.path, &json)
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use macula_dht::kademlia::Table;
 use macula_proto::Contact;
 
-use crate::kept_file::{load, replace};
+use macula_transport::file::{load_or_quarantine, replace_own};
 
 /// Larger files are not ours, in bytes: ten thousand contacts with 8 addresses each stay below.
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -56,7 +56,7 @@ impl TableFile {
     /// The table in the file. No file means no table; a damaged one is moved aside with a warning, and also means none: a
     /// node must start without it as well.
     pub fn load(&self) -> Option<SavedTable> {
-        load(&self.path, "the routing table", FILE_BYTES_MAX, read)
+        load_or_quarantine(&self.path, "the routing table", FILE_BYTES_MAX, read)
     }
 
     /// Replaces the file in one step with what [`Kademlia::export_table`](macula_dht::Kademlia::export_table) gave: after
@@ -65,7 +65,7 @@ impl TableFile {
     /// # Errors
     /// What the system says; then the old file is still there.
     pub fn save(&self, table: &[u8]) -> io::Result<()> {
-        replace(&self.path, &[HEADING, table].concat())
+        replace_own(&self.path, &[HEADING, table].concat())
     }
 }
 

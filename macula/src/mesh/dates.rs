@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use macula_proto::UnixMillis;
 use parking_lot::Mutex;
 
-use crate::kept_file::{load, replace};
+use macula_transport::file::{load_or_quarantine, replace_own};
 
 /// How far a date may be in the future without counting as postdated, in milliseconds.
 const SKEW_MS: u64 = 60_000;
@@ -38,7 +38,7 @@ pub(super) struct LatestIssue {
 impl LatestIssue {
     pub(super) fn open(path: PathBuf) -> Self {
         let parse = |content: &[u8]| String::from_utf8_lossy(content).trim().parse::<u64>();
-        let millis = load(&path, "the date of the latest certificate", FILE_BYTES_MAX, parse);
+        let millis = load_or_quarantine(&path, "the date of the latest certificate", FILE_BYTES_MAX, parse);
         Self { path, millis: AtomicU64::new(millis.unwrap_or(0)), writing: Mutex::new(()) }
     }
 
@@ -53,7 +53,7 @@ impl LatestIssue {
             return;
         }
         // A full disk must not stop renewals.
-        if let Err(error) = replace(&self.path, format!("{}\n", date.0).as_bytes()) {
+        if let Err(error) = replace_own(&self.path, format!("{}\n", date.0).as_bytes()) {
             tracing::warn!(path = %self.path.display(), %error, "could not save the date of the latest certificate");
         }
     }

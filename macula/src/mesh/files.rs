@@ -26,8 +26,8 @@ use macula_transport::{
 use super::MeshError;
 use super::passphrase::{Passphrase, in_file, is_encrypted};
 use crate::data_dir::create_adopted;
-use crate::kept_file::{load, replace};
 use crate::realm_keys::{HandedKeys, KeyRing};
+use macula_transport::file::{load_or_quarantine, replace_own};
 
 /// Larger files with realm keys are not ours, in bytes.
 const REALM_KEYS_BYTES_MAX: u64 = 1 << 20;
@@ -141,7 +141,8 @@ impl MeshFiles {
         let read = |text: &[u8]| {
             std::str::from_utf8(text).ok().and_then(KeyRing::from_text).ok_or("it holds no keys")
         };
-        load(&self.realm_key_file(), "realm keys", REALM_KEYS_BYTES_MAX, read).unwrap_or_default()
+        load_or_quarantine(&self.realm_key_file(), "realm keys", REALM_KEYS_BYTES_MAX, read)
+            .unwrap_or_default()
     }
 
     pub(super) fn keep_certificate(&self, own: &Identity) -> Result<(), MeshError> {
@@ -304,7 +305,7 @@ pub(super) fn authority_pem(authority: &Authority) -> String {
 }
 
 fn write(path: &Path, content: &[u8]) -> Result<(), MeshError> {
-    replace(path, content).map_err(MeshError::file(path))
+    replace_own(path, content).map_err(MeshError::file(path))
 }
 
 fn remove(path: &Path) -> Result<(), MeshError> {

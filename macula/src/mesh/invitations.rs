@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::refused::Refused;
-use crate::kept_file::{load, replace};
+use macula_transport::file::{load_or_quarantine, replace_own};
 
 /// Most tickets that a node remembers. Where there are more, those go first that are good for nobody any more.
 const INVITATIONS_MAX: usize = 256;
@@ -174,7 +174,7 @@ pub(super) struct InvitationBook {
 impl InvitationBook {
     /// Reads the file, if there is one. The tickets of a damaged one let in nobody any more.
     pub(super) fn open(path: PathBuf) -> Self {
-        let invitations = load(&path, "the tickets", FILE_BYTES_MAX, read).unwrap_or_default();
+        let invitations = load_or_quarantine(&path, "the tickets", FILE_BYTES_MAX, read).unwrap_or_default();
         Self { path, current: ArcSwap::from_pointee(invitations), writing: Mutex::new(()) }
     }
 
@@ -189,7 +189,7 @@ impl InvitationBook {
         let mut changed = Invitations::clone(&before);
         let result = act(&mut changed);
         if changed != *before {
-            replace(&self.path, &written(&changed)?)?;
+            replace_own(&self.path, &written(&changed)?)?;
             self.current.store(Arc::new(changed));
         }
         Ok(result)

@@ -8,7 +8,7 @@ use macula_proto::FrameDecoder;
 use sha2::{Digest as _, Sha256};
 
 use super::notice::Notice;
-use crate::kept_file::{load, replace};
+use macula_transport::file::{load_or_quarantine, replace_own};
 
 /// Larger files are not ours, in bytes.
 const FILE_BYTES_MAX: u64 = 512 << 20;
@@ -36,7 +36,8 @@ impl NoticesFile {
 
     /// What is in the file. A damaged one is moved aside with a warning: the mesh's other nodes tell this one all again.
     pub(crate) fn load(&self) -> Vec<Notice> {
-        load(&self.path, "certificates and revocations", FILE_BYTES_MAX, notices_in).unwrap_or_default()
+        load_or_quarantine(&self.path, "certificates and revocations", FILE_BYTES_MAX, notices_in)
+            .unwrap_or_default()
     }
 
     /// Replaces the file in one step: after a crash it holds the old notices or the new ones.
@@ -45,7 +46,7 @@ impl NoticesFile {
         notices.iter().for_each(|notice| notice.frame().write_to(&mut content));
         let digest = Sha256::digest(&content);
         content.extend_from_slice(&digest);
-        replace(&self.path, &content)
+        replace_own(&self.path, &content)
     }
 }
 
