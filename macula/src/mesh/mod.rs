@@ -34,8 +34,6 @@ mod revocation;
 mod shown;
 mod standing;
 mod succession;
-mod ticket;
-mod ticket_text;
 
 pub use macula_proto::UnixMillis;
 pub use macula_transport::{Claims, ClaimsError};
@@ -46,13 +44,13 @@ pub(crate) use files::MeshFiles;
 pub use handle::{CertificateInfo, Invite, Mesh, MeshInfo};
 pub use invitations::{Invitation, USES_MAX, Use};
 pub(crate) use keeper::Keeper;
+pub use macula_trust::{Ticket, TicketTextError};
 pub use offline::{create, import};
 pub(crate) use passphrase::in_file as read_passphrase;
 pub use passphrase::{decrypt_backup, encrypt_backup, is_encrypted};
 pub use refused::Refused;
 pub use shown::CertifiedNode;
 pub(crate) use standing::Standing;
-pub use ticket::{Ticket, TicketTextError};
 
 pub use macula_transport::{subject_name, version_one_key};
 

@@ -1,12 +1,12 @@
-//! Tickets: one line of text that lets new nodes into a mesh.
+//! Tickets: single-line secrets that admit new nodes to a mesh.
 //!
 //! ```text
 //! macula1  secret  issuer  addresses               check
 //!          16      32      7 or 19 bytes each      4        in base32
 //! ```
 //!
-//! The secret is that of a key which the issuer lets ask for a certificate: it keeps the key's id alone. There is nothing in the text
-//! that a shell takes for something else, and a terminal shows it on two lines at most.
+//! The secret is the seed of a key that may request a certificate. The issuer stores only that key's id. The
+//! text needs no shell quoting and fits on two terminal lines.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -17,18 +17,20 @@ use data_encoding::BASE32_NOPAD;
 use macula_proto::{Contact, NodeId, SecretKey};
 use sha2::{Digest as _, Sha256};
 
-use super::ticket_text::find;
+use self::search::find;
+
+mod search;
 
 /// Replacement for a ticket in messages.
 const REDACTED: &str = "[ticket]";
 
-/// What every ticket begins with. `1` is the version; it is no character of base32.
+/// Prefix of every ticket. The version digit `1` is not in the base32 alphabet.
 const PREFIX: &str = "macula1";
 
-/// The same without the version.
+/// The prefix without its version digit.
 const NAME: &str = "macula";
 
-/// No host name without a dot is taken for a ticket that is shorter than this.
+/// Minimum length of a ticket, which distinguishes it from a host name without dots.
 const CHARS_MIN: usize = 40;
 
 const SECRET_BYTES: usize = 16;
@@ -37,13 +39,13 @@ const ID_BYTES: usize = 32;
 
 const CHECK_BYTES: usize = 4;
 
-/// Room for addresses: a ticket has at most 159 characters, two lines of a terminal.
+/// Maximum total size of the addresses. It limits a ticket to 159 characters.
 const ADDRS_BYTES_MAX: usize = 43;
 
-/// Lets new nodes into a mesh. Whoever has the text can use it, so hand it over as you would a password.
+/// A secret that admits new nodes to a mesh. Anyone with the text can use it, so treat it like a password.
 ///
 /// ```
-/// use macula::mesh::{Ticket, TicketTextError};
+/// use macula_trust::{Ticket, TicketTextError};
 ///
 /// let text = "macula1mistyped22222222222222222222222222222222222222222222";
 /// assert!(Ticket::is_meant(text) && !Ticket::is_meant("192.168.1.10:4000"));
@@ -55,29 +57,30 @@ pub struct Ticket {
     issuer: Contact,
 }
 
-/// Why a text is no ticket.
+/// An error from parsing a [`Ticket`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TicketTextError {
-    /// It begins otherwise.
-    #[error("it is no ticket: tickets begin with `{PREFIX}`")]
+    /// The text does not start with the ticket prefix.
+    #[error("not a ticket: tickets begin with `{PREFIX}`")]
     Other,
     /// Characters are missing or wrong.
     #[error(
         "the ticket is mistyped or cut short: copy all of what `macula_ctl invite` printed, and no other words"
     )]
     Damaged,
-    /// A version that this release does not know.
+    /// The ticket's version is newer than this release supports.
     #[error("the ticket is from a newer release of Macula: upgrade this node")]
     Newer,
 }
 
 impl Ticket {
-    /// Draws a new one that is good at this node. Of its addresses, as many are in the text as have room.
-    pub(crate) fn new(issuer: &Contact) -> Self {
+    /// Generates a random ticket for `issuer`, with as many of its addresses as fit.
+    #[doc(hidden)]
+    pub fn new(issuer: &Contact) -> Self {
         let mut room = ADDRS_BYTES_MAX;
         let has_room = |addr: &&SocketAddr| {
-            let rest = room.checked_sub(encoded(addr).len());
+            let rest = room.checked_sub(encode_addr(addr).len());
             room = rest.unwrap_or(room);
             rest.is_some()
         };
@@ -85,14 +88,15 @@ impl Ticket {
         Self { secret: rand::random(), issuer: Contact { id: issuer.id, addrs } }
     }
 
-    /// The same ticket, for an issuer that is at one of these addresses. They need not fit into a text.
-    pub(super) fn with_addrs(&self, addrs: Vec<SocketAddr>) -> Self {
+    /// Returns a copy with other issuer addresses, which are not subject to the length limit.
+    #[doc(hidden)]
+    pub fn with_addrs(&self, addrs: Vec<SocketAddr>) -> Self {
         Self { secret: self.secret, issuer: Contact { id: self.issuer.id, addrs } }
     }
 
-    /// Whether a text is to be a ticket, right or wrong, and not an address.
+    /// Returns whether `text` looks like a ticket, even a damaged one, rather than an address.
     pub fn is_meant(text: &str) -> bool {
-        let bare = plain(text);
+        let bare = normalize(text);
         let has_prefix = bare.starts_with(NAME) && bare.len() >= CHARS_MIN;
         has_prefix && (!text.contains([':', '.']) || text.parse::<Self>().is_ok()) || find(text).is_some()
     }
@@ -100,7 +104,7 @@ impl Ticket {
     /// Replaces every ticket in `text` with `[ticket]`, including damaged and line-wrapped ones.
     ///
     /// ```
-    /// use macula::mesh::Ticket;
+    /// use macula_trust::Ticket;
     ///
     /// let message = "cannot open `macula1abcdefghijklmnopqrstuvwxyz234567`";
     /// assert_eq!(Ticket::redact(message), "cannot open `[ticket]`");
@@ -116,35 +120,36 @@ impl Ticket {
         if redacted.is_empty() { text.into() } else { (redacted + rest).into() }
     }
 
-    /// The node that made it, and where.
+    /// Returns the id and addresses of the node that issued the ticket.
     pub const fn issuer(&self) -> &Contact {
         &self.issuer
     }
 
-    /// What the issuer knows it by.
+    /// Returns the id under which the issuer records the ticket.
     pub fn id(&self) -> NodeId {
         self.key().node_id()
     }
 
-    /// The key that is let in with it.
-    pub(crate) fn key(&self) -> SecretKey {
+    /// Derives the key that authenticates the ticket's holder to the issuer.
+    #[doc(hidden)]
+    pub fn key(&self) -> SecretKey {
         let seed = Sha256::new().chain_update(b"macula/1 ticket").chain_update(self.secret);
         SecretKey::from_seed(seed.finalize().into())
     }
 }
 
-/// The text, for whoever may know it.
+/// Formats the full ticket, including its secret.
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = [&self.secret[..], self.issuer.id.as_bytes()].concat();
-        self.issuer.addrs.iter().for_each(|addr| bytes.extend(encoded(addr)));
+        self.issuer.addrs.iter().for_each(|addr| bytes.extend(encode_addr(addr)));
         let check = Sha256::digest(&bytes);
         bytes.extend_from_slice(&check[..CHECK_BYTES]);
         write!(f, "{PREFIX}{}", BASE32_NOPAD.encode(&bytes).to_ascii_lowercase())
     }
 }
 
-/// Not the secret.
+/// Omits the secret.
 impl fmt::Debug for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Ticket({} of {})", self.id().short(), self.issuer.id.short())
@@ -156,7 +161,7 @@ impl FromStr for Ticket {
 
     /// Ignores case, white space and punctuation, such as the quotes, line breaks and `>` that an email adds.
     fn from_str(text: &str) -> Result<Self, TicketTextError> {
-        let text = plain(text);
+        let text = normalize(text);
         let Some(body) = text.strip_prefix(PREFIX) else {
             let version = text.strip_prefix(NAME).and_then(|rest| rest.chars().next());
             let is_newer = version.is_some_and(|version| version.is_ascii_digit());
@@ -167,15 +172,15 @@ impl FromStr for Ticket {
             });
         };
         let bytes = BASE32_NOPAD.decode(body.to_ascii_uppercase().as_bytes());
-        bytes.ok().and_then(|bytes| read(&bytes)).ok_or(TicketTextError::Damaged)
+        bytes.ok().and_then(|bytes| decode(&bytes)).ok_or(TicketTextError::Damaged)
     }
 }
 
-fn plain(text: &str) -> String {
+fn normalize(text: &str) -> String {
     text.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
 
-fn read(bytes: &[u8]) -> Option<Ticket> {
+fn decode(bytes: &[u8]) -> Option<Ticket> {
     let (bytes, check) = bytes.split_last_chunk::<CHECK_BYTES>()?;
     if Sha256::digest(bytes)[..CHECK_BYTES] != *check {
         return None;
@@ -184,15 +189,15 @@ fn read(bytes: &[u8]) -> Option<Ticket> {
     let (id, mut rest) = rest.split_first_chunk::<ID_BYTES>()?;
     let mut addrs = Vec::new();
     while !rest.is_empty() {
-        let (addr, after) = decoded(rest)?;
+        let (addr, after) = decode_addr(rest)?;
         addrs.push(addr);
         rest = after;
     }
     Some(Ticket { secret: *secret, issuer: Contact { id: NodeId::from_bytes(*id), addrs } })
 }
 
-/// The family, the address and the port.
-fn encoded(addr: &SocketAddr) -> Vec<u8> {
+/// Encodes the address family, the IP address and the port.
+fn encode_addr(addr: &SocketAddr) -> Vec<u8> {
     let mut bytes = match addr.ip() {
         IpAddr::V4(ip) => [&[4][..], &ip.octets()].concat(),
         IpAddr::V6(ip) => [&[6][..], &ip.octets()].concat(),
@@ -201,7 +206,7 @@ fn encoded(addr: &SocketAddr) -> Vec<u8> {
     bytes
 }
 
-fn decoded(bytes: &[u8]) -> Option<(SocketAddr, &[u8])> {
+fn decode_addr(bytes: &[u8]) -> Option<(SocketAddr, &[u8])> {
     let (family, rest) = bytes.split_first()?;
     let (ip, rest): (IpAddr, _) = match family {
         4 => rest.split_first_chunk::<4>().map(|(ip, rest)| ((*ip).into(), rest))?,
@@ -224,20 +229,20 @@ mod tests {
     }
 
     #[test]
-    fn it_fits_two_lines_and_holds_what_is_needed() {
+    fn ticket_fits_two_lines_and_round_trips() {
         let many = ["192.0.2.1:4000", "[2001:db8::1]:4000", "[2001:db8::2]:4000", "10.0.0.7:65535"];
         let ticket = ticket(&many);
         let text = ticket.to_string();
         assert!(text.len() <= 160 && text.bytes().all(|byte| byte.is_ascii_alphanumeric()), "{text}");
         assert_eq!(text.parse(), Ok(ticket.clone()));
-        assert_eq!(ticket.issuer().addrs.len(), 3, "one has no room");
+        assert_eq!(ticket.issuer().addrs.len(), 3, "one address does not fit");
         let wrapped = format!("\u{feff} {}\r\n{} ", text[..80].to_uppercase(), &text[80..]);
         assert_eq!(wrapped.parse(), Ok(ticket.clone()));
         assert!(Ticket::is_meant(&wrapped) && !format!("{ticket:?}").contains(&text[8..20]));
     }
 
     #[test]
-    fn what_else_it_may_be_is_told_apart() {
+    fn parse_errors_are_distinguished() {
         let text = ticket(&["192.0.2.1:4000"]).to_string();
         assert_eq!("192.0.2.1:4000".parse::<Ticket>(), Err(TicketTextError::Other));
         assert_eq!(text[1..].parse::<Ticket>(), Err(TicketTextError::Other));
@@ -248,7 +253,7 @@ mod tests {
         }
     }
 
-    /// The text as mail programs, chats and shells pass it on.
+    /// Returns `text` as mangled by mail clients, chats and shells.
     fn pasted(text: &str) -> Vec<String> {
         let wrapped = |width: usize, between: &str| {
             let lines: Vec<_> = text.as_bytes().chunks(width).map(String::from_utf8_lossy).collect();
@@ -263,20 +268,20 @@ mod tests {
     }
 
     #[test]
-    fn a_pasted_ticket_is_accepted_and_never_repeated() {
+    fn pasted_ticket_is_parsed_and_redacted() {
         let ticket = ticket(&["192.0.2.1:4000"]);
         let text = ticket.to_string();
         for pasted in pasted(&text) {
             assert_eq!(pasted.parse(), Ok(ticket.clone()), "{pasted}");
             assert!(Ticket::is_meant(&pasted), "{pasted}");
             for shown in [pasted.clone(), format!("{pasted:?}")] {
-                assert_eq!(plain(&Ticket::redact(&shown)), "ticket", "{shown}");
+                assert_eq!(normalize(&Ticket::redact(&shown)), "ticket", "{shown}");
             }
         }
     }
 
     #[test]
-    fn a_damaged_ticket_is_redacted_and_other_text_is_not() {
+    fn damaged_ticket_is_redacted_but_other_text_is_not() {
         let text = format!("macula1{}", "qx7hrw3nkd5zmvt2".repeat(6));
         let with_words = format!("192.0.2.1:4000,{text}");
         assert_eq!(with_words.parse::<Ticket>(), Err(TicketTextError::Damaged));
@@ -302,7 +307,7 @@ mod tests {
         }
 
         #[test]
-        fn one_wrong_character_is_noticed(at in 7usize..100, to in "[a-z2-7]") {
+        fn one_wrong_character_is_detected(at in 7usize..100, to in "[a-z2-7]") {
             let text = ticket(&["192.0.2.1:4000"]).to_string();
             let mut wrong = text.clone();
             wrong.replace_range(at..=at, &to);
@@ -311,7 +316,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_no_ticket_and_no_panic(text in "macula1[a-z2-7]{0,200}") {
+        fn garbage_is_rejected(text in "macula1[a-z2-7]{0,200}") {
             prop_assert!(text.parse::<Ticket>().is_err());
         }
     }
