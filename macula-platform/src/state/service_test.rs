@@ -15,7 +15,7 @@ use crate::state::find::{Search, Which};
 use crate::state::message::Message;
 use crate::state::sealed::Written;
 use crate::state::status::StateStatus;
-use crate::store::disk::Disk;
+use crate::storage::disk::Disk;
 
 /// No step of a test takes longer, in the time of the test.
 const PATIENCE: Duration = Duration::from_secs(30);

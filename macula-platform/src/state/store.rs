@@ -34,8 +34,8 @@ use super::register::Register;
 use super::rows::{Key, Row, Rows};
 use super::stamp::Stamp;
 #[cfg(test)]
-use crate::store::disk::{Disk, TABLES};
-use crate::store::{Ground, beside, ground_beside, sync_folder};
+use crate::storage::disk::{Disk, TABLES};
+use crate::storage::{Ground, beside, ground_beside, sync_folder};
 
 const HEADS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("heads");
 const ROWS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("rows");

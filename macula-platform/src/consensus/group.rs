@@ -1,0 +1,43 @@
+//! A node's part in the coordination of its realms.
+
+mod access;
+mod api;
+mod config;
+mod error;
+mod leader;
+mod member;
+mod metrics;
+mod peers;
+mod plant;
+mod service;
+mod session;
+mod status;
+mod wire;
+
+pub use api::election::{CallbackId, Election, ElectionChanges, ElectionView};
+pub use api::lock::{Lock, LockGuard};
+pub use api::log::{Log, LogPage, LogTail};
+pub use config::{CoordinationConfig, Founding};
+pub use error::CoordinationError;
+pub use member::recover::{Foreign, Kinship, Recovered};
+pub use metrics::GroupMetrics;
+pub use peers::Peers;
+#[cfg(feature = "testing")]
+pub use plant::Plant;
+pub use service::{Coordination, CoordinationEnvironment};
+pub use status::RealmStatus;
+pub use wire::message::Manage;
+
+/// What goes over the wire, for those who feed its decoders.
+#[cfg(feature = "testing")]
+pub(crate) mod wire_forms {
+    pub(crate) use crate::consensus::group::member::compare::{Remembered, VoterState};
+    pub(crate) use crate::consensus::group::member::replica::Replica;
+    pub(crate) use crate::consensus::group::session::feed::{Interest, change_in, change_out};
+    pub(crate) use crate::consensus::group::session::seen::Look;
+    pub(crate) use crate::consensus::group::wire::message::{Ask, Question, Reply};
+}
+
+#[cfg(test)]
+#[path = "group/service_test.rs"]
+mod tests;

@@ -1,0 +1,197 @@
+//! What an operator changes.
+
+use super::*;
+use crate::consensus::objects::limits::APPEND_BYTES_MAX;
+
+impl Mesh {
+    async fn manage(&self, at: usize, change: Manage) {
+        self.node(at).manage(&Realm::default(), change).await.unwrap();
+    }
+
+    fn id(&self, at: usize) -> NodeId {
+        self.node(at).me()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leadership_goes_where_it_is_wanted() {
+    let mesh = Mesh::founded(40, 3).await;
+    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
+    let voters: Vec<usize> = (0..4).filter(|at| votes(&mesh.places[*at])).collect();
+    // Asked at each, also at the one without a vote.
+    for (asked, to) in (0..4).zip(voters.iter().cycle()) {
+        mesh.manage(asked, Manage::Transfer(Some(mesh.id(*to)))).await;
+        mesh.until(|mesh| mesh.group_leader() == Some(*to)).await;
+    }
+    let before = mesh.group_leader();
+    mesh.manage(0, Manage::Transfer(None)).await;
+    mesh.until(|mesh| mesh.group_leader().is_some()).await;
+    assert_ne!(mesh.group_leader(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_is_removed_goes_on_as_a_client_until_it_is_added_again() {
+    let mut mesh = Mesh::founded(41, 2).await;
+    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.log(0).append("before").await.unwrap();
+    let voters = |mesh: &Mesh| mesh.places.iter().filter(|place| votes(place)).count();
+    for removed in [(mesh.group_leader().unwrap() + 1) % 3, mesh.group_leader().unwrap()] {
+        mesh.manage(0, Manage::Remove(mesh.id(removed))).await;
+        let left = mesh.until(|mesh| mesh.places[removed].member().is_none());
+        assert!(tokio::time::timeout(Duration::from_millis(500), left).await.is_ok(), "it is told");
+        // The next leader did not remove it.
+        mesh.manage(0, Manage::Transfer(None)).await;
+        // tidy: allow(sleep): paused time; it would have offered itself several times
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        assert_eq!(voters(&mesh), 2);
+        // Nor is it taken by the one after that, if it was started again meanwhile.
+        mesh.stop(removed).await;
+        mesh.manage((removed + 1) % 3, Manage::Transfer(None)).await;
+        mesh.start(removed);
+        // tidy: allow(sleep): paused time; as above
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        assert_eq!(voters(&mesh), 2);
+        mesh.log(removed).append("by a client").await.unwrap();
+
+        mesh.manage(removed, Manage::Add(mesh.id(removed))).await;
+        mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    }
+    assert_eq!(mesh.log(0).read(LogOffset(0)).await.unwrap().entries.len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_may_be_a_member_no_more_is_replaced() {
+    let mesh = Mesh::founded(49, 3).await;
+    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
+    let leader = mesh.group_leader().unwrap();
+    for barred in [(0..4).find(|at| *at != leader && votes(&mesh.places[*at])).unwrap(), leader] {
+        *mesh.around.1.lock() = [mesh.id(barred)].into();
+        let others = |mesh: &Mesh| (0..4).filter(|at| *at != barred && votes(&mesh.places[*at])).count();
+        mesh.until(|mesh| others(mesh) == 3).await;
+        mesh.log(barred).append("by a client").await.unwrap();
+    }
+}
+
+/// The leader that an operator asks has no time to do anything.
+#[tokio::test(start_paused = true)]
+async fn who_is_added_gets_its_vote_from_the_next_leader() {
+    let mesh = Mesh::founded(48, 3).await;
+    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
+    let client = (0..4).find(|at| !votes(&mesh.places[*at])).unwrap();
+    mesh.manage(client, Manage::Add(mesh.id(client))).await;
+    mesh.manage(client, Manage::Transfer(None)).await;
+    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    // Whoever is removed is not brought back by what was asked for before.
+    mesh.manage(client, Manage::Remove(mesh.id(client))).await;
+    mesh.manage(client, Manage::Transfer(None)).await;
+    // tidy: allow(sleep): paused time; it would have offered itself several times
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert!(!votes(&mesh.places[client]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_gave_up_its_part_and_is_a_member_again_still_hears_of_changes() {
+    let mesh = Mesh::founded(42, 2).await;
+    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    let at = (mesh.group_leader().unwrap() + 1) % 3;
+    let other = (at + 1) % 3;
+    let seen = mesh.election(at);
+    mesh.election(other).campaign("first".into()).await.unwrap();
+    mesh.until(|_| seen.leader().is_some()).await;
+    mesh.node(at).abandon(&Realm::default()).await.unwrap();
+    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.election(other).resign().await.unwrap();
+    mesh.until(|_| seen.leader().is_none()).await;
+    seen.campaign("second".into()).await.unwrap();
+    mesh.until(|_| seen.is_leader()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_append_that_is_too_large_is_refused_and_holds_up_nobody() {
+    let mesh = Mesh::founded(43, 3).await;
+    for at in 0..4 {
+        let log = mesh.log(at);
+        for bytes in [APPEND_BYTES_MAX + 1, 1024 * 1024 - 1, 3 * 1024 * 1024] {
+            let refused = log.append(vec![0; bytes]).await;
+            assert!(matches!(refused, Err(CoordinationError::Refused(_))), "{bytes}: {refused:?}");
+        }
+        log.append(vec![0; APPEND_BYTES_MAX]).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_voter_of_the_only_group_does_not_give_it_up() {
+    let mesh = Mesh::founded(45, 0).await;
+    let refused = mesh.node(0).abandon(&Realm::default()).await;
+    assert!(matches!(refused, Err(CoordinationError::Unwilling(_))), "{refused:?}");
+    let removed = mesh.node(0).manage(&Realm::default(), Manage::Remove(mesh.id(0))).await;
+    assert!(matches!(removed, Err(CoordinationError::Unwilling(_))), "{removed:?}");
+    mesh.log(0).append("goes on").await.unwrap();
+}
+
+/// They answer the leader when it asks whether they follow, and die while the change is on its way to their disks.
+#[tokio::test(start_paused = true)]
+async fn a_change_that_a_majority_has_not_answered_is_said_to_be_open() {
+    let mut mesh = Mesh::founded(43, 2).await;
+    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    let leader = mesh.group_leader().unwrap();
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    // tidy: allow(sleep): paused time; the change by which the last one got its vote is over
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for other in others {
+        mesh.places[other].disk.set_sync_time(Duration::from_secs(60));
+    }
+    let last = mesh.places[leader].member().unwrap().last;
+    let node = mesh.node(leader).clone();
+    let removed = Manage::Remove(mesh.id(others[0]));
+    let asked = tokio::spawn(async move { node.manage(&Realm::default(), removed).await });
+    mesh.until(|mesh| mesh.places[leader].member().is_some_and(|member| member.last > last)).await;
+    for other in others {
+        mesh.kill(other).await;
+    }
+    let error = asked.await.unwrap().unwrap_err().to_string();
+    assert!(
+        error.contains("may still make the change") && error.contains("2 of its 3 voters are silent"),
+        "{error}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn nobody_is_removed_while_those_who_are_left_cannot_complete_it() {
+    let mut mesh = Mesh::founded(47, 2).await;
+    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    let leader = mesh.group_leader().unwrap();
+    let dead = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
+    // Membership has not noticed yet.
+    mesh.kill(dead).await;
+    let refused = mesh.node(leader).manage(&Realm::default(), Manage::Remove(mesh.id(other))).await;
+    assert!(refused.is_err());
+    mesh.log(leader).append("goes on").await.unwrap();
+    let status = mesh.places[leader].member().unwrap();
+    assert!(status.voters.len() == 3 && !status.is_changing, "{status:?}");
+}
+
+/// Another voter stands for election then.
+#[tokio::test(start_paused = true)]
+async fn a_voter_that_dies_as_it_is_to_lead_is_not_said_to_do_so() {
+    let mut mesh = Mesh::founded(46, 2).await;
+    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    let leader = mesh.group_leader().unwrap();
+    let dead = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
+    let id = mesh.id(dead);
+    let next = mesh.id(other);
+    mesh.kill(dead).await;
+    let begun = Instant::now();
+    let told = mesh.node(other).manage(&Realm::default(), Manage::Transfer(Some(id))).await;
+    assert!(begun.elapsed() <= Duration::from_secs(1), "{:?}", begun.elapsed());
+    let error = told.unwrap_err();
+    assert!(matches!(error, CoordinationError::Unreachable(_)), "{error:?}");
+    let expected = format!("node {} did not take over; node {} leads", id.short(), next.short());
+    assert!(error.to_string().ends_with(&expected), "{error}");
+    assert_eq!(mesh.group_leader(), Some(other));
+}
+
+#[path = "leader/version_test.rs"]
+mod versions;

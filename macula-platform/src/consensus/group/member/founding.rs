@@ -1,0 +1,78 @@
+//! Which node founds a group where none is found, and what it waits for until then.
+
+use std::collections::BTreeSet;
+
+use macula_proto::NodeId;
+use macula_transport::Transport;
+
+use crate::consensus::group::config::Founding;
+use crate::consensus::group::member::agent::Agent;
+use crate::consensus::group::member::replica::NO_STORAGE;
+use crate::consensus::group::member::run::ASKED_AT_ONCE;
+use crate::consensus::group::wire::message::Reply;
+use crate::consensus::{LogStore, VoterId};
+
+/// A node that expects other founders looks for them among at most 64 nodes at a time.
+const SEARCHED_AT_ONCE: usize = 64;
+
+/// Why a node that may found a group does not.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Waiting {
+    #[error(
+        "node {} is to found the group, as it has the lowest id of the founders: its log says what it waits for",
+        .0.short()
+    )]
+    Lowest(NodeId),
+    #[error(
+        "the group is founded once all nodes of `platform.founders` run and have never been in a group: waiting for {}",
+        .0.iter().map(|node| node.short().to_string()).collect::<Vec<_>>().join(", ")
+    )]
+    Missing(Vec<NodeId>),
+    #[error(
+        "`platform.founders_expected` is {expected}, but the number of nodes that may found the group is {found}. \
+         If no node is missing and the realm never had a group, set it to {found} at each of them, and restart them"
+    )]
+    Count { expected: usize, found: usize },
+}
+
+impl<T: Transport, S: LogStore> Agent<T, S> {
+    /// The nodes to ask for the group, while this node may still found it. Expected founders must all answer in the same round, and
+    /// may be few among many nodes: those that were found are asked again.
+    pub(crate) fn fellow_founders(&self) -> BTreeSet<NodeId> {
+        let expects_others = self.config.founding == Founding::Others && self.config.founders_expected > 0;
+        if !expects_others || self.group_id().is_some() {
+            return self.some_others(ASKED_AT_ONCE);
+        }
+        let mut asked = self.some_others(SEARCHED_AT_ONCE);
+        asked.extend(&self.state.lock().founders);
+        asked
+    }
+
+    /// The first voters, if this node is to found a group now. `None` if founding is left to others.
+    pub(crate) fn founders(&self, replies: &[(NodeId, Reply)]) -> Option<Result<BTreeSet<VoterId>, Waiting>> {
+        let me = self.my_voter();
+        // They were asked just now, and so know that the group is needed.
+        let others = replies.iter().filter(|(_, reply)| reply.storage != NO_STORAGE);
+        let others = others.map(|(node, reply)| VoterId { node: *node, storage: reply.storage });
+        let voters: BTreeSet<VoterId> = others.chain([me]).collect();
+        let nodes: BTreeSet<NodeId> = voters.iter().map(|voter| voter.node).collect();
+        self.state.lock().founders = nodes.iter().filter(|node| **node != me.node).copied().collect();
+        let lower = |nodes: &BTreeSet<NodeId>| nodes.first().copied().filter(|node| *node != me.node);
+        let alone = || lower(&nodes).map_or_else(|| Ok([me].into()), |node| Err(Waiting::Lowest(node)));
+        let expected = self.config.founders_expected;
+        Some(match &self.config.founding {
+            // Of several that may found one alone, the one with the lowest id does.
+            Founding::Alone => alone(),
+            // The same of those that are to do it together, once all have said that they have empty stores.
+            Founding::With(named) => match lower(named) {
+                None if nodes == *named => Ok(voters),
+                Some(node) if nodes == *named => Err(Waiting::Lowest(node)),
+                _ => Err(Waiting::Missing(named.difference(&nodes).copied().collect())),
+            },
+            Founding::Others if expected == 0 => return None,
+            // All whom they expect have to be there: a node that lost its disk must not take a group that it cannot reach for none.
+            Founding::Others if nodes.len() == expected => alone(),
+            Founding::Others => Err(Waiting::Count { expected, found: nodes.len() }),
+        })
+    }
+}

@@ -1,0 +1,185 @@
+//! A node's replica of a group: what its disk says of it, beside the log and the objects.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use macula_proto::{MessageError, NodeId, Realm, decode, wire};
+use prost::Message as _;
+
+use crate::consensus::group::member::starts::Starts;
+use crate::consensus::group::wire::message::GroupInfo;
+use crate::consensus::objects::codec::id_out;
+use crate::consensus::raft::codec::{group_of, group_parts, position_in, position_out, voter_in, voter_out};
+use crate::consensus::{GroupId, Slot, VoterId, Write};
+
+/// In place of a store's number: this node is a member no more.
+pub(crate) const NO_STORAGE: u64 = 0;
+
+/// Groups that one came from by recoveries and that are remembered, at most.
+const REPLACED_MAX: usize = 8;
+
+/// A replica of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Replica {
+    /// Under which number it is kept: the first one that the group had here. A recovery gives the group another number, and
+    /// leaves all that is kept where it is.
+    pub(crate) key: GroupId,
+    /// The group.
+    pub(crate) group: GroupId,
+    /// The number of this node's store there.
+    pub(crate) storage: u64,
+    /// What the group was before recoveries, the last one first.
+    pub(crate) replaces: Vec<GroupId>,
+    /// The node that wrote it; the first release did not say.
+    pub(crate) owner: Option<NodeId>,
+    /// What tells an old copy of all this.
+    pub(crate) starts: Starts,
+}
+
+impl Replica {
+    /// In a group that has not been recovered here.
+    pub(crate) const fn new(group: GroupId, storage: u64, replaces: Vec<GroupId>) -> Self {
+        Self { key: group, group, storage, replaces, owner: None, starts: Starts::new() }
+    }
+
+    /// The same, in the group that the present one becomes by a recovery.
+    pub(crate) fn recovered_as(&self, group: GroupId) -> Self {
+        let replaces = [self.group].into_iter().chain(self.replaces.iter().copied());
+        let replaces = replaces.take(REPLACED_MAX).collect();
+        Self { group, replaces, starts: Starts::new(), ..self.clone() }
+    }
+
+    pub(crate) fn write(&self, realm: &Realm) -> Write {
+        let Starts { own, seen, is_outdated, floor, had_copies } = &self.starts;
+        let seen_out = |(voter, start): (&VoterId, &u64)| wire::VoterStart {
+            voter: Some(voter_out(voter)),
+            start: *start,
+        };
+        let part = wire::GroupPart {
+            realm: realm.to_wire(),
+            starts: own.clone(),
+            seen: seen.iter().map(seen_out).collect(),
+            outdated: *is_outdated,
+            floor: floor.as_ref().map(position_out),
+            outgrows: *had_copies,
+            storage: self.storage,
+            group: (self.group != self.key).then(|| name_out(self.group)),
+            replaces: names_out(&self.replaces),
+            owner: self.owner.as_ref().map(id_out).unwrap_or_default(),
+        };
+        Write::Set(Slot::Part, part.encode_to_vec().into())
+    }
+
+    /// What this says of the group, whose log names these voters.
+    pub(crate) fn info(&self, voters: Vec<VoterId>) -> GroupInfo {
+        let leader = None;
+        let term = 0;
+        let replaces = self.replaces.clone();
+        let voters_since = 0;
+        let is_wanted = false;
+        let silent = Vec::new();
+        GroupInfo { group: self.group, leader, term, voters, voters_since, is_wanted, replaces, silent }
+    }
+
+    /// The first entry of the log of a group that is founded: who votes.
+    pub(crate) fn founded_by(voters: &BTreeSet<VoterId>) -> Write {
+        let member = |voter| wire::RaftMember { voter: Some(voter_out(voter)), sets: 1 };
+        let members = wire::RaftMembership { members: voters.iter().map(member).collect() };
+        let entry = wire::RaftEntry { members: Some(members.encode_to_vec().into()), ..Default::default() };
+        Write::Append(0, entry.encode_to_vec().into())
+    }
+
+    /// In place of a replica that was given up.
+    pub(crate) fn given_up(realm: &Realm) -> Bytes {
+        let part = wire::GroupPart { realm: realm.to_wire(), storage: NO_STORAGE, ..Default::default() };
+        part.encode_to_vec().into()
+    }
+
+    /// Whether what is kept is of this realm. What cannot be read is of none.
+    pub(crate) fn is_of(part: Bytes, realm: &Realm) -> bool {
+        decode(part).is_ok_and(|part: wire::GroupPart| part.realm == realm.to_wire())
+    }
+
+    /// Whether it was given up, whichever realm it is of.
+    pub(crate) fn is_given_up(part: Bytes) -> bool {
+        decode(part).is_ok_and(|part: wire::GroupPart| part.storage == NO_STORAGE)
+    }
+
+    /// Whether it is of the group that is known so, or of one that this came from.
+    pub(crate) fn is_in(&self, info: &GroupInfo) -> bool {
+        info.group == self.group || info.replaces.contains(&self.group)
+    }
+
+    /// What is kept under a number; `None`: of another realm.
+    pub(crate) fn read(key: GroupId, part: Bytes, realm: &Realm) -> Result<Option<Self>, MessageError> {
+        let wire::GroupPart {
+            realm: of,
+            storage,
+            group,
+            replaces,
+            owner,
+            starts,
+            seen,
+            outdated,
+            floor,
+            outgrows,
+        } = decode(part)?;
+        // One that cannot be read tells nothing.
+        let seen_in = |seen: wire::VoterStart| Some((voter_in(seen.voter).ok()?, seen.start));
+        let seen = seen.into_iter().filter_map(seen_in).collect();
+        let floor = floor.map(position_in);
+        let starts = Starts { own: starts, seen, is_outdated: outdated, floor, had_copies: outgrows };
+        let group = group.map_or(key, name_in);
+        let replaces = names_in(replaces);
+        let owner = NodeId::try_from(owner.as_ref()).ok();
+        Ok((of == realm.to_wire()).then_some(Self { key, group, storage, replaces, owner, starts }))
+    }
+}
+
+const fn name_out(group: GroupId) -> wire::GroupName {
+    let (high, low) = group_parts(group);
+    wire::GroupName { high, low }
+}
+
+const fn name_in(name: wire::GroupName) -> GroupId {
+    group_of(name.high, name.low)
+}
+
+pub(crate) fn names_out(groups: &[GroupId]) -> Vec<wire::GroupName> {
+    groups.iter().take(REPLACED_MAX).map(|group| name_out(*group)).collect()
+}
+
+pub(crate) fn names_in(names: Vec<wire::GroupName>) -> Vec<GroupId> {
+    names.into_iter().take(REPLACED_MAX).map(name_in).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_is_read_as_it_was_written_and_only_in_its_realm() {
+        let home = Realm::default();
+        let away = "away".parse().unwrap();
+        let owner = NodeId::from_bytes([7; 32]);
+        let seen = [(VoterId { node: owner, storage: 9 }, 40)].into();
+        let floor = Some(position_in(wire::RaftPosition { term: 2, index: 9 }));
+        let starts = Starts { own: vec![50, 30], seen, is_outdated: true, floor, had_copies: true };
+        let first = Replica { owner: Some(owner), starts, ..Replica::new(GroupId(7), 3, Vec::new()) };
+        let recovered = first.recovered_as(GroupId(8)).recovered_as(GroupId(9));
+        assert_eq!((recovered.key, recovered.group), (GroupId(7), GroupId(9)));
+        assert_eq!(recovered.replaces, [GroupId(8), GroupId(7)]);
+        for part in [first, recovered] {
+            let Write::Set(Slot::Part, bytes) = part.write(&home) else { panic!("not a part") };
+            assert_eq!(Replica::read(GroupId(7), bytes.clone(), &home).unwrap(), Some(part));
+            assert_eq!(Replica::read(GroupId(7), bytes, &away).unwrap(), None);
+        }
+        let given_up = Replica::given_up(&home);
+        assert!(Replica::is_given_up(given_up.clone()) && Replica::is_of(given_up.clone(), &home));
+        assert!(!Replica::is_of(given_up, &away));
+        let many = (0..20).fold(Replica::new(GroupId(1), 1, Vec::new()), |part, number| {
+            part.recovered_as(GroupId(100 + number))
+        });
+        assert_eq!(many.replaces.len(), REPLACED_MAX);
+    }
+}

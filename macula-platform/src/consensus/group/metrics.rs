@@ -1,0 +1,74 @@
+//! What a node asks of groups, in numbers.
+
+use std::time::Duration;
+
+use macula_transport::DurationHistogram;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::{Registry, Unit};
+
+use crate::consensus::group::error::CoordinationError;
+use crate::consensus::objects::Request;
+
+/// Counters of one node, over the groups of all its realms.
+#[derive(Clone, Debug, Default)]
+pub struct GroupMetrics {
+    requests: Family<RequestLabels, Counter>,
+    /// Time until a request was answered or given up.
+    pub request_seconds: DurationHistogram,
+    /// Requests that the group answered with a refusal.
+    pub refused: Counter,
+    /// Sessions of this node that ended against its will, and with them its locks and elections.
+    pub sessions_lost: Counter,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct RequestLabels {
+    request: &'static str,
+    outcome: &'static str,
+}
+
+impl GroupMetrics {
+    /// Registers them under the prefix of `registry`.
+    pub fn register(&self, registry: &mut Registry) {
+        let Self { requests, request_seconds, refused, sessions_lost } = self;
+        let about = "What this node asked of groups, by request and outcome";
+        registry.register("requests", about, requests.clone());
+        let about = "Time until a group answered a request, or it was given up";
+        registry.register_with_unit("request", about, Unit::Seconds, request_seconds.clone());
+        registry.register("refused", "Requests that a group refused", refused.clone());
+        let about = "Sessions of this node that were lost, with its locks and elections";
+        registry.register("sessions_lost", about, sessions_lost.clone());
+    }
+
+    /// A request was answered, or given up.
+    pub(crate) fn asked(&self, request: &'static str, took: Duration, error: Option<&CoordinationError>) {
+        let outcome = match error {
+            None => "answered",
+            Some(CoordinationError::NoGroup { .. }) => "no_group",
+            Some(CoordinationError::Unavailable { .. }) => "unavailable",
+            Some(CoordinationError::Forbidden(_)) => "forbidden",
+            Some(_) => "failed",
+        };
+        self.requests.get_or_create(&RequestLabels { request, outcome }).inc();
+        self.request_seconds.observe(took);
+    }
+}
+
+/// What a request is called.
+pub(crate) const fn name(request: &Request) -> &'static str {
+    match request {
+        Request::OpenSession { .. } => "open_session",
+        Request::CloseSession { .. } => "close_session",
+        Request::Campaign { .. } => "campaign",
+        Request::Resign { .. } => "resign",
+        Request::Acquire { .. } => "acquire",
+        Request::Release { .. } => "release",
+        Request::Withdraw { .. } => "withdraw",
+        Request::OpenWriter { .. } => "open_writer",
+        Request::Append { .. } | Request::AppendFenced { .. } => "append",
+        Request::Retain { .. } => "retain",
+        Request::DropLog { .. } => "drop_log",
+    }
+}

@@ -1,0 +1,149 @@
+//! Answering questions about a realm's group.
+
+use macula_proto::NodeId;
+use macula_transport::Transport;
+use prost::Message as _;
+
+use crate::consensus::group::config::Founding;
+use crate::consensus::group::leader::duty::{Duty, ask_duty};
+use crate::consensus::group::leader::manage::ManageError;
+use crate::consensus::group::member::agent::{Agent, Member};
+use crate::consensus::group::member::replica::NO_STORAGE;
+use crate::consensus::group::plant::Plant;
+use crate::consensus::group::wire::message::{Ask, GroupInfo, Manage, Outcome, Question, Reply};
+use crate::consensus::lease::Kept;
+use crate::consensus::objects::Objects;
+use crate::consensus::raft::GroupError;
+use crate::consensus::{LogStore, VoterId};
+
+impl<T: Transport, S: LogStore> Agent<T, S> {
+    /// Answers a question, this node's own or another's.
+    pub(crate) async fn answer(&self, from: NodeId, ask: Ask) -> Reply {
+        if let Err(forbidden) = self.check(from, &ask.question) {
+            if from != self.me() {
+                self.env.gate.refused(&forbidden);
+            }
+            let refused = self.refuse(Outcome::Forbidden, forbidden);
+            // Others in the realm may be told who the members are.
+            return if self.may_enter(from) { refused } else { Reply { info: None, ..refused } };
+        }
+        if ask.question == Question::Where {
+            self.note_asked_by(from, ask.group);
+            return self.answer_where();
+        }
+        if let Question::Compare(asker) = &ask.question {
+            return Box::pin(self.answer_compare(from, ask.group, asker)).await;
+        }
+        if from != self.me() && ask.question == Question::Manage(Manage::Add(self.me())) {
+            // The leader says so. The next one may not know.
+            self.state.lock().invited_by = Some(from);
+        }
+        let Some(member) = self.member() else {
+            let outcome = if self.group_id().is_some() { Outcome::NotLeader } else { Outcome::NoGroup };
+            return self.reply(outcome);
+        };
+        if self.superseded().is_some() || ask.group.is_some_and(|group| group != member.group.id()) {
+            return self.reply(Outcome::OtherGroup);
+        }
+        match ask.question {
+            Question::Request(request) => {
+                let proposed = self.propose_request(from, &member, request).await;
+                self.outcome(proposed.map(|answer| answer.encode()))
+            }
+            // Requests are many, and would carry what this needs with them.
+            other => Box::pin(self.answer_member(from, &member, other)).await,
+        }
+    }
+
+    /// Answers, as a member, what is no request.
+    async fn answer_member(&self, from: NodeId, member: &Member<S>, question: Question) -> Reply {
+        match question {
+            // These are answered before.
+            Question::Where | Question::Request(_) | Question::Compare(_) => self.reply(Outcome::Done),
+            Question::HandOn(handed) => self.hand_on(from, member, *handed).await,
+            Question::Look(look) => {
+                let barrier = match self.config.has(Plant::ReadWithoutRound) {
+                    true => Ok(()),
+                    false => member.group.read_barrier().await,
+                };
+                let seen = barrier.and_then(|()| self.look_for(from, &member.group, look));
+                self.outcome(seen.map(|seen| seen.to_wire().encode_to_vec()))
+            }
+            Question::KeepAlive(keep_alive) => {
+                if let Err(forbidden) = self.may_hold(from, &member.group, keep_alive.session) {
+                    self.env.gate.refused(&forbidden);
+                    return self.refuse(Outcome::Forbidden, forbidden);
+                }
+                match ask_duty(member, |answer| Duty::KeepAlive(keep_alive, answer)).await {
+                    Some(kept) if kept.outcome != Kept::NotLeader => self.reply_with(kept.encode()),
+                    _ => self.reply(Outcome::NotLeader),
+                }
+            }
+            Question::Offer(VoterId { node, .. }, _) | Question::Withdraw(node) if node != from => {
+                self.refuse(Outcome::BadQuestion, "an offer of somebody else")
+            }
+            // It would come to other results than the members.
+            Question::Offer(_, version) if version < member.group.look(Objects::version) => {
+                self.answer_offer(false)
+            }
+            Question::Offer(voter, _) => match ask_duty(member, |answer| Duty::Offer(voter, answer)).await {
+                Some(Some(is_wanted)) => self.answer_offer(is_wanted),
+                _ => self.reply(Outcome::NotLeader),
+            },
+            Question::Withdraw(node) => {
+                self.answer_change(ask_duty(member, |answer| Duty::LetGo(node, answer)).await)
+            }
+            Question::Manage(manage) => {
+                self.answer_change(ask_duty(member, |answer| Duty::Manage(manage, answer)).await)
+            }
+            Question::Outgrow(epoch) => self.raise_epoch(member, epoch).await,
+        }
+    }
+
+    /// What came of a change of the members; `None`: this member's task does not run.
+    fn answer_change(&self, change: Option<Result<(), ManageError>>) -> Reply {
+        match change {
+            Some(Ok(())) => self.reply(Outcome::Done),
+            Some(Err(ManageError::NotLeader)) | None => self.reply(Outcome::NotLeader),
+            Some(Err(ManageError::Group(GroupError::NoQuorum))) => self.reply(Outcome::NoQuorum),
+            Some(Err(cause)) => self.refuse(Outcome::Failed, cause),
+        }
+    }
+
+    /// Somebody looks for the group; or for others that might found one.
+    fn answer_where(&self) -> Reply {
+        let reply = self.reply(Outcome::Done);
+        let is_founder = self.config.founding != Founding::Others || self.config.founders_expected > 0;
+        let may_found = || is_founder && self.had_replica().is_ok_and(|had| !had);
+        let founds = reply.info.is_none() && self.group_id().is_none() && may_found();
+        Reply { storage: if founds { self.my_voter().storage } else { NO_STORAGE }, ..reply }
+    }
+
+    fn answer_offer(&self, is_wanted: bool) -> Reply {
+        let reply = self.reply(Outcome::Done);
+        Reply { info: reply.info.map(|info| GroupInfo { is_wanted, ..info }), ..reply }
+    }
+
+    /// Nothing was done, as somebody else leads, if anybody.
+    pub(crate) fn not_leader(&self, leader: Option<VoterId>) -> Reply {
+        let reply = self.reply(Outcome::NotLeader);
+        Reply { info: reply.info.map(|info| GroupInfo { leader, ..info }), ..reply }
+    }
+
+    pub(crate) fn outcome(&self, done: Result<Vec<u8>, GroupError>) -> Reply {
+        match done {
+            Ok(answer) => self.reply_with(answer),
+            // Who leads instead is known here first, and then to whoever watches the group.
+            Err(GroupError::NotLeader { leader }) => self.not_leader(leader),
+            Err(GroupError::Unknown) => self.reply(Outcome::Unknown),
+            Err(GroupError::NoQuorum) => self.reply(Outcome::NoQuorum),
+            Err(GroupError::Stopped(_)) => self.reply(Outcome::NotLeader),
+            // Others can read it, and one of them leads soon.
+            Err(GroupError::Store(cause)) if cause.is_damage() && self.gives_way() => {
+                self.called.notify_one();
+                self.not_leader(None)
+            }
+            Err(other) => self.refuse(Outcome::Failed, other),
+        }
+    }
+}

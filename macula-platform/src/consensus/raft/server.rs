@@ -1,0 +1,297 @@
+//! Raft's questions from the others.
+
+use bytes::{Bytes, BytesMut};
+use macula_proto::{Frame, FrameKind, NodeId, ProtoError, decode, wire};
+use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx};
+use openraft::errors::{Fatal, RaftError};
+use openraft::raft::{
+    AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+};
+use openraft::type_config::alias::SnapshotOf;
+
+use super::codec::{
+    CodecError, ballot_in, ballot_out, entries_in, group_of, image_in, position_in, position_out, voter_in,
+};
+use super::group::Group;
+use super::state::Image;
+use super::types::{Ballot, Position, Types};
+use super::{candidacy, held};
+use crate::consensus::objects::LogId;
+use crate::consensus::{GroupId, LogStore, StoreError};
+
+/// An image of the objects may be so large, in bytes; the entries of logs come beside it.
+const IMAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// Why a stream was not served to its end.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ServeError {
+    #[error(transparent)]
+    Proto(#[from] ProtoError),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    #[error(transparent)]
+    Stream(#[from] StreamError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("this node's part in the group has ended: {0}")]
+    Stopped(String),
+    #[error("{peer} speaks for {claimed}")]
+    Impostor { peer: NodeId, claimed: NodeId },
+    #[error("meant for another store of this node, {0:x}")]
+    OtherStore(u64),
+    #[error("the leader has another entry than one that is committed here")]
+    Contradicted,
+    #[error("an image of more than {IMAGE_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("a frame that does not belong here: {0}")]
+    Misplaced(FrameKind),
+}
+
+impl ServeError {
+    /// What the peer is told.
+    pub(crate) const fn code(&self) -> ResetCode {
+        match self {
+            Self::Proto(_) | Self::Codec(_) | Self::Impostor { .. } | Self::TooLarge | Self::Misplaced(_) => {
+                ResetCode::PROTOCOL
+            }
+            Self::Stream(_) => ResetCode::CANCELLED,
+            Self::Store(_) | Self::Stopped(_) | Self::OtherStore(_) | Self::Contradicted => {
+                ResetCode::UNKNOWN
+            }
+        }
+    }
+}
+
+impl From<Fatal<Types>> for ServeError {
+    fn from(cause: Fatal<Types>) -> Self {
+        Self::Stopped(cause.to_string())
+    }
+}
+
+impl From<RaftError<Types>> for ServeError {
+    fn from(cause: RaftError<Types>) -> Self {
+        Self::Stopped(cause.to_string())
+    }
+}
+
+/// What the first frame of each of Raft's streams begins with.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Addressed {
+    #[prost(fixed64, tag = "1")]
+    group_high: u64,
+    #[prost(fixed64, tag = "2")]
+    group_low: u64,
+}
+
+/// The ballot of a message that is its voter's own.
+fn own_ballot(from: NodeId, ballot: Option<wire::RaftBallot>) -> Result<Ballot, ServeError> {
+    let ballot = ballot_in(ballot)?;
+    let claimed = ballot.leader_id.voted_for.node;
+    if claimed == from { Ok(ballot) } else { Err(ServeError::Impostor { peer: from, claimed }) }
+}
+
+fn outcome_out(
+    outcome: wire::RaftOutcome,
+    last: Option<Position>,
+    ballot: Option<Ballot>,
+) -> wire::RaftAppended {
+    let last = last.as_ref().map(position_out);
+    let ballot = ballot.as_ref().map(ballot_out);
+    wire::RaftAppended { outcome: outcome.into(), last, ballot, full: false }
+}
+
+impl<S: LogStore> Group<S> {
+    /// Which group a stream is for that was opened with this frame; `None` if it is none of Raft's.
+    pub fn asked(first: &Frame) -> Option<GroupId> {
+        let (FrameKind::RAFT_APPEND
+        | FrameKind::RAFT_VOTE
+        | FrameKind::RAFT_SNAPSHOT
+        | FrameKind::RAFT_TRANSFER
+        | FrameKind::RAFT_HELD) = first.kind()
+        else {
+            return None;
+        };
+        let Addressed { group_high, group_low } = first.header().ok()?;
+        Some(group_of(group_high, group_low))
+    }
+
+    /// Notes that a leader speaks, if it does by this frame, before it is answered.
+    pub(crate) fn hear(&self, from: NodeId, first: &Frame) {
+        if first.kind() == FrameKind::RAFT_APPEND
+            && let Ok(wire::RaftAppend { ballot, .. }) = first.header()
+            && let Ok(ballot) = own_ballot(from, ballot)
+        {
+            self.heard.note(&self.raft, &ballot, true);
+        }
+    }
+
+    /// Serves a stream that another member opened with one of Raft's frames.
+    pub async fn serve(&self, from: NodeId, first: Frame, mut tx: impl StreamTx, mut rx: impl StreamRx) {
+        let kind = first.kind();
+        let served = tokio::select! {
+            biased;
+            () = self.ending.cancelled() => Err(ServeError::Stopped("it was told to".into())),
+            served = self.serve_stream(from, first, &mut tx, &mut rx) => served,
+        };
+        if let Err(cause) = served {
+            tracing::debug!(peer = %from, %kind, %cause, "a stream of the group ended early");
+            tx.reset(cause.code());
+            rx.stop(cause.code());
+            if self.is_contradicted() {
+                Box::pin(self.stop()).await;
+            }
+        }
+    }
+
+    async fn serve_stream(
+        &self,
+        from: NodeId,
+        first: Frame,
+        tx: &mut impl StreamTx,
+        rx: &mut impl StreamRx,
+    ) -> Result<(), ServeError> {
+        let answer = match first.kind() {
+            FrameKind::RAFT_APPEND => return self.take_appends(from, first, tx, rx).await,
+            FrameKind::RAFT_HELD => {
+                let storage = self.me().storage;
+                return held::serve(&self.log_entries, &self.view, storage, first, tx, rx).await;
+            }
+            FrameKind::RAFT_VOTE => {
+                Frame::new(FrameKind::RAFT_VOTED, &self.vote(from, &first).await?, Bytes::new())?
+            }
+            FrameKind::RAFT_SNAPSHOT => {
+                let taken = self.take_image(from, &first, rx).await?;
+                Frame::new(FrameKind::RAFT_APPENDED, &taken, Bytes::new())?
+            }
+            FrameKind::RAFT_TRANSFER => {
+                let heeded = self.take_over(from, &first).await?;
+                Frame::new(FrameKind::RAFT_APPENDED, &heeded, Bytes::new())?
+            }
+            other => return Err(ServeError::Misplaced(other)),
+        };
+        tx.send(answer).await?;
+        Ok(tx.finish()?)
+    }
+
+    /// What is meant for a store that this node has lost, the present one must not answer: it has acknowledged none of it.
+    fn must_be_mine(&self, storage: u64) -> Result<(), ServeError> {
+        if storage == self.me().storage { Ok(()) } else { Err(ServeError::OtherStore(storage)) }
+    }
+
+    /// Refuses what a leader sends that lacks something committed.
+    fn must_agree(&self, ballot: &Ballot, sent: impl Iterator<Item = Position>) -> Result<(), ServeError> {
+        if self.log.contradicts(ballot, sent)? { Err(ServeError::Contradicted) } else { Ok(()) }
+    }
+
+    /// Takes one append after the other, until one is refused.
+    async fn take_appends(
+        &self,
+        from: NodeId,
+        first: Frame,
+        tx: &mut impl StreamTx,
+        rx: &mut impl StreamRx,
+    ) -> Result<(), ServeError> {
+        let mut next = Some(first);
+        while let Some(frame) = next {
+            if frame.kind() != FrameKind::RAFT_APPEND {
+                return Err(ServeError::Misplaced(frame.kind()));
+            }
+            let header: wire::RaftAppend = frame.header()?;
+            self.must_be_mine(header.storage)?;
+            let vote = own_ballot(from, header.ballot)?;
+            let before = header.before.map(position_in);
+            let entries = entries_in(frame.into_payload())?;
+            self.heard.note(&self.raft, &vote, true);
+            let sent = || before.into_iter().chain(entries.iter().map(|entry| entry.log_id));
+            self.must_agree(&vote, sent())?;
+            let last = sent().last();
+            if !entries.is_empty() {
+                self.log_entries.store.room().await;
+            }
+            let leader_commit = header.committed.map(position_in);
+            let request = AppendEntriesRequest { vote, prev_log_id: before, entries, leader_commit };
+            let taken = self.raft.append_entries(request).await?.into_stream_result(before, last);
+            let (outcome, last, ballot) = match taken {
+                Ok(last) => (wire::RaftOutcome::Matched, last, None),
+                Err(StreamAppendError::Conflict(at)) => (wire::RaftOutcome::Conflict, Some(at), None),
+                Err(StreamAppendError::HigherVote(ballot)) => {
+                    (wire::RaftOutcome::HigherBallot, None, Some(ballot))
+                }
+            };
+            let full = self.log_entries.store.is_disk_full();
+            let answer = wire::RaftAppended { full, ..outcome_out(outcome, last, ballot) };
+            tx.send(Frame::new(FrameKind::RAFT_APPENDED, &answer, Bytes::new())?).await?;
+            next = if outcome == wire::RaftOutcome::Matched { rx.recv().await? } else { None };
+        }
+        Ok(tx.finish()?)
+    }
+
+    async fn vote(&self, from: NodeId, frame: &Frame) -> Result<wire::RaftVoteAnswer, ServeError> {
+        let header: wire::RaftVoteRequest = frame.header()?;
+        self.must_be_mine(header.storage)?;
+        let request = VoteRequest {
+            vote: own_ballot(from, header.ballot)?,
+            last_log_id: header.last.map(position_in),
+            leadership_transfer: header.transfer,
+        };
+        let answer = candidacy::vote(&self.raft, &self.heard, request, header.trial).await?;
+        Ok(wire::RaftVoteAnswer {
+            ballot: Some(ballot_out(&answer.vote)),
+            granted: answer.vote_granted,
+            last: answer.last_log_id.as_ref().map(position_out),
+        })
+    }
+
+    /// The leader hands over, to this member or to another one.
+    async fn take_over(&self, from: NodeId, frame: &Frame) -> Result<wire::RaftAppended, ServeError> {
+        let header: wire::RaftTransfer = frame.header()?;
+        let leader = own_ballot(from, header.ballot)?;
+        let to = voter_in(header.to)?;
+        self.heard.note(&self.raft, &leader, false);
+        self.must_be_mine(to.storage)?;
+        let request = TransferLeaderRequest::new(leader, to, header.last.map(position_in));
+        Ok(match self.raft.handle_transfer_leader(request).await? {
+            Ok(()) => outcome_out(wire::RaftOutcome::Matched, None, None),
+            Err(TransferLeaderError::VoteChanged { actual, .. }) => {
+                outcome_out(wire::RaftOutcome::HigherBallot, None, Some(actual))
+            }
+            Err(TransferLeaderError::LogNotFlushed { actual, .. }) => {
+                outcome_out(wire::RaftOutcome::NotReady, actual, None)
+            }
+        })
+    }
+
+    /// Takes an image: entries of logs go straight to the disk, the objects are installed once they are complete.
+    async fn take_image(
+        &self,
+        from: NodeId,
+        first: &Frame,
+        rx: &mut impl StreamRx,
+    ) -> Result<wire::RaftAppended, ServeError> {
+        let header: wire::RaftSnapshot = first.header()?;
+        self.must_be_mine(header.storage)?;
+        let ballot = own_ballot(from, header.ballot)?;
+        let mut image = BytesMut::new();
+        while let Some(frame) = rx.recv().await? {
+            if frame.kind() != FrameKind::RAFT_SNAPSHOT_PART {
+                return Err(ServeError::Misplaced(frame.kind()));
+            }
+            let part: wire::RaftSnapshotPart = frame.header()?;
+            if part.log.is_some() {
+                let log = LogId::from_wire(part.log);
+                self.log_entries.take(log, part.offset, frame.into_payload()).await?;
+                continue;
+            }
+            if image.len() + frame.payload().len() > IMAGE_BYTES_MAX {
+                return Err(ServeError::TooLarge);
+            }
+            image.extend_from_slice(frame.payload());
+        }
+        let image: wire::RaftImage = decode(image.freeze()).map_err(CodecError::from)?;
+        let (meta, objects) = image_in(image)?;
+        self.must_agree(&ballot, meta.last_log_id.into_iter())?;
+        let snapshot = SnapshotOf::<Types, Image> { meta, snapshot: Image(objects) };
+        let taken = self.raft.install_full_snapshot(ballot, snapshot).await?;
+        Ok(outcome_out(wire::RaftOutcome::Matched, None, Some(taken.vote)))
+    }
+}

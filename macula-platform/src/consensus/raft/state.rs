@@ -1,0 +1,442 @@
+//! The state machine, as openraft wants it: the group's objects, and the entries of its logs on the disk.
+//!
+//! The objects live in memory; what is on the disk is an image of them as they were after some entry of the Raft log, and the
+//! log from there on. Entries of applications' logs are written as they are applied, by the way: an image is written
+//! after them, so those that it counts are on the disk before it is, and those after it are applied again at a start.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use futures_util::{Stream, StreamExt as _};
+use macula_proto::UnixMillis;
+use openraft::entry::RaftEntry as _;
+use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::SnapshotOf;
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use parking_lot::{Mutex, RwLock};
+use prost::Message as _;
+use tokio::sync::{Notify, broadcast};
+
+use super::codec::{image_in, image_out, stored};
+use super::types::{Entry, Position, Proposal, SnapshotMeta, StoredMembership, Types};
+use crate::consensus::objects::{
+    Answer, Change, Command, Effects, LogId, LogIndex, LogOffset, LogWrite, Objects,
+};
+use crate::consensus::store::{Batch, Entries, read_for_engine, write_durably};
+use crate::consensus::{GroupId, LogStore, Slot, StoreError, Write};
+
+/// Changes that a watcher may lag behind before it has to look at the objects again.
+const CHANGES_MAX: usize = 4_096;
+
+/// The same of sessions: there are few, and each place takes memory.
+const SESSION_CHANGES_MAX: usize = 1_024;
+
+/// After so many bytes of commands the next ones wait until the store has room: a member that catches up applies faster than a disk
+/// writes.
+const UNPACED_BYTES_MAX: usize = 256 * 1024;
+
+/// An image is due after so many bytes of commands, if not sooner: a member that starts reads the log behind its image.
+const BYTES_AN_IMAGE: usize = 64 * 1024 * 1024;
+
+/// One entry of an application's log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogEntry {
+    /// Where in the log.
+    pub offset: LogOffset,
+    /// When it was appended, by the clock of the group's leader; never earlier than the one before.
+    pub stamp: UnixMillis,
+    /// What was appended.
+    pub entry: Bytes,
+}
+
+/// The entries of applications' logs: on the disk, or on their way to it.
+pub(crate) struct LogEntries<S> {
+    group: GroupId,
+    pub(super) store: Arc<S>,
+    pending: Arc<Mutex<BTreeMap<(LogId, u64), Bytes>>>,
+    /// The last ones of each log that a leader sent for an image since this member was started.
+    sent: Arc<Mutex<BTreeMap<LogId, Range<u64>>>>,
+}
+
+impl<S> Clone for LogEntries<S> {
+    fn clone(&self) -> Self {
+        let Self { group, store, pending, sent } = self;
+        Self { group: *group, store: store.clone(), pending: pending.clone(), sent: sent.clone() }
+    }
+}
+
+/// A log's number in the store.
+const fn number(log: LogId) -> u128 {
+    ((log.epoch.0 as u128) << 64) | log.index.0 as u128
+}
+
+impl<S: LogStore> LogEntries<S> {
+    pub(crate) fn new(group: GroupId, store: Arc<S>) -> Self {
+        Self { group, store, pending: Arc::default(), sent: Arc::default() }
+    }
+
+    /// Entries from `from` to below `end`, as they are kept: those that fit `bytes_max`, but one at least if there is one.
+    pub(crate) fn read(&self, log: LogId, from: u64, end: u64, bytes_max: usize) -> Entries {
+        if from >= end {
+            return Ok(Vec::new());
+        }
+        // Looked at first: what leaves it meanwhile is in the store by then.
+        let pending: Vec<(u64, Bytes)> = {
+            let pending = self.pending.lock();
+            let found = pending.range((log, from)..(log, end));
+            found.map(|((_, offset), entry)| (*offset, entry.clone())).collect()
+        };
+        let in_store = pending.first().map_or(end, |(first, _)| *first);
+        if from >= in_store {
+            return crate::consensus::store::fitting(pending.into_iter().map(Ok), bytes_max);
+        }
+        let stored = self.store.log_entries(self.group, number(log), from, in_store, bytes_max)?;
+        let next = stored.last().map_or(from, |(last, _)| last + 1);
+        // A page that holds all that the store has goes on with what is on its way there.
+        let rest = pending.into_iter().filter(|_| next == in_store);
+        crate::consensus::store::fitting(stored.into_iter().chain(rest).map(Ok), bytes_max)
+    }
+
+    /// Writes what came of commands. Readable at once, on the disk with what is written next.
+    pub(super) fn write(&self, effects: Vec<LogWrite>) -> Result<(), StoreError> {
+        if effects.is_empty() {
+            return Ok(());
+        }
+        let mut writes = Vec::new();
+        let mut puts = Vec::new();
+        for effect in effects {
+            writes.push(match effect {
+                LogWrite::Put { log, offset, stamp, entry } => {
+                    let kept = seal(stamp, &entry);
+                    puts.push(((log, offset.0), kept.clone()));
+                    Write::LogPut { log: number(log), offset: offset.0, entry: kept }
+                }
+                LogWrite::Trim { log, up_to } => Write::LogTrim { log: number(log), below: up_to.0 },
+                LogWrite::Drop { log } => Write::LogTrim { log: number(log), below: u64::MAX },
+            });
+        }
+        let keys: Vec<_> = puts.iter().map(|(key, _)| *key).collect();
+        self.pending.lock().extend(puts);
+        let pending = self.pending.clone();
+        let done = Box::new(move |result: Result<(), StoreError>| {
+            if result.is_ok() {
+                let mut pending = pending.lock();
+                for key in &keys {
+                    pending.remove(key);
+                }
+            }
+        });
+        self.store.write(Batch { group: self.group, writes, urgent: false, done: Some(done) })
+    }
+
+    /// Writes the entries among what came of commands that the store does not have: whoever applies commands again would write most of them
+    /// twice. `removes`: also what they removed.
+    pub(super) async fn write_missing(
+        &self,
+        mut effects: Vec<LogWrite>,
+        removes: bool,
+    ) -> Result<(), StoreError> {
+        let mut put = BTreeMap::<LogId, Range<u64>>::new();
+        for write in &effects {
+            if let LogWrite::Put { log, offset, .. } = write {
+                put.entry(*log).or_insert(offset.0..offset.0).end = offset.0 + 1;
+            }
+        }
+        let mut kept = BTreeMap::new();
+        for (log, Range { start, end }) in put {
+            let stored = self.store.log_entries(self.group, number(log), start, end, usize::MAX)?;
+            kept.extend(stored.into_iter().map(|(offset, entry)| ((log, offset), entry)));
+        }
+        effects.retain(|write| match write {
+            LogWrite::Put { log, offset, stamp, entry } => {
+                kept.get(&(*log, offset.0)).is_none_or(|kept| *kept != seal(*stamp, entry))
+            }
+            LogWrite::Trim { .. } | LogWrite::Drop { .. } => removes,
+        });
+        if !effects.is_empty() {
+            self.store.room().await;
+        }
+        self.write(effects)
+    }
+
+    /// Keeps an entry that came with an image.
+    pub(crate) async fn take(&self, log: LogId, offset: u64, kept: Bytes) -> Result<(), StoreError> {
+        let put = Write::LogPut { log: number(log), offset, entry: kept };
+        self.store.room().await;
+        self.store.write(Batch { group: self.group, writes: vec![put], urgent: false, done: None })?;
+        let mut sent = self.sent.lock();
+        let sent = sent.entry(log).or_insert(offset..offset);
+        let from = if sent.end == offset { sent.start } else { offset };
+        *sent = from..offset + 1;
+        Ok(())
+    }
+
+    /// Up to where a log's entries are sure to be the group's, which they are up to `end`: a leader may have sent the next ones. What comes
+    /// behind may be left over from a recovery that broke off, which takes entries for committed that were not.
+    pub(super) fn known_until(&self, log: LogId, end: u64) -> u64 {
+        let sent = self.sent.lock();
+        sent.get(&log).filter(|sent| sent.start <= end).map_or(end, |sent| sent.end.max(end))
+    }
+}
+
+fn seal(stamp: UnixMillis, entry: &[u8]) -> Bytes {
+    let mut kept = BytesMut::with_capacity(8 + entry.len());
+    kept.put_u64(stamp.0);
+    kept.put_slice(entry);
+    kept.freeze()
+}
+
+impl LogEntry {
+    /// An entry with what is kept beside it.
+    pub(super) fn open(offset: u64, mut kept: Bytes) -> Result<Self, StoreError> {
+        if kept.len() < 8 {
+            return Err(StoreError::Damaged("an entry of a log without its time".into()));
+        }
+        let stamp = UnixMillis(kept.get_u64());
+        Ok(Self { offset: LogOffset(offset), stamp, entry: kept })
+    }
+}
+
+/// The objects at some place in the log.
+#[derive(Clone, Debug)]
+pub(crate) struct Image(pub(super) Bytes);
+
+impl Image {
+    /// What is in it.
+    pub(crate) fn objects(&self) -> Result<Objects, StoreError> {
+        Objects::decode(&self.0).map_err(|cause| StoreError::Damaged(Arc::from(cause.to_string())))
+    }
+}
+
+/// What others may look at while commands are applied.
+pub(crate) struct View {
+    /// The objects, after all commands applied so far.
+    pub(crate) objects: RwLock<Objects>,
+    changes: broadcast::Sender<Change>,
+    /// Of these, the ones of sessions: few among many.
+    session_changes: broadcast::Sender<Change>,
+}
+
+impl View {
+    /// All changes from now on. Who lags behind too far is told so, and looks at the objects again.
+    pub(crate) fn watch(&self) -> broadcast::Receiver<Change> {
+        self.changes.subscribe()
+    }
+
+    /// The same, of sessions alone.
+    pub(crate) fn watch_sessions(&self) -> broadcast::Receiver<Change> {
+        self.session_changes.subscribe()
+    }
+}
+
+/// The state machine of one group.
+pub(crate) struct State<S> {
+    pub(super) group: GroupId,
+    pub(super) store: Arc<S>,
+    pub(super) log_entries: LogEntries<S>,
+    pub(super) view: Arc<View>,
+    pub(super) applied: Option<Position>,
+    pub(super) membership: StoredMembership,
+    /// Bytes of commands since the store was last asked for room.
+    unpaced: usize,
+    /// Bytes of commands since the last image.
+    behind_image: usize,
+    /// Told when the log behind the last image gets long.
+    pub(super) image_due: Arc<Notify>,
+    image_at: ImageAt,
+}
+
+/// The last entry that is part of the image on the disk. Locked while one is written: the leader may send one while an older one is built here, and
+/// the log up to the newer one is given up.
+type ImageAt = Arc<tokio::sync::Mutex<Option<Position>>>;
+
+/// Who waits for what comes of a command, and that.
+type Answered = (ApplyResponder<Types>, Option<Answer>);
+
+impl<S: LogStore> State<S> {
+    /// An empty one.
+    pub(crate) fn new(group: GroupId, store: Arc<S>) -> Self {
+        let log_entries = LogEntries::new(group, store.clone());
+        let view = View {
+            objects: RwLock::default(),
+            changes: broadcast::Sender::new(CHANGES_MAX),
+            session_changes: broadcast::Sender::new(SESSION_CHANGES_MAX),
+        };
+        Self {
+            group,
+            store,
+            log_entries,
+            view: Arc::new(view),
+            applied: None,
+            membership: StoredMembership::default(),
+            unpaced: 0,
+            behind_image: 0,
+            image_due: Arc::default(),
+            image_at: ImageAt::default(),
+        }
+    }
+
+    /// Applies what is next in the log. `None`: it asks for nothing of the objects.
+    pub(super) fn apply_entry(&mut self, entry: Entry, effects: &mut Effects) -> Option<Answer> {
+        let at = entry.log_id();
+        let answer = match entry.payload {
+            EntryPayload::Blank => None,
+            EntryPayload::Normal(proposal) => {
+                self.behind_image += proposal.0.len();
+                self.unpaced += proposal.0.len();
+                Some(self.apply_command(at, proposal, effects))
+            }
+            EntryPayload::Membership(membership) => {
+                self.membership = StoredMembership::new(Some(at), membership);
+                None
+            }
+        };
+        self.applied = Some(at);
+        answer
+    }
+
+    /// Writes and tells what came of commands, then answers them.
+    fn hand_on(&self, effects: &mut Effects, answers: &mut Vec<Answered>) -> Result<(), StoreError> {
+        let Effects { changes, writes } = std::mem::take(effects);
+        self.log_entries.write(writes)?;
+        for change in changes {
+            // Nobody watching is no error.
+            if matches!(change, Change::Session { .. }) {
+                let _ = self.view.session_changes.send(change.clone());
+            }
+            let _ = self.view.changes.send(change);
+        }
+        for (responder, answer) in answers.drain(..) {
+            responder.send(answer);
+        }
+        Ok(())
+    }
+
+    fn apply_command(&self, at: Position, proposal: Proposal, effects: &mut Effects) -> Answer {
+        match Command::decode(proposal.0) {
+            Ok(command) => self.view.objects.write().apply(LogIndex(at.index), command, effects),
+            // Proposals are decoded before they get into the log, so this is a newer version's; nobody here can apply it.
+            Err(cause) => {
+                tracing::error!(%at, %cause, "skipped a command that this release does not know: update this node");
+                Answer::Done
+            }
+        }
+    }
+
+    fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
+    }
+}
+
+/// The last image on the disk.
+pub(super) fn image<S: LogStore>(
+    store: &S,
+    group: GroupId,
+) -> Result<Option<(SnapshotMeta, Image)>, StoreError> {
+    let image = stored(store, group, Slot::Image)?.map(image_in).transpose()?;
+    Ok(image.map(|(meta, objects)| (meta, Image(objects))))
+}
+
+/// Removes the logs that an image does not have, and what it has trimmed.
+pub(crate) fn leftovers<S: LogStore>(
+    store: &S,
+    group: GroupId,
+    objects: &Objects,
+) -> Result<Vec<Write>, StoreError> {
+    let kept: BTreeMap<u128, u64> =
+        objects.logs(None, usize::MAX).into_iter().map(|log| (number(log.id), log.first.0)).collect();
+    let stored = store.logs(group)?;
+    let below = |log: &u128| kept.get(log).copied().unwrap_or(u64::MAX);
+    Ok(stored.into_iter().map(|log| Write::LogTrim { log, below: below(&log) }).collect())
+}
+
+impl<S: LogStore> RaftStateMachine<Types> for State<S> {
+    type SnapshotData = Image;
+    type SnapshotBuilder = Builder<S>;
+
+    async fn applied_state(&mut self) -> Result<(Option<Position>, StoredMembership), io::Error> {
+        Ok((self.applied, self.membership.clone()))
+    }
+
+    async fn apply<E>(&mut self, mut entries: E) -> Result<(), io::Error>
+    where
+        E: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut effects = Effects::default();
+        let mut answers = Vec::new();
+        while let Some(item) = entries.next().await {
+            let (entry, responder) = item?;
+            if self.unpaced >= UNPACED_BYTES_MAX {
+                self.hand_on(&mut effects, &mut answers)?;
+                self.store.room().await;
+                self.unpaced = 0;
+            }
+            let answer = self.apply_entry(entry, &mut effects);
+            answers.extend(responder.map(|responder| (responder, answer)));
+        }
+        self.hand_on(&mut effects, &mut answers)?;
+        if self.behind_image >= BYTES_AN_IMAGE {
+            self.behind_image = 0;
+            self.image_due.notify_one();
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder<S> {
+        self.behind_image = 0;
+        let image = Image(self.view.objects.read().encode().into());
+        let store = self.store.clone();
+        let image_at = self.image_at.clone();
+        Builder { group: self.group, store, meta: self.meta(), image, image_at }
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Image) -> Result<(), io::Error> {
+        let objects = image.objects()?;
+        let store = &*self.store;
+        let mut writes = read_for_engine(store, || leftovers(store, self.group, &objects)).await?;
+        let kept = image_out(meta, image.0).encode_to_vec();
+        writes.push(Write::Set(Slot::Image, kept.into()));
+        {
+            let mut image_at = self.image_at.lock().await;
+            write_durably(&*self.store, self.group, writes).await?;
+            *image_at = meta.last_log_id;
+        }
+        *self.view.objects.write() = objects;
+        // The objects count them.
+        self.log_entries.sent.lock().clear();
+        self.applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, Image>>, io::Error> {
+        let image = read_for_engine(&*self.store, || image(&*self.store, self.group)).await?;
+        Ok(image.map(|(meta, snapshot)| SnapshotOf::<Types, Image> { meta, snapshot }))
+    }
+}
+
+/// Writes an image of the objects as they were when it was made, unless there is a newer one by then.
+pub(crate) struct Builder<S> {
+    group: GroupId,
+    store: Arc<S>,
+    meta: SnapshotMeta,
+    image: Image,
+    image_at: ImageAt,
+}
+
+impl<S: LogStore> RaftSnapshotBuilder<Types> for Builder<S> {
+    type SnapshotData = Image;
+
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, Image>, io::Error> {
+        let kept = image_out(&self.meta, self.image.0.clone()).encode_to_vec();
+        let mut image_at = self.image_at.lock().await;
+        if self.meta.last_log_id >= *image_at {
+            write_durably(&*self.store, self.group, vec![Write::Set(Slot::Image, kept.into())]).await?;
+            *image_at = self.meta.last_log_id;
+        }
+        Ok(SnapshotOf::<Types, Image> { meta: self.meta.clone(), snapshot: self.image.clone() })
+    }
+}
