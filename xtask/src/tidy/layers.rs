@@ -14,10 +14,11 @@ const RULE: &str = "layers";
 
 /// Each crate with its height and the crates of this workspace that it may use; `None`: all that are lower. Tests of a
 /// crate may use all that are lower, and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 23] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 24] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
+    ("macula-testkit", 0, Some(&[])),
     ("macula-proto", 0, Some(&[])),
     ("macula-transport", 1, Some(&["macula-proto"])),
     ("macula-membership", 2, Some(&["macula-proto", "macula-transport"])),
@@ -32,13 +33,13 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 23] = [
     ("macula", 5, None),
     ("macula-http", 6, Some(&["macula-proto", "macula"])),
     ("macula-console", 7, Some(&["macula-proto", "macula", "macula-http"])),
-    ("macula-gateway", 7, Some(&["macula-proto", "macula", "macula-http"])),
+    ("macula-gateway", 7, Some(&["macula-proto", "macula-platform", "macula", "macula-http"])),
     ("macula-ctl", 8, Some(&["macula-proto", "macula", "macula-console", "macula-gateway"])),
     ("macula-sim", 8, None),
     ("macula-bench", 8, None),
     ("macula-torture", 8, None),
     ("macula-fuzz", 8, None),
-    ("xtask", 9, Some(&[])),
+    ("xtask", 9, Some(&["macula-testkit"])),
 ];
 
 pub(crate) fn check(packages: &[Package]) -> Vec<Finding> {

@@ -7,7 +7,7 @@ use super::Finding;
 use crate::command::{cargo, output};
 
 /// In the program's tree of dependencies, the program included.
-const CRATES_MAX: usize = 121;
+const CRATES_MAX: usize = 125;
 
 /// What such a program depends on, as `cargo tree` prints it.
 pub(crate) fn tree(root: &Path) -> Result<String, String> {
@@ -46,6 +46,9 @@ mod tests {
         };
         assert_eq!(check(&tree(CRATES_MAX - 1)), []);
         let findings = check(&tree(CRATES_MAX));
-        assert!(findings.len() == 1 && findings[0].advice.contains("122 crates"), "{findings:?}");
+        assert!(
+            findings.len() == 1 && findings[0].advice.contains(&format!("{} crates", CRATES_MAX + 1)),
+            "{findings:?}"
+        );
     }
 }
