@@ -10,6 +10,7 @@
 mod api;
 mod clients;
 mod devices;
+mod inline;
 mod ledger;
 mod links;
 mod mqtt;

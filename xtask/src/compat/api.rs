@@ -5,7 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
+use serde_json::Value;
+
 use super::Release;
+use super::inline::inline;
 use crate::command::{cargo, output, watch};
 
 /// The libraries of the first release.
@@ -24,6 +27,10 @@ const LIBRARIES: [&str; 9] = [
 /// The libraries that came with the gateway.
 const GATEWAY_LIBRARIES: [&str; 2] = ["macula-http", "macula-gateway"];
 
+/// The libraries that were split from the facade after the last release.
+const UNRELEASED_LIBRARIES: [&str; 4] =
+    ["macula-trust", "macula-discovery", "macula-config", "macula-diagnostics"];
+
 /// What `cargo semver-checks` asks of rustdoc, which writes JSON on a stable toolchain only where it is let to.
 const DESCRIBE: &str = "-Zunstable-options --document-private-items --document-hidden-items --output-format=json --cap-lints=allow";
 
@@ -38,24 +45,6 @@ const GROWING: [&str; 4] = [
 
 /// What may happen to these types.
 const GROWTH: [&str; 2] = ["constructible_struct_adds_field", "enum_variant_added"];
-
-/// What lives in another crate since the release. By a re-export it is where it was, which the tool does not see.
-const MOVED: [&str; 14] = [
-    "::Encoding,",
-    "::ErrorBody,",
-    "::ErrorCode,",
-    "::ErrorInfo,",
-    "::Payload,",
-    "::PayloadError,",
-    "::ChangeState,",
-    "::StateChanged,",
-    "::StateContent,",
-    "::StateEdit,",
-    "::StateField,",
-    "::StateObject,",
-    "::StatePlace,",
-    " JSON in file",
-];
 
 /// Differences between `fb0b506` and `09837065`. Undoing one would break programs of the later release, so that one counts. The
 /// comparison with `09837065` has no such exceptions.
@@ -75,7 +64,7 @@ pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
         println!("cargo-semver-checks is missing: installing it");
         watch(cargo(root, &["install", "--locked", "cargo-semver-checks"]), |_| ())?;
     }
-    let today = describe(root, root, "today", &libraries(true))?;
+    let today = describe(root, root, "today", &[&libraries(true)[..], &UNRELEASED_LIBRARIES].concat())?;
     let mut breaks = Vec::new();
     for release in releases {
         let libraries = libraries(release.has_gateway);
@@ -132,10 +121,7 @@ impl Report {
             self.findings += 1;
             let grows =
                 GROWTH.contains(&self.lint.as_str()) && GROWING.iter().any(|place| line.contains(place));
-            let is_moved = self.lint.ends_with("_missing")
-                && line.contains("macula-console")
-                && MOVED.iter().any(|item| line.contains(item));
-            if !grows && !is_moved {
+            if !grows {
                 self.breaks.push(format!("{}: {}", self.lint, line.trim()));
             }
         }
@@ -165,7 +151,29 @@ fn describe(root: &Path, sources: &Path, side: &str, libraries: &[&str]) -> Resu
         std::fs::remove_dir_all(&kept).map_err(failed)?;
     }
     std::fs::rename(target.join("doc"), &kept).map_err(failed)?;
+    inline_dependencies(&kept, libraries).map_err(failed)?;
     Ok(kept)
+}
+
+/// Rewrites the JSON of each library in `folder` so that it includes the other `libraries` that it depends on.
+fn inline_dependencies(folder: &Path, libraries: &[&str]) -> std::io::Result<()> {
+    let mut crates = Vec::new();
+    for library in libraries {
+        let name = library.replace('-', "_");
+        let file = folder.join(format!("{name}.json"));
+        let json: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
+        crates.push((name, file, json));
+    }
+    for (_, file, json) in &crates {
+        let external = json["external_crates"].as_object().into_iter().flat_map(|crates| crates.values());
+        let external: Vec<_> = external.filter_map(|external| external["name"].as_str()).collect();
+        let mut merged = json.clone();
+        for (_, _, dependency) in crates.iter().filter(|(name, ..)| external.contains(&name.as_str())) {
+            inline(&mut merged, dependency);
+        }
+        std::fs::write(file, serde_json::to_vec(&merged)?)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -192,12 +200,5 @@ mod tests {
             "  struct Hello in macula.v1.rs:59",
         ]);
         assert_eq!(lost.breaks, ["struct_missing: struct Hello in macula.v1.rs:59"]);
-        let moved = read(&[
-            "--- failure struct_missing: gone ---",
-            "Failed in:",
-            "  struct macula_console::api::Payload, previously in file macula-console/src/api.rs:435",
-            "  struct macula_console::api::PayloadOther, previously in file macula-console/src/api.rs:500",
-        ]);
-        assert_eq!((moved.findings, moved.breaks.len()), (2, 1));
     }
 }
