@@ -31,6 +31,10 @@ const STEPS: [Step; 9] = [
     ("docs", "doc --workspace --no-deps --all-features --locked"),
 ];
 
+/// Programs that some tests run. Such a test has `needs_PROGRAM` in its name, fails without the program, and is
+/// filtered out and counted as skipped here if the program is missing.
+const TEST_PROGRAMS: [&str; 4] = ["curl", "mosquitto", "openssl", "promtool"];
+
 /// In place of nextest, which builds by itself the example programs that tests run.
 const WITHOUT_NEXTEST: [Step; 2] = [
     ("examples", "build --workspace --examples --all-features --locked"),
@@ -90,6 +94,13 @@ fn run_step(root: &Path, name: &str, arguments: &str) -> (Result<(), String>, Ta
     if name == "docs" {
         command.env("RUSTDOCFLAGS", "-Dwarnings");
     }
+    if name == "tests" {
+        command.arg("--");
+        for program in TEST_PROGRAMS.into_iter().filter(|program| !is_installed(program)) {
+            println!("note: {program} is not installed; the tests that need it are skipped");
+            command.args(["--skip", &format!("needs_{program}")]);
+        }
+    }
     let mut outcome = watch(command, |line| {
         if let Some(some) = Tally::of_line(line) {
             tests += some;
@@ -100,6 +111,15 @@ fn run_step(root: &Path, name: &str, arguments: &str) -> (Result<(), String>, Ta
         outcome = Err("no summary of tests was printed, so nothing shows that they ran".into());
     }
     (outcome, tests)
+}
+
+fn is_installed(program: &str) -> bool {
+    // Debian packages the broker and its clients separately, and puts the broker in a directory for root.
+    if program == "mosquitto" {
+        let has_broker = web::find(program).is_some() || Path::new("/usr/sbin/mosquitto").exists();
+        return has_broker && web::find("mosquitto_pub").is_some();
+    }
+    web::find(program).is_some()
 }
 
 #[derive(Default)]

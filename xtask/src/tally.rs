@@ -27,7 +27,7 @@ impl Tally {
                 "passed" => tally.passed += count,
                 // The latter two as in "exec failed" and "timed out".
                 "failed" | "exec" | "timed" => tally.failed += count,
-                "skipped" | "ignored" => tally.skipped += count,
+                "skipped" | "ignored" | "filtered" => tally.skipped += count,
                 _ => {}
             }
         }
@@ -124,7 +124,7 @@ mod tests {
     fn cargo_test_summaries_are_read() {
         let line =
             "test result: ok. 7 passed; 0 failed; 2 ignored; 0 measured; 3 filtered out; finished in 0.01s";
-        assert_eq!(Tally::of_line(line), tally(7, 0, 2));
+        assert_eq!(Tally::of_line(line), tally(7, 0, 5));
         let line = "test result: FAILED. 1 passed; 4 failed; 0 ignored; 0 measured; 0 filtered out; finished in 1.00s";
         assert_eq!(Tally::of_line(line), tally(1, 4, 0));
     }
