@@ -1,6 +1,6 @@
-//! One node announces, another finds, with no more of Macula than this crate and the transport.
+//! Announces a record on one node and finds it from another, using only this crate and the transport.
 //!
-//! `cargo run -p macula-dht --example dht_alone` runs three nodes on the loopback and ends by itself.
+//! `cargo run -p macula-dht --example dht_alone` runs three nodes on the loopback interface and then exits.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use macula_transport::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Hands what arrives to the directory. Another layer on the same transport gets its frames here as well: each frame says
-/// which service it is for.
+/// Routes inbound traffic to the directory. Each frame names its service, so other layers that share the
+/// transport would be dispatched here too.
 struct Route(Kademlia<QuicTransport>);
 
 impl Inbound<QuicTransport> for Route {
@@ -29,15 +29,15 @@ impl Inbound<QuicTransport> for Route {
     async fn on_lane(&self, _from: NodeId, _lane: LaneId, _frame: Frame) {}
 
     async fn on_stream(&self, from: NodeId, first: Frame, tx: QuicTx, rx: QuicRx) {
-        // A stream that nobody takes is dropped, which tells the peer so.
+        // Dropping an unhandled stream notifies the peer.
         if first.kind().service() == Service::Directory {
             self.0.on_stream(from, first, tx, rx).await;
         }
     }
 }
 
-/// Starts a node on a free port. It knows nobody yet.
-#[allow(clippy::disallowed_methods, reason = "the library takes randomness as a seed: here it is drawn")]
+/// Starts a node with an empty routing table on a free port.
+#[allow(clippy::disallowed_methods, reason = "the application supplies the random seed")]
 fn start() -> Result<(QuicTransport, Kademlia<QuicTransport>), Box<dyn Error>> {
     let identity = Identity::generate();
     let key = Arc::new(identity.secret().clone());
@@ -52,7 +52,7 @@ fn start() -> Result<(QuicTransport, Kademlia<QuicTransport>), Box<dyn Error>> {
         Arc::new(AllowAll),
         rand::random(),
     );
-    // Cancelling it would end both tasks in order. Here they go on until the program ends.
+    // Cancelling this token would shut both tasks down gracefully. Here they run until the program exits.
     let stop = CancellationToken::new();
     tokio::spawn(driver.run(stop.clone()));
     let serving = transport.clone();
@@ -72,7 +72,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let announced = lamp.announce(key, "in the kitchen".into()).await?;
     println!("the lamp announced itself: {} nodes hold its record", announced.holders);
 
-    // The switch came too late to hear that, and knows one address: not the lamp's.
+    // The switch starts after the announcement and only knows the seed's address.
     let (_, switch) = start()?;
     println!("the switch starts and knows {} nodes", switch.routing_table().await?.len());
     println!("the switch joined and knows {} nodes", switch.bootstrap(vec![seed]).await?);

@@ -1,4 +1,4 @@
-//! Keeps this node's records in the directory, through failures and restarts.
+//! Keeps this node's records announced across failures and directory restarts.
 //!
 //! ```text
 //!   with(change the table) ─┬▶ sync(name) ──────────────────────▶ announce or withdraw
@@ -6,9 +6,9 @@
 //!                                                   └── back-off ──┴────┘ failed
 //! ```
 //!
-//! Changes of one record must reach the directory in order. So each record has a slot, whose lock is held during a call
-//! to the directory. The task that gets the lock announces the record's value at that moment, and tasks that waited for
-//! the lock find it done: a thousand changes of one record at once cost one or two announcements.
+//! Changes to a record must reach the directory in order, so each record has a lock that is held during
+//! directory calls. The task that acquires it announces the latest value, and the tasks queued behind it find
+//! nothing left to do. A burst of changes to one record therefore costs only one or two announcements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,29 +24,30 @@ use tokio::time::Instant;
 
 use crate::{Announced, Directory, DirectoryError};
 
-/// Most records that are announced or withdrawn at the same time.
+/// Maximum number of concurrent announcements and withdrawals.
 const SYNCS_MAX: usize = 32;
 
-/// The first and the longest pause before a failed announcement is tried again; it doubles each time.
+/// Bounds of the exponential backoff for failed announcements.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// The records that a layer wants to have in the directory.
+/// The set of records that a layer wants announced.
 pub trait Records: Send + 'static {
-    /// Identifies a record in the table, and determines its key.
+    /// Identifier of a record, from which its key is derived.
     type Name: Clone + Into<Key> + Ord + Send + Sync + 'static;
 
-    /// Whether the records outlive this node: see [`Directory::announce_lasting`].
+    /// Whether the records are persistent, meaning that they outlive this node. See
+    /// [`Directory::announce_lasting`].
     const LASTING: bool = false;
 
-    /// The value to announce; `None` if there must be no record.
+    /// Returns the value to announce, or `None` if the record should be withdrawn.
     fn value(&self, name: &Self::Name) -> Option<Bytes>;
 }
 
 /// Announces and withdraws records so that the directory matches a table of [`Records`].
 ///
-/// Change the table by [`with`](Self::with), then call [`sync`](Self::sync) for the records that may have changed. One
-/// task must run [`maintain`](Self::maintain), which retries what failed.
+/// Modify the table through [`with`](Self::with), then call [`sync`](Self::sync) for each affected record.
+/// One task must run [`maintain`](Self::maintain) to retry failures.
 pub struct Announcer<D, R: Records> {
     directory: D,
     table: Mutex<Table<R>>,
@@ -56,28 +57,28 @@ pub struct Announcer<D, R: Records> {
 
 struct Table<R: Records> {
     records: R,
-    /// One for each record that the directory has, or may have.
+    /// One slot per record that may exist in the directory.
     slots: BTreeMap<R::Name, Slot>,
-    /// Records that may differ from the directory, for [`Announcer::maintain`].
+    /// Records for [`Announcer::maintain`] to reconcile.
     changed: BTreeSet<R::Name>,
-    /// How often the directory was restarted without its records.
+    /// Number of times the directory has restarted and lost its records.
     restarts: u64,
-    /// All records must be withdrawn, and none announced.
+    /// Whether [`Announcer::withdraw_all`] has been called.
     is_closed: bool,
 }
 
-type Slot = Arc<tokio::sync::Mutex<Standing>>;
+type Slot = Arc<tokio::sync::Mutex<RecordState>>;
 
-/// The record that the directory has from this node at a key, as far as this node knows.
+/// The last known state of one of this node's records in the directory.
 #[derive(Default)]
-enum Standing {
+enum RecordState {
     #[default]
     Absent,
-    /// A call failed or was cancelled, so that the directory may have either.
+    /// A call failed or was cancelled, so the record may or may not exist.
     Unknown,
-    /// A record from before this node was restarted.
+    /// The record was announced before this node restarted.
     Inherited,
-    Stands {
+    Announced {
         value: Bytes,
         restarts: u64,
         announced: Announced,
@@ -85,7 +86,7 @@ enum Standing {
 }
 
 impl<D, R: Records> Announcer<D, R> {
-    /// Announces `records` in `directory`. `failures` counts failed calls.
+    /// Creates an announcer for `records`. Failed directory calls increment `failures`.
     pub fn new(directory: D, records: R, failures: Counter) -> Self {
         let table = Table {
             records,
@@ -97,29 +98,29 @@ impl<D, R: Records> Announcer<D, R> {
         Self { directory, table: Mutex::new(table), changed: Notify::new(), failures }
     }
 
-    /// Reads or changes the table. Call [`sync`](Self::sync) or [`sync_later`](Self::sync_later) afterwards to update
-    /// the directory.
+    /// Runs `access` on the table. After a change, call [`sync`](Self::sync) or
+    /// [`sync_later`](Self::sync_later) to update the directory.
     pub fn with<X>(&self, access: impl FnOnce(&mut R) -> X) -> X {
         access(&mut self.table.lock().records)
     }
 
-    /// Has [`maintain`](Self::maintain) update these records in the directory.
+    /// Queues these records for [`maintain`](Self::maintain) to update.
     pub fn sync_later(&self, names: impl IntoIterator<Item = R::Name>) {
         self.table.lock().changed.extend(names);
         self.changed.notify_one();
     }
 
-    /// Has [`maintain`](Self::maintain) look at all records again, whose values may have changed.
+    /// Queues all tracked records for [`maintain`](Self::maintain), in case their values have changed.
     pub fn review(&self) {
         self.sync_later(self.names());
     }
 
-    /// Takes over records that this node announced before it was restarted. They stay until
-    /// [`maintain`](Self::maintain) announces them again or withdraws them.
+    /// Adopts records that this node announced before a restart. They remain in the directory until
+    /// [`maintain`](Self::maintain) replaces or withdraws them.
     pub fn inherit(&self, names: impl IntoIterator<Item = R::Name>) {
         let mut table = self.table.lock();
         for name in names {
-            table.slots.entry(name.clone()).or_insert_with(|| Arc::new(Standing::Inherited.into()));
+            table.slots.entry(name.clone()).or_insert_with(|| Arc::new(RecordState::Inherited.into()));
             table.changed.insert(name);
         }
         drop(table);
@@ -132,22 +133,22 @@ impl<D, R: Records> Announcer<D, R> {
 }
 
 impl<D: Directory, R: Records> Announcer<D, R> {
-    /// Announces or withdraws a record, as the table says by then. If that fails, or the future is dropped,
+    /// Announces or withdraws a record to match the table. If the call fails or is cancelled,
     /// [`maintain`](Self::maintain) retries it.
     ///
     /// # Errors
-    /// The error of the directory.
+    /// Any error returned by the directory.
     pub async fn sync(&self, name: &R::Name) -> Result<Announced, DirectoryError> {
-        let unfinished = Unfinished { announcer: self, name };
-        let announced = self.tell_in_turn(name).await?;
-        std::mem::forget(unfinished);
+        let retry = RetryOnDrop { announcer: self, name };
+        let announced = self.lock_and_reconcile(name).await?;
+        std::mem::forget(retry);
         Ok(announced)
     }
 
-    /// As [`sync`](Self::sync) for several records, some of them at the same time. Returns the result of the first.
+    /// Runs [`sync`](Self::sync) concurrently for several records and returns the result for the first one.
     ///
     /// # Errors
-    /// The first failure; the other records are updated even so.
+    /// The first error that occurred. The remaining records are still updated.
     pub async fn sync_all(self: &Arc<Self>, names: Vec<R::Name>) -> Result<Announced, DirectoryError> {
         let mut running = JoinSet::new();
         let mut outcome = Ok(Announced::default());
@@ -168,40 +169,41 @@ impl<D: Directory, R: Records> Announcer<D, R> {
         }
     }
 
-    /// Announces all records again, after the directory was restarted without them.
+    /// Announces all records again after the directory has restarted and lost them.
     ///
     /// # Errors
-    /// The first failure; [`maintain`](Self::maintain) retries what failed.
+    /// The first error that occurred. [`maintain`](Self::maintain) retries the failed records.
     pub async fn replay(self: &Arc<Self>) -> Result<(), DirectoryError> {
         self.table.lock().restarts += 1;
         self.sync_all(self.names()).await.map(drop)
     }
 
-    /// Withdraws all records, and announces none from now on.
+    /// Withdraws all records and prevents further announcements.
     ///
     /// # Errors
-    /// The first failure. Records that could not be withdrawn expire.
+    /// The first error that occurred. Records that could not be withdrawn eventually expire.
     pub async fn withdraw_all(self: &Arc<Self>) -> Result<(), DirectoryError> {
         self.table.lock().is_closed = true;
         self.sync_all(self.names()).await.map(drop)
     }
 
-    /// Announces a lasting record that is not withdrawn later, and stops tracking it. If the table has a record there,
-    /// that one replaces it.
+    /// Announces a persistent record and stops tracking it, so that it is never withdrawn. If the table has a
+    /// value for `name`, that value replaces it.
     ///
     /// # Errors
-    /// The error of the directory.
+    /// Any error returned by the directory.
     pub async fn leave(&self, name: &R::Name, value: Bytes) -> Result<(), DirectoryError> {
-        let mut standing = self.turn(name).await;
-        // So that it is not withdrawn later.
-        *standing = Standing::Absent;
+        let mut state = self.lock_slot(name).await;
+        // Mark the record as absent so that it is never withdrawn.
+        *state = RecordState::Absent;
         self.directory.announce_lasting(name.clone().into(), value).await?;
-        self.tell(name, &mut standing).await.map(drop)
+        self.reconcile(name, &mut state).await.map(drop)
     }
 
-    /// Updates records that [`sync_later`](Self::sync_later) named or that failed, for ever. Run it in one task. A
-    /// restarted one checks every record once, because the previous task may have ended in the middle of a call; that
-    /// costs nothing for records that are up to date.
+    /// Updates queued records and retries failed ones. Never returns, and must run in only one task.
+    ///
+    /// It first checks every record, in case a previous task was cancelled in the middle of a call. Records
+    /// that are up to date cause no directory calls.
     pub async fn maintain(self: &Arc<Self>) {
         self.sync_later(self.names());
         let mut running = JoinSet::new();
@@ -213,14 +215,14 @@ impl<D: Directory, R: Records> Announcer<D, R> {
                 && let Some(name) = self.next_changed()
             {
                 let announcer = self.clone();
-                running.spawn(async move { (announcer.tell_in_turn(&name).await, name) });
+                running.spawn(async move { (announcer.lock_and_reconcile(&name).await, name) });
             }
             tokio::select! {
                 biased;
                 Some(done) = running.join_next() => match done {
                     Ok((Ok(_), _)) => pause = RETRY_MIN,
                     Ok((Err(error), name)) => {
-                        // Thousands may fail together: one log line is enough.
+                        // Log only the first failure, since thousands of records may fail together.
                         if failed.is_empty() {
                             let key: Key = name.clone().into();
                             tracing::warn!(key = %key.short(), %error, retry_in = ?pause, "could not announce all records; retrying");
@@ -243,33 +245,33 @@ impl<D: Directory, R: Records> Announcer<D, R> {
         self.table.lock().changed.pop_first()
     }
 
-    async fn tell_in_turn(&self, name: &R::Name) -> Result<Announced, DirectoryError> {
-        let mut standing = self.turn(name).await;
-        self.tell(name, &mut standing).await
+    async fn lock_and_reconcile(&self, name: &R::Name) -> Result<Announced, DirectoryError> {
+        let mut state = self.lock_slot(name).await;
+        self.reconcile(name, &mut state).await
     }
 
-    /// Waits until no other task updates this record.
-    async fn turn(&self, name: &R::Name) -> OwnedMutexGuard<Standing> {
+    /// Acquires the lock for a record, creating its slot if necessary.
+    async fn lock_slot(&self, name: &R::Name) -> OwnedMutexGuard<RecordState> {
         loop {
             let slot = self.table.lock().slots.entry(name.clone()).or_default().clone();
-            let standing = slot.clone().lock_owned().await;
-            // The slot may have been removed while this task waited for it: then its lock protects nothing.
+            let state = slot.clone().lock_owned().await;
+            // Retry if the slot was removed while this task was waiting for its lock.
             if self.table.lock().slots.get(name).is_some_and(|current| Arc::ptr_eq(current, &slot)) {
-                return standing;
+                return state;
             }
         }
     }
 
-    async fn tell(&self, name: &R::Name, standing: &mut Standing) -> Result<Announced, DirectoryError> {
+    async fn reconcile(&self, name: &R::Name, state: &mut RecordState) -> Result<Announced, DirectoryError> {
         let (wanted, restarts) = {
             let table = self.table.lock();
             (table.value(name), table.restarts)
         };
-        let told = match wanted {
-            Some(value) => self.announce(name, value, restarts, standing).await,
-            None => self.withdraw(name, standing).await,
+        let result = match wanted {
+            Some(value) => self.announce(name, value, restarts, state).await,
+            None => self.withdraw(name, state).await,
         };
-        told.inspect_err(|_| {
+        result.inspect_err(|_| {
             self.failures.inc();
         })
     }
@@ -279,33 +281,33 @@ impl<D: Directory, R: Records> Announcer<D, R> {
         name: &R::Name,
         value: Bytes,
         restarts: u64,
-        standing: &mut Standing,
+        state: &mut RecordState,
     ) -> Result<Announced, DirectoryError> {
-        if let Standing::Stands { value: current, restarts: since, announced } = standing
+        if let RecordState::Announced { value: current, restarts: since, announced } = state
             && *current == value
             && *since == restarts
         {
             return Ok(*announced);
         }
-        // If the call is cancelled, the directory may have either.
-        *standing = Standing::Unknown;
+        // The state stays unknown if the call is cancelled.
+        *state = RecordState::Unknown;
         let announced = self.put(name, value.clone()).await?;
-        *standing = Standing::Stands { value, restarts, announced };
+        *state = RecordState::Announced { value, restarts, announced };
         Ok(announced)
     }
 
-    async fn withdraw(&self, name: &R::Name, standing: &mut Standing) -> Result<Announced, DirectoryError> {
-        if matches!(standing, Standing::Inherited) {
-            // The directory withdraws only records that were announced since this node's start.
+    async fn withdraw(&self, name: &R::Name, state: &mut RecordState) -> Result<Announced, DirectoryError> {
+        if matches!(state, RecordState::Inherited) {
+            // The directory can only withdraw records announced since this node started.
             self.put(name, Bytes::new()).await?;
         }
-        if !matches!(standing, Standing::Absent) {
-            *standing = Standing::Unknown;
+        if !matches!(state, RecordState::Absent) {
+            *state = RecordState::Unknown;
             self.directory.withdraw(name.clone().into()).await?;
-            *standing = Standing::Absent;
+            *state = RecordState::Absent;
         }
         let mut table = self.table.lock();
-        // If the record is wanted again in the meantime, the other task waits for this slot.
+        // Keep the slot if the record was added again, because another task may be waiting for it.
         if table.value(name).is_none() {
             table.slots.remove(name);
             table.changed.remove(name);
@@ -329,13 +331,13 @@ impl<R: Records> Table<R> {
     }
 }
 
-/// A record that is being updated. Dropped before it is done, it leaves the record to [`Announcer::maintain`].
-struct Unfinished<'a, D, R: Records> {
+/// Guard that queues a record for [`Announcer::maintain`] if its update fails or is cancelled.
+struct RetryOnDrop<'a, D, R: Records> {
     announcer: &'a Announcer<D, R>,
     name: &'a R::Name,
 }
 
-impl<D, R: Records> Drop for Unfinished<'_, D, R> {
+impl<D, R: Records> Drop for RetryOnDrop<'_, D, R> {
     fn drop(&mut self) {
         self.announcer.sync_later([self.name.clone()]);
     }

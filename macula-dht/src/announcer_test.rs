@@ -8,7 +8,7 @@ use crate::{Found, MemoryDirectory, MemoryDirectoryNetwork, Watch};
 
 const ME: NodeId = NodeId::from_bytes([1; 32]);
 
-/// A directory whose announcements take 100 ms, and fail while it refuses them.
+/// A directory whose announcements take 100 ms and fail while `refuses` is set.
 #[derive(Clone)]
 struct Slow {
     inner: MemoryDirectory,
@@ -53,7 +53,7 @@ impl Records for Values {
     }
 }
 
-/// The announcer of a node that is called [`ME`], with its directory.
+/// Creates an announcer and a directory for the node [`ME`].
 fn announcer() -> (Arc<Announcer<Slow, Values>>, Slow, MemoryDirectoryNetwork) {
     let network = MemoryDirectoryNetwork::default();
     let inner = network.directory(ME);
@@ -77,7 +77,7 @@ async fn found(directory: &Slow, n: u8) -> Option<u8> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_changes_at_once_cost_few_announcements_and_the_last_one_stays() {
+async fn concurrent_changes_are_coalesced() {
     let (announcer, directory, _) = announcer();
     let mut changes = JoinSet::new();
     for value in 0..100 {
@@ -94,7 +94,7 @@ async fn many_changes_at_once_cost_few_announcements_and_the_last_one_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_failed_is_tried_again_ever_more_rarely_until_it_succeeds() {
+async fn failed_announcement_is_retried_with_backoff() {
     let (announcer, directory, _) = announcer();
     maintain(&announcer);
     directory.refuses.store(true, Ordering::Relaxed);
@@ -110,7 +110,7 @@ async fn what_failed_is_tried_again_ever_more_rarely_until_it_succeeds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_maintenance_finishes_what_was_dropped_half_way() {
+async fn maintain_completes_cancelled_sync() {
     let (announcer, directory, _) = announcer();
     maintain(&announcer);
     announcer.with(|values| values.insert(key(1), 1));
@@ -121,17 +121,21 @@ async fn the_maintenance_finishes_what_was_dropped_half_way() {
     announcer.sync_later([key(1)]);
     sleep(Duration::from_secs(1)).await;
     assert_eq!(found(&directory, 1).await, None);
-    assert!(announcer.names().is_empty(), "nothing is remembered of it");
+    assert!(announcer.names().is_empty(), "the withdrawn record should no longer be tracked");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_directory_that_forgot_is_told_again_until_all_is_withdrawn() {
+async fn replay_restores_records_and_withdraw_all_is_final() {
     let (announcer, directory, network) = announcer();
     let keys: Vec<Key> = (0..100).map(key).collect();
     announcer.with(|values| values.extend(keys.iter().map(|key| (*key, 1))));
     announcer.sync_all(keys.clone()).await.unwrap();
     announcer.sync_all(keys.clone()).await.unwrap();
-    assert_eq!(directory.announced.load(Ordering::Relaxed), 100, "what is in step costs nothing");
+    assert_eq!(
+        directory.announced.load(Ordering::Relaxed),
+        100,
+        "unchanged records should not be announced again"
+    );
     network.remove(&ME);
     announcer.replay().await.unwrap();
     assert_eq!(found(&directory, 42).await, Some(1));
@@ -139,11 +143,11 @@ async fn a_directory_that_forgot_is_told_again_until_all_is_withdrawn() {
     announcer.withdraw_all().await.unwrap();
     assert_eq!(found(&directory, 42).await, None);
     announcer.sync(&key(42)).await.unwrap();
-    assert_eq!(found(&directory, 42).await, None, "a latecomer announces nothing");
+    assert_eq!(found(&directory, 42).await, None, "a sync after withdraw_all should announce nothing");
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_of_the_last_run_are_replaced_or_withdrawn() {
+async fn inherited_records_are_replaced_or_withdrawn() {
     let (announcer, directory, _) = announcer();
     for n in [1, 2] {
         directory.announce(key(n), Bytes::from_static(&[0])).await.unwrap();

@@ -1,6 +1,6 @@
-//! What every [`Directory`] must do, as checks that run on any implementation.
+//! Conformance suite for implementations of [`Directory`].
 //!
-//! Write a [`Harness`] that makes nodes which know each other, then let the macro make one test of each check:
+//! Implement a [`Harness`] that creates connected nodes, then use the macro to generate one test per check:
 //!
 //! ```no_run
 //! use macula_dht::conformance::{Harness, Member};
@@ -23,7 +23,11 @@
 //! # fn main() {}
 //! ```
 //!
-//! The checks never sleep: they look at once whether what a method promises holds when it returns.
+//! The checks never sleep, so each guarantee must hold as soon as the method returns.
+
+mod deprecated;
+
+pub use deprecated::*;
 
 use std::future::Future;
 
@@ -32,54 +36,55 @@ use macula_proto::{Key, NodeId, Realm};
 
 use crate::{Directory, DirectoryError, Found, VALUE_BYTES_MAX, Watch};
 
-/// The number of nodes in a check, unless it says otherwise.
+/// Default number of nodes in a check.
 const NODES: u8 = 6;
 
-/// Makes the nodes of one check.
+/// Creates the nodes for a check.
 pub trait Harness: Sync {
     /// The implementation under test.
     type Directory: Directory;
 
-    /// `count` nodes that have joined one mesh, which no other check uses.
+    /// Creates a new, isolated mesh of `count` nodes.
     fn mesh(&self, count: u8) -> impl Future<Output = Vec<Member<Self::Directory>>> + Send;
 }
 
-/// A harness whose nodes can die.
+/// A harness that can crash nodes.
 pub trait Mortal: Harness {
-    /// Ends a node without warning, and waits until the others have noticed and have stored its copies elsewhere.
+    /// Crashes a node and waits until the others have noticed and replicated its records elsewhere.
     fn kill(&self, member: Member<Self::Directory>) -> impl Future<Output = ()> + Send;
 }
 
-/// One node.
+/// A node in a test mesh.
 #[derive(Clone, Debug)]
 pub struct Member<D> {
-    /// Its id, which its records name as announcer.
+    /// The node's id, which appears as the announcer of its records.
     pub id: NodeId,
-    /// Its view of the directory.
+    /// The node's directory handle.
     pub directory: D,
 }
 
-/// Makes a test of each check: `#[attribute] harness-expression`. See [`conformance`](crate::conformance).
+/// Generates a test for each check. Takes a test attribute and a harness expression. See
+/// [`conformance`](crate::conformance).
 #[macro_export]
 macro_rules! directory_conformance {
     (#[$($attr:tt)*] $harness:expr) => {
         $crate::directory_conformance! { @tests [$($attr)*] [$harness]
-            what_is_announced_is_found_everywhere
-            nothing_found_is_no_error
+            announced_record_is_found_everywhere
+            unknown_key_returns_empty_result
             announcing_again_replaces
             all_announcers_are_found_in_order
-            keys_are_apart
-            what_is_withdrawn_is_gone
-            withdrawing_nothing_does_nothing
-            what_is_withdrawn_can_be_announced_again
-            a_value_of_the_largest_size_passes_and_a_larger_one_does_not
-            a_watch_is_ready_with_what_was_there
+            keys_are_independent
+            withdrawn_record_is_removed
+            withdrawing_absent_record_is_a_no_op
+            withdrawn_record_can_be_announced_again
+            value_size_limit_is_enforced
+            new_watch_shows_existing_records
             every_watch_shows_the_record_once_announce_has_returned
             every_watch_shows_the_withdrawal_once_withdraw_has_returned
             watches_of_one_node_at_one_key_all_show_changes
-            a_nodes_own_records_are_in_its_own_answers
-            a_lone_node_is_no_error
-            the_last_of_many_announcements_stays
+            node_sees_its_own_records
+            single_node_serves_its_own_records
+            last_announcement_wins
         }
     };
     (@tests [$($attr:tt)*] [$harness:expr] $check:ident $($rest:ident)*) => {
@@ -92,7 +97,7 @@ macro_rules! directory_conformance {
     (@tests [$($attr:tt)*] [$harness:expr]) => {};
 }
 
-/// Makes a test of each check that needs a [`Mortal`] harness: `#[attribute] harness-expression`.
+/// Generates the tests for node failure. Takes a test attribute and a [`Mortal`] harness expression.
 #[macro_export]
 macro_rules! directory_death_conformance {
     (#[$($attr:tt)*] $harness:expr) => {
@@ -103,8 +108,8 @@ macro_rules! directory_death_conformance {
     };
 }
 
-/// A record is found from every node, with its announcer and its value.
-pub async fn what_is_announced_is_found_everywhere(harness: &impl Harness) {
+/// Checks that every node finds a record with the right announcer and value.
+pub async fn announced_record_is_found_everywhere(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     let announced = announce(&mesh[0], key(1), "here").await;
     assert!(announced.holders >= 1);
@@ -116,14 +121,14 @@ pub async fn what_is_announced_is_found_everywhere(harness: &impl Harness) {
     }
 }
 
-/// A key where nothing is has an empty, complete answer.
-pub async fn nothing_found_is_no_error(harness: &impl Harness) {
+/// Checks that a key without records yields an empty, complete result.
+pub async fn unknown_key_returns_empty_result(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     assert_eq!(find(&mesh[1], key(1)).await, Found::default());
     assert_eq!(*ready(&mesh[1].directory.watch(key(1))).await, Found::default());
 }
 
-/// One record for each announcer: the newer one, with the higher sequence.
+/// Checks that announcing again replaces the record and raises its sequence number.
 pub async fn announcing_again_replaces(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     announce(&mesh[0], key(1), "old").await;
@@ -136,7 +141,7 @@ pub async fn announcing_again_replaces(harness: &impl Harness) {
     }
 }
 
-/// Records of many announcers at one key come in order of announcer.
+/// Checks that the records under one key are sorted by announcer.
 pub async fn all_announcers_are_found_in_order(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     for member in &mesh {
@@ -152,8 +157,8 @@ pub async fn all_announcers_are_found_in_order(harness: &impl Harness) {
     }
 }
 
-/// What is at one key is not at another.
-pub async fn keys_are_apart(harness: &impl Harness) {
+/// Checks that records under different keys do not affect each other.
+pub async fn keys_are_independent(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     announce(&mesh[0], key(1), "one").await;
     announce(&mesh[0], key(2), "two").await;
@@ -163,8 +168,8 @@ pub async fn keys_are_apart(harness: &impl Harness) {
     assert_eq!(values(&find(&mesh[3], key(2)).await), ["two"]);
 }
 
-/// After a withdrawal, nobody finds the record; others' records stay.
-pub async fn what_is_withdrawn_is_gone(harness: &impl Harness) {
+/// Checks that a withdrawal removes the record everywhere and leaves other announcers' records in place.
+pub async fn withdrawn_record_is_removed(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     announce(&mesh[0], key(1), "going").await;
     announce(&mesh[1], key(1), "staying").await;
@@ -176,8 +181,8 @@ pub async fn what_is_withdrawn_is_gone(harness: &impl Harness) {
     }
 }
 
-/// Withdrawing what is not announced, or another's record, changes nothing.
-pub async fn withdrawing_nothing_does_nothing(harness: &impl Harness) {
+/// Checks that withdrawing has no effect if this node has no record under the key.
+pub async fn withdrawing_absent_record_is_a_no_op(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     withdraw(&mesh[1], key(1)).await;
     announce(&mesh[0], key(1), "mine").await;
@@ -185,8 +190,8 @@ pub async fn withdrawing_nothing_does_nothing(harness: &impl Harness) {
     assert_eq!(values(&find(&mesh[2], key(1)).await), ["mine"]);
 }
 
-/// A withdrawal does not stand in the way of a later announcement.
-pub async fn what_is_withdrawn_can_be_announced_again(harness: &impl Harness) {
+/// Checks that a withdrawal does not block a later announcement.
+pub async fn withdrawn_record_can_be_announced_again(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     let watch = mesh[2].directory.watch(key(1));
     ready(&watch).await;
@@ -197,8 +202,8 @@ pub async fn what_is_withdrawn_can_be_announced_again(harness: &impl Harness) {
     assert_eq!(values(&find(&mesh[1], key(1)).await), ["second"]);
 }
 
-/// The limit is in the contract.
-pub async fn a_value_of_the_largest_size_passes_and_a_larger_one_does_not(harness: &impl Harness) {
+/// Checks that a value of [`VALUE_BYTES_MAX`] bytes is accepted and a larger one is rejected.
+pub async fn value_size_limit_is_enforced(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     let largest = Bytes::from(vec![b'x'; VALUE_BYTES_MAX]);
     mesh[0].directory.announce(key(1), largest.clone()).await.expect("the largest value is allowed");
@@ -207,11 +212,15 @@ pub async fn a_value_of_the_largest_size_passes_and_a_larger_one_does_not(harnes
     let refused = mesh[0].directory.announce(key(1), larger).await;
     let bytes = VALUE_BYTES_MAX + 1;
     assert_eq!(refused, Err(DirectoryError::ValueTooLarge { bytes, bytes_max: VALUE_BYTES_MAX }));
-    assert_eq!(find(&mesh[1], key(1)).await.records[0].value, largest, "the refused one changed nothing");
+    assert_eq!(
+        find(&mesh[1], key(1)).await.records[0].value,
+        largest,
+        "the rejected value should have no effect"
+    );
 }
 
-/// A watch's first answer is what a lookup gives.
-pub async fn a_watch_is_ready_with_what_was_there(harness: &impl Harness) {
+/// Checks that the first result of a watch contains the existing records.
+pub async fn new_watch_shows_existing_records(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     announce(&mesh[0], key(1), "early").await;
     for member in &mesh {
@@ -219,7 +228,7 @@ pub async fn a_watch_is_ready_with_what_was_there(harness: &impl Harness) {
     }
 }
 
-/// The promise on which others build: nothing is awaited between the announcement and the look at the watches.
+/// Checks that every watch shows a record as soon as `announce` returns. Higher layers depend on this.
 pub async fn every_watch_shows_the_record_once_announce_has_returned(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     let watches = watch_all(&mesh, key(1)).await;
@@ -238,7 +247,7 @@ pub async fn every_watch_shows_the_record_once_announce_has_returned(harness: &i
     }
 }
 
-/// The same for withdrawals.
+/// Checks that every watch reflects a withdrawal as soon as `withdraw` returns.
 pub async fn every_watch_shows_the_withdrawal_once_withdraw_has_returned(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     announce(&mesh[0], key(1), "going").await;
@@ -249,7 +258,7 @@ pub async fn every_watch_shows_the_withdrawal_once_withdraw_has_returned(harness
     }
 }
 
-/// Many watches share one lookup, but each shows everything, also when others are dropped.
+/// Checks that several watches of one key all receive changes, even after one of them is dropped.
 pub async fn watches_of_one_node_at_one_key_all_show_changes(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     let first = mesh[1].directory.watch(key(1));
@@ -271,8 +280,8 @@ pub async fn watches_of_one_node_at_one_key_all_show_changes(harness: &impl Harn
     );
 }
 
-/// A node sees what it announces.
-pub async fn a_nodes_own_records_are_in_its_own_answers(harness: &impl Harness) {
+/// Checks that a node's lookups and watches include its own records.
+pub async fn node_sees_its_own_records(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     for (n, member) in mesh.iter().enumerate() {
         let key = key(n as u8);
@@ -284,8 +293,8 @@ pub async fn a_nodes_own_records_are_in_its_own_answers(harness: &impl Harness) 
     }
 }
 
-/// Alone, a node has its own records.
-pub async fn a_lone_node_is_no_error(harness: &impl Harness) {
+/// Checks that a node without peers can announce, find, watch and withdraw its own records.
+pub async fn single_node_serves_its_own_records(harness: &impl Harness) {
     let mesh = harness.mesh(1).await;
     let watch = mesh[0].directory.watch(key(1));
     assert_eq!(*ready(&watch).await, Found::default());
@@ -296,8 +305,8 @@ pub async fn a_lone_node_is_no_error(harness: &impl Harness) {
     assert_eq!(*watch.current(), Found::default());
 }
 
-/// However fast announcements and withdrawals follow each other, the last one is what stays.
-pub async fn the_last_of_many_announcements_stays(harness: &impl Harness) {
+/// Checks that the last of a rapid series of announcements and withdrawals wins.
+pub async fn last_announcement_wins(harness: &impl Harness) {
     let mesh = harness.mesh(NODES).await;
     let watch = mesh[3].directory.watch(key(1));
     ready(&watch).await;
@@ -313,7 +322,7 @@ pub async fn the_last_of_many_announcements_stays(harness: &impl Harness) {
     }
 }
 
-/// A third of the nodes die: what the others announced is still found.
+/// Checks that the survivors' records remain available after a third of the nodes crash.
 pub async fn records_outlive_other_nodes(harness: &impl Mortal) {
     let mut mesh = harness.mesh(9).await;
     for (n, member) in mesh.iter().enumerate().take(6) {
@@ -330,7 +339,7 @@ pub async fn records_outlive_other_nodes(harness: &impl Mortal) {
     }
 }
 
-/// A third of the nodes die: watches still show what is announced after that.
+/// Checks that watches keep receiving changes after a third of the nodes crash.
 pub async fn watches_outlive_other_nodes(harness: &impl Mortal) {
     let mut mesh = harness.mesh(9).await;
     let watch = mesh[0].directory.watch(key(1));
@@ -344,11 +353,11 @@ pub async fn watches_outlive_other_nodes(harness: &impl Mortal) {
 
 async fn announce<D: Directory>(member: &Member<D>, key: Key, value: &str) -> crate::Announced {
     let value = Bytes::copy_from_slice(value.as_bytes());
-    member.directory.announce(key, value).await.expect("the announcement is taken")
+    member.directory.announce(key, value).await.expect("the announcement should succeed")
 }
 
 async fn withdraw<D: Directory>(member: &Member<D>, key: Key) {
-    member.directory.withdraw(key).await.expect("the withdrawal is taken");
+    member.directory.withdraw(key).await.expect("the withdrawal should succeed");
 }
 
 async fn find<D: Directory>(member: &Member<D>, key: Key) -> Found {

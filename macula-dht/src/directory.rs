@@ -1,4 +1,4 @@
-//! The [`Directory`] trait: announce, withdraw, find, watch.
+//! The [`Directory`] trait and its result types.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -10,35 +10,38 @@ use bytes::Bytes;
 use macula_proto::{Contact, Key, NodeId};
 use tokio::sync::watch;
 
-/// Largest value of a record, in bytes.
+/// Maximum size of a record's value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024;
 
-/// A directory of records. Cheap to clone; all clones are the same node's view.
+/// A distributed directory of records. Clones are cheap and refer to the same node.
 ///
 /// # Guarantees
-/// - One record for each (key, announcer): announcing again replaces the value.
-/// - A record is signed by its announcer: holders and relays cannot forge or alter it.
-/// - A record stays findable (it is republished) until it is withdrawn, or its announcer is gone for longer than its
-///   time to live.
-/// - When [`announce`](Self::announce) returns, every [`Watch`] of the key whose holder could be reached shows the
-///   record. [`Announced::watchers_lapsed`] says how many may show it later, after their next refresh.
+/// - There is one record per key and announcer. Announcing again replaces the value.
+/// - Records are signed by their announcer, so holders and relays cannot forge or alter them.
+/// - A record is republished until it is withdrawn or its announcer has been gone for longer than its time to
+///   live.
+/// - When [`announce`](Self::announce) returns, every reachable [`Watch`] of the key shows the record.
+///   [`Announced::watchers_lapsed`] counts those that may not see it until their next refresh.
 pub trait Directory: Clone + Send + Sync + 'static {
-    /// Announces `value` at `key` as this node, and keeps it announced.
+    /// Announces `value` under `key` as this node and keeps republishing it.
+    ///
+    /// If no peers are known, the record is stored locally and replicated once there are some.
     ///
     /// # Errors
-    /// [`DirectoryError::ValueTooLarge`]; [`DirectoryError::Refused`] if every holder refused. It is no error if no
-    /// other node is known: this node stores its own record, and spreads it once it meets others.
+    /// [`DirectoryError::ValueTooLarge`], or [`DirectoryError::Refused`] if every holder rejected the record.
     fn announce(
         &self,
         key: Key,
         value: Bytes,
     ) -> impl Future<Output = Result<Announced, DirectoryError>> + Send;
 
-    /// As [`announce`](Self::announce), for a record that must outlive its announcer: holders keep and copy it until it
-    /// is replaced or withdrawn. Other records are hidden as soon as their announcer is known to have died or left.
+    /// Announces a persistent record, which outlives its announcer.
+    ///
+    /// Holders retain and replicate it until it is replaced or withdrawn. In contrast, regular records are
+    /// hidden as soon as their announcer is known to have died or left.
     ///
     /// # Errors
-    /// The same.
+    /// The same as [`announce`](Self::announce).
     fn announce_lasting(
         &self,
         key: Key,
@@ -51,45 +54,45 @@ pub trait Directory: Clone + Send + Sync + 'static {
     /// [`DirectoryError`] if no holder could be reached; the record then expires.
     fn withdraw(&self, key: Key) -> impl Future<Output = Result<(), DirectoryError>> + Send;
 
-    /// Looks up the records at `key`, asking other nodes. It is no error to find none.
+    /// Queries the mesh for the records under `key`. The result may be empty.
     ///
     /// # Errors
-    /// [`DirectoryError::Unreachable`] if nodes are known but none of them answered.
+    /// [`DirectoryError::Unreachable`] if peers are known but none responded.
     fn find(&self, key: Key) -> impl Future<Output = Result<Found, DirectoryError>> + Send;
 
-    /// Looks up the records at `key` and keeps the answer fresh for as long as the [`Watch`] is held.
+    /// Looks up the records under `key` and keeps the result up to date until the [`Watch`] is dropped.
     fn watch(&self, key: Key) -> Watch;
 }
 
-/// One announcement.
+/// A value that one node announced under a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// The key that it is announced at.
+    /// The key under which the record was announced.
     pub key: Key,
-    /// The node that announced it, and its addresses.
+    /// The announcing node and its addresses.
     pub announcer: Contact,
-    /// At most [`VALUE_BYTES_MAX`] bytes.
+    /// The payload, of at most [`VALUE_BYTES_MAX`] bytes.
     pub value: Bytes,
-    /// Of two records of one announcer at one key, the one with the higher number is newer.
+    /// Version of the record. For the same key and announcer, a higher number is newer.
     pub sequence: u64,
 }
 
-/// The answer to a lookup.
+/// The result of a lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// The records, at most one for each announcer, in order of announcer id.
+    /// The records, at most one per announcer, sorted by announcer id.
     pub records: Vec<Record>,
-    /// An estimate of the number of records at the key; higher than the length of `records` if the answer is a sample.
+    /// Estimated total number of records under the key. Exceeds `records.len()` if the result is a sample.
     pub estimate: usize,
 }
 
 impl Found {
-    /// Whether `records` has all records, and not just a sample.
+    /// Returns whether `records` is the full set rather than a sample.
     pub fn is_complete(&self) -> bool {
         self.estimate <= self.records.len()
     }
 
-    /// The record of one announcer.
+    /// Returns the record announced by `announcer`, if any.
     pub fn by(&self, announcer: &NodeId) -> Option<&Record> {
         let at = self.records.binary_search_by_key(announcer, |record| record.announcer.id).ok()?;
         self.records.get(at)
@@ -103,18 +106,19 @@ pub struct Announced {
     pub holders: usize,
     /// The number of watchers that acknowledged the change.
     pub watchers_told: usize,
-    /// The number of watchers that did not acknowledge in time: they may miss the change until their next refresh.
+    /// The number of watchers that did not acknowledge in time. They may miss the change until their next
+    /// refresh.
     pub watchers_lapsed: usize,
 }
 
-/// Why a call to a [`Directory`] failed.
+/// An error returned by a [`Directory`] operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DirectoryError {
     /// The value exceeds the size limit.
     #[error("a record's value has at most {bytes_max} bytes, not {bytes}")]
     ValueTooLarge {
-        /// The value's size.
+        /// Size of the value in bytes.
         bytes: usize,
         /// The limit in bytes.
         bytes_max: usize,
@@ -122,16 +126,16 @@ pub enum DirectoryError {
     /// Every node that should hold the record refused it.
     #[error("no node stored the record: {0}")]
     Refused(String),
-    /// Other nodes are known, but none answered.
+    /// Peers are known, but none responded.
     #[error("none of {asked} nodes answered within {waited:?}")]
     Unreachable {
-        /// The number of nodes asked.
+        /// Number of nodes queried.
         asked: usize,
-        /// How long this node waited for them.
+        /// Time spent waiting for a response.
         waited: Duration,
     },
-    /// No other node is there to keep it, and this node has it in memory alone.
-    #[error("this node's disk does not take it: {0}")]
+    /// The record exists only in memory, because it could not be written to disk and no other node holds it.
+    #[error("could not save the record on this node's disk: {0}")]
     Unsaved(String),
     /// No other node is known.
     #[error("no peers: this node has not joined a mesh")]
@@ -141,14 +145,15 @@ pub enum DirectoryError {
     Closed,
 }
 
-/// A lookup that stays fresh. Reading it is a pointer load; dropping the last clone ends the watch.
+/// A lookup result that is kept up to date. Reading it is a pointer load. Dropping the last clone ends the
+/// watch.
 #[derive(Clone, Debug)]
 pub struct Watch {
     shared: Arc<Shared>,
     ready: watch::Receiver<Option<Result<(), DirectoryError>>>,
 }
 
-/// The writing end of a [`Watch`], for implementations of [`Directory`].
+/// The sending half of a [`Watch`], for implementations of [`Directory`].
 #[derive(Debug)]
 pub struct WatchSource {
     shared: Arc<Shared>,
@@ -162,27 +167,27 @@ struct Shared {
 }
 
 impl Watch {
-    /// A watch and its writing end.
+    /// Creates a watch and the source that updates it.
     pub fn new() -> (WatchSource, Self) {
         let shared = Arc::new(Shared { found: ArcSwap::default(), generation: AtomicU64::new(0) });
         let (ready, is_ready) = watch::channel(None);
         (WatchSource { shared: shared.clone(), ready }, Self { shared, ready: is_ready })
     }
 
-    /// The latest answer; empty before the first lookup has ended.
+    /// Returns the latest result, which is empty until the first lookup completes.
     pub fn current(&self) -> Arc<Found> {
         self.shared.found.load_full()
     }
 
-    /// A number that grows with every change: compare it to learn whether a cached answer is still current.
+    /// Returns a counter that increases with every change, for validating cached results.
     pub fn generation(&self) -> u64 {
         self.shared.generation.load(Ordering::Acquire)
     }
 
-    /// Waits for the first lookup and returns what it found.
+    /// Waits for the first lookup and returns its result.
     ///
     /// # Errors
-    /// The error of the first lookup (it is tried again in the background), or [`DirectoryError::Closed`].
+    /// The error of the first lookup, which is retried in the background, or [`DirectoryError::Closed`].
     pub async fn ready(&self) -> Result<Arc<Found>, DirectoryError> {
         let mut ready = self.ready.clone();
         let outcome = ready.wait_for(Option::is_some).await.map_err(|_| DirectoryError::Closed)?;
@@ -192,21 +197,22 @@ impl Watch {
         }
     }
 
-    /// Waits while lookups fail and are tried again: until [`ready`](Self::ready) has an answer, or says that there is nobody to ask.
+    /// Waits through failed lookups until [`ready`](Self::ready) would return a result or
+    /// [`DirectoryError::NoPeers`].
     pub async fn retried(&self) {
         let is_over = |outcome: &Option<_>| matches!(outcome, Some(Ok(()) | Err(DirectoryError::NoPeers)));
-        // An error: the directory is closed, which `ready` says.
+        // This fails only if the directory is closed, which `ready` reports.
         let _ = self.ready.clone().wait_for(is_over).await;
     }
 
-    /// Whether the first lookup has ended, successfully or not.
+    /// Returns whether the first lookup has completed, successfully or not.
     pub fn is_ready(&self) -> bool {
         self.ready.borrow().is_some()
     }
 }
 
 impl WatchSource {
-    /// Shows a new answer. Readers see it before this returns.
+    /// Publishes a new result. It is visible to readers when this call returns.
     pub fn update(&self, found: Found) {
         if **self.shared.found.load() != found {
             self.shared.found.store(Arc::new(found));
@@ -215,7 +221,7 @@ impl WatchSource {
         self.ready.send_replace(Some(Ok(())));
     }
 
-    /// The lookup failed. An answer already shown stays.
+    /// Reports a failed lookup. Has no effect once a result has been published.
     pub fn failed(&self, error: DirectoryError) {
         let answered = matches!(*self.ready.borrow(), Some(Ok(())));
         if !answered {
@@ -223,17 +229,17 @@ impl WatchSource {
         }
     }
 
-    /// The answer that the watches currently show.
+    /// Returns the most recently published result.
     pub fn current(&self) -> Arc<Found> {
         self.shared.found.load_full()
     }
 
-    /// Whether all clones of the watch were dropped.
+    /// Returns whether all clones of the watch have been dropped.
     pub fn is_abandoned(&self) -> bool {
         self.ready.is_closed()
     }
 
-    /// Waits until all clones of the watch were dropped.
+    /// Waits until all clones of the watch have been dropped.
     pub async fn abandoned(&self) {
         self.ready.closed().await;
     }
@@ -244,14 +250,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_watch_shows_updates_and_tells_its_source_when_it_is_dropped() {
+    async fn watch_shows_updates_and_signals_drop() {
         let (source, watch) = Watch::new();
         assert!(!watch.is_ready());
         source.update(Found { records: Vec::new(), estimate: 3 });
         assert_eq!(watch.ready().await.unwrap().estimate, 3);
         assert_eq!(watch.generation(), 1);
         source.update(Found { records: Vec::new(), estimate: 3 });
-        assert_eq!(watch.generation(), 1, "the same answer is no change");
+        assert_eq!(watch.generation(), 1, "an identical result should not raise the generation");
         let second = watch.clone();
         drop(watch);
         assert!(!source.is_abandoned());
@@ -260,13 +266,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_first_lookup_is_an_error_until_one_succeeds() {
+    async fn ready_fails_until_first_successful_lookup() {
         let (source, watch) = Watch::new();
         source.failed(DirectoryError::NoPeers);
         assert_eq!(watch.ready().await, Err(DirectoryError::NoPeers));
         source.update(Found::default());
         assert!(watch.ready().await.is_ok());
         source.failed(DirectoryError::NoPeers);
-        assert!(watch.ready().await.is_ok(), "an answer that was shown stays");
+        assert!(watch.ready().await.is_ok(), "a later failure should not hide the result");
     }
 }

@@ -1,19 +1,19 @@
-//! Kademlia (Maymounkov & Mazières 2002) over a transport: the directory of real nodes.
+//! A [`Directory`](crate::Directory) that runs Kademlia (Maymounkov & Mazières 2002) over a transport.
 //!
 //! ```text
 //!   Kademlia (handle) ──commands──► KademliaDriver ──time, messages──► Node
-//!        ▲                             │    ▲                           ├ Table     whom it knows
-//!        │ Watch                       │    └───────── effects ─────────┤ Lookup    finding the closest
-//!        └────── Board ◄───────────────┘                                ├ Store     records held for others
-//!                                      └──► one stream a request        └ Watchers  who is told of changes
+//!        ▲                             │    ▲                           ├ Table     routing table
+//!        │ Watch                       │    └───────── effects ─────────┤ Lookup    iterative lookups
+//!        └────── WatchRegistry ◄───────┘                                ├ Store     records held for peers
+//!                                      └──► one stream per request      └ Watchers  watches of peers
 //! ```
 //!
-//! The state machine, [`Node`], does no IO: it gets the time and messages, and returns what to do. The simulator runs
-//! thousands of them.
+//! The [`Node`] state machine performs no I/O. It takes time and messages as input and returns effects, which
+//! lets the simulator run thousands of nodes.
 //!
-//! Call order: [`Kademlia::new`]; run the driver; pass incoming directory streams to [`Kademlia::on_stream`] and new
-//! connections to [`Kademlia::peer_up`]; [`Kademlia::bootstrap`]; then use it as a [`Directory`](crate::Directory).
-//! When membership reports a death, call [`Kademlia::peer_lost`].
+//! Create a directory with [`Kademlia::new`] and run its driver. Forward inbound directory streams to
+//! [`Kademlia::on_stream`] and new connections to [`Kademlia::peer_up`], then call [`Kademlia::bootstrap`].
+//! Call [`Kademlia::peer_lost`] when membership reports a death.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -40,7 +40,7 @@
 //!         tx: <MemoryTransport as Transport>::Tx,
 //!         rx: <MemoryTransport as Transport>::Rx,
 //!     ) {
-//!         self.0.on_stream(from, first, tx, rx).await; // where `first.kind().service()` is `Service::Directory`
+//!         self.0.on_stream(from, first, tx, rx).await; // only for `Service::Directory`
 //!     }
 //! }
 //!
@@ -59,7 +59,8 @@
 //!     );
 //!     let stop = CancellationToken::new();
 //!     tokio::spawn(driver.run(stop.clone()));
-//!     let (serving, wiring) = (transport.clone(), Wiring(kademlia.clone()));
+//!     let serving = transport.clone();
+//!     let wiring = Wiring(kademlia.clone());
 //!     tokio::spawn(async move { serving.serve(wiring, stop).await });
 //!     (transport, kademlia)
 //! }
@@ -78,49 +79,50 @@
 //! # }
 //! ```
 //!
-//! # Hostile nodes
-//! Records are signed, so nobody can forge an answer. But nodes can hide records, refer only to each other, or invent
-//! contacts. These measures limit that:
-//! - One half of a full bucket keeps the contacts known longest. The other half is a random sample of all contacts ever
-//!   heard from. So neither being early nor sending floods of contacts fills a table.
-//! - A node looks up its own neighbourhood again soon after a bootstrap and then less and less often, over a second
-//!   path that starts at the contacts known longest.
-//! - If most referrals of a node did not answer, a lookup asks the contacts that only such nodes refer to last. It also
-//!   limits the length of chains of referrals.
-//! - With [`KademliaConfig::paths`] above 1, lookups, announcements and watches use several paths without a common
-//!   node.
-//! - The number of contacts and records from one subnet is limited in a table, in a lookup and in a store
-//!   ([`SubnetLimits`], [`Quotas`]).
+//! # Malicious nodes
+//! Records are signed and cannot be forged, but malicious nodes can withhold records, refer only to each
+//! other, or invent contacts. The following measures limit such attacks:
+//! - Half of a full bucket holds its oldest contacts, and the other half is a random sample of all contacts
+//!   ever seen. An attacker cannot take over a table by joining early or by flooding it.
+//! - A node repeats the lookup of its own id after bootstrapping, with increasing intervals, and adds a
+//!   second path that starts from its oldest contacts.
+//! - If most of a node's referrals do not respond, a lookup queries its remaining referrals last. The length
+//!   of referral chains is also limited.
+//! - With [`KademliaConfig::paths`] above 1, lookups, announcements and watches use disjoint paths.
+//! - Routing tables, lookups and stores limit the contacts and records per subnet ([`SubnetLimits`],
+//!   [`Quotas`]).
 //!
-//! This assumes that at least one of a node's seeds is honest. In the simulator, with 1,000 nodes of which a fifth is
-//! hostile and joined first, right after the seed, at least 99 of 100 lookups over four paths find what honest nodes
-//! announced (scenario `dht-liars`).
+//! These measures assume that at least one seed is honest. The simulator scenario `dht-liars` has 1,000
+//! nodes, of which a fifth are malicious and join right after the seed. At least 99 % of lookups over four
+//! paths still find the records of honest nodes.
 //!
 //! # Limits
-//! Each request takes one stream, with a request frame and a response frame. An answer holds at most k contacts and 52
-//! KiB of records. Further records of a key come in further pages, up to [`Quotas::answer_records`]; beyond that, the
-//! answer is a random sample of one page, with an estimate of the total. Everything that peers can make grow is bounded
-//! by [`Quotas`], by the size of the table, or by a constant beside it.
+//! Each request uses one stream with one request frame and one response frame. A response holds at most k
+//! contacts and 52 KiB of records. Larger results are paged, up to [`Quotas::answer_records`] records. Beyond
+//! that, the response is a one-page random sample with an estimate of the total. All state that peers can
+//! grow is bounded by [`Quotas`], the size of the routing table, or a constant.
 
-mod board;
 mod bucket;
 mod config;
-mod credit;
+mod deprecated;
 mod driver;
-mod lives;
+mod instances;
 mod lookup;
 mod message;
 mod metrics;
 mod node;
 mod record;
+mod reputation;
 mod service;
 mod skew;
 mod store;
 mod subnet;
 mod table;
+mod watch_registry;
 mod watchers;
 
 pub use config::{KademliaConfig, Quotas, SubnetLimits};
+pub use deprecated::*;
 pub use driver::KademliaDriver;
 pub use lookup::{LookupStep, LookupTrace, StepOutcome};
 pub use message::{Find, Findings, MessageError, Request, Response, StoreOutcome, Stored};
@@ -129,13 +131,13 @@ pub use node::{Done, Effect, Failure, Node, Now, Op, ReplyTo, RequestId};
 pub use record::{RecordBody, RecordError, SignedRecord, TTL_MAX};
 pub use service::Kademlia;
 pub use store::{Page, Put, Refusal, Store};
-pub use table::{BucketSnapshot, Heard, Known, Table, TableSnapshot};
+pub use table::{BucketSnapshot, InsertOutcome, Table, TableEntry, TableSnapshot};
 
 #[cfg(test)]
 mod attack_test;
 #[cfg(test)]
-mod keeping_test;
-#[cfg(test)]
 mod mesh_test;
 #[cfg(test)]
 mod node_test;
+#[cfg(test)]
+mod replication_test;

@@ -1,23 +1,23 @@
-//! The directory: nodes announce small signed records under 256-bit keys, and others find and watch them.
+//! A distributed directory in which nodes announce, find and watch small signed records under 256-bit keys.
 //!
 //! ```text
 //!     announce · withdraw · find · watch              (the Directory trait)
 //!        ┌───────────┴────────────┐
 //!   MemoryDirectory            Kademlia ──────► streams of a Transport
-//!   one hub, for tests         ├ kademlia::Node     the thinking: a pure machine
-//!   and single processes       └ KademliaDriver     the doing: one task
+//!   shared map, for tests      ├ kademlia::Node     sans-IO state machine
+//!   and single processes       └ KademliaDriver     task that performs the I/O
 //! ```
 //!
-//! Code that needs a directory takes any `D: Directory`. Tests use a [`MemoryDirectoryNetwork`]; a real node uses
-//! `Kademlia` (feature `kademlia`, on by default; see its [module](kademlia)). The suite in [`conformance`] (feature
-//! `testing`) tests other implementations. A layer with many changing records uses an [`Announcer`] to keep the
-//! directory up to date, and a [`WatchCache`] for what it watches.
+//! Write code against `D: Directory`. Tests can use a [`MemoryDirectoryNetwork`], and real nodes use
+//! `Kademlia` from the [`kademlia`] module (a default feature). The [`conformance`] suite (feature `testing`)
+//! checks other implementations. Layers with many changing records can use an [`Announcer`] to keep them
+//! announced and a [`WatchCache`] to bound their watches.
 //!
 //! ```
 //! use macula_dht::{Directory, MemoryDirectoryNetwork};
 //! use macula_proto::{Key, NodeId, Realm};
 //!
-//! async fn tell<D: Directory>(directory: &D, key: Key) -> Result<(), macula_dht::DirectoryError> {
+//! async fn announce_lamp<D: Directory>(directory: &D, key: Key) -> Result<(), macula_dht::DirectoryError> {
 //!     let announced = directory.announce(key, "in the kitchen".into()).await?;
 //!     println!("held by {} nodes, {} watchers know", announced.holders, announced.watchers_told);
 //!     Ok(())
@@ -32,32 +32,31 @@
 //!
 //! let watch = switch.watch(key);
 //! watch.ready().await?;
-//! tell(&lamp, key).await?;
+//! announce_lamp(&lamp, key).await?;
 //! assert_eq!(watch.current().records[0].value, "in the kitchen");
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! # Over a network
-//! `cargo run -p macula-dht --example dht_alone` runs a `Kademlia` over QUIC, with only this crate and the transport.
-//! The example in the [module](kademlia) runs over the in-memory network, which needs macula-transport's feature
-//! `testing`.
+//! # Running over a network
+//! `cargo run -p macula-dht --example dht_alone` runs `Kademlia` over QUIC. The example in the [`kademlia`]
+//! module uses the in-memory network, which requires the `testing` feature of macula-transport.
 //!
-//! One transport carries all layers. Each frame names its service, and the first frame of a stream names that of the
-//! stream. With a `macula_membership::Swim` beside the directory, streams are passed on like this:
+//! All layers share one transport. Each frame names its service, and a stream belongs to the service of its
+//! first frame. To run a `macula_membership::Swim` next to the directory, dispatch streams like this:
 //!
 //! ```text
 //! async fn on_stream(&self, from: NodeId, first: Frame, tx: QuicTx, rx: QuicRx) {
 //!     match first.kind().service() {
 //!         Service::Directory => self.directory.on_stream(from, first, tx, rx).await,
 //!         Service::Membership => self.swim.on_stream(from, first, tx, rx).await,
-//!         _ => {} // dropped, which tells the peer that nobody takes it
+//!         _ => {} // dropping the stream notifies the peer
 //!     }
 //! }
 //! ```
 //!
-//! This crate must not know what keys and values mean, nor who is a member: the caller derives the keys, and reports
-//! which members came and which died.
+//! This crate must not interpret keys or values, or track membership. The caller derives the keys and reports
+//! members that join or die.
 
 mod announcer;
 #[cfg(feature = "testing")]

@@ -1,4 +1,4 @@
-//! A directory in memory, shared by any number of nodes.
+//! An in-memory directory shared by any number of nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -35,10 +35,11 @@ pub struct MemoryDirectoryNetwork {
     hub: Arc<Mutex<Hub>>,
 }
 
-/// One node's view of a [`MemoryDirectoryNetwork`]: that node is the announcer of records announced through it.
+/// One node's handle to a [`MemoryDirectoryNetwork`]. That node is the announcer of all records announced
+/// through it.
 ///
-/// All watches of the key show a record before `announce` returns. Records stay until they are withdrawn or their node
-/// is [removed](MemoryDirectoryNetwork::remove).
+/// Every watch of a key shows a record before `announce` returns. Records remain until they are withdrawn or
+/// their node is [removed](MemoryDirectoryNetwork::remove).
 #[derive(Clone, Debug)]
 pub struct MemoryDirectory {
     contact: Contact,
@@ -52,33 +53,33 @@ struct Hub {
     /// The number of watched keys when abandoned watches were last removed.
     keys_at_sweep: usize,
     sequence: u64,
-    /// Most records of a key, if there is a limit.
-    room: Option<usize>,
-    /// Who found no room.
+    /// Maximum number of records per key, if limited.
+    records_max: Option<usize>,
+    /// Announcers rejected by that limit.
     refused: BTreeMap<Key, BTreeSet<NodeId>>,
 }
 
-/// With fewer watched keys, abandoned watches are not removed.
+/// Minimum number of watched keys before abandoned watches are swept.
 const SWEEP_KEYS_MIN: usize = 64;
 
 impl MemoryDirectoryNetwork {
-    /// From now on, a key takes so many records at most, as the keys of a real directory do.
+    /// Limits the number of records per key, like the quota of a real directory.
     pub fn limit(&self, records_of_key: usize) {
-        self.hub.lock().room = Some(records_of_key);
+        self.hub.lock().records_max = Some(records_of_key);
     }
 
-    /// The view of node `id`, with a made-up loopback address.
+    /// Returns a handle for the node `id`, with a synthetic loopback address.
     pub fn directory(&self, id: NodeId) -> MemoryDirectory {
         let port = u16::from_be_bytes([id.as_bytes()[0], id.as_bytes()[1]]).max(1);
         self.directory_of(Contact::new(id, SocketAddr::from(([127, 0, 0, 1], port))))
     }
 
-    /// The view of the node with this contact, which its records name.
+    /// Returns a handle whose records name `contact` as their announcer.
     pub fn directory_of(&self, contact: Contact) -> MemoryDirectory {
         MemoryDirectory { contact, hub: self.hub.clone() }
     }
 
-    /// Removes a node with all its records.
+    /// Removes all records announced by `id`.
     pub fn remove(&self, id: &NodeId) {
         let mut hub = self.hub.lock();
         let had: Vec<Key> =
@@ -90,7 +91,7 @@ impl MemoryDirectoryNetwork {
 }
 
 impl MemoryDirectory {
-    /// The contact of this view's node.
+    /// Returns the contact of this handle's node.
     pub fn contact(&self) -> &Contact {
         &self.contact
     }
@@ -139,9 +140,10 @@ impl Hub {
     fn announce(&mut self, key: Key, announcer: &Contact, value: Bytes) -> Result<usize, DirectoryError> {
         let there = self.records.get(&key);
         let is_new = there.is_none_or(|by| !by.contains_key(&announcer.id));
-        if is_new && self.room.is_some_and(|room| there.map_or(0, BTreeMap::len) >= room) {
+        if is_new && self.records_max.is_some_and(|records_max| there.map_or(0, BTreeMap::len) >= records_max)
+        {
             self.refused.entry(key).or_default().insert(announcer.id);
-            self.tell(key);
+            self.notify(key);
             return Err(DirectoryError::Refused("the key is full".into()));
         }
         if let Some(refused) = self.refused.get_mut(&key) {
@@ -150,7 +152,7 @@ impl Hub {
         self.sequence += 1;
         let record = Record { key, announcer: announcer.clone(), value, sequence: self.sequence };
         self.records.entry(key).or_default().insert(announcer.id, record);
-        Ok(self.tell(key))
+        Ok(self.notify(key))
     }
 
     fn withdraw(&mut self, key: Key, announcer: &NodeId) {
@@ -161,11 +163,11 @@ impl Hub {
         if by.is_empty() {
             self.records.remove(&key);
         }
-        self.tell(key);
+        self.notify(key);
     }
 
-    /// Updates the watches of a key; returns how many there are.
-    fn tell(&mut self, key: Key) -> usize {
+    /// Updates the watches of `key` and returns their number.
+    fn notify(&mut self, key: Key) -> usize {
         let found = self.found(&key);
         let Some(watches) = self.watches.get_mut(&key) else { return 0 };
         watches.retain(|source| !source.is_abandoned());
@@ -173,7 +175,7 @@ impl Hub {
         watches.len()
     }
 
-    /// Removes abandoned watches once the number of watched keys has doubled, which spreads the cost evenly.
+    /// Removes abandoned watches whenever the number of watched keys has doubled, which amortises the cost.
     fn sweep(&mut self) {
         if self.watches.len() < SWEEP_KEYS_MIN.max(2 * self.keys_at_sweep) {
             return;
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_removed_node_leaves_no_records() {
+    async fn removing_node_removes_its_records() {
         let network = MemoryDirectoryNetwork::default();
         let anna = network.directory(id(1));
         let bert = network.directory(id(2));
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn abandoned_watches_are_swept_out() {
+    async fn abandoned_watches_are_removed() {
         let network = MemoryDirectoryNetwork::default();
         let anna = network.directory(id(1));
         let kept = anna.watch(key(0));

@@ -11,15 +11,15 @@ use macula_proto::Timestamp;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 
-/// One value in this many is evicted when the cache is full, so that the search for the oldest seldom happens.
+/// A full cache evicts 1/16 of its values at once, to amortise the search for the oldest.
 const EVICTED_SHARE: usize = 16;
 
-/// The cache is thrashing if it evicts a tenth of its capacity, and at least [`THRASHING_MIN`] values, for lack of room within this time.
+/// The cache is thrashing if overflow evicts a tenth of its capacity, and at least [`THRASHING_MIN`] values,
+/// within this window.
 const THRASHING_WINDOW: Duration = Duration::from_secs(60);
 const THRASHING_MIN: usize = 100;
 
-/// Values that hold a [`Watch`](crate::Watch), by name. When there are too many, the least recently used are dropped,
-/// and their watches with them.
+/// An LRU cache of values that hold a [`Watch`](crate::Watch). Evicting a value drops its watch.
 pub struct WatchCache<N, T> {
     entries: DashMap<N, Arc<Cached<T>>>,
     entries_max: usize,
@@ -27,26 +27,26 @@ pub struct WatchCache<N, T> {
     pressure: Mutex<Pressure>,
 }
 
-/// Recent evictions for lack of room.
+/// Statistics on recent overflow evictions.
 #[derive(Default)]
 struct Pressure {
     window_start: Timestamp,
     evicted: usize,
-    /// When `evicted` was last above the threshold.
+    /// Last time that `evicted` reached the threshold.
     thrashed_at: Option<Timestamp>,
 }
 
-/// A value of a [`WatchCache`], and when it was last used.
+/// A value in a [`WatchCache`] with its time of last use.
 pub struct Cached<T> {
     value: T,
-    /// When it was last used, in nanoseconds since the clock's start.
+    /// Time of last use, in nanoseconds since the clock's start.
     used: AtomicU64,
-    /// Whether it was used after that.
+    /// Whether the value was [touched](Self::touch) since `used` was updated.
     is_touched: AtomicBool,
 }
 
 impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
-    /// An empty cache for at most `entries_max` values, and at least one.
+    /// Creates an empty cache with capacity `entries_max`, or 1 if that is zero.
     pub fn new(entries_max: usize) -> Self {
         Self {
             entries: DashMap::new(),
@@ -56,15 +56,15 @@ impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
         }
     }
 
-    /// The value with this name; marks it as used `now`.
+    /// Returns the value for `name` and marks it as used at `now`.
     pub fn get(&self, name: &N, now: Timestamp) -> Option<Arc<Cached<T>>> {
         let entry = self.entries.get(name)?;
         entry.used.store(nanos(now), Ordering::Relaxed);
         Some(entry.clone())
     }
 
-    /// The value with this name, created by `make` if there is none. If there are too many then, `evicts` is called for
-    /// each value about to be dropped, and may refuse.
+    /// Returns the value for `name`, creating it with `make` if necessary. If the cache overflows, `evicts`
+    /// is called for each eviction candidate and can return `false` to retain it.
     pub fn get_or_make(
         &self,
         name: &N,
@@ -82,7 +82,7 @@ impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
             let share = used.len() / EVICTED_SHARE;
             if share < used.len() {
                 let (_, &mut oldest, _) = used.select_nth_unstable(share);
-                // All values touched since the last check count as equally old, so only some of them are dropped.
+                // Values touched since the last check share one timestamp, so cap the number evicted.
                 let evicted = self.evict(oldest, share + 1, now, evicts);
                 self.note_overflow(evicted, now);
             }
@@ -113,29 +113,29 @@ impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
         }
     }
 
-    /// Drops values that were not used for `idle_max`, unless `evicts` refuses.
+    /// Evicts the values that have been idle for `idle_max` and for which `evicts` returns `true`.
     pub fn expire(&self, now: Timestamp, idle_max: Duration, evicts: impl Fn(&Arc<Cached<T>>) -> bool) {
         if let Some(oldest) = now.since_start().checked_sub(idle_max) {
             self.evict(nanos(Timestamp::from_start(oldest)), usize::MAX, now, evicts);
         }
     }
 
-    /// All values, in no particular order.
+    /// Returns all values in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = Arc<Cached<T>>> {
         self.entries.iter().map(|entry| entry.value().clone())
     }
 
-    /// The number of values.
+    /// Returns the number of values.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether the cache is empty.
+    /// Returns whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Returns the number of values dropped.
+    /// Evicts up to `most` values last used by `oldest`, and returns their number.
     fn evict(
         &self,
         oldest: u64,
@@ -154,19 +154,19 @@ impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
 }
 
 impl<T> Cached<T> {
-    /// Marks it as used without reading the clock, for callers that hold it.
+    /// Marks the value as used without reading the clock.
     pub fn touch(&self) {
         if !self.is_touched.load(Ordering::Relaxed) {
             self.is_touched.store(true, Ordering::Relaxed);
         }
     }
 
-    /// How long it was not used.
+    /// Returns the time since the value was last used.
     pub fn idle(&self, now: Timestamp) -> Duration {
         Duration::from_nanos(nanos(now).saturating_sub(self.last_used(now)))
     }
 
-    /// When it was last used: `now`, if it was touched since the last check.
+    /// Returns the time of last use, first setting it to `now` if the value was touched.
     fn last_used(&self, now: Timestamp) -> u64 {
         if self.is_touched.swap(false, Ordering::Relaxed) {
             self.used.store(nanos(now), Ordering::Relaxed);
@@ -196,7 +196,7 @@ mod tests {
         Timestamp::from_start(Duration::from_secs(seconds))
     }
 
-    /// A cache of `count` watches, made one second after the other, and the directory's ends of them.
+    /// Creates a cache with `count` watches inserted one second apart, and returns it with their sources.
     fn cache(count: u64, entries_max: usize) -> (WatchCache<u64, Watch>, Vec<WatchSource>) {
         let cache = WatchCache::new(entries_max);
         let make = |n| {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cache_ends_the_least_recently_used_watches() {
+    fn full_cache_evicts_least_recently_used() {
         let (cache, mut sources) = cache(32, 32);
         assert!(ended(&sources).is_empty());
         cache.get(&0, at(32)).unwrap();
@@ -226,8 +226,8 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_thrashes_while_new_names_come_quickly() {
-        // One a second is no cause for a warning.
+    fn rapid_evictions_are_reported_as_thrashing() {
+        // One eviction per second is below the threshold.
         let (cache, _) = cache(500, 10);
         assert!(cache.overflows().get() == 490 && !cache.is_thrashing(at(500)));
         for name in 500..700 {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_watches_end_unless_they_are_spared() {
+    fn idle_entries_expire_unless_vetoed() {
         let (cache, sources) = cache(10, 100);
         let held = cache.get(&3, at(3)).unwrap();
         cache.get(&4, at(4)).unwrap().touch();

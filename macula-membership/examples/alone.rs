@@ -1,7 +1,7 @@
-//! Members that see each other come, leave and die, with no more of Macula than this crate and the transport.
+//! Detects members joining, leaving and crashing, using only this crate and the transport.
 //!
-//! `cargo run -p macula-membership --example alone` runs three nodes on the loopback and ends by itself after some
-//! seconds.
+//! `cargo run -p macula-membership --example alone` runs three nodes on the loopback interface and exits
+//! after a few seconds.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use macula_transport::{
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Hands what arrives to the membership. Another layer on the same transport gets its frames here as well: each frame says
-/// which service it is for.
+/// Routes inbound traffic to the membership layer. Each frame names its service, so other layers that share
+/// the transport would be dispatched here too.
 struct Route(Swim<QuicTransport>);
 
 impl Inbound<QuicTransport> for Route {
@@ -34,21 +34,21 @@ impl Inbound<QuicTransport> for Route {
     async fn on_lane(&self, _from: NodeId, _lane: LaneId, _frame: Frame) {}
 
     async fn on_stream(&self, from: NodeId, first: Frame, tx: QuicTx, rx: QuicRx) {
-        // A stream that nobody takes is dropped, which tells the peer so.
+        // Dropping an unhandled stream notifies the peer.
         if first.kind().service() == Service::Membership {
             self.0.on_stream(from, first, tx, rx).await;
         }
     }
 }
 
-/// A running node. Dropped, it is dead: its tasks end at once, without a goodbye.
+/// A running node. Dropping it aborts its tasks, which looks like a crash to the other members.
 struct Node {
     swim: Swim<QuicTransport>,
     _tasks: JoinSet<()>,
 }
 
-/// Starts a node on a free port. Its name is a tag, which all members see.
-#[allow(clippy::disallowed_methods, reason = "the library takes randomness as a seed: here it is drawn")]
+/// Starts a node on a free port and publishes `name` as a tag.
+#[allow(clippy::disallowed_methods, reason = "the application supplies the random seed")]
 fn start(name: &str) -> Result<Node, Box<dyn Error>> {
     let identity = Identity::generate();
     let key = Arc::new(identity.secret().clone());
@@ -59,7 +59,7 @@ fn start(name: &str) -> Result<Node, Box<dyn Error>> {
     let clock = Arc::new(TokioClock::default());
     let (swim, driver) =
         Swim::with_options(transport.clone(), options, key, verifier, clock, rand::random())?;
-    // Cancelling it would end both tasks in order. Here they go on until the node is dropped.
+    // Cancelling this token would shut both tasks down gracefully. Here they run until the node is dropped.
     let stop = CancellationToken::new();
     let mut tasks = JoinSet::new();
     tasks.spawn(driver.run(stop.clone()));
@@ -80,9 +80,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let joined = newcomer.swim.join(vec![seed.clone()]).await?;
         println!("{} joins and knows {} members", name(&newcomer.swim.local()), joined.members);
     }
-    println!("bert says goodbye");
+    println!("bert leaves");
     bert.swim.leave(Duration::from_secs(2)).await?;
-    println!("cleo dies without a word");
+    println!("cleo crashes");
     drop(cleo);
 
     watching.await??;
@@ -90,7 +90,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Prints what one node sees of the others.
+/// Prints membership events until a member is declared dead.
 async fn print_until_one_is_dead(mut events: EventReceiver) -> Result<(), EventError> {
     loop {
         let event = events.recv().await?;
@@ -102,16 +102,16 @@ async fn print_until_one_is_dead(mut events: EventReceiver) -> Result<(), EventE
 }
 
 fn name(member: &Member) -> &str {
-    member.tags.get("name").map_or("somebody", String::as_str)
+    member.tags.get("name").map_or("unnamed", String::as_str)
 }
 
 fn what(event: &Event) -> &'static str {
     match event {
         Event::Joined(_) => "joined",
-        Event::Suspected(_) => "does not answer",
-        Event::Refuted(_) => "is alive after all",
+        Event::Suspected(_) => "is suspected",
+        Event::Refuted(_) => "refuted the suspicion",
         Event::Confirmed(_) => "is dead",
         Event::Left(_) => "left",
-        _ => "says something new about itself",
+        _ => "was updated",
     }
 }

@@ -1,5 +1,5 @@
-//! Accusations: what a member says about another, signed. Others pass them on unchanged, so that nobody can accuse in
-//! the name of others.
+//! Signed reports that a member failed a probe. They are forwarded unchanged, so a member cannot accuse
+//! another under a false identity.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -12,13 +12,14 @@ use crate::Incarnation;
 use crate::codec::CodecError;
 use crate::statement::{StatementError, compact};
 
-/// Most bytes of an accusation's body, which is an id and a number.
+/// Maximum size of an accusation body, which holds an id and an incarnation.
 const BODY_BYTES_MAX: usize = 64;
 
-/// One member's signed claim that another does not answer.
+/// A member's signed claim that another member is unresponsive.
 ///
-/// It only starts or confirms a suspicion, which the subject can refute. Each accuser counts once, and only about the
-/// members that it may watch. Shared behind an `Arc`, as statements are.
+/// An accusation can only start or confirm a suspicion, which the subject can refute. Each accuser counts
+/// once, and only for the members that it could be monitoring. Like statements, accusations are shared
+/// through an `Arc`.
 pub struct Accusation {
     subject: NodeId,
     incarnation: Incarnation,
@@ -28,7 +29,7 @@ pub struct Accusation {
 }
 
 impl Accusation {
-    /// Signs that `subject`, with this `incarnation`, does not answer the signer.
+    /// Creates and signs an accusation against `subject` at `incarnation`.
     pub fn new(signer: &dyn Signer, subject: NodeId, incarnation: Incarnation) -> Self {
         let id = subject.as_bytes().to_vec().into();
         let body = wire::SuspectBody { id, incarnation: incarnation.0 }.encode_to_vec();
@@ -37,10 +38,10 @@ impl Accusation {
         Self { subject, incarnation, accuser, signed, verified: AtomicBool::new(true) }
     }
 
-    /// Reads an accusation. Its signature is not checked yet.
+    /// Parses an accusation without verifying its signature.
     ///
     /// # Errors
-    /// [`CodecError`] if the body or the key is invalid.
+    /// [`CodecError`] if the body or the public key is invalid.
     pub fn parse(signed: wire::Signed) -> Result<Self, CodecError> {
         if signed.body.len() > BODY_BYTES_MAX {
             return Err(StatementError::TooLong(signed.body.len()).into());
@@ -52,7 +53,7 @@ impl Accusation {
         Ok(Self { subject, incarnation, accuser, signed: compact(signed), verified: AtomicBool::new(false) })
     }
 
-    /// Whether the accuser signed the bytes received. A good signature is checked only once.
+    /// Returns whether the accuser's signature is valid. A successful verification is cached.
     pub(crate) fn is_signed(&self, verifier: &dyn Verifier) -> bool {
         if !self.verified.load(atomic::Ordering::Relaxed) {
             let good = open(verifier, Domain::SUSPECT, Some(&self.signed)).is_ok();
@@ -61,22 +62,22 @@ impl Accusation {
         self.verified.load(atomic::Ordering::Relaxed)
     }
 
-    /// The member that does not answer.
+    /// Returns the id of the accused member.
     pub fn subject(&self) -> NodeId {
         self.subject
     }
 
-    /// The subject's incarnation, as known to the accuser.
+    /// Returns the subject's incarnation as known to the accuser.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// The member that says so.
+    /// Returns the id of the member that signed the accusation.
     pub fn accuser(&self) -> NodeId {
         self.accuser
     }
 
-    /// The signed bytes, as received.
+    /// Returns the signed envelope as it was received.
     pub fn signed(&self) -> &wire::Signed {
         &self.signed
     }

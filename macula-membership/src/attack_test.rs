@@ -1,4 +1,4 @@
-//! What members that lie can do to a machine: start suspicions that are refuted, and fill what is bounded.
+//! Tests that malicious members can only start refutable suspicions and fill bounded collections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use macula_proto::{Contact, Ed25519Verifier, NodeId, SecretKey, Signer as _, Timestamp, UnixMillis};
 
-use crate::overlay::is_watcher;
+use crate::overlay::is_monitor;
 use crate::statement::Presence;
 use crate::{
     Accusation, Effect, Effects, Incarnation, Machine, MachineParts, MemberState, PACKET_BYTES_MAX, Packet,
     PacketKind, Refused, RefusedLabel, Statement, SwimConfig, SwimMetrics, Tags, Update,
 };
 
-/// The one that lies.
+/// Number of the malicious node.
 const LIAR: u32 = 9;
 
 fn key(n: u32) -> SecretKey {
@@ -35,7 +35,7 @@ fn contact(n: u32) -> Contact {
     Contact::new(id(n), SocketAddr::from(([10, a, b, c], 4_000)))
 }
 
-/// Node 1, which knows the `others` as of incarnation 5 and is linked with them.
+/// Creates node 1, connected to `others` and knowing each of them at incarnation 5.
 fn machine_with(config: SwimConfig, others: &[u32]) -> Machine {
     let parts = MachineParts {
         config,
@@ -50,7 +50,7 @@ fn machine_with(config: SwimConfig, others: &[u32]) -> Machine {
     };
     let mut machine = Machine::new(parts, at(0));
     for other in others {
-        hear(&mut machine, at(0), vec![alive(*other, 5, "")]);
+        receive(&mut machine, at(0), vec![alive(*other, 5, "")]);
         machine.on_link_up(at(0), id(*other), &mut Effects::new());
     }
     machine
@@ -74,27 +74,27 @@ fn leave(n: u32, incarnation: u64) -> Update {
     Update::Statement(Arc::new(Statement::leave(&key(n), id(n), Incarnation(incarnation), UnixMillis(0))))
 }
 
-/// The word of `by` that `n` is dead.
+/// Returns a report, signed by node `by`, that node `n` is dead.
 fn dead(n: u32, incarnation: u64, by: u32) -> Update {
     Update::Dead(Arc::new(Accusation::new(&key(by), id(n), Incarnation(incarnation))))
 }
 
-/// The same, signed by another.
+/// Returns a death report that names `by` as the accuser but is signed by the malicious node.
 fn forged(n: u32, incarnation: u64, by: u32) -> Update {
     let mut signed = Accusation::new(&key(LIAR), id(n), Incarnation(incarnation)).signed().clone();
     signed.public_key = key(by).public_key().as_bytes().to_vec().into();
     Update::Dead(Arc::new(Accusation::parse(signed).expect("well formed")))
 }
 
-/// Hears `updates` from the liar.
-fn hear(machine: &mut Machine, now: Timestamp, updates: Vec<Update>) -> Effects {
+/// Delivers `updates` from the malicious node.
+fn receive(machine: &mut Machine, now: Timestamp, updates: Vec<Update>) -> Effects {
     let mut out = Effects::new();
     let packet = Packet { kind: PacketKind::Gossip, sequence: 0, target: None, updates };
     machine.on_packet(now, id(LIAR), &packet, &mut out);
     out
 }
 
-/// Lets the machine's timers run until `end`. Everybody answers its pings. Returns what it sent.
+/// Runs the timers until `end`, acknowledging every ping, and returns the packets sent.
 fn run(machine: &mut Machine, mut now: Timestamp, end: Timestamp) -> Vec<(NodeId, Packet)> {
     let mut sent = Vec::new();
     while machine.deadline() < end {
@@ -123,75 +123,82 @@ fn refused(machine: &Machine, reason: Refused) -> u64 {
 }
 
 #[test]
-fn one_liar_has_one_voice_and_its_suspicion_lasts_long_enough_to_refute() {
+fn single_false_accuser_counts_once_and_can_be_refuted() {
     let mut machine = machine(&[2, 3, 4, 5, LIAR]);
     let names = [3, 4, 5].map(|by| forged(2, 5, by));
-    hear(&mut machine, at(5_000), names.to_vec());
+    receive(&mut machine, at(5_000), names.to_vec());
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
     assert_eq!(refused(&machine, Refused::Forged), 3);
-    hear(&mut machine, at(5_000), [dead(2, 5, LIAR)].into_iter().chain(names).collect());
-    hear(&mut machine, at(5_000), vec![dead(2, 5, 77), dead(2, 5, LIAR)]);
+    receive(&mut machine, at(5_000), [dead(2, 5, LIAR)].into_iter().chain(names).collect());
+    receive(&mut machine, at(5_000), vec![dead(2, 5, 77), dead(2, 5, LIAR)]);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Suspect));
-    // With nobody else who says so it takes six times the shortest suspicion, of four seconds.
+    // Without confirmations, the suspicion lasts six times the minimum timeout of four seconds.
     run(&mut machine, at(5_000), at(28_900));
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Suspect));
-    hear(&mut machine, at(28_900), vec![alive(2, 6, "")]);
+    receive(&mut machine, at(28_900), vec![alive(2, 6, "")]);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
     run(&mut machine, at(28_900), at(60_000));
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
 }
 
 #[test]
-fn all_who_lie_together_start_a_suspicion_that_lasts_long_enough_to_refute() {
+fn colluding_accusers_leave_time_to_refute() {
     let mut machine = machine(&[2, 3, 4, 5, LIAR]);
-    hear(&mut machine, at(5_000), [3, 4, 5, LIAR].map(|by| dead(2, 5, by)).to_vec());
+    receive(&mut machine, at(5_000), [3, 4, 5, LIAR].map(|by| dead(2, 5, by)).to_vec());
     run(&mut machine, at(5_000), at(8_900));
-    assert_eq!(machine.state_of(&id(2)), Some(MemberState::Suspect), "four seconds are the shortest");
-    hear(&mut machine, at(8_900), vec![alive(2, 6, "")]);
+    assert_eq!(machine.state_of(&id(2)), Some(MemberState::Suspect), "the minimum timeout is four seconds");
+    receive(&mut machine, at(8_900), vec![alive(2, 6, "")]);
     run(&mut machine, at(8_900), at(60_000));
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
 }
 
 #[test]
-fn nobody_is_believed_about_more_members_than_he_may_watch() {
+fn accusations_from_non_monitors_are_rejected() {
     let others: Vec<u32> = (100..300).chain([LIAR]).collect();
-    let words: Vec<Arc<Statement>> = others.iter().map(|n| statement(*n, 5, "")).collect();
+    let stmts: Vec<Arc<Statement>> = others.iter().map(|n| statement(*n, 5, "")).collect();
     let mut machine = machine(&[]);
-    hear(&mut machine, at(0), words.iter().cloned().map(Update::Statement).collect());
-    let slander = others.iter().filter(|n| **n != LIAR).map(|n| dead(*n, 5, LIAR));
-    hear(&mut machine, at(30_000), slander.collect());
-    let believed = machine.suspects_len();
-    // Eight are expected on each of three rings.
-    assert!((8..50).contains(&believed), "{believed} of 200");
-    assert_eq!(refused(&machine, Refused::NoWatcher) as usize, 200 - believed);
-    for word in &words {
-        let may = words.iter().filter(|other| other != &word && is_watcher(other, word, 3, 202)).count();
-        assert!((4..50).contains(&may), "{may} may watch {word:?}");
+    receive(&mut machine, at(0), stmts.iter().cloned().map(Update::Statement).collect());
+    let false_accusations = others.iter().filter(|n| **n != LIAR).map(|n| dead(*n, 5, LIAR));
+    receive(&mut machine, at(30_000), false_accusations.collect());
+    let accepted = machine.suspects_len();
+    // About eight accusations are expected to pass on each of the three rings.
+    assert!((8..50).contains(&accepted), "{accepted} of 200");
+    assert_eq!(refused(&machine, Refused::NoWatcher) as usize, 200 - accepted);
+    for stmt in &stmts {
+        let may = stmts.iter().filter(|other| other != &stmt && is_monitor(other, stmt, 3, 202)).count();
+        assert!((4..50).contains(&may), "{may} members may monitor {stmt:?}");
     }
 }
 
 #[test]
-fn half_way_through_a_suspicion_it_is_told_again_so_that_who_knows_better_says_so() {
+fn accusation_is_regossiped_halfway_and_corrected() {
     let mut doubting = machine(&[2, 3, LIAR]);
-    hear(&mut doubting, at(5_000), vec![dead(2, 5, 3)]);
+    receive(&mut doubting, at(5_000), vec![dead(2, 5, 3)]);
     run(&mut doubting, at(5_000), at(6_900));
-    let told = run(&mut doubting, at(6_900), at(7_600));
+    let sent = run(&mut doubting, at(6_900), at(7_600));
     let suspicion = |update: &&Update| matches!(update, Update::Suspect(_)) && update.subject() == id(2);
-    let told = told.iter().flat_map(|(_, packet)| &packet.updates).find(suspicion).expect("told again");
+    let sent = sent
+        .iter()
+        .flat_map(|(_, packet)| &packet.updates)
+        .find(suspicion)
+        .expect("the accusation should be gossiped again");
     let mut knowing = machine(&[2, 3, LIAR]);
-    hear(&mut knowing, at(0), vec![alive(2, 6, "")]);
-    let out = hear(&mut knowing, at(7_500), vec![told.clone()]);
+    receive(&mut knowing, at(0), vec![alive(2, 6, "")]);
+    let out = receive(&mut knowing, at(7_500), vec![sent.clone()]);
     let [Effect::Send { to, packet }] = &out[..] else { panic!("{out:?}") };
-    assert!(*to == id(LIAR) && packet.updates.contains(&alive(2, 6, "")), "whoever told it is put right");
+    assert!(
+        *to == id(LIAR) && packet.updates.contains(&alive(2, 6, "")),
+        "the sender should receive the newer statement"
+    );
     assert_eq!(knowing.state_of(&id(2)), Some(MemberState::Alive));
 }
 
 #[test]
-fn whoever_refuted_is_not_suspected_on_hearsay_for_a_while() {
+fn accusations_are_postponed_after_refutation() {
     let mut machine = machine(&[2, 3, LIAR]);
-    hear(&mut machine, at(5_000), vec![dead(2, 5, LIAR), alive(2, 6, "")]);
+    receive(&mut machine, at(5_000), vec![dead(2, 5, LIAR), alive(2, 6, "")]);
     for ms in (5_000..9_000).step_by(100) {
-        hear(&mut machine, at(ms), vec![dead(2, 6, LIAR), dead(2, 6, 3)]);
+        receive(&mut machine, at(ms), vec![dead(2, 6, LIAR), dead(2, 6, 3)]);
         assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive), "after {ms} ms");
     }
     assert_eq!(machine.metrics.suspected.get(), 1);
@@ -200,46 +207,51 @@ fn whoever_refuted_is_not_suspected_on_hearsay_for_a_while() {
 }
 
 #[test]
-fn who_has_just_learned_of_a_member_does_not_believe_what_others_may_have_heard_refuted() {
+fn accusations_against_new_member_are_postponed() {
     let mut machine = machine(&[2, 3, LIAR]);
-    hear(&mut machine, at(3_900), vec![dead(2, 5, LIAR)]);
+    receive(&mut machine, at(3_900), vec![dead(2, 5, LIAR)]);
     run(&mut machine, at(3_900), at(3_990));
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
     run(&mut machine, at(3_990), at(4_100));
-    assert_eq!(machine.state_of(&id(2)), Some(MemberState::Suspect), "nobody may tell it again");
+    assert_eq!(
+        machine.state_of(&id(2)),
+        Some(MemberState::Suspect),
+        "the postponed accusation should take effect"
+    );
 }
 
 #[test]
-fn an_accusation_counts_against_the_life_that_it_names() {
+fn accusation_applies_only_to_named_incarnation() {
     let mut machine = machine(&[2, 3, LIAR]);
-    hear(&mut machine, at(5_000), vec![dead(2, 4, LIAR), dead(2, 6, LIAR), dead(2, u64::MAX, 3)]);
+    receive(&mut machine, at(5_000), vec![dead(2, 4, LIAR), dead(2, 6, LIAR), dead(2, u64::MAX, 3)]);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
-    hear(&mut machine, at(10_000), vec![alive(2, 7, "new")]);
-    hear(&mut machine, at(10_000), vec![dead(2, 7, 3)]);
+    receive(&mut machine, at(10_000), vec![alive(2, 7, "new")]);
+    receive(&mut machine, at(10_000), vec![dead(2, 7, 3)]);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Suspect));
 }
 
 #[test]
-fn accusations_cost_this_node_one_signature_and_one_point_of_health_however_many_there_are() {
+fn accusation_flood_causes_one_refutation() {
     let mut machine = machine(&[2, 3, 4, LIAR]);
     let own = machine.local().incarnation.0;
     let flood =
         |own: u64| [2, 3, 4, LIAR].iter().flat_map(|by| [dead(1, own, *by), dead(1, own + 1, *by)]).collect();
-    hear(&mut machine, at(1_000), flood(own));
+    receive(&mut machine, at(1_000), flood(own));
     assert_eq!((machine.local().incarnation.0, machine.health_score()), (own + 1, 1));
-    hear(&mut machine, at(1_100), flood(own + 1));
+    receive(&mut machine, at(1_100), flood(own + 1));
     assert_eq!((machine.local().incarnation.0, machine.health_score()), (own + 1, 1));
-    // A third of the shortest suspicion later it answers again: in time for whoever has a reason.
-    hear(&mut machine, at(2_400), flood(own + 1));
+    // After a third of the minimum timeout it refutes again, in time for a genuine suspicion.
+    receive(&mut machine, at(2_400), flood(own + 1));
     assert_eq!(machine.local().incarnation.0, own + 2);
 }
 
-/// Nobody else can sign it: whoever does has used up its own word, until it is forgotten.
+/// Only the member itself can sign the maximum incarnation. It then cannot refute until it has been
+/// forgotten.
 #[test]
-fn the_largest_incarnation_binds_its_signer_alone_and_not_for_ever() {
+fn maximum_incarnation_affects_only_its_signer_until_forgotten() {
     let mut machine = machine(&[2, 3, LIAR]);
-    hear(&mut machine, at(0), vec![alive(2, u64::MAX, "")]);
-    hear(&mut machine, at(5_000), vec![dead(2, u64::MAX, LIAR), alive(2, u64::MAX, "again")]);
+    receive(&mut machine, at(0), vec![alive(2, u64::MAX, "")]);
+    receive(&mut machine, at(5_000), vec![dead(2, u64::MAX, LIAR), alive(2, u64::MAX, "again")]);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Suspect), "the same incarnation refutes nothing");
     run(&mut machine, at(5_000), at(60_000));
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Dead));
@@ -249,42 +261,49 @@ fn the_largest_incarnation_binds_its_signer_alone_and_not_for_ever() {
     );
     run(&mut machine, at(60_000), at(3_700_000));
     assert_eq!(machine.state_of(&id(2)), None, "forgotten");
-    hear(&mut machine, at(3_700_000), vec![alive(2, u64::MAX, "")]);
+    receive(&mut machine, at(3_700_000), vec![alive(2, u64::MAX, "")]);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
 }
 
 #[test]
-fn words_of_an_earlier_life_change_nothing() {
+fn updates_for_old_incarnation_are_ignored() {
     let mut machine = machine(&[2, 3, LIAR]);
     let old = alive(2, 4, "old");
     let goodbye = leave(2, 4);
     let before = machine.version();
     for ms in 0..100 {
-        assert_eq!(hear(&mut machine, at(ms), vec![old.clone(), goodbye.clone(), dead(2, 4, LIAR)]).len(), 1);
+        assert_eq!(
+            receive(&mut machine, at(ms), vec![old.clone(), goodbye.clone(), dead(2, 4, LIAR)]).len(),
+            1
+        );
     }
     assert_eq!((machine.version(), machine.state_of(&id(2))), (before, Some(MemberState::Alive)));
-    hear(&mut machine, at(200), vec![leave(2, 5), old, alive(2, 5, "")]);
-    assert_eq!(machine.state_of(&id(2)), Some(MemberState::Left), "nobody else brings back who left");
+    receive(&mut machine, at(200), vec![leave(2, 5), old, alive(2, 5, "")]);
+    assert_eq!(
+        machine.state_of(&id(2)),
+        Some(MemberState::Left),
+        "stale statements must not revive a departed member"
+    );
 }
 
 #[test]
-fn accusations_of_nobody_leave_nothing_behind() {
+fn accusations_of_unknown_members_leave_no_state() {
     let mut machine = machine(&[2, LIAR]);
     let before = machine.queues();
     for ms in 0..100 {
         let nobody = (1_000..1_018).map(|n| dead(n, ms, LIAR)).collect();
-        let out = hear(&mut machine, at(ms), nobody);
+        let out = receive(&mut machine, at(ms), nobody);
         assert!(out.is_empty());
     }
     assert_eq!(machine.queues(), before);
 }
 
 #[test]
-fn invented_members_fill_the_list_and_push_out_nobody_who_is_there() {
+fn fake_members_do_not_evict_live_members() {
     let config = SwimConfig { members_max: 20, news_max: 16, ..SwimConfig::default() };
     let mut machine = machine_with(config, &[2, 3, LIAR]);
     for n in 100..300 {
-        hear(&mut machine, at(n.into()), vec![alive(n, 1, "")]);
+        receive(&mut machine, at(n.into()), vec![alive(n, 1, "")]);
         let full = machine.queues().into_iter().find(|queue| queue.len > queue.max);
         assert_eq!(full, None);
     }
@@ -296,32 +315,29 @@ fn invented_members_fill_the_list_and_push_out_nobody_who_is_there() {
 }
 
 #[test]
-fn what_is_not_signed_does_not_make_a_full_list_forget() {
+fn forged_statement_does_not_evict_tombstone() {
     let mut machine = machine_with(SwimConfig { members_max: 4, ..SwimConfig::default() }, &[2, 3, LIAR]);
-    hear(&mut machine, at(1), vec![leave(2, 5)]);
+    receive(&mut machine, at(1), vec![leave(2, 5)]);
     let Update::Statement(other) = alive(7, 1, "") else { unreachable!() };
     let mut signed = other.signed().clone();
     signed.signature = vec![0; 64].into();
     let forged = Statement::parse_alive(signed).expect("well formed");
-    hear(&mut machine, at(2), vec![Update::Statement(Arc::new(forged)), alive(2, 5, "")]);
-    assert_eq!(
-        machine.state_of(&id(2)),
-        Some(MemberState::Left),
-        "remembered, so that nobody brings it back"
-    );
+    receive(&mut machine, at(2), vec![Update::Statement(Arc::new(forged)), alive(2, 5, "")]);
+    assert_eq!(machine.state_of(&id(2)), Some(MemberState::Left), "the tombstone should be retained");
     assert_eq!(refused(&machine, Refused::Forged), 1);
-    hear(&mut machine, at(3), vec![alive(7, 1, "")]);
+    receive(&mut machine, at(3), vec![alive(7, 1, "")]);
     assert_eq!((machine.state_of(&id(2)), machine.state_of(&id(7))), (None, Some(MemberState::Alive)));
 }
 
-/// Packets and bytes that ten seconds cost while a member changes its tags a hundred times a second, or not at all.
+/// Returns the packets and bytes sent in ten seconds. If `changes` is set, one member changes its tags 100
+/// times per second.
 fn relayed(changes: bool) -> (usize, usize) {
     let mut machine = machine(&[2, 3, 4, LIAR]);
     let mut sent = Vec::new();
     for turn in 0..1_000 {
         let now = at(turn * 10);
         if changes {
-            hear(&mut machine, now, vec![alive(LIAR, 6 + turn, &"x".repeat(500))]);
+            receive(&mut machine, now, vec![alive(LIAR, 6 + turn, &"x".repeat(500))]);
         }
         sent.extend(run(&mut machine, now, at(turn * 10 + 10)));
     }
@@ -329,7 +345,7 @@ fn relayed(changes: bool) -> (usize, usize) {
 }
 
 #[test]
-fn tags_that_change_all_the_time_are_relayed_no_more_often_than_gossip_goes_out() {
+fn tag_flood_is_limited_to_gossip_rate() {
     let (quiet, _) = relayed(false);
     let (packets, bytes) = relayed(true);
     let SwimConfig { gossip_interval, gossip_fanout, .. } = SwimConfig::default();
@@ -339,17 +355,17 @@ fn tags_that_change_all_the_time_are_relayed_no_more_often_than_gossip_goes_out(
 }
 
 #[test]
-fn tags_that_change_all_the_time_do_not_keep_others_news_from_going_round() {
+fn tag_flood_does_not_starve_other_updates() {
     let mut machine = machine(&[2, 3, 4, LIAR, 10]);
     run(&mut machine, at(0), at(5_000));
     let flood = |machine: &mut Machine, ms: u64| {
         for liar in [LIAR, 10] {
-            hear(machine, at(ms), vec![alive(liar, 6 + ms, &"x".repeat(500))]);
+            receive(machine, at(ms), vec![alive(liar, 6 + ms, &"x".repeat(500))]);
         }
     };
     flood(&mut machine, 5_000);
     flood(&mut machine, 5_010);
-    hear(&mut machine, at(5_020), vec![alive(3, 6, &"y".repeat(300))]);
+    receive(&mut machine, at(5_020), vec![alive(3, 6, &"y".repeat(300))]);
     flood(&mut machine, 5_030);
     let sent = run(&mut machine, at(5_030), at(5_250));
     let has_it = |packet: &Packet| packet.updates.iter().any(|update| update.subject() == id(3));
@@ -357,7 +373,7 @@ fn tags_that_change_all_the_time_do_not_keep_others_news_from_going_round() {
 }
 
 #[test]
-fn false_answers_of_helpers_make_no_suspicion_sooner_and_nobody_else_answers_for_them() {
+fn spoofed_acks_and_nacks_do_not_end_probe() {
     let mut machine = machine(&[2, 3, LIAR]);
     let mut out = Effects::new();
     machine.start_probe(at(100), id(2), None, &mut out);
@@ -368,7 +384,7 @@ fn false_answers_of_helpers_make_no_suspicion_sooner_and_nobody_else_answers_for
         machine.on_packet(at(ms), id(77), &answer(PacketKind::Ack), &mut Effects::new());
     }
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
-    assert_eq!(machine.probes.len(), 1, "neither ends the probe");
+    assert_eq!(machine.probes.len(), 1, "neither response should end the probe");
     machine.on_packet(at(1_000), id(2), &answer(PacketKind::Ack), &mut Effects::new());
     assert_eq!((machine.probes.len(), machine.state_of(&id(2))), (0, Some(MemberState::Alive)));
 }

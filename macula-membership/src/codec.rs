@@ -1,4 +1,4 @@
-//! Encodes messages as frames and decodes them. Invalid input is an error or a count, never a panic.
+//! Conversion between protocol messages and frames. Invalid input is rejected or counted, and never panics.
 
 use std::sync::Arc;
 
@@ -10,53 +10,53 @@ use crate::message::{BUCKETS, BucketDigest, DigestEntry, Doubt, PACKET_BYTES_MAX
 use crate::statement::StatementError;
 use crate::{Accusation, Incarnation, MemberState, Statement, SyncMessage, Update};
 
-/// Bytes of a digest entry on the wire: id, incarnation, state.
+/// Encoded size of a digest entry (id, incarnation and state).
 pub(crate) const ENTRY_BYTES: usize = 41;
 
-/// Most ids wanted in one frame.
+/// Maximum number of ids that one frame may request.
 const WANTS_MAX: usize = 1_024;
 
-/// Why a frame is refused.
+/// An error decoding a membership frame.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CodecError {
-    /// Larger than any packet may be.
-    #[error("a packet of {0} bytes: at most {PACKET_BYTES_MAX} are allowed")]
+    /// The packet exceeds [`PACKET_BYTES_MAX`].
+    #[error("packet of {0} bytes exceeds the limit of {PACKET_BYTES_MAX}")]
     TooLong(usize),
-    /// The frame's kind does not belong to this layer, or not in this place.
-    #[error("frame kind {0} has no place here")]
+    /// The frame kind belongs to another layer or is not valid in this context.
+    #[error("unexpected frame kind {0}")]
     Kind(FrameKind),
-    /// The header is not the message that the kind asks for.
+    /// The header could not be decoded as the message for this frame kind.
     #[error(transparent)]
     Proto(#[from] ProtoError),
-    /// An invalid id.
+    /// A node id is invalid.
     #[error(transparent)]
     Id(#[from] IdError),
-    /// An invalid statement or accusation.
+    /// A statement or accusation is invalid.
     #[error(transparent)]
     Statement(#[from] StatementError),
-    /// A sync message out of order, or with an invalid bucket or digest.
-    #[error("a sync message that does not follow the steps")]
+    /// A sync message is out of order or contains an invalid bucket or digest.
+    #[error("malformed or out-of-order sync message")]
     Sync,
-    /// An update without content.
-    #[error("an update without content")]
+    /// An update has no content.
+    #[error("empty update")]
     EmptyUpdate,
 }
 
-/// A decoded message, and how many of its updates were invalid.
+/// A decoded message and the number of invalid updates removed from it.
 #[derive(Debug)]
 pub struct Decoded<M> {
-    /// The message, with its valid updates.
+    /// The message, containing only the valid updates.
     pub message: M,
-    /// The number of invalid updates.
+    /// Number of updates that were dropped as invalid.
     pub refused: usize,
 }
 
 impl Packet {
-    /// The packet as a frame of at most [`PACKET_BYTES_MAX`] bytes.
+    /// Encodes the packet as a frame of at most [`PACKET_BYTES_MAX`] bytes.
     ///
     /// # Errors
-    /// [`ProtoError`] past the frame limits, which no packet of the machine reaches.
+    /// [`ProtoError`] if the frame limits are exceeded. Packets built by the state machine always fit.
     pub fn to_frame(&self) -> Result<Frame, ProtoError> {
         let header = wire::SwimPacket {
             sequence: self.sequence,
@@ -66,10 +66,11 @@ impl Packet {
         Frame::new(self.kind.to_frame_kind(), &header, Bytes::new())
     }
 
-    /// Reads a frame. Signatures are not checked here: the machine checks those of new statements only.
+    /// Decodes a packet without verifying signatures. The state machine verifies only the updates that are
+    /// new to it.
     ///
     /// # Errors
-    /// [`CodecError`] if the frame is no packet.
+    /// [`CodecError`] if the frame is not a valid packet.
     pub fn from_frame(frame: &Frame) -> Result<Decoded<Self>, CodecError> {
         if frame.wire_len() > PACKET_BYTES_MAX {
             return Err(CodecError::TooLong(frame.wire_len()));
@@ -141,10 +142,10 @@ impl Doubt {
 }
 
 impl SyncMessage {
-    /// The message as a frame for a stream.
+    /// Encodes the message as a stream frame.
     ///
     /// # Errors
-    /// [`ProtoError`] past the frame limits, which no page of the machine reaches.
+    /// [`ProtoError`] if the frame limits are exceeded. Messages built by the state machine always fit.
     pub fn to_frame(&self) -> Result<Frame, ProtoError> {
         let mut header = wire::SwimSync { step: self.step(), ..wire::SwimSync::default() };
         match self {
@@ -166,10 +167,10 @@ impl SyncMessage {
         Frame::new(FrameKind::SWIM_SYNC, &header, Bytes::new())
     }
 
-    /// Reads a frame from a stream.
+    /// Decodes a sync message from a stream frame.
     ///
     /// # Errors
-    /// [`CodecError`] if the frame is no sync message.
+    /// [`CodecError`] if the frame is not a valid sync message.
     pub fn from_frame(frame: &Frame) -> Result<Decoded<Self>, CodecError> {
         if frame.kind() != FrameKind::SWIM_SYNC {
             return Err(CodecError::Kind(frame.kind()));
@@ -193,7 +194,7 @@ impl SyncMessage {
         Ok(Decoded { message, refused })
     }
 
-    /// Whether more frames of this step follow.
+    /// Returns whether this is the final frame of its step.
     pub const fn is_last(&self) -> bool {
         match self {
             Self::Buckets(_) => true,

@@ -50,8 +50,8 @@ fn packets_round_trip() {
 }
 
 #[test]
-fn the_largest_statement_fits_a_packet_and_its_size_is_known() {
-    // Many small tags cost the most.
+fn largest_statement_fits_in_packet() {
+    // Many small tags have the highest encoding overhead.
     let tags: Tags = (0..32).map(|i| (format!("{i:08}"), "v".repeat(8))).collect();
     let update = Update::Statement(Arc::new(alive(1, tags, 8)));
     assert!(update.wire_len() <= crate::message::UPDATES_BYTES_MAX, "{} bytes", update.wire_len());
@@ -63,7 +63,7 @@ fn the_largest_statement_fits_a_packet_and_its_size_is_known() {
 }
 
 #[test]
-fn the_size_of_hearsay_is_not_underestimated() {
+fn accusation_and_doubt_sizes_are_not_underestimated() {
     let with = |update: &Update, count| {
         let updates = vec![update.clone(); count];
         let packet = Packet { kind: PacketKind::Gossip, sequence: u64::MAX, target: None, updates };
@@ -95,7 +95,7 @@ fn sync_messages_round_trip() {
 }
 
 #[test]
-fn bad_updates_are_left_out_and_counted() {
+fn invalid_updates_are_skipped_and_counted() {
     let mut forged = alive(1, Tags::new(), 1).signed().clone();
     forged.public_key = Bytes::copy_from_slice(&[0xff; 32]);
     let mut stolen = alive(1, Tags::new(), 1).signed().clone();
@@ -110,7 +110,7 @@ fn bad_updates_are_left_out_and_counted() {
 }
 
 #[test]
-fn a_tampered_statement_does_not_verify() {
+fn tampered_statement_fails_verification() {
     let mut signed = alive(1, Tags::from([("role".into(), "a".into())]), 0).signed().clone();
     let at = signed.body.windows(4).position(|bytes| bytes == b"role").unwrap();
     let mut body = signed.body.to_vec();
@@ -122,7 +122,7 @@ fn a_tampered_statement_does_not_verify() {
 
 proptest! {
     #[test]
-    fn no_bytes_break_a_decoder(kind in 8u32..14, header: Vec<u8>) {
+    fn decoders_never_panic(kind in 8u32..14, header: Vec<u8>) {
         let mut decoder = macula_proto::FrameDecoder::default();
         let mut bytes = vec![(header.len() + 2) as u8 & 0x3f, kind as u8, header.len() as u8 & 0x3f];
         bytes.extend(&header);
@@ -165,7 +165,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn sizes_are_told_without_encoding(
+    fn wire_len_matches_encoded_size(
         updates in updates(),
         buckets in digests(),
         sequence in prop_oneof![Just(0), any::<u64>()],

@@ -1,4 +1,4 @@
-//! The configuration of SWIM: each value with its reason, unit, range and default.
+//! SWIM configuration and its validation.
 
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
@@ -6,67 +6,72 @@ use std::time::Duration;
 
 use crate::overlay::RINGS_MAX;
 
-/// The configuration of SWIM. [`Default`] suits a mesh of up to about ten thousand nodes over a LAN or a good WAN.
+/// Parameters of the SWIM protocol. The defaults suit a mesh of up to about 10,000 nodes on a LAN or a good
+/// WAN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SwimConfig {
-    /// Time between two probes by one node. Shorter finds failures sooner and costs more packets.
-    /// 10 ms – 60 s, default 1 s.
+    /// Interval between probes. Shorter periods detect failures sooner but send more packets. Range 10 ms to
+    /// 60 s, default 1 s.
     pub protocol_period: Duration,
-    /// How long a direct probe waits for an answer before helpers are asked; three round-trip times if that is longer.
-    /// Below `protocol_period`, default 500 ms.
+    /// Time to wait for a direct ack before probing indirectly. Three round-trip times are used if that is
+    /// longer. Must be below `protocol_period`. Defaults to 500 ms.
     pub probe_timeout: Duration,
-    /// How many helpers are asked to probe a member that does not answer (SWIM §4.1). 0–16, default 3.
+    /// Number of members asked to probe an unresponsive member indirectly (SWIM §4.1). Range 0 to 16, default
+    /// 3.
     pub indirect_count: usize,
-    /// Shortest time for which a member is suspected before it counts as dead, with up to ten members. It grows with the
-    /// decimal logarithm of their number. At least twice `protocol_period`, default 4 s.
+    /// Minimum time before a suspect is declared dead, in a mesh of up to ten members. Larger meshes scale it
+    /// by log10 of the member count. Must be at least twice `protocol_period`. Defaults to 4 s.
     pub suspect_timeout: Duration,
-    /// A suspicion that no other member confirms lasts this many times as long (Lifeguard §IV-B). 1–32, default 6.
+    /// Multiplier of the suspicion timeout while no other member has confirmed the suspicion (Lifeguard
+    /// §IV-B). Range 1 to 32, default 6.
     pub suspect_timeout_max_factor: u32,
-    /// Worst score of local health. The score of a node rises when its own probes fail or others suspect it; with score
-    /// n it probes n + 1 times more rarely, and waits as much longer for answers (Lifeguard §IV-A). 0 turns that off.
-    /// 0–32, default 8.
+    /// Upper limit of the local health score (Lifeguard §IV-A). The score rises when this node's probes fail
+    /// or other members suspect it. A score of n multiplies the probe interval and timeouts by n + 1. Set to
+    /// 0 to disable. Range 0 to 32, default 8.
     pub health_max: u32,
-    /// Pseudo-random rings on which each node probes its successor. More rings find failures sooner and keep more
-    /// connections open (two a ring). 1–8, default 3.
+    /// Number of pseudo-random rings on which each node probes its successor. More rings detect failures
+    /// sooner, at the cost of two open connections per ring. Range 1 to 8, default 3.
     pub rings: usize,
-    /// One probe in this many goes to a random member instead of a successor. 0 means none; default 16.
+    /// Sends every nth probe to a random member instead of a ring successor. Set to 0 to disable. Defaults to
+    /// 16.
     pub random_probe_every: u32,
-    /// Time between two rounds of gossip while there are updates to spread. 10 ms – 60 s, default 200 ms.
+    /// Interval between gossip rounds while updates are queued. Range 10 ms to 60 s, default 200 ms.
     pub gossip_interval: Duration,
-    /// Connected members that each round of gossip goes to, neighbours first. 1–16, default 6.
+    /// Number of connected members to gossip to in each round, preferring neighbours. Range 1 to 16, default
+    /// 6.
     pub gossip_fanout: usize,
-    /// How often an update is sent to each neighbour that does not know it yet. With fewer neighbours than two a ring,
-    /// each gets it proportionally more often. 1–4, default 1.
+    /// Number of times an update is sent to each neighbour that is not known to have it. Scaled up when there
+    /// are fewer than two neighbours per ring. Range 1 to 4, default 1.
     pub retransmit_multiplier: u32,
-    /// Size of the gossip queue, in updates: one half for members' statements about themselves, one for accusations.
-    /// When a half is full, its most often sent update is dropped, and spreads by anti-entropy instead. 16 – 1,000,000,
+    /// Capacity of the gossip queue in updates, split evenly between statements and accusations. When one
+    /// half is full, its most transmitted update is dropped and left to anti-entropy. Range 16 to 1,000,000,
     /// default 1,024.
     pub news_max: usize,
-    /// Time between two exchanges of member lists (anti-entropy), with up to 32 members. It grows with the binary
-    /// logarithm of their number. A node that has just started begins with `protocol_period` and doubles it each time.
-    /// 100 ms – 1 h, default 30 s.
+    /// Interval between anti-entropy syncs in a mesh of up to 32 members. It grows with log2 of the member
+    /// count beyond that. A new node starts at `protocol_period` and doubles the interval after each sync.
+    /// Range 100 ms to 1 h, default 30 s.
     pub sync_interval: Duration,
-    /// Most exchanges of member lists under way at once, in each direction. 1–256, default 16.
+    /// Maximum number of concurrent anti-entropy syncs in each direction. Range 1 to 256, default 16.
     pub syncs_max: usize,
-    /// Time between two attempts to reach a dead member, or the seeds if this node is alone. So the mesh reunites after a
-    /// partition that lasted longer than the suspicions. While a partition is likely, the mesh as a whole tries each dead
-    /// member five times per interval. 100 ms – 1 h, default 30 s.
+    /// Interval between attempts to reach a dead member, or the seeds if this node is isolated. This heals
+    /// partitions that outlast the suspicion timeout. While a partition is likely, the mesh as a whole tries
+    /// each dead member five times per interval. Range 100 ms to 1 h, default 30 s.
     pub recontact_interval: Duration,
-    /// How long members that died or left are remembered, so that outdated updates do not bring them back. The addresses of
-    /// up to 64 dead members are kept 24 times as long, so that the mesh reunites by itself after a long partition.
-    /// 1 min – 30 days, default 1 h.
+    /// How long tombstones of dead and departed members are retained, so that stale updates cannot revive
+    /// them. The addresses of up to 64 dead members are retained 24 times as long, to heal long partitions.
+    /// Range 1 min to 30 days, default 1 h.
     pub forget_after: Duration,
-    /// Most members in the list, including remembered dead ones. 2 – 1,000,000, default 65,536.
+    /// Maximum size of the member list, including tombstones. Range 2 to 1,000,000, default 65,536.
     pub members_max: usize,
-    /// Most connections dialled at once for probing. 1–256, default 8.
+    /// Maximum number of concurrent dials for probes. Range 1 to 256, default 8.
     pub dials_max: usize,
-    /// Timeout of one dial, and of one exchange of member lists. 100 ms – 5 min, default 10 s.
+    /// Timeout for one dial or one anti-entropy sync. Range 100 ms to 5 min, default 10 s.
     pub stream_timeout: Duration,
-    /// Size of the queue of received datagrams. While it is full, further ones are dropped and counted.
-    /// 16 – 1,000,000, default 4,096.
+    /// Capacity of the inbound datagram queue. Datagrams that do not fit are dropped and counted. Range 16 to
+    /// 1,000,000, default 4,096.
     pub queue_max: usize,
-    /// Size of each subscriber's event queue. A slower subscriber loses events and is told how many.
-    /// 16 – 1,000,000, default 4,096.
+    /// Capacity of each subscriber's event queue. A subscriber that falls further behind loses events and
+    /// receives their count. Range 16 to 1,000,000, default 4,096.
     pub events_max: usize,
 }
 
@@ -102,19 +107,19 @@ impl Default for SwimConfig {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("membership.{key} = {value}: {rule}")]
 pub struct ConfigError {
-    /// The name of the value.
+    /// Name of the setting.
     pub key: &'static str,
-    /// What it is set to.
+    /// The rejected value.
     pub value: String,
-    /// The rule that it breaks.
+    /// Description of the allowed range.
     pub rule: &'static str,
 }
 
 impl SwimConfig {
-    /// Checks every range.
+    /// Checks that every setting is within its range.
     ///
     /// # Errors
-    /// The first value that is out of range.
+    /// [`ConfigError`] for the first setting that is out of range.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let ms = Duration::from_millis;
         let hour = Duration::from_secs(3_600);
@@ -158,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_valid_and_a_bad_value_is_named() {
+    fn default_is_valid_and_errors_name_the_key() {
         assert_eq!(SwimConfig::default().validate(), Ok(()));
         let bad = SwimConfig { rings: 9, ..SwimConfig::default() };
         assert_eq!(bad.validate().unwrap_err().to_string(), "membership.rings = 9: 1 to 8");

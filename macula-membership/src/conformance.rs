@@ -1,18 +1,22 @@
-//! What a [`Membership`] must do, and what it may be able to do besides.
+//! Conformance suite for implementations of [`Membership`].
 //!
-//! The core is for every implementation: [`membership_conformance!`](crate::membership_conformance). The rest are
-//! capabilities that not every protocol has, each with a macro of its own:
+//! Every implementation must pass [`membership_conformance!`](crate::membership_conformance). Each optional
+//! capability has its own macro:
 //!
-//! | macro | what it asks for |
+//! | Macro | Requirement |
 //! |---|---|
-//! | [`membership_tags_conformance!`](crate::membership_tags_conformance) | tags reach the others, newcomers too |
-//! | [`membership_goodbye_conformance!`](crate::membership_goodbye_conformance) | leaving is told apart from dying |
-//! | [`membership_suspicion_conformance!`](crate::membership_suspicion_conformance) | a suspicion is seen before a death |
-//! | [`membership_healing_conformance!`](crate::membership_healing_conformance) | what was cut apart comes together by itself |
-//! | [`membership_alone_conformance!`](crate::membership_alone_conformance) | so does a node that knows nobody alive |
+//! | [`membership_tags_conformance!`](crate::membership_tags_conformance) | Tags reach existing and new members |
+//! | [`membership_goodbye_conformance!`](crate::membership_goodbye_conformance) | Leaving is distinguished from failure |
+//! | [`membership_suspicion_conformance!`](crate::membership_suspicion_conformance) | Suspicion precedes death |
+//! | [`membership_healing_conformance!`](crate::membership_healing_conformance) | Partitions heal automatically |
+//! | [`membership_alone_conformance!`](crate::membership_alone_conformance) | Isolated nodes reconnect |
 //!
-//! Each check is a function here that takes a [`Harness`]; the macros make a test of each. Run them with tokio's
-//! time paused.
+//! Each check is a function that takes a [`Harness`], and the macros generate one test per check. Run them
+//! with tokio's clock paused.
+
+mod deprecated;
+
+pub use deprecated::*;
 
 use std::future::Future;
 use std::time::Duration;
@@ -24,46 +28,47 @@ use crate::{
     Event, EventError, EventReceiver, Member, MemberState, Membership, MembershipError, Tags, TagsError,
 };
 
-/// How long to wait for anything; in paused time that costs nothing.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Timeout for every wait. It can be generous because the clock is paused.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Makes nodes of the implementation under test.
+/// Creates nodes of the implementation under test.
 pub trait Harness {
-    /// The implementation.
+    /// The implementation under test.
     type Membership: Membership;
 
-    /// Starts node number `n`, alone. Starting a crashed number again is a restart with the same id.
+    /// Starts node `n` without joining a mesh. Starting a crashed node again restarts it with the same id.
     fn start(&self, n: u8) -> impl Future<Output = Self::Membership>;
 
-    /// Stops node number `n` without a word.
+    /// Stops node `n` without notifying the other members.
     fn crash(&self, n: u8) -> impl Future<Output = ()>;
 
-    /// A seed at which nobody answers.
+    /// Returns a seed that is unreachable.
     fn nobody(&self) -> Target;
 }
 
-/// A harness whose network can be cut.
+/// A harness that can partition its network.
 pub trait Faulty: Harness {
-    /// Nothing passes any more between one side and the other.
+    /// Blocks all traffic between the two groups of nodes.
     fn partition(&self, one: &[NodeId], other: &[NodeId]);
 
-    /// Everything passes again.
+    /// Removes all partitions.
     fn heal(&self);
 }
 
-/// Makes a test of each core check: `#[attribute] harness-expression`. See [`conformance`](crate::conformance).
+/// Generates a test for each core check. Takes a test attribute and a harness expression. See
+/// [`conformance`](crate::conformance).
 #[macro_export]
 macro_rules! membership_conformance {
     (#[$($attr:tt)*] $harness:expr) => {
         $crate::membership_conformance! { @tests [$($attr)*] [$harness]
-            a_lone_node_knows_itself
-            joining_nobody_is_an_error
-            joining_shows_on_both_sides
-            joining_through_one_means_joining_all
-            whoever_leaves_is_gone
-            whoever_left_can_come_back
-            a_crash_is_found
-            a_restart_is_a_member_again
+            single_node_lists_itself
+            unreachable_seed_is_an_error
+            join_is_visible_on_both_sides
+            one_seed_joins_whole_mesh
+            departed_member_is_removed
+            departed_member_can_rejoin
+            crash_is_detected
+            restarted_member_rejoins
         }
     };
     (@tests [$($attr:tt)*] [$harness:expr] $check:ident $($rest:ident)*) => {
@@ -76,101 +81,102 @@ macro_rules! membership_conformance {
     (@tests [$($attr:tt)*] [$harness:expr]) => {};
 }
 
-/// Makes a test of each check of tags: `#[attribute] harness-expression`.
+/// Generates the tests for tags. Takes a test attribute and a harness expression.
 #[macro_export]
 macro_rules! membership_tags_conformance {
     (#[$($attr:tt)*] $harness:expr) => {
         $crate::membership_conformance! { @tests [$($attr)*] [$harness]
-            tags_reach_the_others
-            tags_past_the_limit_change_nothing
-            a_newcomer_learns_the_tags
+            tag_changes_propagate
+            oversized_tags_are_rejected
+            new_member_learns_tags
         }
     };
 }
 
-/// Makes a test of each check of goodbyes: `#[attribute] harness-expression`.
+/// Generates the tests for graceful leaving. Takes a test attribute and a harness expression.
 #[macro_export]
 macro_rules! membership_goodbye_conformance {
     (#[$($attr:tt)*] $harness:expr) => {
         $crate::membership_conformance! { @tests [$($attr)*] [$harness]
-            a_goodbye_is_no_death
+            leave_is_not_reported_as_death
         }
     };
 }
 
-/// Makes a test of each check of suspicions: `#[attribute] harness-expression`.
+/// Generates the tests for suspicion. Takes a test attribute and a harness expression.
 #[macro_export]
 macro_rules! membership_suspicion_conformance {
     (#[$($attr:tt)*] $harness:expr) => {
         $crate::membership_conformance! { @tests [$($attr)*] [$harness]
-            the_dead_are_suspected_first
+            suspicion_precedes_death
         }
     };
 }
 
-/// Makes a test of each check of partitions; needs a [`Faulty`](crate::conformance::Faulty) harness: `#[attribute]
-/// harness-expression`.
+/// Generates the tests for partition healing. Takes a test attribute and a
+/// [`Faulty`](crate::conformance::Faulty) harness expression.
 #[macro_export]
 macro_rules! membership_healing_conformance {
     (#[$($attr:tt)*] $harness:expr) => {
         $crate::membership_conformance! { @tests [$($attr)*] [$harness]
-            halves_find_each_other_again
-            a_node_cut_off_from_all_comes_back
+            partitioned_halves_merge
+            isolated_node_reconnects
         }
     };
 }
 
-/// Makes a test of each check of nodes that know nobody alive; needs a [`Faulty`](crate::conformance::Faulty) harness:
-/// `#[attribute] harness-expression`.
+/// Generates the tests for isolated nodes. Takes a test attribute and a
+/// [`Faulty`](crate::conformance::Faulty) harness expression.
 #[macro_export]
 macro_rules! membership_alone_conformance {
     (#[$($attr:tt)*] $harness:expr) => {
         $crate::membership_conformance! { @tests [$($attr)*] [$harness]
-            a_seed_that_comes_late_is_found
-            two_that_are_cut_apart_find_each_other_again
+            late_seed_is_retried
+            partitioned_pair_reconnects
         }
     };
 }
 
-/// Core: a node that has joined nobody is a mesh of one.
+/// Checks that a node that has not joined a mesh lists only itself.
 ///
 /// # Panics
-/// If the implementation does not do as it must. So do all checks.
-pub async fn a_lone_node_knows_itself(harness: &impl Harness) {
+/// Like every check in this module, panics if the implementation does not conform.
+pub async fn single_node_lists_itself(harness: &impl Harness) {
     let node = harness.start(1).await;
-    let joined = node.join(Vec::new()).await.expect("no seeds is no error");
+    let joined = node.join(Vec::new()).await.expect("joining without seeds should succeed");
     assert_eq!((joined.seeds, joined.members), (0, 1));
     let members = node.members();
     assert_eq!(members.len(), 1);
     assert_eq!((members[0].id(), members[0].state), (node.local().id(), MemberState::Alive));
-    let myself = node.join(vec![seed(&node)]).await.expect("being one's own seed is no error");
+    let myself = node.join(vec![seed(&node)]).await.expect("joining through the node itself should succeed");
     assert_eq!(myself.seeds, 0);
 }
 
-/// Core: seeds that do not answer are reported, each with its cause.
-pub async fn joining_nobody_is_an_error(harness: &impl Harness) {
+/// Checks that `join` reports each unreachable seed with its cause.
+pub async fn unreachable_seed_is_an_error(harness: &impl Harness) {
     let node = harness.start(1).await;
     match node.join(vec![harness.nobody()]).await {
         Err(MembershipError::Unreachable(failures)) => assert_eq!(failures.len(), 1),
-        other => panic!("joining nobody gave {other:?}"),
+        other => panic!("joining an unreachable seed returned {other:?}"),
     }
 }
 
-/// Core: when `join` returns, the seed's list is merged; the seed learns of the newcomer, too.
-pub async fn joining_shows_on_both_sides(harness: &impl Harness) {
+/// Checks that the seed's member list is merged when `join` returns, and that the seed learns of the new
+/// member.
+pub async fn join_is_visible_on_both_sides(harness: &impl Harness) {
     let one = harness.start(1).await;
     let two = harness.start(2).await;
     let mut events = one.subscribe();
-    let joined = two.join(vec![seed(&one)]).await.expect("the seed is there");
+    let joined = two.join(vec![seed(&one)]).await.expect("the seed should be reachable");
     assert_eq!((joined.seeds, joined.members), (1, 2), "the seed's list is merged on return");
     assert!(find(&two, &one.local().id()).is_some());
     let id = two.local().id();
     expect(&mut events, "joined", |event| matches!(event, Event::Joined(m) if m.id() == id)).await;
-    assert!(find(&one, &id).is_some(), "a snapshot shows what an event told");
+    assert!(find(&one, &id).is_some(), "the snapshot should reflect the event");
 }
 
-/// Core: one seed is enough to know, and to be known by, everybody.
-pub async fn joining_through_one_means_joining_all(harness: &impl Harness) {
+/// Checks that joining through one seed makes all members known to each other.
+pub async fn one_seed_joins_whole_mesh(harness: &impl Harness) {
     let [one, two, three] = three(harness).await;
     for node in [&one, &two, &three] {
         let ids: Vec<NodeId> = node.members().iter().map(Member::id).collect();
@@ -178,35 +184,35 @@ pub async fn joining_through_one_means_joining_all(harness: &impl Harness) {
     }
 }
 
-/// Core: who has left is in nobody's snapshot.
-pub async fn whoever_leaves_is_gone(harness: &impl Harness) {
+/// Checks that a member that left is removed from all snapshots.
+pub async fn departed_member_is_removed(harness: &impl Harness) {
     let [one, two, three] = three(harness).await;
-    three.leave(PATIENCE).await.expect("the neighbours are there");
+    three.leave(TIMEOUT).await.expect("the neighbours should acknowledge the leave");
     assert_eq!(three.local().state, MemberState::Left);
     for node in [&one, &two] {
         until(node, "two members", |members| members.len() == 2).await;
-        assert!(find(node, &three.local().id()).is_none(), "whoever left is in no snapshot");
+        assert!(find(node, &three.local().id()).is_none(), "a departed member should not be listed");
     }
 }
 
-/// Core: leaving can be undone by joining again.
-pub async fn whoever_left_can_come_back(harness: &impl Harness) {
+/// Checks that a member can join again after leaving.
+pub async fn departed_member_can_rejoin(harness: &impl Harness) {
     let [one, two, three] = three(harness).await;
     let id = three.local().id();
     let before = three.local().incarnation;
-    three.leave(PATIENCE).await.expect("the neighbours are there");
+    three.leave(TIMEOUT).await.expect("the neighbours should acknowledge the leave");
     for node in [&one, &two] {
         until(node, "two members", |members| members.len() == 2).await;
     }
     let mut events = two.subscribe();
-    three.join(vec![seed(&one)]).await.expect("the seed is there");
+    three.join(vec![seed(&one)]).await.expect("the seed should be reachable");
     expect(&mut events, "joined again", |event| matches!(event, Event::Joined(m) if m.id() == id)).await;
     assert_eq!(three.local().state, MemberState::Alive);
-    assert!(three.local().incarnation > before, "what it says now is newer than its goodbye");
+    assert!(three.local().incarnation > before, "rejoining should raise the incarnation");
 }
 
-/// Core: a node that stops without a word is found dead by all.
-pub async fn a_crash_is_found(harness: &impl Harness) {
+/// Checks that every member detects a crash.
+pub async fn crash_is_detected(harness: &impl Harness) {
     let [one, two, three] = three(harness).await;
     let id = three.local().id();
     let mut all = [one.subscribe(), two.subscribe()];
@@ -214,12 +220,12 @@ pub async fn a_crash_is_found(harness: &impl Harness) {
     for (node, events) in [&one, &two].into_iter().zip(&mut all) {
         let confirmed = |event: &Event| matches!(event, Event::Confirmed(m) if m.id() == id);
         expect(events, "confirmed", confirmed).await;
-        assert!(find(node, &id).is_none(), "the dead are in no snapshot");
+        assert!(find(node, &id).is_none(), "a dead member should not be listed");
     }
 }
 
-/// Core: no death is for ever.
-pub async fn a_restart_is_a_member_again(harness: &impl Harness) {
+/// Checks that a member that was declared dead can rejoin after a restart.
+pub async fn restarted_member_rejoins(harness: &impl Harness) {
     let [one, two, three] = three(harness).await;
     let id = three.local().id();
     let before = three.local().incarnation;
@@ -230,14 +236,14 @@ pub async fn a_restart_is_a_member_again(harness: &impl Harness) {
     let mut events = two.subscribe();
     let three = harness.start(3).await;
     assert_eq!(three.local().id(), id);
-    assert!(three.local().incarnation > before, "a new life has a higher incarnation");
-    three.join(vec![seed(&one)]).await.expect("the seed is there");
+    assert!(three.local().incarnation > before, "a restart should raise the incarnation");
+    three.join(vec![seed(&one)]).await.expect("the seed should be reachable");
     expect(&mut events, "joined again", |event| matches!(event, Event::Joined(m) if m.id() == id)).await;
     until(&one, "three members again", |members| members.len() == 3).await;
 }
 
-/// Tags: a change is an event with the new tags, under a higher incarnation.
-pub async fn tags_reach_the_others(harness: &impl Harness) {
+/// Checks that changing tags raises the incarnation and emits an event with the new tags.
+pub async fn tag_changes_propagate(harness: &impl Harness) {
     let [one, _two, three] = three(harness).await;
     let id = three.local().id();
     let before = three.local().incarnation;
@@ -252,8 +258,8 @@ pub async fn tags_reach_the_others(harness: &impl Harness) {
     assert!(three.local().incarnation > before);
 }
 
-/// Tags: one byte too many is refused whole.
-pub async fn tags_past_the_limit_change_nothing(harness: &impl Harness) {
+/// Checks that tags one byte over the limit are rejected without effect.
+pub async fn oversized_tags_are_rejected(harness: &impl Harness) {
     let node = harness.start(1).await;
     let tags = Tags::from([("zone".into(), "v".repeat(508))]);
     node.set_tags(tags.clone()).expect("512 bytes are allowed");
@@ -261,11 +267,11 @@ pub async fn tags_past_the_limit_change_nothing(harness: &impl Harness) {
         Err(MembershipError::Tags(TagsError::Bytes(513))) => {}
         other => panic!("513 bytes of tags gave {other:?}"),
     }
-    assert_eq!(*node.local().tags, tags, "a refused change changes nothing");
+    assert_eq!(*node.local().tags, tags, "rejected tags should have no effect");
 }
 
-/// Tags: who comes later learns them as well.
-pub async fn a_newcomer_learns_the_tags(harness: &impl Harness) {
+/// Checks that a member that joins later learns the existing tags.
+pub async fn new_member_learns_tags(harness: &impl Harness) {
     let [_one, two, three] = three(harness).await;
     let id = three.local().id();
     let tags = Tags::from([("zone".into(), "north".into())]);
@@ -273,33 +279,36 @@ pub async fn a_newcomer_learns_the_tags(harness: &impl Harness) {
     let has = |members: &[Member]| members.iter().any(|member| member.id() == id && *member.tags == tags);
     until(&two, "the tags", has).await;
     let four = harness.start(4).await;
-    four.join(vec![seed(&two)]).await.expect("the seed is there");
+    four.join(vec![seed(&two)]).await.expect("the seed should be reachable");
     until(&four, "the tags", has).await;
 }
 
-/// Goodbyes: the others are told `Left`, and never `Confirmed`.
-pub async fn a_goodbye_is_no_death(harness: &impl Harness) {
+/// Checks that leaving emits `Left` and never `Confirmed`.
+pub async fn leave_is_not_reported_as_death(harness: &impl Harness) {
     let [one, two, three] = three(harness).await;
     let id = three.local().id();
     let mut all = [one.subscribe(), two.subscribe()];
-    three.leave(PATIENCE).await.expect("the neighbours are there");
+    three.leave(TIMEOUT).await.expect("the neighbours should acknowledge the leave");
     for events in &mut all {
-        let told = |event: &Event| {
-            assert!(!matches!(event, Event::Confirmed(m) if m.id() == id), "a goodbye is no death");
+        let has_left = |event: &Event| {
+            assert!(
+                !matches!(event, Event::Confirmed(m) if m.id() == id),
+                "a leave must not be reported as a death"
+            );
             matches!(event, Event::Left(m) if m.id() == id)
         };
-        expect(events, "left", told).await;
+        expect(events, "left", has_left).await;
     }
 }
 
-/// Suspicion: before a member counts as dead, it is said to be suspected.
-pub async fn the_dead_are_suspected_first(harness: &impl Harness) {
+/// Checks that a member is reported as suspected before it is declared dead.
+pub async fn suspicion_precedes_death(harness: &impl Harness) {
     let [one, _two, three] = three(harness).await;
     let id = three.local().id();
     let mut events = one.subscribe();
     harness.crash(3).await;
     let suspected = |event: &Event| {
-        assert!(!matches!(event, Event::Confirmed(m) if m.id() == id), "nobody dies unsuspected");
+        assert!(!matches!(event, Event::Confirmed(m) if m.id() == id), "suspicion must precede death");
         matches!(event, Event::Suspected(m) if m.id() == id)
     };
     expect(&mut events, "suspected", suspected).await;
@@ -307,49 +316,49 @@ pub async fn the_dead_are_suspected_first(harness: &impl Harness) {
     expect(&mut events, "confirmed", confirmed).await;
 }
 
-/// Healing: two pairs that count each other as dead are one mesh again, without being told to join.
-pub async fn halves_find_each_other_again(harness: &impl Faulty) {
+/// Checks that two pairs that consider each other dead merge again without a call to `join`.
+pub async fn partitioned_halves_merge(harness: &impl Faulty) {
     let [one, two, three] = three(harness).await;
     let four = harness.start(4).await;
-    four.join(vec![seed(&one)]).await.expect("the seed is there");
+    four.join(vec![seed(&one)]).await.expect("the seed should be reachable");
     let nodes = [one, two, three, four];
     cut_and_heal(harness, &nodes, 2).await;
 }
 
-/// Healing: a node that counts everybody as dead, and that everybody counts as dead, comes back by itself.
-pub async fn a_node_cut_off_from_all_comes_back(harness: &impl Faulty) {
+/// Checks that a node that was partitioned from all others reconnects automatically.
+pub async fn isolated_node_reconnects(harness: &impl Faulty) {
     let nodes = three(harness).await;
     cut_and_heal(harness, &nodes, 1).await;
 }
 
-/// Alone: a node whose seeds were not there yet goes on trying.
-pub async fn a_seed_that_comes_late_is_found(harness: &impl Harness) {
+/// Checks that a node keeps retrying a seed that was initially down.
+pub async fn late_seed_is_retried(harness: &impl Harness) {
     let late = {
         let first = harness.start(1).await;
         harness.crash(1).await;
         seed(&first)
     };
     let two = harness.start(2).await;
-    two.join(vec![late]).await.expect_err("nobody is there yet");
+    two.join(vec![late]).await.expect_err("the seed should still be down");
     let one = harness.start(1).await;
     for node in [&one, &two] {
         until(node, "two members", |members| members.len() == 2).await;
     }
 }
 
-/// Alone: two nodes that are all there is, each without the other.
-pub async fn two_that_are_cut_apart_find_each_other_again(harness: &impl Faulty) {
+/// Checks that the only two nodes of a mesh reconnect after a partition.
+pub async fn partitioned_pair_reconnects(harness: &impl Faulty) {
     let one = harness.start(1).await;
     let two = harness.start(2).await;
-    two.join(vec![seed(&one)]).await.expect("the seed is there");
+    two.join(vec![seed(&one)]).await.expect("the seed should be reachable");
     cut_and_heal(harness, &[one, two], 1).await;
 }
 
-/// Cuts the first `at` nodes off until each side is alone, heals, and waits until all see all.
+/// Partitions off the first `at` nodes until each side drops the other, then heals and waits for convergence.
 async fn cut_and_heal<H: Faulty>(harness: &H, nodes: &[H::Membership], at: usize) {
     let ids: Vec<NodeId> = nodes.iter().map(|node| node.local().id()).collect();
     for node in nodes {
-        until(node, "everybody", |members| members.len() == nodes.len()).await;
+        until(node, "all members", |members| members.len() == nodes.len()).await;
     }
     harness.partition(&ids[..at], &ids[at..]);
     let (left, right) = nodes.split_at(at);
@@ -360,18 +369,18 @@ async fn cut_and_heal<H: Faulty>(harness: &H, nodes: &[H::Membership], at: usize
     }
     harness.heal();
     for node in nodes {
-        until(node, "everybody again", |members| members.len() == nodes.len()).await;
+        until(node, "all members again", |members| members.len() == nodes.len()).await;
     }
 }
 
-/// Three nodes, each joined through the one before; all see all.
+/// Starts three nodes, joins each through the previous one, and waits for convergence.
 async fn three<H: Harness>(harness: &H) -> [H::Membership; 3] {
     let one = harness.start(1).await;
     let two = harness.start(2).await;
     let three = harness.start(3).await;
-    let joined = two.join(vec![seed(&one)]).await.expect("the seed is there");
+    let joined = two.join(vec![seed(&one)]).await.expect("the seed should be reachable");
     assert_eq!(joined.members, 2);
-    let joined = three.join(vec![seed(&two)]).await.expect("the seed is there");
+    let joined = three.join(vec![seed(&two)]).await.expect("the seed should be reachable");
     assert_eq!(joined.members, 3, "the seed's list is merged on return");
     for node in [&one, &two] {
         until(node, "three members", |members| members.len() == 3).await;
@@ -398,7 +407,7 @@ async fn expect(events: &mut EventReceiver, what: &str, mut wanted: impl FnMut(&
             }
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "no event: {what}");
+    assert!(tokio::time::timeout(TIMEOUT, wait).await.is_ok(), "no event: {what}");
 }
 
 /// Waits until a snapshot satisfies `wanted`.
@@ -406,9 +415,9 @@ async fn until(node: &impl Membership, what: &str, wanted: impl Fn(&[Member]) ->
     let mut events = node.subscribe();
     let wait = async {
         while !wanted(&node.members()) {
-            // Whatever it is, the snapshot is newer.
+            // Any event or lag means that the snapshot may have changed.
             let _ = events.recv().await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "never seen: {what}");
+    assert!(tokio::time::timeout(TIMEOUT, wait).await.is_ok(), "timed out waiting for: {what}");
 }

@@ -1,4 +1,4 @@
-//! The driver: one task that passes inputs to the machine, waits for its timers, and runs its errands.
+//! The task that feeds inputs and timeouts to the state machine and performs its I/O.
 
 use std::sync::Arc;
 
@@ -9,18 +9,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::effect::Effects;
 use crate::exchange;
-use crate::inbox::{Errand, Input};
+use crate::inbox::{Input, IoTask};
 use crate::machine::Machine;
 use crate::metrics::Refused;
 use crate::swim::{Shared, Swim, join_through};
 use crate::{Packet, SyncError};
 
-/// Most inputs handled before other tasks have a turn. Each may have several signatures to check.
-const INPUTS_A_TURN: usize = 32;
+/// Maximum number of inputs handled before yielding. Each may need several signature checks.
+const INPUT_BATCH_MAX: usize = 32;
 
-/// Runs a [`Swim`]. If its task ends, [`Swim::driver`] makes another one that continues where it stopped.
+/// The background task of a [`Swim`]. If it ends, [`Swim::driver`] creates a replacement with the same state.
 #[derive(Debug)]
-#[must_use = "nothing happens until it runs"]
+#[must_use = "the driver does nothing unless it is run"]
 pub struct SwimDriver<T: Transport> {
     swim: Swim<T>,
 }
@@ -30,17 +30,17 @@ impl<T: Transport> SwimDriver<T> {
         Self { swim }
     }
 
-    /// Runs until `stop` is cancelled. This does not leave the mesh: see [`Membership::leave`](crate::Membership::leave).
+    /// Runs until `stop` is cancelled. To leave the mesh, call [`leave`](crate::Membership::leave) first.
     pub async fn run(self, stop: CancellationToken) {
         let shared = self.swim.shared;
-        let mut errands = JoinSet::new();
+        let mut io_tasks = JoinSet::new();
         relink(&shared, true);
         loop {
-            run_errands(&shared, work(&shared), &mut errands);
+            spawn_io_tasks(&shared, work(&shared), &mut io_tasks);
             let deadline = shared.deadline();
             let pause = deadline.since(shared.clock.now());
             if pause.is_zero() || !shared.inbox.is_empty() {
-                // Lets other tasks of the thread run between two turns.
+                // Yield between batches so that other tasks on this thread can run.
                 tokio::task::yield_now().await;
                 if stop.is_cancelled() {
                     return;
@@ -51,27 +51,27 @@ impl<T: Transport> SwimDriver<T> {
                 biased;
                 () = stop.cancelled() => return,
                 () = shared.wake.notified() => {}
-                Some(_) = errands.join_next() => {}
+                Some(_) = io_tasks.join_next() => {}
                 () = tokio::time::sleep(pause) => {}
             }
         }
     }
 }
 
-/// Handles inputs, then timers. Returns the errands to run.
-fn work<T: Transport>(shared: &Shared<T>) -> Vec<Errand> {
+/// Handles a batch of inputs and any expired timers. Returns the I/O tasks to spawn.
+fn work<T: Transport>(shared: &Shared<T>) -> Vec<IoTask> {
     let mut inputs = Vec::new();
-    let mut errands = Vec::new();
-    if shared.inbox.take(INPUTS_A_TURN, &mut inputs, &mut errands) {
+    let mut io_tasks = Vec::new();
+    if shared.inbox.take(INPUT_BATCH_MAX, &mut inputs, &mut io_tasks) {
         relink(shared, false);
     }
     let due = shared.deadline() <= shared.clock.now();
     if inputs.is_empty() && !due {
-        return errands;
+        return io_tasks;
     }
-    // The machine on which this node runs may have got another address.
+    // The host's address may have changed.
     let here = due.then(|| shared.transport.local());
-    shared.turn(|machine, now, out| {
+    shared.with_machine(|machine, now, out| {
         if let Some(here) = here {
             machine.set_contact(now, here, out);
         }
@@ -92,13 +92,14 @@ fn work<T: Transport>(shared: &Shared<T>) -> Vec<Errand> {
             machine.on_timeout(now, out);
         }
     });
-    errands
+    io_tasks
 }
 
-/// Reads the live connections from the transport: at the start, and after changes to them did not fit into the inbox.
+/// Reloads the set of connections from the transport, at startup or after the inbox dropped a connection
+/// event.
 fn relink<T: Transport>(shared: &Shared<T>, restart: bool) {
     let links: Vec<NodeId> = shared.transport.peers().into_iter().map(|peer| peer.id).collect();
-    shared.turn(|machine, now, out| {
+    shared.with_machine(|machine, now, out| {
         if restart {
             machine.on_restart(links);
         } else {
@@ -116,24 +117,24 @@ fn relink_running(machine: &mut Machine, now: macula_proto::Timestamp, links: &[
     }
 }
 
-fn run_errands<T: Transport>(shared: &Arc<Shared<T>>, list: Vec<Errand>, tasks: &mut JoinSet<()>) {
+fn spawn_io_tasks<T: Transport>(shared: &Arc<Shared<T>>, list: Vec<IoTask>, tasks: &mut JoinSet<()>) {
     while tasks.try_join_next().is_some() {}
-    for errand in list {
+    for task in list {
         let shared = shared.clone();
-        match errand {
-            Errand::Dial(contact) => tasks.spawn(async move { dial(&shared, &contact).await }),
-            Errand::Sync(contact) => tasks.spawn(async move { sync(&shared, &contact).await }),
-            Errand::RetrySeeds => tasks.spawn(async move { retry_seeds(&shared).await }),
+        match task {
+            IoTask::Dial(contact) => tasks.spawn(async move { dial(&shared, &contact).await }),
+            IoTask::Sync(contact) => tasks.spawn(async move { sync(&shared, &contact).await }),
+            IoTask::RetrySeeds => tasks.spawn(async move { retry_seeds(&shared).await }),
         };
     }
 }
 
 async fn dial<T: Transport>(shared: &Shared<T>, contact: &Contact) {
     let id = contact.id;
-    let patience = shared.config.stream_timeout;
+    let timeout = shared.config.stream_timeout;
     let connect = shared.transport.connect(Target::Contact(contact.clone()));
-    let outcome = tokio::time::timeout(patience, connect).await;
-    shared.turn(|machine, now, out| match outcome {
+    let outcome = tokio::time::timeout(timeout, connect).await;
+    shared.with_machine(|machine, now, out| match outcome {
         Ok(Ok(_)) => machine.on_link_up(now, id, out),
         Ok(Err(error)) => machine.on_dial_failed(now, id, is_local(&error), out),
         Err(_) => machine.on_dial_failed(now, id, false, out),
@@ -145,17 +146,17 @@ async fn sync<T: Transport>(shared: &Shared<T>, contact: &Contact) {
     if let Err(error) = &outcome {
         tracing::debug!(peer = %contact.id.short(), %error, "anti-entropy failed");
     }
-    shared.turn(|machine, _, _| machine.on_sync_end(contact.id, outcome.is_ok()));
+    shared.with_machine(|machine, _, _| machine.on_sync_end(contact.id, outcome.is_ok()));
 }
 
 async fn sync_with<T: Transport>(shared: &Shared<T>, contact: &Contact) -> Result<(), SyncError> {
-    let patience = shared.config.stream_timeout;
+    let timeout = shared.config.stream_timeout;
     let connect = shared.transport.reconnect(contact.clone());
-    tokio::time::timeout(patience, connect).await.map_err(|_| SyncError::TimedOut(patience))??;
-    exchange::ask(shared, contact.id).await
+    tokio::time::timeout(timeout, connect).await.map_err(|_| SyncError::TimedOut(timeout))??;
+    exchange::initiate(shared, contact.id).await
 }
 
-/// Tries the seeds, since this node is alone, until one answers.
+/// Tries the seeds in order until one responds. Used while this node is isolated.
 async fn retry_seeds<T: Transport>(shared: &Shared<T>) {
     let seeds = shared.seeds.lock().clone();
     for seed in seeds {
@@ -165,7 +166,7 @@ async fn retry_seeds<T: Transport>(shared: &Shared<T>) {
     }
 }
 
-/// Whether the cause of a failed dial is this node.
+/// Returns whether a dial failed for a local reason.
 const fn is_local(error: &TransportError) -> bool {
     matches!(error, TransportError::PoolFull(_) | TransportError::Closed)
 }

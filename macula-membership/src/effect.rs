@@ -1,4 +1,4 @@
-//! What the machine asks its caller to do.
+//! Outputs of the state machine.
 
 use std::sync::Arc;
 
@@ -6,33 +6,34 @@ use macula_proto::{Contact, NodeId};
 
 use crate::{Event, Packet};
 
-/// Something that the driver (or the simulator) must do, in the order given.
+/// An action for the driver or simulator to perform. Effects must be performed in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Effect {
-    /// Send a datagram over the live connection to `to`. It may get lost.
+    /// Send an unreliable datagram over an existing connection.
     Send {
-        /// The connected member.
+        /// The connected member to send to.
         to: NodeId,
-        /// The datagram.
+        /// The packet to send.
         packet: Packet,
     },
-    /// Dial, then report [`Machine::on_link_up`](crate::Machine::on_link_up) or
-    /// [`Machine::on_dial_failed`](crate::Machine::on_dial_failed). A contact with this node's own id belongs to
-    /// another process with the same key: a transport that can tell the two apart decides which of them keeps its
-    /// connections.
+    /// Dial the contact, then call [`Machine::on_link_up`](crate::Machine::on_link_up) or
+    /// [`Machine::on_dial_failed`](crate::Machine::on_dial_failed). A contact with this node's id belongs to
+    /// another process that uses the same key. A transport that can distinguish the two decides which one
+    /// keeps its connections.
     Connect(Arc<Contact>),
-    /// Open a stream (dialling if need be), begin with [`Machine::begin_sync`](crate::Machine::begin_sync), feed the
-    /// answers to [`Machine::on_sync`](crate::Machine::on_sync), and report
+    /// Run an anti-entropy sync. Open a stream, dialling if necessary, send
+    /// [`Machine::begin_sync`](crate::Machine::begin_sync), pass the responses to
+    /// [`Machine::on_sync`](crate::Machine::on_sync), and finally call
     /// [`Machine::on_sync_end`](crate::Machine::on_sync_end).
     Sync(Arc<Contact>),
-    /// This node is alone: try the seeds again.
+    /// Retry the seeds, because this node has no live peers.
     RetrySeeds,
     /// Send the event to all subscribers.
     Event(Event),
-    /// All neighbours have acknowledged that this node leaves.
+    /// Report that the neighbours have acknowledged this node's leave.
     Departed,
 }
 
-/// The list to which the machine appends its effects.
+/// The output buffer to which the state machine appends effects.
 pub type Effects = Vec<Effect>;

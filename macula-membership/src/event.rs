@@ -4,17 +4,17 @@ use tokio::sync::broadcast;
 
 use crate::Member;
 
-/// A change of the member list, as this node sees it.
+/// A change to this node's member list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Event {
-    /// A member is new, restarted, or alive again after it counted as dead.
+    /// A member joined, restarted, or came back after being declared dead.
     Joined(Member),
     /// A member is suspected to be dead.
     Suspected(Member),
-    /// A suspected member refuted: it is alive.
+    /// A member refuted a suspicion and is alive again.
     Refuted(Member),
-    /// A suspected member did not refute in time: it counts as dead.
+    /// A member was declared dead because it did not refute a suspicion in time.
     Confirmed(Member),
     /// A member left the mesh.
     Left(Member),
@@ -23,7 +23,7 @@ pub enum Event {
 }
 
 impl Event {
-    /// The member that changed.
+    /// Returns the member that the event refers to.
     pub const fn member(&self) -> &Member {
         match self {
             Self::Joined(member)
@@ -36,23 +36,24 @@ impl Event {
     }
 }
 
-/// A subscriber's queue of events. It is bounded: a subscriber that is too slow loses events, and is told how many.
+/// A bounded queue of membership events. A slow subscriber loses events and receives [`EventError::Lagged`].
 #[derive(Debug)]
 pub struct EventReceiver(broadcast::Receiver<Event>);
 
-/// Why there is no next event.
+/// An error receiving a membership event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EventError {
-    /// The queue overflowed: take a snapshot to catch up. The next call returns the oldest event that is still queued.
+    /// The queue overflowed and this many events were lost. Take a snapshot to catch up. The next call
+    /// returns the oldest queued event.
     #[error("{0} events were lost because their receiver was too slow")]
     Lagged(u64),
     /// The membership was dropped, or its node is down.
-    #[error("there are no more events: the node has stopped")]
+    #[error("event stream closed because the node has stopped")]
     Closed,
 }
 
-/// For implementations of [`Membership`](crate::Membership).
+/// Lets implementations of [`Membership`](crate::Membership) create a receiver.
 impl From<broadcast::Receiver<Event>> for EventReceiver {
     fn from(receiver: broadcast::Receiver<Event>) -> Self {
         Self(receiver)
@@ -71,10 +72,10 @@ impl EventReceiver {
         })
     }
 
-    /// The next event if there is one already.
+    /// Returns the next event if one is queued, without waiting.
     ///
     /// # Errors
-    /// [`EventError`], as for [`recv`](Self::recv).
+    /// The same as [`recv`](Self::recv).
     pub fn try_recv(&mut self) -> Result<Option<Event>, EventError> {
         match self.0.try_recv() {
             Ok(event) => Ok(Some(event)),

@@ -1,7 +1,7 @@
-//! Anti-entropy over a stream: sends and receives the machine's sync messages, for both sides.
+//! Stream I/O for both sides of an anti-entropy sync.
 //!
-//! The sides take turns: each sends its next step only after the other's is complete, so that they never wait for each
-//! other with full flow-control windows.
+//! Each side sends its next step only after it has read the peer's step in full. This prevents a deadlock in
+//! which both block on full flow-control windows.
 
 use macula_proto::{Frame, NodeId};
 use macula_transport::{StreamRx, StreamTx, Transport};
@@ -10,12 +10,12 @@ use crate::metrics::Refused;
 use crate::swim::Shared;
 use crate::{CodecError, Decoded, SyncError, SyncMessage};
 
-/// Most frames of one step that are read, with 1,000 members each.
+/// Maximum number of frames read per step. Each frame lists up to 1,000 members.
 const PAGES_MAX: usize = 1_100;
 
-/// Exchanges member lists with `peer`.
-pub(crate) async fn ask<T: Transport>(shared: &Shared<T>, peer: NodeId) -> Result<(), SyncError> {
-    let patience = shared.config.stream_timeout;
+/// Runs a sync with `peer` as the initiator.
+pub(crate) async fn initiate<T: Transport>(shared: &Shared<T>, peer: NodeId) -> Result<(), SyncError> {
+    let timeout = shared.config.stream_timeout;
     let talk = async {
         let first = shared.begin_sync().to_frame()?;
         let (mut tx, mut rx) = shared.transport.stream(peer, first).await?;
@@ -27,11 +27,11 @@ pub(crate) async fn ask<T: Transport>(shared: &Shared<T>, peer: NodeId) -> Resul
         merge_step(shared, peer, &mut rx, None, step).await?;
         Ok(())
     };
-    tokio::time::timeout(patience, talk).await.map_err(|_| SyncError::TimedOut(patience))?
+    tokio::time::timeout(timeout, talk).await.map_err(|_| SyncError::TimedOut(timeout))?
 }
 
-/// Answers an exchange that `peer` began with `first`.
-pub(crate) async fn answer<T: Transport>(
+/// Responds to a sync that `peer` started with the frame `first`.
+pub(crate) async fn respond<T: Transport>(
     shared: &Shared<T>,
     peer: NodeId,
     first: &Frame,
@@ -48,7 +48,7 @@ pub(crate) async fn answer<T: Transport>(
     Ok(())
 }
 
-/// Passes all frames of one step to the machine; returns its answers.
+/// Passes all frames of one step to the state machine and returns its replies.
 async fn merge_step<T: Transport>(
     shared: &Shared<T>,
     peer: NodeId,
@@ -61,7 +61,7 @@ async fn merge_step<T: Transport>(
         (0..refused).for_each(|_| shared.metrics.refuse(Refused::Garbage));
         let belongs = belongs(&message);
         if belongs {
-            shared.turn(|machine, now, out| machine.on_sync(now, peer, &message, &mut replies, out));
+            shared.with_machine(|machine, now, out| machine.on_sync(now, peer, &message, &mut replies, out));
         }
         belongs
     })
@@ -69,8 +69,8 @@ async fn merge_step<T: Transport>(
     Ok(replies)
 }
 
-/// Reads all frames of one step, the `first` of which may have arrived already. `take` says whether a message belongs
-/// there.
+/// Reads all frames of one step, starting with `first` if it has already arrived. `take` consumes each
+/// message and returns `false` if it is not valid for this step.
 pub(crate) async fn read_step(
     rx: &mut impl StreamRx,
     mut first: Option<&Frame>,
@@ -88,7 +88,7 @@ pub(crate) async fn read_step(
         if is_last {
             return Ok(());
         }
-        // To check the signatures of a page takes up to 20 ms.
+        // Verifying the signatures of one page can take 20 ms.
         tokio::task::yield_now().await;
     }
     Err(CodecError::Sync.into())

@@ -1,9 +1,9 @@
-//! The gossip queue: updates that are being spread. Each goes once to each neighbour that does not know it yet.
+//! The queue of updates being disseminated. Each is sent to every neighbour that is not known to have it.
 //!
-//! The neighbours form a connected graph (see the overlay), so that an update reaches all reachable members within as many
-//! rounds as the graph is wide, and costs each member at most one message a neighbour: it is not sent back to those it came
-//! from. (SWIM §4.1 sends to random members instead, and so λ log n times. On feedback see Demers et al., "Epidemic
-//! algorithms", §1.4.)
+//! The overlay is a connected graph, so an update reaches all reachable members in as many rounds as the
+//! graph's diameter. Updates are not sent back to their sources, so each costs a member at most one message
+//! per neighbour. SWIM §4.1 instead sends each update to random members λ log n times. For feedback, see
+//! Demers et al., "Epidemic algorithms", §1.4.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,19 +16,20 @@ use crate::message::ACCUSATION_BYTES_MAX;
 use crate::overlay::RINGS_MAX;
 use crate::roster::keyed;
 
-/// After skipping this many updates that do not fit or are known to the receiver, a packet counts as full.
-const PASSED_OVER_MAX: usize = 128;
+/// Maximum number of updates skipped while filling a packet, because they do not fit or the receiver has
+/// them.
+const SKIPPED_MAX: usize = 128;
 
-/// Accusations take up to a third of a packet.
+/// Accusations may use up to a third of a packet.
 const ACCUSATIONS_SHARE: usize = 3;
 
-/// Most members for which an update's deliveries are counted: as many as there can be neighbours.
+/// Maximum number of recipients tracked per update, equal to the maximum number of neighbours.
 const RECIPIENTS_MAX: usize = 2 * RINGS_MAX;
 
-/// In place of a count: the member knows the update, since it sent it here.
+/// Sentinel send count for a member that sent us the update.
 const KNOWN: u32 = 15;
 
-/// The queue holds one update of each category about each member.
+/// Kind of update. The queue holds at most one update per category and subject.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Category {
     Statement,
@@ -36,29 +37,29 @@ enum Category {
     Death,
 }
 
-/// How often an update was sent, then a serial number that counts down. The smallest goes first: the least sent, and of
-/// those the newest.
+/// Transmit count and a decreasing serial number. The lowest is sent first, which prefers the least
+/// transmitted and then the newest update.
 type Priority = (u32, u64);
 
 type Queue = BTreeMap<Priority, u32>;
 
-/// Index of the queue of members' statements about themselves.
+/// Index of the statement queue.
 const STATEMENTS: usize = 0;
 
-/// Index of the queue of accusations.
+/// Index of the accusation queue.
 const ACCUSATIONS: usize = 1;
 
-/// The gossip queue. Bounded: when it is full, the update that was sent most often is dropped.
+/// A bounded priority queue of updates. When it is full, the most transmitted update is dropped.
 ///
-/// Statements and accusations have half of the room each, so that a flood of false accusations does not push out the
-/// statements that refute them.
+/// Statements and accusations each get half of the capacity, so that a flood of false accusations cannot
+/// evict the statements that refute them.
 ///
-/// An update stays in its slot until it is dropped; sending it only moves the slot's number in the queue.
+/// Updates stay in a fixed slot. Sending one only moves its slot index within the priority queue.
 #[derive(Debug)]
 pub(crate) struct GossipQueue {
-    /// At the indices [`STATEMENTS`] and [`ACCUSATIONS`].
+    /// Indexed by [`STATEMENTS`] and [`ACCUSATIONS`].
     queues: [Queue; 2],
-    /// Finds an update's slot. Hashed by subject alone, so that all updates about one member are found together.
+    /// Slot indices, hashed by subject only so that one lookup finds all updates about a member.
     slots: HashTable<u32>,
     items: Vec<Option<Item>>,
     free: Vec<u32>,
@@ -73,15 +74,15 @@ struct Item {
     priority: Priority,
     since: Timestamp,
     sends: SendCounts,
-    /// On the wire.
+    /// Encoded size of the update.
     bytes: u32,
 }
 
-/// How often an update was sent to each neighbour. A part of each id is enough: if two members share it, one of them
-/// may miss the update from this node, and gets it from its other neighbours.
+/// Per-neighbour transmit counts of an update, keyed by id prefix. If two prefixes collide, one of the
+/// members may miss the update from this node, but still gets it from its other neighbours.
 #[derive(Debug, Default)]
 struct SendCounts {
-    /// 28 bits of the id, four of the count.
+    /// Each entry packs 28 bits of the id and a 4-bit count.
     marks: [u32; RECIPIENTS_MAX],
     len: u8,
 }
@@ -113,16 +114,16 @@ fn mark(id: &NodeId) -> u32 {
     u32::from_le_bytes([a, b, c, d]) & !KNOWN
 }
 
-/// Which members an update is sent to, and how often.
+/// The members that should receive an update, and the number of transmissions to each.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Audience<'a> {
-    /// An update that all of these know is dropped from the queue.
+pub(crate) struct Recipients<'a> {
+    /// An update leaves the queue once all of these members have it.
     pub(crate) neighbours: &'a [NodeId],
-    /// How often it is sent to each: at least once, more often with few neighbours, to make up for lost packets.
+    /// Transmissions per neighbour. At least 1, and higher with few neighbours to compensate for packet loss.
     pub(crate) times: u32,
 }
 
-impl Audience<'_> {
+impl Recipients<'_> {
     fn is_done(&self, sends: &SendCounts) -> bool {
         !self.neighbours.is_empty() && self.neighbours.iter().all(|id| sends.times(id) >= self.times)
     }
@@ -137,8 +138,7 @@ fn category(update: &Update) -> Category {
 }
 
 impl GossipQueue {
-    /// An empty queue for at most `items_max` updates. With the secret `hash_key`, nobody can choose ids that collide
-    /// in the table.
+    /// Creates an empty queue with capacity `items_max`. The secret `hash_key` prevents hash flooding.
     pub(crate) const fn new(items_max: usize, hash_key: u64) -> Self {
         Self {
             queues: [Queue::new(), Queue::new()],
@@ -159,22 +159,22 @@ impl GossipQueue {
         self.queues.iter().map(Queue::len).sum()
     }
 
-    /// Whether there is an update that was not sent yet.
+    /// Returns whether any update has not been sent yet.
     pub(crate) fn has_fresh(&self) -> bool {
         let firsts = self.queues.iter().filter_map(Queue::first_key_value);
         firsts.map(|(priority, _)| priority).any(|(times_sent, _)| *times_sent == 0)
     }
 
-    /// Adds an update that came from `source`, and drops those that it replaces. Returns whether another one had to be
-    /// dropped for lack of room.
+    /// Queues an update received from `source` and drops those that it supersedes. Returns whether another
+    /// update was evicted to make room.
     ///
-    /// A member whose last statement is still in the queue has to wait: its new one goes after everybody else's first.
+    /// If the member's previous statement is still queued, the new one is ranked behind all unsent updates.
     pub(crate) fn push(&mut self, now: Timestamp, update: Update, source: Option<NodeId>) -> bool {
         let subject = update.subject();
-        let mut hurried = false;
+        let mut deprioritised = false;
         match category(&update) {
             Category::Statement => {
-                hurried = self.has_statement(&subject);
+                deprioritised = self.has_statement(&subject);
                 self.retract(&subject, |_| true);
             }
             Category::Death => self.retract(&subject, |category| category != Category::Statement),
@@ -190,7 +190,7 @@ impl GossipQueue {
         let mut sends = SendCounts::default();
         source.iter().for_each(|source| sends.set(source, KNOWN));
         self.serial = self.serial.wrapping_sub(1);
-        let priority = (u32::from(hurried), self.serial);
+        let priority = (u32::from(deprioritised), self.serial);
         let slot = self.free.pop().unwrap_or_else(|| {
             self.items.push(None);
             self.items.len() as u32 - 1
@@ -203,21 +203,22 @@ impl GossipQueue {
         full
     }
 
-    /// `from` sent an update that this node has: there is no need to send it there.
-    pub(crate) fn mark_known(&mut self, from: &NodeId, update: &Update, audience: Audience<'_>) {
+    /// Records that `from` already has `update`, so that it is not sent there.
+    pub(crate) fn mark_known(&mut self, from: &NodeId, update: &Update, recipients: Recipients<'_>) {
         let hash = keyed(self.hash_key, &update.subject());
         let found = self.slots.find(hash, |slot| self.is_of(*slot, update));
         if let Some(slot) = found.copied()
             && let Some(item) = &mut self.items[slot as usize]
         {
             item.sends.set(from, KNOWN);
-            if audience.is_done(&item.sends) {
+            if recipients.is_done(&item.sends) {
                 self.remove(slot);
             }
         }
     }
 
-    /// The connection with `id` is new: what was sent over the old one may not have arrived, and is sent again.
+    /// Resets the transmit counts for `id` after a reconnect, since packets on the old connection may have
+    /// been lost.
     pub(crate) fn on_link(&mut self, id: &NodeId) {
         for item in self.items.iter_mut().flatten() {
             if (1..KNOWN).contains(&item.sends.times(id)) {
@@ -226,32 +227,38 @@ impl GossipQueue {
         }
     }
 
-    /// Appends to `out` the updates that `to` should get and that fit into `room` bytes, and counts them as sent.
-    /// Accusations get a third of the room, or all of it if there are no statements.
-    pub(crate) fn take(&mut self, to: &NodeId, room: usize, audience: Audience<'_>, out: &mut Vec<Update>) {
+    /// Appends up to `room` bytes of updates for `to` to `out` and counts them as sent. Accusations get a
+    /// third of the space, or all of it if no statements are queued.
+    pub(crate) fn take(
+        &mut self,
+        to: &NodeId,
+        room: usize,
+        recipients: Recipients<'_>,
+        out: &mut Vec<Update>,
+    ) {
         let share = if self.queues[STATEMENTS].is_empty() { room } else { room / ACCUSATIONS_SHARE };
-        let (accusations, bytes) = self.pick(ACCUSATIONS, to, share, audience);
-        let (statements, _) = self.pick(STATEMENTS, to, room - bytes, audience);
+        let (accusations, bytes) = self.pick(ACCUSATIONS, to, share, recipients);
+        let (statements, _) = self.pick(STATEMENTS, to, room - bytes, recipients);
         for slot in statements.into_iter().chain(accusations) {
             if let Some(item) = &self.items[slot as usize] {
                 out.push(item.update.clone());
             }
-            self.count(slot, to, audience);
+            self.count(slot, to, recipients);
         }
     }
 
-    /// Slots of one queue whose updates `to` should get and that fit into `room`, and the bytes that they take.
-    fn pick(&self, queue: usize, to: &NodeId, room: usize, audience: Audience<'_>) -> (Vec<u32>, usize) {
+    /// Selects up to `room` bytes of updates for `to` from one queue. Returns their slots and total size.
+    fn pick(&self, queue: usize, to: &NodeId, room: usize, recipients: Recipients<'_>) -> (Vec<u32>, usize) {
         let mut picked = Vec::new();
         let mut left = room;
-        let mut passed_over = 0;
+        let mut skipped = 0;
         for slot in self.queues[queue].values() {
             let Some(item) = &self.items[*slot as usize] else { continue };
             let rest = left.checked_sub(item.bytes as usize);
-            let wanted = item.sends.times(to) < audience.times && item.update.subject() != *to;
+            let wanted = item.sends.times(to) < recipients.times && item.update.subject() != *to;
             let Some(rest) = rest.filter(|_| wanted) else {
-                passed_over += 1;
-                if passed_over > PASSED_OVER_MAX {
+                skipped += 1;
+                if skipped > SKIPPED_MAX {
                     break;
                 }
                 continue;
@@ -265,8 +272,8 @@ impl GossipQueue {
         (picked, room - left)
     }
 
-    /// Drops updates that were sent at least once and are older than `age`: by then all members know them, or learn of
-    /// them from an exchange of member lists.
+    /// Drops updates that are older than `age` and were sent at least once. Members that missed them catch up
+    /// through anti-entropy.
     pub(crate) fn expire(&mut self, now: Timestamp, age: Duration) {
         let stale = |slot: &u32| {
             let item = self.items[*slot as usize].as_ref();
@@ -277,26 +284,27 @@ impl GossipQueue {
             self.remove(slot);
         }
         if self.is_empty() {
-            // Frees the memory that a burst of updates took.
-            (self.items, self.free) = (Vec::new(), Vec::new());
+            // Release the memory allocated during a burst of updates.
+            self.items = Vec::new();
+            self.free = Vec::new();
             self.slots = HashTable::new();
         }
     }
 
-    fn count(&mut self, slot: u32, to: &NodeId, audience: Audience<'_>) {
+    fn count(&mut self, slot: u32, to: &NodeId, recipients: Recipients<'_>) {
         let Some(item) = &mut self.items[slot as usize] else { return };
         item.sends.set(to, item.sends.times(to) + 1);
         let queue = &mut self.queues[queue_of(&item.update)];
         queue.remove(&item.priority);
         item.priority.0 += 1;
-        if audience.is_done(&item.sends) {
+        if recipients.is_done(&item.sends) {
             self.vacate(slot);
         } else {
             queue.insert(item.priority, slot);
         }
     }
 
-    /// Whether a statement of `subject` is in the queue.
+    /// Returns whether a statement by `subject` is queued.
     fn has_statement(&self, subject: &NodeId) -> bool {
         let is_it = |slot: &u32| match self.items[*slot as usize].as_ref().map(|item| &item.update) {
             Some(Update::Statement(statement)) => statement.id() == *subject,
@@ -305,7 +313,7 @@ impl GossipQueue {
         self.slots.find(keyed(self.hash_key, subject), is_it).is_some()
     }
 
-    /// Drops updates about `subject` whose category is `outdated`.
+    /// Drops the updates about `subject` whose category satisfies `outdated`.
     fn retract(&mut self, subject: &NodeId, outdated: impl Fn(Category) -> bool) {
         let hash = keyed(self.hash_key, subject);
         let is_outdated = |slot: &&u32| {
@@ -359,7 +367,7 @@ mod tests {
     use super::*;
     use crate::{Accusation, Incarnation};
 
-    /// Room for one accusation.
+    /// Packet space for exactly one accusation.
     const ONE: usize = ACCUSATION_BYTES_MAX;
 
     fn id(n: u8) -> NodeId {
@@ -374,85 +382,85 @@ mod tests {
         Update::Suspect(accusation(about, by))
     }
 
-    fn push(news: &mut GossipQueue, update: Update) -> bool {
-        news.push(Timestamp::ZERO, update, None)
+    fn push(queue: &mut GossipQueue, update: Update) -> bool {
+        queue.push(Timestamp::ZERO, update, None)
     }
 
-    fn audience(neighbours: &[NodeId]) -> Audience<'_> {
-        Audience { neighbours, times: 1 }
+    fn recipients(neighbours: &[NodeId]) -> Recipients<'_> {
+        Recipients { neighbours, times: 1 }
     }
 
-    fn subjects(news: &mut GossipQueue, to: u8, room: usize) -> Vec<u8> {
+    fn subjects(queue: &mut GossipQueue, to: u8, room: usize) -> Vec<u8> {
         let mut out = Vec::new();
-        news.take(&id(to), room, audience(&[id(7), id(8), id(9)]), &mut out);
+        queue.take(&id(to), room, recipients(&[id(7), id(8), id(9)]), &mut out);
         out.iter().map(|update| update.subject().as_bytes()[0]).collect()
     }
 
     #[test]
-    fn the_least_passed_goes_first_and_to_each_neighbour_once() {
-        let mut news = GossipQueue::new(16, 7);
-        push(&mut news, suspect(1, 0));
-        assert_eq!(subjects(&mut news, 9, ONE), [1]);
-        push(&mut news, suspect(2, 0));
-        assert_eq!(subjects(&mut news, 8, ONE), [2]);
-        assert_eq!(subjects(&mut news, 8, 2 * ONE), [1]);
-        assert_eq!(subjects(&mut news, 7, 2 * ONE), [2, 1]);
-        assert_eq!(news.len(), 1, "all were told of the first");
-        assert_eq!(subjects(&mut news, 7, 2 * ONE), []);
-        assert_eq!(subjects(&mut news, 9, 2 * ONE), [2]);
-        assert!(news.is_empty());
+    fn least_sent_update_goes_first_and_once_per_neighbour() {
+        let mut queue = GossipQueue::new(16, 7);
+        push(&mut queue, suspect(1, 0));
+        assert_eq!(subjects(&mut queue, 9, ONE), [1]);
+        push(&mut queue, suspect(2, 0));
+        assert_eq!(subjects(&mut queue, 8, ONE), [2]);
+        assert_eq!(subjects(&mut queue, 8, 2 * ONE), [1]);
+        assert_eq!(subjects(&mut queue, 7, 2 * ONE), [2, 1]);
+        assert_eq!(queue.len(), 1, "the first update should have reached all neighbours");
+        assert_eq!(subjects(&mut queue, 7, 2 * ONE), []);
+        assert_eq!(subjects(&mut queue, 9, 2 * ONE), [2]);
+        assert!(queue.is_empty());
     }
 
     #[test]
-    fn whoever_brought_it_or_is_its_subject_is_not_told() {
-        let mut news = GossipQueue::new(16, 7);
-        news.push(Timestamp::ZERO, suspect(1, 0), Some(id(7)));
-        assert!(subjects(&mut news, 7, 1_000).is_empty());
-        assert!(subjects(&mut news, 1, 1_000).is_empty());
+    fn update_is_not_sent_to_its_source_or_subject() {
+        let mut queue = GossipQueue::new(16, 7);
+        queue.push(Timestamp::ZERO, suspect(1, 0), Some(id(7)));
+        assert!(subjects(&mut queue, 7, 1_000).is_empty());
+        assert!(subjects(&mut queue, 1, 1_000).is_empty());
         let neighbours = [id(7), id(8), id(9)];
-        news.mark_known(&id(8), &suspect(1, 0), audience(&neighbours));
-        assert!(subjects(&mut news, 8, 1_000).is_empty());
-        news.mark_known(&id(9), &suspect(1, 0), audience(&neighbours));
-        assert!(news.is_empty(), "everybody knows");
+        queue.mark_known(&id(8), &suspect(1, 0), recipients(&neighbours));
+        assert!(subjects(&mut queue, 8, 1_000).is_empty());
+        queue.mark_known(&id(9), &suspect(1, 0), recipients(&neighbours));
+        assert!(queue.is_empty(), "all neighbours have the update");
     }
 
     #[test]
-    fn where_there_are_few_each_is_told_again_and_over_a_new_link_as_well() {
-        let mut news = GossipQueue::new(16, 7);
-        push(&mut news, suspect(1, 0));
+    fn update_is_resent_after_reconnect() {
+        let mut queue = GossipQueue::new(16, 7);
+        push(&mut queue, suspect(1, 0));
         let neighbours = [id(9)];
         let mut out = Vec::new();
-        let twice = Audience { neighbours: &neighbours, times: 2 };
-        news.take(&id(9), 1_000, twice, &mut out);
-        news.on_link(&id(9));
-        news.take(&id(9), 1_000, twice, &mut out);
-        assert_eq!((out.len(), news.len()), (2, 1));
-        news.take(&id(9), 1_000, twice, &mut out);
-        assert_eq!((out.len(), news.len()), (3, 0));
+        let twice = Recipients { neighbours: &neighbours, times: 2 };
+        queue.take(&id(9), 1_000, twice, &mut out);
+        queue.on_link(&id(9));
+        queue.take(&id(9), 1_000, twice, &mut out);
+        assert_eq!((out.len(), queue.len()), (2, 1));
+        queue.take(&id(9), 1_000, twice, &mut out);
+        assert_eq!((out.len(), queue.len()), (3, 0));
     }
 
     #[test]
-    fn a_death_replaces_the_suspicions_and_a_full_queue_drops_the_most_passed() {
-        let mut news = GossipQueue::new(4, 7);
-        push(&mut news, suspect(1, 1));
-        push(&mut news, suspect(1, 2));
-        push(&mut news, Update::Dead(accusation(1, 3)));
-        assert_eq!(subjects(&mut news, 9, 1_000), [1]);
-        assert!(!push(&mut news, suspect(2, 0)));
-        assert!(push(&mut news, suspect(3, 0)), "full");
-        assert_eq!(subjects(&mut news, 8, 1_000), [3, 2]);
+    fn death_replaces_suspicions_and_full_queue_drops_most_sent() {
+        let mut queue = GossipQueue::new(4, 7);
+        push(&mut queue, suspect(1, 1));
+        push(&mut queue, suspect(1, 2));
+        push(&mut queue, Update::Dead(accusation(1, 3)));
+        assert_eq!(subjects(&mut queue, 9, 1_000), [1]);
+        assert!(!push(&mut queue, suspect(2, 0)));
+        assert!(push(&mut queue, suspect(3, 0)), "full");
+        assert_eq!(subjects(&mut queue, 8, 1_000), [3, 2]);
     }
 
     #[test]
-    fn what_was_passed_on_grows_old_and_what_was_not_waits() {
-        let mut news = GossipQueue::new(16, 7);
-        push(&mut news, suspect(1, 0));
-        assert_eq!(subjects(&mut news, 9, ONE), [1]);
-        push(&mut news, suspect(2, 0));
+    fn only_sent_updates_expire() {
+        let mut queue = GossipQueue::new(16, 7);
+        push(&mut queue, suspect(1, 0));
+        assert_eq!(subjects(&mut queue, 9, ONE), [1]);
+        push(&mut queue, suspect(2, 0));
         let age = Duration::from_secs(5);
-        news.expire(Timestamp::ZERO + age, age);
-        assert_eq!(news.len(), 2);
-        news.expire(Timestamp::ZERO + age * 2, age);
-        assert_eq!(subjects(&mut news, 9, 1_000), [2]);
+        queue.expire(Timestamp::ZERO + age, age);
+        assert_eq!(queue.len(), 2);
+        queue.expire(Timestamp::ZERO + age * 2, age);
+        assert_eq!(subjects(&mut queue, 9, 1_000), [2]);
     }
 }

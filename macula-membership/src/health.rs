@@ -1,8 +1,9 @@
-//! The health of this node itself (Lifeguard §IV-A): a slow node must not declare others dead.
+//! Local health awareness (Lifeguard §IV-A), which keeps a slow node from declaring others dead.
 
 use std::time::Duration;
 
-/// Local health: 0 is healthy. With score n, probes are n + 1 times as rare and their timeouts n + 1 times as long.
+/// Lifeguard's local health multiplier. A score of n scales the probe interval and timeouts by n + 1, and 0
+/// is healthy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalHealth {
     score: u32,
@@ -10,17 +11,16 @@ pub(crate) struct LocalHealth {
 }
 
 impl LocalHealth {
-    /// A healthy node, whose score never exceeds `score_max`.
     pub(crate) const fn new(score_max: u32) -> Self {
         Self { score: 0, score_max }
     }
 
-    /// A probe succeeded.
+    /// Lowers the score after a successful probe.
     pub(crate) fn improve(&mut self) {
         self.score = self.score.saturating_sub(1);
     }
 
-    /// Something suggests that this node is slow.
+    /// Raises the score after a sign that this node is slow.
     pub(crate) fn worsen(&mut self, by: u32) {
         self.score = self.score.saturating_add(by).min(self.score_max);
     }
@@ -29,8 +29,8 @@ impl LocalHealth {
         self.score
     }
 
-    /// A timeout or interval, extended by the score.
-    pub(crate) fn stretch(self, time: Duration) -> Duration {
+    /// Scales a timeout or interval by the current score.
+    pub(crate) fn scale(self, time: Duration) -> Duration {
         time * (self.score + 1)
     }
 }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use macula_proto::{Contact, Frame, NodeId};
 use parking_lot::Mutex;
 
-/// One peer's datagrams take at most a 32nd of the queue, so that those of the others get in, too; or so many, if that is more.
-const OF_PEER_MIN: usize = 16;
+/// Lower bound of the per-peer datagram limit. The limit is otherwise 1/32 of the queue, so that one peer
+/// cannot crowd out the rest.
+const PER_PEER_MIN: usize = 16;
 
-/// Something that the transport delivered.
+/// An event from the transport.
 #[derive(Debug)]
 pub(crate) enum Input {
     Datagram(NodeId, Frame),
@@ -17,15 +18,15 @@ pub(crate) enum Input {
     LinkDown(NodeId),
 }
 
-/// Work that takes a while, for which the driver starts a task. The machine's own limits bound their number.
+/// Slow I/O that the driver runs in a separate task. The state machine's limits bound the number of these.
 #[derive(Debug)]
-pub(crate) enum Errand {
+pub(crate) enum IoTask {
     Dial(Arc<Contact>),
     Sync(Arc<Contact>),
     RetrySeeds,
 }
 
-/// Inputs and errands. It lives as long as the [`Swim`](crate::Swim), so that a restarted driver loses none.
+/// Pending inputs and I/O tasks. Owned by the [`Swim`](crate::Swim), so that they survive a driver restart.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     state: Mutex<State>,
@@ -35,10 +36,10 @@ pub(crate) struct Inbox {
 #[derive(Debug, Default)]
 struct State {
     inputs: VecDeque<Input>,
-    /// Datagrams among them, by sender.
+    /// Number of queued datagrams per sender.
     datagrams: BTreeMap<NodeId, usize>,
-    errands: VecDeque<Errand>,
-    /// A change to the connections did not fit into the queue: they must be read from the transport.
+    io_tasks: VecDeque<IoTask>,
+    /// Whether a connection event was dropped, so that the connections must be reloaded from the transport.
     links_unknown: bool,
 }
 
@@ -52,7 +53,7 @@ impl Inbox {
     pub(crate) fn push_datagram(&self, from: NodeId, frame: Frame) -> bool {
         let mut state = self.state.lock();
         let queued = state.datagrams.get(&from).copied().unwrap_or(0);
-        let room = state.inputs.len() < self.inputs_max && queued < (self.inputs_max / 32).max(OF_PEER_MIN);
+        let room = state.inputs.len() < self.inputs_max && queued < (self.inputs_max / 32).max(PER_PEER_MIN);
         if room {
             state.datagrams.insert(from, queued + 1);
             state.inputs.push_back(Input::Datagram(from, frame));
@@ -60,8 +61,8 @@ impl Inbox {
         room
     }
 
-    /// Queues that a connection came up or went down. These have twice the room of datagrams; beyond that, the driver
-    /// reads the connections from the transport later.
+    /// Queues a connection event. These may fill the queue to twice the datagram limit. Beyond that, the
+    /// event is dropped and the driver reloads the connections from the transport.
     pub(crate) fn push_link(&self, input: Input) {
         let mut state = self.state.lock();
         if state.inputs.len() < 2 * self.inputs_max {
@@ -71,12 +72,13 @@ impl Inbox {
         }
     }
 
-    pub(crate) fn push_errand(&self, errand: Errand) {
-        self.state.lock().errands.push_back(errand);
+    pub(crate) fn push_io_task(&self, task: IoTask) {
+        self.state.lock().io_tasks.push_back(task);
     }
 
-    /// Takes up to `count` inputs, and all errands. Returns whether the connections must be read from the transport.
-    pub(crate) fn take(&self, count: usize, inputs: &mut Vec<Input>, errands: &mut Vec<Errand>) -> bool {
+    /// Takes up to `count` inputs and all I/O tasks. Returns whether the connections must be reloaded from
+    /// the transport.
+    pub(crate) fn take(&self, count: usize, inputs: &mut Vec<Input>, io_tasks: &mut Vec<IoTask>) -> bool {
         let mut state = self.state.lock();
         let State { inputs: queued, datagrams, .. } = &mut *state;
         for input in queued.drain(..count.min(queued.len())) {
@@ -87,13 +89,13 @@ impl Inbox {
             }
             inputs.push(input);
         }
-        errands.extend(state.errands.drain(..));
+        io_tasks.extend(state.io_tasks.drain(..));
         std::mem::take(&mut state.links_unknown)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         let state = self.state.lock();
-        state.inputs.is_empty() && state.errands.is_empty()
+        state.inputs.is_empty() && state.io_tasks.is_empty()
     }
 }
 
@@ -105,16 +107,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_peer_does_not_fill_the_queue() {
-        let inbox = Inbox::new(OF_PEER_MIN + 1);
+    fn single_peer_cannot_fill_queue() {
+        let inbox = Inbox::new(PER_PEER_MIN + 1);
         let ping = Frame::new(FrameKind::SWIM_PING, &wire::Ping {}, Bytes::new()).unwrap();
         let push = |from| inbox.push_datagram(NodeId::from_bytes([from; 32]), ping.clone());
-        assert_eq!((0..20).filter(|_| push(1)).count(), OF_PEER_MIN);
+        assert_eq!((0..20).filter(|_| push(1)).count(), PER_PEER_MIN);
         assert!(push(2) && !push(2), "the queue is full");
         let mut inputs = Vec::new();
         inbox.take(2, &mut inputs, &mut Vec::new());
-        assert_eq!([push(1), push(1), push(1)], [true, true, false], "as many as were taken");
+        assert_eq!(
+            [push(1), push(1), push(1)],
+            [true, true, false],
+            "taking two inputs should free two slots"
+        );
         inbox.take(100, &mut inputs, &mut Vec::new());
-        assert!(inputs.len() == OF_PEER_MIN + 3 && inbox.state.lock().datagrams.is_empty());
+        assert!(inputs.len() == PER_PEER_MIN + 3 && inbox.state.lock().datagrams.is_empty());
     }
 }

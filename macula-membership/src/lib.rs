@@ -1,4 +1,4 @@
-//! Who is alive: SWIM with Lifeguard, as a pure state machine and a thin driver.
+//! Cluster membership and failure detection using SWIM with the Lifeguard extensions.
 //!
 //! ```text
 //!   transport ── on_datagram / on_stream / on_peer ──▶ Swim ──▶ inbox ──▶ SwimDriver
@@ -8,14 +8,15 @@
 //!                                         └──▶ Event ──▶ subscribers, snapshot
 //! ```
 //!
-//! Call order: [`Swim::new`], run the [`SwimDriver`], pass the transport's frames of this layer to the [`Swim`], then
-//! [`join`](Membership::join). A simulation uses the [`Machine`] alone.
+//! Create a [`Swim`] with [`Swim::new`], run its [`SwimDriver`], route the transport's membership frames to
+//! it, and call [`join`](Membership::join). Simulations can use the sans-IO [`Machine`] directly.
 //!
-//! Two kinds of signed update spread through the mesh by gossip. A member's [`Statement`] about itself counts as it is. An
-//! [`Accusation`] by another member only starts a suspicion, which the accused refutes with a newer statement.
+//! Members gossip two kinds of signed update. A [`Statement`] describes its signer and is authoritative. An
+//! [`Accusation`] by another member only starts a suspicion, which the accused refutes with a newer
+//! statement.
 //!
-//! `cargo run -p macula-membership --example alone` runs three members over QUIC, with only this crate and the
-//! transport. The same over the in-memory network, which needs macula-transport's feature `testing`:
+//! `cargo run -p macula-membership --example alone` runs three members over QUIC. The following example uses
+//! the in-memory network, which requires the `testing` feature of macula-transport:
 //!
 //! ```
 //! use std::sync::Arc;
@@ -25,7 +26,7 @@
 //! use macula_transport::{Inbound, LaneId, PeerEvent, Target, TokioClock, Transport};
 //! use tokio_util::sync::CancellationToken;
 //!
-//! /// The wiring: what arrives goes to the membership.
+//! /// Routes inbound traffic to the membership layer.
 //! struct Route(Swim<MemoryTransport>);
 //!
 //! impl Inbound<MemoryTransport> for Route {
@@ -48,14 +49,16 @@
 //!     let clock = Arc::new(TokioClock::default());
 //!     let (swim, driver) =
 //!         Swim::new(transport.clone(), SwimConfig::default(), key, Arc::new(Ed25519Verifier), clock, n.into());
-//!     let (route, serving) = (Route(swim.clone()), stop.clone());
+//!     let route = Route(swim.clone());
+//!     let serving = stop.clone();
 //!     tokio::spawn(async move { transport.serve(route, serving).await });
 //!     tokio::spawn(driver.run(stop.clone()));
 //!     swim
 //! }
 //!
 //! # tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?.block_on(async {
-//! let (network, stop) = (MemoryNetwork::new(7), CancellationToken::new());
+//! let network = MemoryNetwork::new(7);
+//! let stop = CancellationToken::new();
 //! let first = start(&network, 1, &stop);
 //! let second = start(&network, 2, &stop);
 //! let joined = second.join(vec![Target::Contact((*first.local().contact).clone())]).await?;
@@ -66,92 +69,94 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # Beside other layers
-//! One transport carries all layers. Each frame names its service, and the first frame of a stream names that of the
-//! stream. With a `macula_dht::Kademlia` beside the [`Swim`], streams are passed on like this:
+//! # Sharing a transport
+//! All layers share one transport. Each frame names its service, and a stream belongs to the service of its
+//! first frame. To run a `macula_dht::Kademlia` next to a [`Swim`], dispatch streams like this:
 //!
 //! ```text
 //! async fn on_stream(&self, from: NodeId, first: Frame, tx: QuicTx, rx: QuicRx) {
 //!     match first.kind().service() {
 //!         Service::Membership => self.swim.on_stream(from, first, tx, rx).await,
 //!         Service::Directory => self.directory.on_stream(from, first, tx, rx).await,
-//!         _ => {} // dropped, which tells the peer that nobody takes it
+//!         _ => {} // dropping the stream notifies the peer
 //!     }
 //! }
 //! ```
 //!
-//! # The budget of connections
-//! Over QUIC, the first packet to a new peer costs a handshake. So a node probes its successors on a few rings, gossips
-//! over open connections, and dials only for the following, however many members there are:
+//! # Connection usage
+//! Over QUIC, the first packet to a new peer requires a handshake. A node therefore probes its successors on
+//! a few rings and gossips over open connections. Regardless of mesh size, it dials only for these purposes:
 //!
-//! | what | open connections | dials a second, by default |
+//! | Purpose | Open connections | Dials per second (default) |
 //! |---|---|---|
-//! | neighbours on the [`rings`](SwimConfig::rings), to both sides | 2 a ring: 6 | none, until they change |
-//! | a random member every [`random_probe_every`](SwimConfig::random_probe_every) periods | until idle | 1/16 |
-//! | lists exchanged with a neighbour every [`sync_interval`](SwimConfig::sync_interval) | those | none |
-//! | one of the dead every [`recontact_interval`](SwimConfig::recontact_interval), while some are remembered | none | 1/30 |
-//! | each recently dead member five times as often, by about three members | none | 1/2 for the whole mesh, at most 8 |
+//! | Predecessor and successor on each of the [`rings`](SwimConfig::rings) | 2 per ring (6) | none until they change |
+//! | Random probe every [`random_probe_every`](SwimConfig::random_probe_every) periods | until idle | 1/16 |
+//! | Anti-entropy with a neighbour every [`sync_interval`](SwimConfig::sync_interval) | reused | none |
+//! | One dead member every [`recontact_interval`](SwimConfig::recontact_interval) | none | 1/30 |
+//! | Each recently dead member five times as often, by about three members | none | 1/2 for the whole mesh, at most 8 |
 //!
-//! In steady state, each node dials at most 0.07 times a second (0.1 while dead members are remembered), and accepts as
-//! many connections. If the transport closes connections that are idle for `t` seconds, about `0.2 t` are open besides
-//! the six: with 60 s, 18 in all. A new member dials its successors at once, is dialled by its predecessors, and
-//! exchanges lists about five more times within its first half minute. A member that dies or leaves costs its
-//! neighbours one dial a ring and side. Requests to [`indirect_count`](SwimConfig::indirect_count) helpers use any open
-//! connection and keep it open, so there are more where packets get lost. If the connection pool is smaller than that,
-//! it closes the connections that were used longest ago, which are not those of neighbours.
+//! In steady state, a node dials at most 0.07 times per second (0.1 while it remembers dead members) and
+//! accepts connections at the same rate. With an idle timeout of `t` seconds, about `0.2 t` connections are
+//! open in addition to the six neighbours, or 18 in total for 60 s.
 //!
-//! # Another implementation
-//! The suite in `conformance` (feature `testing`) tests other implementations of [`Membership`]: a core, and
-//! capabilities that not every protocol has. This crate's own tests run the core on the crate `foca` as well.
+//! A new member dials its successors immediately, is dialled by its predecessors, and syncs about five more
+//! times in its first 30 s. When a member dies or leaves, its neighbours dial once per ring and direction.
+//! Indirect probes through [`indirect_count`](SwimConfig::indirect_count) helpers use any open connection and
+//! keep it alive, so lossy networks have more open connections. A smaller connection pool closes the least
+//! recently used connections, which are not those to neighbours.
+//!
+//! # Other implementations
+//! The `conformance` module (feature `testing`) tests implementations of [`Membership`] against a set of core
+//! requirements and optional capabilities. This crate's tests also run it against the `foca` crate.
 //!
 //! This crate must not know about directory keys, topics or procedures.
 
 mod accusation;
+mod admission;
 #[cfg(test)]
 mod attack_test;
-mod barred;
 mod codec;
 mod config;
 #[cfg(feature = "testing")]
 pub mod conformance;
+mod deprecated;
 mod driver;
 mod effect;
 mod event;
 mod exchange;
-#[cfg(feature = "testing")]
-mod fixed;
-mod goodbye;
+mod expulsion;
 mod gossip;
 mod health;
 mod inbox;
-mod look;
+mod leave;
 mod machine;
 mod member;
 mod membership;
 mod message;
 mod metrics;
 mod overlay;
+mod partition;
 mod probe;
 mod queues;
-mod reunion;
+mod remote_list;
 mod roster;
 mod size;
 mod statement;
-mod strangers;
+#[cfg(feature = "testing")]
+mod static_membership;
 mod suspicion;
 mod swim;
 mod sync;
 mod updates;
 
 pub use accusation::Accusation;
+pub use admission::Voucher;
 pub use codec::{CodecError, Decoded};
 pub use config::{ConfigError, SwimConfig};
+pub use deprecated::*;
 pub use driver::SwimDriver;
 pub use effect::{Effect, Effects};
 pub use event::{Event, EventError, EventReceiver};
-#[cfg(feature = "testing")]
-pub use fixed::{StaticHub, StaticMembership};
-pub use look::look;
 pub use machine::{Machine, MachineParts};
 pub use member::{Incarnation, Member, MemberState, TAGS_BYTES_MAX, TAGS_MAX, Tags, TagsError};
 pub use membership::{Joined, Membership, MembershipError, SeedFailure, SyncError};
@@ -160,6 +165,8 @@ pub use message::{
 };
 pub use metrics::{KindLabel, Refused, RefusedLabel, SwimMetrics};
 pub use queues::Queue;
+pub use remote_list::fetch_members;
 pub use statement::{Statement, StatementError};
-pub use strangers::Voucher;
+#[cfg(feature = "testing")]
+pub use static_membership::{StaticHub, StaticMembership};
 pub use swim::{Swim, SwimOptions};

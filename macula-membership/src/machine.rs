@@ -1,5 +1,4 @@
-//! The SWIM state machine: its state, timers and inputs. It does no IO: the caller passes the time, and performs the
-//! effects that come back.
+//! The sans-IO SWIM state machine. The caller supplies the time and performs the returned effects.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -9,10 +8,11 @@ use macula_proto::{Contact, NodeId, Signer, Timestamp, UnixMillis, Verifier};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
+use crate::admission::UnvouchedMembers;
 use crate::effect::{Effect, Effects};
-use crate::goodbye::Leaving;
-use crate::gossip::{Audience, GossipQueue};
+use crate::gossip::{GossipQueue, Recipients};
 use crate::health::LocalHealth;
+use crate::leave::Leaving;
 use crate::member::check_tags;
 use crate::message::{Doubt, Packet, PacketKind, Update};
 use crate::metrics::{KindCounters, SwimMetrics};
@@ -20,48 +20,48 @@ use crate::overlay::{Overlay, positions};
 use crate::probe::{Probe, Relay};
 use crate::roster::{Entry, Roster};
 use crate::statement::Presence;
-use crate::strangers::Strangers;
-use crate::suspicion::{Due, Stretch, Suspicions};
-use crate::sync::Pace;
-use crate::updates::mass_suspicion_stretch;
+use crate::suspicion::{SuspicionTimer, Suspicions, TimeoutScale};
+use crate::sync::SyncBackoff;
+use crate::updates::mass_suspicion_scale;
 use crate::{Incarnation, Member, MemberState, Statement, SwimConfig, Tags, TagsError};
 
-/// An update reaches all members in fewer rounds of gossip than the binary logarithm of their number. After this many times
-/// as many rounds it is dropped, and members that missed it learn of it from an exchange of member lists.
-const NEWS_ROUNDS: u32 = 4;
+/// An update reaches all members in fewer than log2(n) gossip rounds. It is dropped after this multiple of
+/// that number, and members that missed it catch up through anti-entropy.
+const GOSSIP_ROUNDS_FACTOR: u32 = 4;
 
-/// Most packets to one member in one round of gossip.
+/// Maximum number of packets sent to one member per gossip round.
 const GOSSIP_PACKETS_MAX: usize = 2;
 
-/// Most times that one update is sent to one neighbour.
-const TIMES_MAX: u32 = 12;
+/// Maximum number of times an update is sent to one neighbour.
+const TRANSMITS_MAX: u32 = 12;
 
-/// What a [`Machine`] needs to start.
+/// Arguments for [`Machine::new`].
 pub struct MachineParts {
-    /// The configuration; must be [valid](SwimConfig::validate).
+    /// Protocol parameters, which must pass [`SwimConfig::validate`].
     pub config: SwimConfig,
-    /// Where this node can be reached. Its id is the signer's.
+    /// This node's addresses. The id is taken from `signer`.
     pub contact: Contact,
-    /// Its initial tags; within the limits.
+    /// Initial tags, which must be within the size limits.
     pub tags: Tags,
-    /// The smallest incarnation to start with, for instance from a file. The wall clock is used if it is higher.
+    /// Lower bound for the initial incarnation, such as a persisted one. The wall clock is used if it is
+    /// higher.
     pub incarnation_min: Incarnation,
-    /// Signs in this node's name.
+    /// Signer for this node's statements and accusations.
     pub signer: Arc<dyn Signer>,
-    /// Checks the others' signatures.
+    /// Verifier for other members' signatures.
     pub verifier: Arc<dyn Verifier>,
-    /// The counters that the machine updates.
+    /// Metrics for the state machine to update.
     pub metrics: SwimMetrics,
-    /// The wall clock when the machine is created.
+    /// Wall-clock time at creation.
     pub unix: UnixMillis,
-    /// Seeds all random choices.
+    /// Seed for the random number generator.
     pub seed: u64,
 }
 
-/// SWIM with Lifeguard, as a pure state machine.
+/// A sans-IO implementation of SWIM with Lifeguard.
 ///
-/// Call order: [`new`](Self::new); then, as things happen, the `on_…` methods; and [`on_timeout`](Self::on_timeout)
-/// once [`deadline`](Self::deadline) has come. Each appends to `out` what the caller must do.
+/// Report network events through the `on_*` methods, and call [`on_timeout`](Self::on_timeout) when
+/// [`deadline`](Self::deadline) is reached. Each call appends the effects to perform to `out`.
 pub struct Machine {
     pub(crate) config: SwimConfig,
     pub(crate) me: NodeId,
@@ -72,7 +72,7 @@ pub struct Machine {
     sent: KindCounters,
     received: KindCounters,
     pub(crate) rng: StdRng,
-    /// The wall clock and the monotonic clock at the start, to date statements.
+    /// Wall-clock and monotonic time at creation, used to timestamp statements.
     origin: (UnixMillis, Timestamp),
 
     pub(crate) roster: Roster,
@@ -80,52 +80,52 @@ pub struct Machine {
     pub(crate) suspicions: Suspicions,
     pub(crate) gossip_queue: GossipQueue,
     pub(crate) health: LocalHealth,
-    /// Live connections; as many as the transport's pool has.
+    /// Connected peers. Bounded by the transport's connection pool.
     pub(crate) links: BTreeSet<NodeId>,
-    /// Dials under way for probing.
+    /// Peers being dialled for a probe.
     pub(crate) dials: BTreeSet<NodeId>,
     pub(crate) probes: BTreeMap<u64, Probe>,
     pub(crate) relays: BTreeMap<u64, Relay>,
-    /// Members to probe out of turn. If others believe one dead: as of which incarnation.
+    /// Members queued for an extra probe, each with the incarnation at which a peer reported it dead, if any.
     pub(crate) checks: VecDeque<(NodeId, Option<Incarnation>)>,
     /// Smoothed round-trip times of the overlay's neighbours.
     pub(crate) rtts: BTreeMap<NodeId, Duration>,
-    /// Members that died or left, in the order in which they are forgotten.
+    /// Dead and departed members, oldest first.
     pub(crate) tombstones: VecDeque<(Timestamp, NodeId)>,
-    /// Contacts of some members that died and were forgotten, and when they were: after a partition that lasted longer than
-    /// the dead are remembered, these are the only way to find the others again.
+    /// Contacts of some dead members whose tombstones expired, with the time of expiry. After a partition
+    /// that outlasts the tombstones, these are the only way to reach the other side.
     pub(crate) lost_contacts: VecDeque<(Timestamp, Arc<Contact>)>,
-    /// Members that were [expelled](Self::bar).
-    pub(crate) barred: BTreeSet<NodeId>,
-    pub(crate) strangers: Strangers,
-    /// Exchanges of member lists that this node asked for.
+    /// Members [expelled](Self::set_expelled) from the mesh.
+    pub(crate) expelled: BTreeSet<NodeId>,
+    pub(crate) unvouched: UnvouchedMembers,
+    /// Peers with which this node has started a sync that is still running.
     pub(crate) syncs: BTreeSet<NodeId>,
     pub(crate) leaving: Option<Leaving>,
     /// When this node last raised its incarnation above that of another process with its key.
     pub(crate) contested: Option<Timestamp>,
-    /// The address of another process with this node's key, and when its last statement arrived.
+    /// Arrival time and contact of the latest statement from another process that uses this node's key.
     pub(crate) rival: Option<(Timestamp, Arc<Contact>)>,
     /// When this node last refuted an accusation.
     pub(crate) refuted: Option<Timestamp>,
     sequence: u64,
-    pub(crate) turn: u32,
-    pub(crate) pace: Pace,
+    pub(crate) probe_round: u32,
+    pub(crate) sync_backoff: SyncBackoff,
     pub(crate) timers: Timers,
 }
 
-/// The periodic timers.
+/// Deadlines of the periodic timers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timers {
     pub(crate) probe: Timestamp,
     pub(crate) gossip: Timestamp,
     pub(crate) sync: Timestamp,
     pub(crate) recontact: Timestamp,
-    /// `None` unless members have died.
-    pub(crate) reunion: Option<Timestamp>,
+    /// Next round of redialling dead members. `None` if there are none.
+    pub(crate) redial: Option<Timestamp>,
 }
 
 impl Machine {
-    /// A machine that knows only itself.
+    /// Creates a state machine whose member list contains only this node.
     pub fn new(parts: MachineParts, now: Timestamp) -> Self {
         let MachineParts { config, contact, tags, incarnation_min, signer, verifier, metrics, unix, seed } =
             parts;
@@ -158,16 +158,16 @@ impl Machine {
             rtts: BTreeMap::new(),
             tombstones: VecDeque::new(),
             lost_contacts: VecDeque::new(),
-            barred: BTreeSet::new(),
-            strangers: Strangers::default(),
+            expelled: BTreeSet::new(),
+            unvouched: UnvouchedMembers::default(),
             syncs: BTreeSet::new(),
             leaving: None,
             contested: None,
             rival: None,
             refuted: None,
             sequence: 0,
-            turn: 0,
-            pace: Pace::new(config.protocol_period),
+            probe_round: 0,
+            sync_backoff: SyncBackoff::new(config.protocol_period),
             timers,
             config,
         };
@@ -175,74 +175,76 @@ impl Machine {
         machine
     }
 
-    /// This node.
+    /// Returns this node's id.
     pub fn id(&self) -> NodeId {
         self.me
     }
 
-    /// This node as a member. Its state is `Left` after it has left.
+    /// Returns this node's member entry. Its state is `Left` after [`leave`](Self::leave).
     pub fn local(&self) -> Member {
         self.own().with(&self.presence)
     }
 
-    /// Members that died or left, until they are forgotten; in no particular order.
+    /// Returns the ids and states of the dead and departed members that are still remembered, in arbitrary
+    /// order.
     pub fn gone(&self) -> impl Iterator<Item = (NodeId, MemberState)> {
         let all = self.roster.iter().map(|entry| (entry.id(), entry.state()));
         all.filter(|(_, state)| !state.is_present())
     }
 
-    /// The same, with what is still known about them. Members that left have no addresses and tags.
+    /// Returns the last known details of dead and departed members. Departed members have no addresses or
+    /// tags.
     pub fn gone_members(&self) -> impl Iterator<Item = Member> {
         let gone = self.roster.iter().filter(|entry| !entry.state().is_present() && entry.id() != self.me);
         gone.map(Entry::remembered)
     }
 
-    /// Whether this node has left the mesh.
+    /// Returns whether this node has left the mesh.
     pub fn has_left(&self) -> bool {
         self.leaving.is_some()
     }
 
-    /// All live and suspected members, this node included (unless it left), in no particular order.
+    /// Returns all live and suspected members in arbitrary order, including this node unless it has left.
     pub fn members(&self) -> impl Iterator<Item = Member> {
         self.roster.iter().filter(|entry| entry.state().is_present()).filter_map(Entry::member)
     }
 
-    /// The number of live and suspected members.
+    /// Returns the number of live and suspected members.
     pub fn members_len(&self) -> usize {
         self.roster.present()
     }
 
-    /// Grows with every change of the member list.
+    /// Returns a counter that increases with every change to the member list.
     pub fn version(&self) -> u64 {
         self.roster.version()
     }
 
-    /// The number of suspected members.
+    /// Returns the number of suspected members.
     pub fn suspects_len(&self) -> usize {
         self.suspicions.len()
     }
 
-    /// The state of `id`; `None` if it is unknown or forgotten.
+    /// Returns the state of `id`, or `None` if it is unknown.
     pub fn state_of(&self, id: &NodeId) -> Option<MemberState> {
         self.roster.get(id).map(Entry::state)
     }
 
-    /// The newest incarnation of `id` that is known.
+    /// Returns the highest known incarnation of `id`.
     pub fn incarnation_of(&self, id: &NodeId) -> Option<Incarnation> {
         self.roster.get(id).map(Entry::incarnation)
     }
 
-    /// Lifeguard's local health: 0 is healthy, the configured `health_max` is worst.
+    /// Returns Lifeguard's local health score, from 0 (healthy) to `health_max`.
     pub fn health_score(&self) -> u32 {
         self.health.score()
     }
 
-    /// The members to which this node keeps connections for probing and gossip.
+    /// Returns the members to which this node stays connected for probing and gossip.
     pub fn neighbours(&self) -> Vec<NodeId> {
         self.overlay.neighbours().to_vec()
     }
 
-    /// When [`on_timeout`](Self::on_timeout) is to be called next.
+    /// Returns the time at which [`on_timeout`](Self::on_timeout) must next be called.
     pub fn deadline(&self) -> Timestamp {
         if let Some(leaving) = &self.leaving {
             return leaving.resend;
@@ -252,7 +254,7 @@ impl Machine {
         let gossip = (!self.gossip_queue.is_empty() && !self.links.is_empty()).then_some(timers.gossip);
         let probes = self.probes.values().map(|probe| probe.deadline).min();
         let relays = self.relays.values().map(Relay::deadline).min();
-        let timers = [gossip, self.suspicions.deadline(), probes, relays, timers.reunion];
+        let timers = [gossip, self.suspicions.deadline(), probes, relays, timers.redial];
         let soonest = timers.into_iter().flatten().min();
         soonest.map_or(periodic, |at| at.min(periodic))
     }
@@ -260,16 +262,16 @@ impl Machine {
     /// Handles every timer that is due by `now`.
     pub fn on_timeout(&mut self, now: Timestamp, out: &mut Effects) {
         if self.leaving.is_some() {
-            self.resend_goodbye(now, out);
+            self.resend_leave(now, out);
             return;
         }
-        let all = mass_suspicion_stretch(self.suspicions.len(), self.roster.present());
-        let stretch = Stretch { all, unconfirmed: self.health.score() + 1 };
-        while let Some(due) = self.suspicions.due(now, stretch) {
+        let all = mass_suspicion_scale(self.suspicions.len(), self.roster.present());
+        let scale = TimeoutScale { all, unconfirmed: self.health.score() + 1 };
+        while let Some(due) = self.suspicions.due(now, scale) {
             match due {
-                Due::Reminder(accusation) => self.repeat_accusation(now, accusation),
-                Due::End(id) => self.declare_dead(now, id, out),
-                Due::Accusation(accusation) => {
+                SuspicionTimer::Reminder(accusation) => self.repeat_accusation(now, accusation),
+                SuspicionTimer::End(id) => self.declare_dead(now, id, out),
+                SuspicionTimer::Accusation(accusation) => {
                     self.on_accusation(now, None, &accusation, out);
                 }
             }
@@ -277,10 +279,10 @@ impl Machine {
         self.expire_probes(now, out);
         self.expire_relays(now, out);
         if now >= self.timers.probe {
-            self.timers.probe = now + self.health.stretch(self.config.protocol_period);
+            self.timers.probe = now + self.health.scale(self.config.protocol_period);
             self.forget(now);
-            self.gossip_queue.expire(now, self.news_age_max());
-            self.hasten_sync(now);
+            self.gossip_queue.expire(now, self.gossip_age_max());
+            self.expedite_sync(now);
             self.probe_next(now, out);
         }
         if now >= self.timers.gossip && !self.gossip_queue.is_empty() {
@@ -293,12 +295,12 @@ impl Machine {
         if now >= self.timers.recontact {
             self.recontact_next(now, out);
         }
-        if self.timers.reunion.is_some_and(|at| now >= at) {
-            self.attempt_reunion(now, out);
+        if self.timers.redial.is_some_and(|at| now >= at) {
+            self.redial_dead(now, out);
         }
     }
 
-    /// A datagram arrived from the authenticated peer `from`.
+    /// Handles a datagram from the authenticated peer `from`.
     pub fn on_packet(&mut self, now: Timestamp, from: NodeId, packet: &Packet, out: &mut Effects) {
         self.received.inc(&self.metrics.received, packet.kind);
         let mut corrections = Vec::new();
@@ -311,7 +313,7 @@ impl Machine {
         }
         match packet.kind {
             PacketKind::Ping => {
-                corrections.extend(self.belief_to_refute(&from));
+                corrections.extend(self.updates_to_refute(&from));
                 self.send(from, PacketKind::Ack, packet.sequence, None, corrections, out);
             }
             PacketKind::Ack => self.on_ack(now, from, packet.sequence, out),
@@ -325,7 +327,7 @@ impl Machine {
         }
     }
 
-    /// A connection to `id` is up. Calling it again for the same connection changes nothing.
+    /// Handles a new connection to `id`. Repeated calls for the same connection have no effect.
     pub fn on_link_up(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
         if self.links.insert(id) {
             self.gossip_queue.on_link(&id);
@@ -337,7 +339,7 @@ impl Machine {
         }
     }
 
-    /// The connection to `id` is gone. A neighbour is probed at once.
+    /// Handles the loss of the connection to `id`. If it is a neighbour, it is probed promptly.
     pub fn on_link_down(&mut self, now: Timestamp, id: NodeId) {
         self.links.remove(&id);
         if self.leaving.is_none() && self.overlay.contains(&id) {
@@ -345,8 +347,8 @@ impl Machine {
         }
     }
 
-    /// A dial that [`Effect::Connect`] asked for failed. `local` means that the cause is this node (no room for another
-    /// connection), so that the failure says nothing about the member.
+    /// Handles the failure of a dial requested by [`Effect::Connect`]. Set `local` if the cause was local,
+    /// such as a full connection pool, so that the member is not blamed.
     pub fn on_dial_failed(&mut self, now: Timestamp, id: NodeId, local: bool, out: &mut Effects) {
         self.dials.remove(&id);
         if !self.links.contains(&id) {
@@ -354,7 +356,7 @@ impl Machine {
         }
     }
 
-    /// The driver was restarted: dials and exchanges under way are lost, and `links` are the live connections.
+    /// Discards pending dials and syncs after a driver restart. `links` lists the connected peers.
     pub fn on_restart(&mut self, links: impl IntoIterator<Item = NodeId>) {
         self.links = links.into_iter().collect();
         self.dials.clear();
@@ -362,34 +364,36 @@ impl Machine {
         self.drop_dialling();
     }
 
-    /// Links that the machine believes live and that are not among `live`.
+    /// Returns the peers that the state machine considers connected but that are missing from `live`.
     pub fn links_not_in(&self, live: &[NodeId]) -> Vec<NodeId> {
         self.links.iter().copied().filter(|id| !live.contains(id)).collect()
     }
 
-    /// Replaces this node's tags and gossips them; if it has left, once it [rejoins](Self::rejoin).
+    /// Replaces this node's tags and gossips them. After a leave, they are gossiped on
+    /// [`rejoin`](Self::rejoin).
     ///
     /// # Errors
-    /// [`TagsError`]; nothing has changed then.
+    /// [`TagsError`] if the tags exceed the limits. The current tags are left unchanged.
     pub fn set_tags(&mut self, now: Timestamp, tags: Tags, out: &mut Effects) -> Result<(), TagsError> {
         check_tags(&tags)?;
         if *self.presence.tags == tags {
             return Ok(());
         }
         self.presence.tags = Arc::new(tags);
-        self.tell_presence(now, out);
+        self.announce_presence(now, out);
         Ok(())
     }
 
-    /// Says where this node is reached, and gossips that if it has changed; if the node has left, once it [rejoins](Self::rejoin).
+    /// Updates this node's addresses and gossips them if they changed. After a leave, they are gossiped on
+    /// [`rejoin`](Self::rejoin).
     pub fn set_contact(&mut self, now: Timestamp, contact: Contact, out: &mut Effects) {
         if self.presence.contact.addrs != contact.addrs {
             self.presence.contact = Arc::new(Contact { id: self.me, ..contact });
-            self.tell_presence(now, out);
+            self.announce_presence(now, out);
         }
     }
 
-    fn tell_presence(&mut self, now: Timestamp, out: &mut Effects) {
+    fn announce_presence(&mut self, now: Timestamp, out: &mut Effects) {
         if self.leaving.is_some() {
             return self.roster.touch();
         }
@@ -397,9 +401,10 @@ impl Machine {
         out.push(Effect::Event(crate::Event::Updated(self.local())));
     }
 
-    /// What to tell `id` about itself before anything else, if this node does not believe it alive (Lifeguard §IV-C).
-    /// The dead also get their own newest statement back: a restarted member may not know its last incarnation.
-    pub(crate) fn belief_to_refute(&self, id: &NodeId) -> Vec<Update> {
+    /// Returns the updates that let `id` refute this node's view that it is not alive (Lifeguard §IV-C). A
+    /// dead member also receives its own latest statement, since it may have lost its incarnation in a
+    /// restart.
+    pub(crate) fn updates_to_refute(&self, id: &NodeId) -> Vec<Update> {
         let Some(entry) = self.roster.get(id) else { return Vec::new() };
         let doubt = Update::Doubt(Doubt { id: *id, incarnation: entry.incarnation() });
         match entry.state() {
@@ -423,15 +428,15 @@ impl Machine {
         let mut updates = first;
         let used: usize = updates.iter().map(Update::wire_len).sum();
         let room = crate::message::UPDATES_BYTES_MAX.saturating_sub(used);
-        let audience = audience(&self.config, &self.overlay);
-        self.gossip_queue.take(&to, room, audience, &mut updates);
+        let recipients = recipients(&self.config, &self.overlay);
+        self.gossip_queue.take(&to, room, recipients, &mut updates);
         self.sent.inc(&self.metrics.sent, kind);
         self.metrics.gossip_transmitted.inc_by(updates.len() as u64);
         tracing::trace!(to = %to.short(), ?kind, updates = updates.len(), "gossip transmitted");
         out.push(Effect::Send { to, packet: Packet { kind, sequence, target, updates } });
     }
 
-    /// Sends one packet to each partner, and another one while there are updates that were not sent to anybody yet.
+    /// Sends one gossip packet to each partner, and a second one if unsent updates remain.
     fn gossip(&mut self, out: &mut Effects) {
         let partners = self.gossip_partners(self.config.gossip_fanout);
         for packet in 0..GOSSIP_PACKETS_MAX {
@@ -450,26 +455,26 @@ impl Machine {
         }
     }
 
-    /// Connected members to gossip with: neighbours, then others if there are too few neighbours.
+    /// Selects connected members to gossip to, preferring neighbours.
     pub(crate) fn gossip_partners(&mut self, wanted: usize) -> Vec<NodeId> {
         let neighbours = self.overlay.neighbours();
         let (mut near, mut far): (Vec<NodeId>, Vec<NodeId>) =
             self.links.iter().copied().partition(|id| neighbours.binary_search(id).is_ok());
-        draw(&mut near, wanted, &mut self.rng);
+        sample(&mut near, wanted, &mut self.rng);
         let missing = wanted - near.len();
         far.retain(|id| self.roster.get(id).is_none_or(|entry| entry.state().is_present()));
-        draw(&mut far, missing, &mut self.rng);
+        sample(&mut far, missing, &mut self.rng);
         near.extend(far);
         near
     }
 
-    /// How long an update is gossiped.
-    fn news_age_max(&self) -> Duration {
+    /// Returns how long an update stays in the gossip queue.
+    fn gossip_age_max(&self) -> Duration {
         let rounds = usize::BITS - self.roster.present().leading_zeros();
-        self.config.gossip_interval * (NEWS_ROUNDS * rounds.max(8))
+        self.config.gossip_interval * (GOSSIP_ROUNDS_FACTOR * rounds.max(8))
     }
 
-    /// Signs and gossips a new statement of this node, with an incarnation above its last one and `above`.
+    /// Signs and gossips a new statement whose incarnation exceeds both the current one and `above`.
     pub(crate) fn raise_incarnation(&mut self, now: Timestamp, above: Incarnation) {
         let incarnation = self.own().incarnation().max(above).next();
         self.announce(now, incarnation);
@@ -489,7 +494,7 @@ impl Machine {
     }
 
     pub(crate) fn own(&self) -> &Entry {
-        self.roster.get(&self.me).expect("this node is in its own list from the start and never removed")
+        self.roster.get(&self.me).expect("the local node is always in the member list")
     }
 
     pub(crate) fn next_sequence(&mut self) -> u64 {
@@ -503,7 +508,7 @@ impl Machine {
     }
 }
 
-/// Periodic work starts at a random point of its interval, so that nodes started together do not act all at once.
+/// Starts each timer at a random offset, so that nodes started together do not act in lockstep.
 pub(crate) fn first_timers(config: &SwimConfig, now: Timestamp, rng: &mut StdRng) -> Timers {
     let mut within = |interval: Duration| now + interval.mul_f64(rng.random_range(0.0..1.0));
     Timers {
@@ -511,19 +516,19 @@ pub(crate) fn first_timers(config: &SwimConfig, now: Timestamp, rng: &mut StdRng
         gossip: within(config.gossip_interval),
         sync: within(config.protocol_period),
         recontact: within(config.recontact_interval),
-        reunion: None,
+        redial: None,
     }
 }
 
-/// Updates go to every neighbour; with few neighbours, several times to each.
-pub(crate) fn audience<'a>(config: &SwimConfig, overlay: &'a Overlay) -> Audience<'a> {
+/// Returns the gossip recipients. With fewer neighbours, each one receives more copies of an update.
+pub(crate) fn recipients<'a>(config: &SwimConfig, overlay: &'a Overlay) -> Recipients<'a> {
     let neighbours = overlay.neighbours();
     let sends = config.retransmit_multiplier * 2 * config.rings as u32;
-    Audience { neighbours, times: sends.div_ceil(neighbours.len().max(1) as u32).clamp(1, TIMES_MAX) }
+    Recipients { neighbours, times: sends.div_ceil(neighbours.len().max(1) as u32).clamp(1, TRANSMITS_MAX) }
 }
 
-/// Keeps `count` of `from`, drawn at random.
-pub(crate) fn draw(from: &mut Vec<NodeId>, count: usize, rng: &mut StdRng) {
+/// Reduces `from` to a random sample of at most `count` elements.
+pub(crate) fn sample(from: &mut Vec<NodeId>, count: usize, rng: &mut StdRng) {
     let count = count.min(from.len());
     for i in 0..count {
         let j = rng.random_range(i..from.len());

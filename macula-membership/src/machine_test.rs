@@ -62,8 +62,8 @@ fn gossip(updates: Vec<Update>) -> Packet {
     Packet { kind: PacketKind::Gossip, sequence: 0, target: None, updates }
 }
 
-/// Hears `updates` from node 99.
-pub(crate) fn hear(machine: &mut Machine, now: Timestamp, updates: Vec<Update>) -> Effects {
+/// Delivers `updates` from node 99.
+pub(crate) fn receive(machine: &mut Machine, now: Timestamp, updates: Vec<Update>) -> Effects {
     let mut out = Effects::new();
     machine.on_packet(now, id(99), &gossip(updates), &mut out);
     out
@@ -83,7 +83,7 @@ pub(crate) fn events(out: &[Effect]) -> Vec<&Event> {
         .collect()
 }
 
-/// Turns the hands until a timer says something, at most a minute.
+/// Advances time until a timer produces an effect, for at most a minute.
 pub(crate) fn tick(machine: &mut Machine, now: &mut Timestamp) -> Effects {
     let mut out = Effects::new();
     let end = *now + Duration::from_secs(60);
@@ -94,10 +94,10 @@ pub(crate) fn tick(machine: &mut Machine, now: &mut Timestamp) -> Effects {
     out
 }
 
-/// A machine that knows node 2, is linked to it, and has nothing left to tell.
+/// Creates node 1, connected to the nodes in `links` and with an empty gossip queue.
 pub(crate) fn with_peer(links: &[u8]) -> (Machine, Timestamp) {
     let mut machine = machine(1);
-    hear(&mut machine, at(1), links.iter().map(|n| alive(*n, 5)).collect());
+    receive(&mut machine, at(1), links.iter().map(|n| alive(*n, 5)).collect());
     for n in links {
         machine.on_link_up(at(1), id(*n), &mut Effects::new());
     }
@@ -106,12 +106,12 @@ pub(crate) fn with_peer(links: &[u8]) -> (Machine, Timestamp) {
 }
 
 #[test]
-fn a_node_that_got_another_address_tells_the_others() {
+fn address_change_is_gossiped() {
     let (mut machine, now) = with_peer(&[2]);
     let mut out = Effects::new();
     let before = machine.local().incarnation;
     machine.set_contact(now, contact(1), &mut out);
-    assert!(out.is_empty(), "it is the same");
+    assert!(out.is_empty(), "an unchanged contact should have no effect");
     let moved = Contact { addrs: contact(7).addrs, ..contact(1) };
     machine.set_contact(now, moved.clone(), &mut out);
     assert!(matches!(events(&out)[..], [Event::Updated(member)] if *member.contact == moved));
@@ -119,13 +119,13 @@ fn a_node_that_got_another_address_tells_the_others() {
 }
 
 #[test]
-fn a_member_that_is_not_linked_is_dialled_then_pinged() {
+fn unconnected_member_is_dialled_then_pinged() {
     let mut machine = machine(1);
-    let out = hear(&mut machine, at(1), vec![alive(2, 5)]);
+    let out = receive(&mut machine, at(1), vec![alive(2, 5)]);
     assert!(matches!(events(&out)[..], [Event::Joined(member)] if member.id() == id(2)));
     let mut now = at(1);
     let dial = Effect::Connect(Arc::new(contact(2)));
-    // The first exchange of lists may come before.
+    // The first sync may come before the dial.
     let out = [tick(&mut machine, &mut now), tick(&mut machine, &mut now)].concat();
     assert!(out.contains(&dial), "{out:?}");
     let mut out = Effects::new();
@@ -133,7 +133,7 @@ fn a_member_that_is_not_linked_is_dialled_then_pinged() {
     assert!(matches!(sends(&out)[..], [(to, PacketKind::Ping, _)] if to == id(2)));
 }
 
-/// The pauses between eight exchanges of lists with node 2, which answers its pings, in seconds.
+/// Returns the intervals in seconds between eight syncs with node 2, which acknowledges all pings.
 fn sync_pauses(machine: &mut Machine, now: &mut Timestamp) -> Vec<f64> {
     let mut at = Vec::new();
     while at.len() < 8 {
@@ -151,7 +151,7 @@ fn sync_pauses(machine: &mut Machine, now: &mut Timestamp) -> Vec<f64> {
 }
 
 #[test]
-fn exchanges_of_lists_come_quickly_at_first_and_after_a_return() {
+fn sync_interval_backs_off_after_start_and_rejoin() {
     let (mut machine, mut now) = with_peer(&[2]);
     for _ in 0..2 {
         let pauses = sync_pauses(&mut machine, &mut now);
@@ -160,16 +160,16 @@ fn exchanges_of_lists_come_quickly_at_first_and_after_a_return() {
         }
         machine.leave(now, &mut Effects::new());
         machine.rejoin(now);
-        hear(&mut machine, now, vec![alive(2, 5)]);
+        receive(&mut machine, now, vec![alive(2, 5)]);
     }
 }
 
 #[test]
-fn exchanges_of_lists_come_quickly_again_after_an_upheaval() {
+fn heavy_churn_shortens_sync_interval() {
     let (mut machine, mut now) = with_peer(&[2]);
     sync_pauses(&mut machine, &mut now);
     let few = (1..=32).map(|incarnation| alive(3, incarnation));
-    hear(&mut machine, now, few.chain([leave(3, 32)]).collect());
+    receive(&mut machine, now, few.chain([leave(3, 32)]).collect());
     let pauses = sync_pauses(&mut machine, &mut now);
     for (pause, expected) in pauses.iter().zip([7.5, 15.0, 30.0, 30.0]) {
         assert!((0.7..1.3).contains(&(pause / expected)), "{pauses:?}");
@@ -177,10 +177,10 @@ fn exchanges_of_lists_come_quickly_again_after_an_upheaval() {
 }
 
 #[test]
-fn a_few_changes_are_no_upheaval() {
+fn light_churn_keeps_sync_interval() {
     let (mut machine, mut now) = with_peer(&[2]);
     sync_pauses(&mut machine, &mut now);
-    hear(
+    receive(
         &mut machine,
         now,
         (1..=31).map(|incarnation| alive(3, incarnation)).chain([leave(3, 31)]).collect(),
@@ -190,7 +190,7 @@ fn a_few_changes_are_no_upheaval() {
 }
 
 #[test]
-fn a_ping_is_answered_with_its_sequence() {
+fn ack_echoes_ping_sequence() {
     let (mut machine, now) = with_peer(&[2]);
     let mut out = Effects::new();
     let ping = Packet { kind: PacketKind::Ping, sequence: 42, target: None, updates: Vec::new() };
@@ -199,10 +199,10 @@ fn a_ping_is_answered_with_its_sequence() {
 }
 
 #[test]
-fn silence_leads_to_helpers_then_suspicion_then_death() {
+fn unresponsive_member_is_probed_indirectly_then_suspected_then_dead() {
     let (mut machine, mut now) = with_peer(&[2, 3]);
     machine.links.remove(&id(3));
-    // Only node 3 is probed here; its dial fails.
+    // Probe only node 3, and fail its dial.
     let mut out = Effects::new();
     machine.start_probe(now, id(3), None, &mut out);
     assert_eq!(out, [Effect::Connect(Arc::new(contact(3)))]);
@@ -214,7 +214,7 @@ fn silence_leads_to_helpers_then_suspicion_then_death() {
     let end = now + Duration::from_secs(40);
     while now < end {
         let out = tick(&mut machine, &mut now);
-        // Node 2 is fine, and every dial to node 3 fails.
+        // Node 2 stays responsive, and every dial to node 3 fails.
         for (to, kind, sequence) in sends(&out) {
             if to == id(2) && kind == PacketKind::Ping {
                 machine.on_ack(now, to, sequence, &mut Effects::new());
@@ -229,7 +229,7 @@ fn silence_leads_to_helpers_then_suspicion_then_death() {
     assert_eq!(machine.state_of(&id(3)), Some(MemberState::Dead));
 }
 
-/// Nobody answers, for so long.
+/// Runs the timers for `span` without delivering any responses.
 fn silence(machine: &mut Machine, now: &mut Timestamp, span: Duration) -> Effects {
     let mut out = Effects::new();
     let end = *now + span;
@@ -240,10 +240,10 @@ fn silence(machine: &mut Machine, now: &mut Timestamp, span: Duration) -> Effect
 }
 
 #[test]
-fn a_newer_word_is_as_good_as_an_answer() {
+fn newer_statement_counts_as_ack() {
     let (mut machine, mut now) = with_peer(&[2]);
     machine.start_probe(now, id(2), None, &mut Effects::new());
-    hear(&mut machine, now, vec![alive(2, 6)]);
+    receive(&mut machine, now, vec![alive(2, 6)]);
     let newer = machine.probes.keys().next_back().copied();
     while machine.probes.keys().next_back() == newer.as_ref() {
         tick(&mut machine, &mut now);
@@ -252,7 +252,7 @@ fn a_newer_word_is_as_good_as_an_answer() {
 }
 
 #[test]
-fn whom_this_node_alone_suspects_it_asks_and_tells_again_and_again() {
+fn unconfirmed_suspect_is_probed_repeatedly() {
     let (mut machine, mut now) = with_peer(&[2, 3, 4, 5]);
     machine.accuse(now, id(2), &mut Effects::new());
     let out = silence(&mut machine, &mut now, Duration::from_secs(8));
@@ -264,7 +264,7 @@ fn whom_this_node_alone_suspects_it_asks_and_tells_again_and_again() {
 }
 
 #[test]
-fn a_silent_neighbour_is_suspected_within_a_period_and_a_half() {
+fn unresponsive_neighbour_is_suspected_within_one_and_a_half_periods() {
     let (mut machine, now) = with_peer(&[2, 3]);
     machine.start_probe(now, id(3), None, &mut Effects::new());
     let mut at = now;
@@ -291,7 +291,7 @@ fn a_silent_neighbour_is_suspected_within_a_period_and_a_half() {
 }
 
 #[test]
-fn every_step_of_a_probe_is_repeated_before_the_member_is_suspected() {
+fn each_probe_phase_is_retried_before_suspicion() {
     let (mut machine, now) = with_peer(&[2, 3]);
     let mut out = Effects::new();
     machine.start_probe(now, id(3), None, &mut out);
@@ -308,7 +308,7 @@ fn every_step_of_a_probe_is_repeated_before_the_member_is_suspected() {
 }
 
 #[test]
-fn a_helper_that_is_asked_again_pings_again_and_answers_once() {
+fn duplicate_ping_req_pings_again_and_acks_once() {
     let (mut machine, now) = with_peer(&[2, 3]);
     let ask = Packet { kind: PacketKind::PingReq, sequence: 7, target: Some(id(3)), updates: Vec::new() };
     let mut out = Effects::new();
@@ -323,15 +323,15 @@ fn a_helper_that_is_asked_again_pings_again_and_answers_once() {
 }
 
 #[test]
-fn without_lifeguard_local_health_stays_as_it_is() {
+fn local_health_stays_zero_when_disabled() {
     let mut machine = machine_with(1, SwimConfig { health_max: 0, ..SwimConfig::default() });
     machine.health.worsen(5);
     assert_eq!(machine.health_score(), 0);
-    assert_eq!(machine.health.stretch(Duration::from_secs(1)), Duration::from_secs(1));
+    assert_eq!(machine.health.scale(Duration::from_secs(1)), Duration::from_secs(1));
 }
 
 #[test]
-fn an_ack_of_a_helper_counts_and_a_strangers_does_not() {
+fn only_target_and_helpers_can_ack_probe() {
     let (mut machine, now) = with_peer(&[2, 3]);
     machine.links.remove(&id(3));
     let mut out = Effects::new();
@@ -346,7 +346,7 @@ fn an_ack_of_a_helper_counts_and_a_strangers_does_not() {
 }
 
 #[test]
-fn no_room_for_a_connection_here_is_not_held_against_the_member() {
+fn local_dial_failure_does_not_blame_member() {
     let (mut machine, now) = with_peer(&[2, 3]);
     machine.links.remove(&id(3));
     let mut out = Effects::new();
@@ -357,7 +357,7 @@ fn no_room_for_a_connection_here_is_not_held_against_the_member() {
 }
 
 #[test]
-fn a_helper_relays_the_ack_and_says_so_when_there_is_none() {
+fn helper_relays_ack_and_sends_nack_on_timeout() {
     let (mut machine, now) = with_peer(&[2, 3]);
     let ask = Packet { kind: PacketKind::PingReq, sequence: 7, target: Some(id(3)), updates: Vec::new() };
     let mut out = Effects::new();
@@ -373,7 +373,7 @@ fn a_helper_relays_the_ack_and_says_so_when_there_is_none() {
 }
 
 #[test]
-fn this_node_refutes_a_suspicion_in_the_very_ack() {
+fn refutation_is_piggybacked_on_ack() {
     let (mut machine, now) = with_peer(&[2]);
     let own = machine.local().incarnation;
     let ping =
@@ -387,72 +387,75 @@ fn this_node_refutes_a_suspicion_in_the_very_ack() {
 }
 
 #[test]
-fn nobody_can_drive_an_incarnation_up() {
+fn peers_cannot_raise_incarnation() {
     let (mut machine, now) = with_peer(&[2]);
     let own = machine.local().incarnation;
-    hear(&mut machine, now, vec![suspect(1, u64::MAX, 2), dead(1, u64::MAX, 2), dead(1, own.0 + 1, 2)]);
+    receive(&mut machine, now, vec![suspect(1, u64::MAX, 2), dead(1, u64::MAX, 2), dead(1, own.0 + 1, 2)]);
     assert_eq!(machine.local().incarnation, own);
-    hear(&mut machine, now, vec![suspect(2, u64::MAX, 2), alive(2, 5)]);
+    receive(&mut machine, now, vec![suspect(2, u64::MAX, 2), alive(2, 5)]);
     assert_eq!(machine.incarnation_of(&id(2)), Some(Incarnation(5)));
-    hear(&mut machine, now, vec![alive(2, 6)]);
+    receive(&mut machine, now, vec![alive(2, 6)]);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Alive));
 }
 
 #[test]
-fn hearsay_of_a_death_only_starts_a_suspicion() {
+fn death_report_only_starts_suspicion() {
     let (mut machine, now) = with_peer(&[2, 3, 4, 5]);
     let now = now + machine.config.suspect_timeout;
-    hear(&mut machine, now, vec![dead(2, 5, 3)]);
+    receive(&mut machine, now, vec![dead(2, 5, 3)]);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Suspect));
-    hear(&mut machine, now, vec![dead(2, 5, 4), dead(2, 5, 5)]);
+    receive(&mut machine, now, vec![dead(2, 5, 4), dead(2, 5, 5)]);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Suspect));
 }
 
 #[test]
-fn an_earlier_life_with_a_clock_that_was_ahead_is_outbid() {
+fn own_statement_from_earlier_run_is_superseded() {
     let mut machine = machine(1);
     let Update::Statement(old) = alive(1, 9_000) else { unreachable!() };
-    hear(&mut machine, at(1), vec![Update::Statement(old)]);
+    receive(&mut machine, at(1), vec![Update::Statement(old)]);
     assert_eq!(machine.local().incarnation, Incarnation(9_001));
-    // Another process with the same key is answered at most once a second.
-    hear(&mut machine, at(500), vec![alive(1, 9_500)]);
+    // Conflicting statements are superseded at most once per second.
+    receive(&mut machine, at(500), vec![alive(1, 9_500)]);
     assert_eq!(machine.local().incarnation, Incarnation(9_001));
-    hear(&mut machine, at(1_500), vec![alive(1, 9_500)]);
+    receive(&mut machine, at(1_500), vec![alive(1, 9_500)]);
     assert_eq!(machine.local().incarnation, Incarnation(9_501));
 }
 
 #[test]
-fn another_process_with_the_same_key_is_known_while_it_speaks() {
+fn duplicate_identity_is_reported_while_active() {
     let mut machine = machine(1);
-    let word = |incarnation| {
+    let stmt = |incarnation| {
         let contact = Arc::new(Contact::new(id(1), SocketAddr::from(([10, 0, 0, 77], 4_000))));
         let presence = Presence { contact, tags: Arc::default(), instance: 7 };
         let statement = Statement::alive(&key(1), Incarnation(incarnation), presence, UnixMillis(0));
         Update::Statement(Arc::new(statement))
     };
-    // An earlier life at the same address is no rival.
-    hear(&mut machine, at(1), vec![alive(1, 9_000)]);
+    // A statement from an earlier run at the same address is not a conflict.
+    receive(&mut machine, at(1), vec![alive(1, 9_000)]);
     assert_eq!((machine.rival(at(1)), machine.metrics.contested.get()), (None, 0));
-    let out = hear(&mut machine, at(2_000), vec![word(9_500)]);
-    assert!(matches!(&out[..], [Effect::Connect(rival)] if rival.id == id(1)), "it is gone to see: {out:?}");
+    let out = receive(&mut machine, at(2_000), vec![stmt(9_500)]);
+    assert!(
+        matches!(&out[..], [Effect::Connect(rival)] if rival.id == id(1)),
+        "the other process should be dialled: {out:?}"
+    );
     let rival = machine.rival(at(61_000)).map(|rival| rival.addrs[0].to_string());
     assert_eq!((rival.as_deref(), machine.metrics.contested.get()), (Some("10.0.0.77:4000"), 1));
-    assert_eq!(machine.rival(at(62_000)), None, "nothing was heard of it for a minute");
+    assert_eq!(machine.rival(at(62_000)), None, "the conflict should expire after a minute");
 }
 
 #[test]
-fn who_is_gone_is_remembered_with_what_is_still_known() {
+fn departed_members_keep_last_known_state() {
     let (mut machine, now) = with_peer(&[2, 3]);
-    hear(&mut machine, now, vec![leave(2, 5)]);
+    receive(&mut machine, now, vec![leave(2, 5)]);
     let gone: Vec<_> = machine.gone_members().map(|member| (member.id(), member.state)).collect();
     assert_eq!(gone, [(id(2), MemberState::Left)]);
     assert_eq!(machine.gone_members().next().unwrap().contact.addrs, []);
     machine.leave(now, &mut Effects::new());
-    assert_eq!(machine.gone_members().count(), 1, "this node is not one of them");
+    assert_eq!(machine.gone_members().count(), 1, "the local node should not be listed");
 }
 
 #[test]
-fn a_forged_statement_is_counted_and_changes_nothing() {
+fn forged_statement_is_counted_and_ignored() {
     let mut machine = machine(1);
     let Update::Statement(good) = alive(2, 5) else { unreachable!() };
     let mut signed = good.signed().clone();
@@ -460,7 +463,7 @@ fn a_forged_statement_is_counted_and_changes_nothing() {
     bytes[0] ^= 1;
     signed.signature = bytes.into();
     let forged = Statement::parse_alive(signed).expect("well formed");
-    let out = hear(&mut machine, at(1), vec![Update::Statement(Arc::new(forged))]);
+    let out = receive(&mut machine, at(1), vec![Update::Statement(Arc::new(forged))]);
     assert!(out.is_empty());
     assert_eq!(machine.state_of(&id(2)), None);
     let refused = machine.metrics.refused.get_or_create(&RefusedLabel { reason: Refused::Forged }).get();
@@ -468,18 +471,18 @@ fn a_forged_statement_is_counted_and_changes_nothing() {
 }
 
 #[test]
-fn a_full_list_takes_no_more_but_lets_the_dead_go_first() {
+fn full_member_list_evicts_only_tombstones() {
     let mut machine = machine_with(1, SwimConfig { members_max: 3, ..SwimConfig::default() });
-    hear(&mut machine, at(1), vec![alive(2, 5), alive(3, 5), alive(4, 5)]);
+    receive(&mut machine, at(1), vec![alive(2, 5), alive(3, 5), alive(4, 5)]);
     assert_eq!(machine.state_of(&id(4)), None);
-    hear(&mut machine, at(2), vec![leave(2, 5), alive(4, 5)]);
+    receive(&mut machine, at(2), vec![leave(2, 5), alive(4, 5)]);
     assert_eq!((machine.state_of(&id(2)), machine.state_of(&id(4))), (None, Some(MemberState::Alive)));
 }
 
 #[test]
-fn the_departed_are_remembered_for_a_while_so_that_old_news_does_not_bring_them_back() {
+fn tombstone_blocks_stale_updates() {
     let (mut machine, now) = with_peer(&[2]);
-    hear(&mut machine, now, vec![leave(2, 5), alive(2, 5), suspect(2, 5, 3)]);
+    receive(&mut machine, now, vec![leave(2, 5), alive(2, 5), suspect(2, 5, 3)]);
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Left));
     machine.forget(now + Duration::from_secs(3_599));
     assert_eq!(machine.state_of(&id(2)), Some(MemberState::Left));
@@ -488,9 +491,9 @@ fn the_departed_are_remembered_for_a_while_so_that_old_news_does_not_bring_them_
 }
 
 #[test]
-fn the_forgotten_dead_are_tried_again_until_they_are_back() {
+fn forgotten_dead_members_are_redialled() {
     let mut machine = machine(1);
-    hear(&mut machine, at(1), vec![alive(2, 5)]);
+    receive(&mut machine, at(1), vec![alive(2, 5)]);
     machine.declare_dead(at(2), id(2), &mut Effects::new());
     let later = at(2) + machine.config.forget_after;
     machine.forget(later);
@@ -503,28 +506,28 @@ fn the_forgotten_dead_are_tried_again_until_they_are_back() {
     assert!(tries(&mut machine, later));
     machine.on_sync_end(id(2), false);
     machine.forget(later + machine.config.forget_after * 24);
-    assert!(!tries(&mut machine, later), "not for ever");
+    assert!(!tries(&mut machine, later), "lost contacts should expire");
 
-    hear(&mut machine, later, vec![alive(3, 5)]);
+    receive(&mut machine, later, vec![alive(3, 5)]);
     machine.declare_dead(later, id(3), &mut Effects::new());
     let later = later + machine.config.forget_after;
     machine.forget(later);
-    hear(&mut machine, later, vec![alive(3, 6)]);
-    assert!(machine.lost_contacts.is_empty(), "it is back");
+    receive(&mut machine, later, vec![alive(3, 6)]);
+    assert!(machine.lost_contacts.is_empty(), "a returning member should leave the lost contacts");
 }
 
 #[test]
-fn slowness_here_makes_probes_rarer() {
+fn local_health_scales_probe_interval() {
     let mut health = LocalHealth::new(8);
     health.worsen(2);
-    assert_eq!(health.stretch(Duration::from_secs(1)), Duration::from_secs(3));
+    assert_eq!(health.scale(Duration::from_secs(1)), Duration::from_secs(3));
     health.worsen(100);
     assert_eq!(health.score(), 8);
     health.improve();
     assert_eq!(health.score(), 7);
 }
 
-fn news() -> impl Strategy<Value = Update> {
+fn any_statement() -> impl Strategy<Value = Update> {
     (2u8..5, 0u64..4, any::<bool>())
         .prop_map(|(n, inc, goes)| if goes { leave(n, inc) } else { alive(n, inc) })
 }
@@ -538,32 +541,38 @@ fn view(machine: &Machine) -> View {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Members' own words merge the same way in any order, any number of times.
+    /// Merging statements is independent of order and duplication.
     #[test]
-    fn statements_commute_and_repeat(mut updates in prop::collection::vec(news(), 0..12), turn in 0usize..12) {
+    fn statements_are_commutative_and_idempotent(
+        mut updates in prop::collection::vec(any_statement(), 0..12),
+        turn in 0usize..12,
+    ) {
         let mut one = machine(1);
         let mut two = machine(1);
-        hear(&mut one, at(1), updates.clone());
+        receive(&mut one, at(1), updates.clone());
         updates.reverse();
         let turn = turn.min(updates.len());
         updates.rotate_left(turn);
-        hear(&mut two, at(2), updates.clone());
-        hear(&mut two, at(3), updates);
+        receive(&mut two, at(2), updates.clone());
+        receive(&mut two, at(3), updates);
         prop_assert_eq!(view(&one), view(&two));
     }
 
-    /// After one exchange in each direction two nodes believe the same.
+    /// Two nodes agree after syncing in both directions.
     #[test]
-    fn an_exchange_makes_equal(mine in prop::collection::vec(news(), 0..8), theirs in prop::collection::vec(news(), 0..8)) {
+    fn sync_converges_member_lists(
+        mine in prop::collection::vec(any_statement(), 0..8),
+        theirs in prop::collection::vec(any_statement(), 0..8),
+    ) {
         let mut one = machine(1);
         let mut two = machine(6);
-        hear(&mut one, at(1), mine);
-        hear(&mut two, at(1), theirs);
+        receive(&mut one, at(1), mine);
+        receive(&mut two, at(1), theirs);
         for _ in 0..2 {
-            converse(&mut one, &mut two);
-            converse(&mut two, &mut one);
+            run_sync(&mut one, &mut two);
+            run_sync(&mut two, &mut one);
         }
-        // One who is absent here may be remembered as departed there.
+        // One node may have a tombstone for a member that the other has never seen.
         let present = |view: View| -> View {
             view.into_iter().map(|seen| seen.filter(|(state, _)| state.is_present())).collect()
         };
@@ -572,16 +581,16 @@ proptest! {
     }
 }
 
-fn converse(asker: &mut Machine, answerer: &mut Machine) {
+fn run_sync(initiator: &mut Machine, responder: &mut Machine) {
     let mut out = Effects::new();
-    let mut asked = vec![asker.begin_sync()];
+    let mut asked = vec![initiator.begin_sync()];
     while !asked.is_empty() {
         let mut answers = Vec::new();
         for message in asked.drain(..) {
-            answerer.on_sync(at(9), asker.id(), &message, &mut answers, &mut out);
+            responder.on_sync(at(9), initiator.id(), &message, &mut answers, &mut out);
         }
         for message in answers {
-            asker.on_sync(at(9), answerer.id(), &message, &mut asked, &mut out);
+            initiator.on_sync(at(9), responder.id(), &message, &mut asked, &mut out);
         }
     }
 }

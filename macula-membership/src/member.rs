@@ -1,4 +1,4 @@
-//! What this node knows about one member.
+//! Members, their states and their tags.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,21 +6,20 @@ use std::sync::Arc;
 
 use macula_proto::{Contact, NodeId, Timestamp};
 
-/// Most bytes of a member's tags, all keys and values together.
+/// Maximum total size of a member's tag keys and values, in bytes.
 pub const TAGS_BYTES_MAX: usize = 512;
 
-/// Most tags that a member has.
+/// Maximum number of tags per member.
 pub const TAGS_MAX: usize = 32;
 
-/// Short texts by name that a member sets for others to read, such as its zone or role.
+/// Key-value metadata that a member publishes, such as its zone or role.
 pub type Tags = BTreeMap<String, String>;
 
-/// Numbers the statements that a member makes about itself: the highest one counts. Only the member itself raises it.
+/// Version number of a member's statements. The highest wins, and only the member itself can raise it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// The incarnation that is newer than this one.
     pub(crate) const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
@@ -47,13 +46,13 @@ impl fmt::Display for Incarnation {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum MemberState {
-    /// It answers, as far as this node knows.
+    /// The member is considered reachable.
     Alive = 0,
-    /// It did not answer somebody. It can still refute that.
+    /// The member failed a probe but can still refute the suspicion.
     Suspect = 1,
-    /// It did not refute the suspicion in time. Snapshots leave it out.
+    /// The member did not refute a suspicion in time. It is omitted from snapshots.
     Dead = 2,
-    /// It left the mesh. Snapshots leave it out.
+    /// The member left the mesh gracefully. It is omitted from snapshots.
     Left = 3,
 }
 
@@ -69,7 +68,7 @@ impl fmt::Display for MemberState {
 }
 
 impl MemberState {
-    /// Whether the member counts as present: alive or suspect.
+    /// Returns whether the state is `Alive` or `Suspect`.
     pub const fn is_present(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
@@ -85,38 +84,38 @@ impl MemberState {
     }
 }
 
-/// A member, as this node sees it. Cloning shares the contact and the tags.
+/// An entry in this node's member list. Clones share the contact and tags.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its id and addresses.
+    /// The member's id and addresses.
     pub contact: Arc<Contact>,
-    /// Its state, as this node sees it.
+    /// The member's state as seen by this node.
     pub state: MemberState,
-    /// Its highest incarnation that this node knows.
+    /// The member's highest known incarnation.
     pub incarnation: Incarnation,
-    /// Its tags.
+    /// The member's published tags.
     pub tags: Arc<Tags>,
-    /// A random number that changes each time its process starts.
+    /// Random identifier of the member's process, which changes on every restart.
     pub instance: u64,
-    /// When this run of its process entered `state`, by this node's clock, to a tenth of a second.
+    /// Local time at which this instance entered `state`, with a resolution of 100 ms.
     pub since: Timestamp,
 }
 
 impl Member {
-    /// Its id.
+    /// Returns the member's id.
     pub fn id(&self) -> NodeId {
         self.contact.id
     }
 }
 
-/// Which rule a set of tags breaks.
+/// An error for tags that exceed the limits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TagsError {
-    /// Too many bytes.
+    /// The total size exceeds [`TAGS_BYTES_MAX`].
     #[error("tags have at most {TAGS_BYTES_MAX} bytes (all keys and values together), not {0}")]
     Bytes(usize),
-    /// Too many tags.
+    /// The number of tags exceeds [`TAGS_MAX`].
     #[error("a member has at most {TAGS_MAX} tags, not {0}")]
     Count(usize),
 }
@@ -138,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_at_the_limit_are_allowed_and_one_byte_more_is_not() {
+    fn tag_limits_are_enforced() {
         let tags = |bytes: usize| Tags::from([("k".into(), "v".repeat(bytes - 1))]);
         assert_eq!(check_tags(&tags(512)), Ok(()));
         assert_eq!(check_tags(&tags(513)), Err(TagsError::Bytes(513)));

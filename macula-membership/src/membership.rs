@@ -8,43 +8,45 @@ use macula_transport::{Target, TransportError};
 
 use crate::{EventReceiver, Member, Tags, TagsError};
 
-/// The members of a mesh, as one node sees them. Cheap to clone; all clones are the same node's view.
+/// One node's view of the members of a mesh. Clones are cheap and refer to the same node.
 ///
 /// # Guarantees
-/// - A snapshot shows this node (until it leaves) and every member that is alive or suspect, in order of id.
-/// - By the time a subscriber receives an event, snapshots show it.
-/// - A member signs what it says about itself (its contact, its tags, that it leaves): others cannot forge it.
-/// - A member that is wrongly believed dead returns; so does one that restarts with the same id.
+/// - A snapshot contains this node (until it leaves) and every live or suspected member, sorted by id.
+/// - Snapshots reflect an event by the time a subscriber receives it.
+/// - A member's contact, tags and leave are signed by that member and cannot be forged.
+/// - A member that was wrongly declared dead, or that restarts with the same id, becomes alive again.
 pub trait Membership: Clone + Send + Sync + 'static {
-    /// This node, as a member.
+    /// Returns this node's member entry.
     fn local(&self) -> Member;
 
-    /// All live and suspected members.
+    /// Returns a snapshot of all live and suspected members.
     fn members(&self) -> Arc<[Member]>;
 
-    /// Subscribes to changes from now on.
+    /// Subscribes to future membership events.
     fn subscribe(&self) -> EventReceiver;
 
-    /// Joins the mesh through any of `seeds`. Returns as soon as the member list of the first seed that answers is
-    /// merged; the other seeds are tried in the background. The seeds are remembered, and tried again whenever this
-    /// node is alone. It is no error if there are no seeds, or only this node itself: one node has to be first.
+    /// Joins the mesh through any of `seeds`.
+    ///
+    /// Returns once the member list of the first responding seed has been merged, and keeps trying the other
+    /// seeds in the background. The seeds are retried whenever this node becomes isolated. If `seeds` is
+    /// empty or names only this node, the call succeeds and starts a new mesh.
     ///
     /// # Errors
-    /// [`MembershipError::Unreachable`] if no seed answered.
+    /// [`MembershipError::Unreachable`] if no seed responded.
     fn join(&self, seeds: Vec<Target>) -> impl Future<Output = Result<Joined, MembershipError>> + Send;
 
-    /// Leaves the mesh, and waits until the neighbours know it.
+    /// Leaves the mesh and waits for the neighbours to acknowledge it.
     ///
     /// # Errors
-    /// [`MembershipError::GoodbyeUnheard`] if some have not acknowledged it within `patience`. This node has left even
-    /// then.
-    fn leave(&self, patience: Duration) -> impl Future<Output = Result<(), MembershipError>> + Send;
+    /// [`MembershipError::GoodbyeUnheard`] if acknowledgements are missing after `timeout`. The node has
+    /// still left.
+    fn leave(&self, timeout: Duration) -> impl Future<Output = Result<(), MembershipError>> + Send;
 
-    /// Replaces this node's tags and tells the others.
+    /// Replaces this node's tags and announces them to the mesh.
     ///
     /// # Errors
-    /// [`MembershipError::Tags`], or [`MembershipError::Unsupported`] where members have no tags; nothing has changed
-    /// then.
+    /// [`MembershipError::Tags`] if the tags exceed the limits, or [`MembershipError::Unsupported`] if the
+    /// implementation has no tags. The current tags are left unchanged.
     fn set_tags(&self, tags: Tags) -> Result<(), MembershipError>;
 }
 
@@ -52,49 +54,49 @@ pub trait Membership: Clone + Send + Sync + 'static {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Joined {
-    /// Seeds whose member list is merged: 1, or 0 for the first node of a mesh.
+    /// Number of seeds whose member list was merged. This is 1, or 0 for the first node of a mesh.
     pub seeds: usize,
-    /// Members known after that, including this node.
+    /// Number of members known after joining, including this node.
     pub members: usize,
 }
 
-/// Why a call to a [`Membership`] failed.
+/// An error returned by a [`Membership`] operation.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembershipError {
-    // The caller's doing.
-    /// The tags break a rule.
+    // Caused by the caller.
+    /// The tags exceed the limits.
     #[error(transparent)]
     Tags(#[from] TagsError),
     /// This implementation does not support the call.
-    #[error("this kind of membership has no {0}")]
+    #[error("this membership implementation does not support {0}")]
     Unsupported(&'static str),
 
-    // The environment.
+    // Caused by the environment.
     /// No seed could be joined.
     #[error("none of the {} seeds could be joined: {}", .0.len(), list(.0))]
     Unreachable(Vec<SeedFailure>),
-    /// Some neighbours have not acknowledged the goodbye in time.
-    #[error("the goodbye was not acknowledged by every neighbour within {0:?}")]
+    /// Some neighbours did not acknowledge the leave in time.
+    #[error("not all neighbours acknowledged the leave within {0:?}")]
     GoodbyeUnheard(Duration),
 }
 
-/// Why one seed could not be joined.
+/// A failed attempt to join through one seed.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{target}: {cause}")]
 pub struct SeedFailure {
-    /// The seed.
+    /// The seed that was tried.
     pub target: Target,
-    /// The cause.
+    /// The reason for the failure.
     #[source]
     pub cause: SyncError,
 }
 
-/// Why two nodes did not exchange their member lists.
+/// An error during an anti-entropy sync.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum SyncError {
-    /// No connection, or no stream.
+    /// A connection or stream could not be opened.
     #[error(transparent)]
     Transport(#[from] TransportError),
     /// The stream failed.
@@ -104,13 +106,13 @@ pub enum SyncError {
     #[error("the peer ended the exchange before it was complete")]
     Incomplete,
     /// The peer sent a message that is invalid or out of order.
-    #[error("the exchange does not follow the protocol: {0}")]
+    #[error("protocol violation during member list exchange: {0}")]
     Protocol(#[from] crate::CodecError),
-    /// A frame that this node would send exceeds the limits.
+    /// An outgoing frame exceeds the size limits.
     #[error(transparent)]
     Frame(#[from] macula_proto::ProtoError),
-    /// It took too long.
-    #[error("the exchange was not complete within {0:?}")]
+    /// The sync did not complete in time.
+    #[error("member list exchange timed out after {0:?}")]
     TimedOut(Duration),
 }
 

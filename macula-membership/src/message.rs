@@ -1,4 +1,4 @@
-//! The messages between members; `codec.rs` encodes them.
+//! Protocol messages. Their encoding is in `codec.rs`.
 
 use std::sync::Arc;
 
@@ -7,81 +7,80 @@ use prost::Message as _;
 
 use crate::{Accusation, Incarnation, MemberState, Statement};
 
-/// Most bytes of one datagram, frame included.
+/// Maximum size of a datagram in bytes, including framing.
 pub const PACKET_BYTES_MAX: usize = 1_150;
 
-/// Most bytes of a packet besides its updates: frame (5), sequence (11), target (34).
+/// Maximum packet overhead: 5 bytes of framing, 11 for the sequence number and 34 for the target.
 const PACKET_OVERHEAD_BYTES: usize = 50;
 
-/// Room for updates in one packet, in bytes.
+/// Space available for updates in one packet.
 pub(crate) const UPDATES_BYTES_MAX: usize = PACKET_BYTES_MAX - PACKET_OVERHEAD_BYTES;
 
-/// Most bytes of an accusation on the wire. No statement is shorter.
+/// Maximum encoded size of an accusation. Statements are at least this large.
 pub(crate) const ACCUSATION_BYTES_MAX: usize = 153;
 
-/// Most bytes of a doubt on the wire.
+/// Maximum encoded size of a [`Doubt`].
 const DOUBT_BYTES_MAX: usize = 49;
 
-/// The number of buckets into which anti-entropy sorts members, by the first byte of their id.
+/// Number of anti-entropy buckets. A member's bucket is the first byte of its id.
 pub(crate) const BUCKETS: usize = 256;
 
-/// The kinds of datagram.
+/// The type of a SWIM datagram.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum PacketKind {
     /// Asks whether the receiver is alive.
     Ping,
-    /// Answers a ping. From a helper: the target has answered.
+    /// Acknowledges a ping, either directly or relayed by a helper.
     Ack,
     /// Asks a helper to ping the target.
     PingReq,
-    /// From a helper: the target has not answered either.
+    /// Reports that a helper received no ack from the target.
     Nack,
     /// Carries updates only.
     Gossip,
 }
 
 impl PacketKind {
-    /// The number of kinds.
     pub(crate) const COUNT: usize = 5;
 }
 
-/// One datagram.
+/// A SWIM datagram.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Packet {
-    /// The kind.
+    /// The type of the packet.
     pub kind: PacketKind,
-    /// The number of the probe. An answer repeats it.
+    /// Sequence number of the probe, echoed in the response.
     pub sequence: u64,
-    /// The member to probe, in a ping-req.
+    /// The member to probe. Only set for [`PacketKind::PingReq`].
     pub target: Option<NodeId>,
-    /// Updates that travel along.
+    /// Piggybacked membership updates.
     pub updates: Vec<Update>,
 }
 
-/// Something new about a member.
+/// A membership update.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Update {
     /// The member's signed statement about itself.
     Statement(Arc<Statement>),
-    /// Another member got no answer from it.
+    /// An accusation that the member failed a probe.
     Suspect(Arc<Accusation>),
-    /// Another member's suspicion was not refuted in time.
+    /// An accusation that the member did not refute a suspicion in time.
     Dead(Arc<Accusation>),
-    /// The sender itself suspects the member or believes it dead. Sent to that member, and in an exchange of member lists.
+    /// The sender's own view that the member is suspect or dead. Sent to that member and during anti-entropy.
     Doubt(Doubt),
 }
 
-/// The sender of the message suspects a member or believes it dead. Others do not pass it on, so it needs no signature.
+/// Notice that the sender considers a member suspect or dead. It is never forwarded, so it is not signed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Doubt {
-    /// The member.
+    /// Id of the suspected member.
     pub id: NodeId,
     /// The member's incarnation, as known to the sender.
     pub incarnation: Incarnation,
 }
 
 impl Update {
-    /// The member that it is about.
+    /// Returns the id of the member that the update describes.
     pub fn subject(&self) -> NodeId {
         match self {
             Self::Statement(statement) => statement.id(),
@@ -90,10 +89,10 @@ impl Update {
         }
     }
 
-    /// Size in a packet, in bytes; for all but statements an upper bound.
+    /// Returns the encoded size in bytes. Exact for statements and an upper bound for other updates.
     pub(crate) fn wire_len(&self) -> usize {
         match self {
-            // Two tags and two lengths of at most two bytes.
+            // Two field tags, and two length prefixes of at most two bytes each.
             Self::Statement(statement) => statement.signed().encoded_len() + 6,
             Self::Suspect(_) | Self::Dead(_) => ACCUSATION_BYTES_MAX,
             Self::Doubt(_) => DOUBT_BYTES_MAX,
@@ -101,54 +100,54 @@ impl Update {
     }
 }
 
-/// One frame of anti-entropy, on a stream. `membership.proto` describes the order of the steps.
+/// One frame of an anti-entropy sync. See `membership.proto` for the sequence of steps.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum SyncMessage {
     /// Step 1: a hash of the live and suspected members of each bucket.
     Buckets(Box<[u64; BUCKETS]>),
     /// Step 2: the members in the buckets that differ.
     Digest {
-        /// One entry for each of these buckets.
+        /// One digest per differing bucket.
         buckets: Vec<BucketDigest>,
-        /// No more frames of this step.
+        /// Whether this is the final frame of the step.
         last: bool,
     },
-    /// Step 3: updates that the answerer lacks, and members of which the asker needs the statement.
+    /// Step 3: the updates that the responder lacks, and the members whose statements the initiator needs.
     Exchange {
-        /// Updates that the answerer lacks.
+        /// Updates that the responder lacks.
         updates: Vec<Update>,
-        /// Members whose statement the asker needs.
+        /// Members whose statements the initiator needs.
         wants: Vec<NodeId>,
-        /// No more frames of this step.
+        /// Whether this is the final frame of the step.
         last: bool,
     },
-    /// Step 4: the statements that the asker needs.
+    /// Step 4: the statements that the initiator requested.
     Supply {
-        /// These statements.
+        /// The requested statements.
         updates: Vec<Update>,
-        /// No more frames at all.
+        /// Whether this is the final frame of the sync.
         last: bool,
     },
 }
 
-/// The members of one bucket.
+/// A summary of the members in one anti-entropy bucket.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct BucketDigest {
-    /// First byte of the ids.
+    /// Bucket index, equal to the first byte of its members' ids.
     pub index: u8,
     /// Whether all members of the bucket are listed.
     pub complete: bool,
-    /// The members.
+    /// One entry per listed member.
     pub entries: Vec<DigestEntry>,
 }
 
-/// One member in a digest.
+/// A summary of one member in a [`BucketDigest`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct DigestEntry {
-    /// Its id.
+    /// The member's id.
     pub id: NodeId,
-    /// Its incarnation, as known to the sender.
+    /// The member's incarnation as known to the sender.
     pub incarnation: Incarnation,
-    /// Its state, as the sender sees it.
+    /// The member's state as seen by the sender.
     pub state: MemberState,
 }

@@ -1,4 +1,4 @@
-//! The counters and gauges of membership.
+//! Membership metrics.
 
 use std::cell::OnceCell;
 
@@ -18,15 +18,15 @@ pub struct SwimMetrics {
     pub joined: Counter,
     /// Members that left.
     pub left: Counter,
-    /// Suspicions that began.
+    /// Suspicions started.
     pub suspected: Counter,
     /// Suspicions that their subject refuted.
     pub refuted: Counter,
-    /// Suspicions that were not refuted in time: members that count as dead.
+    /// Members declared dead after an unrefuted suspicion.
     pub confirmed: Counter,
     /// Suspicions against this node that it refuted.
     pub refutations: Counter,
-    /// Statements of another process that uses this node's key, as far as this node answered them.
+    /// Statements that this node superseded because another process signed them with its key.
     pub contested: Counter,
     /// Gossip updates sent, in datagrams of any kind.
     pub gossip_transmitted: Counter,
@@ -36,25 +36,25 @@ pub struct SwimMetrics {
     pub sent: Family<KindLabel, Counter>,
     /// Datagrams received, by kind.
     pub received: Family<KindLabel, Counter>,
-    /// Time until another member answered a probe.
+    /// Round-trip time of direct probes.
     pub round_trips: DurationHistogram,
-    /// Direct probes that got no answer in time.
+    /// Direct probes that timed out.
     pub probes_failed: Counter,
-    /// Exchanges of member lists that this node asked for, and that were completed.
+    /// Anti-entropy syncs started by this node that completed.
     pub syncs: Counter,
-    /// The same, failed.
+    /// Anti-entropy syncs started by this node that failed.
     pub syncs_failed: Counter,
-    /// What was refused or dropped, by reason.
+    /// Messages rejected or dropped, by reason.
     pub refused: Family<RefusedLabel, Counter>,
     /// Live and suspected members, including this node.
     pub members: Gauge,
     /// Suspected members.
     pub suspects: Gauge,
-    /// Lifeguard's local health: 0 is healthy, `health_max` is worst.
+    /// Lifeguard's local health score, from 0 (healthy) to `health_max`.
     pub local_health: Gauge,
 }
 
-/// A counter for each kind of datagram, so that each is looked up in its family only once.
+/// Cached counters for each packet kind, to avoid a family lookup per packet.
 #[derive(Debug, Default)]
 pub(crate) struct KindCounters([OnceCell<Counter>; PacketKind::COUNT]);
 
@@ -64,34 +64,34 @@ impl KindCounters {
     }
 }
 
-/// The label for the kind of datagram.
+/// Metric label for the packet kind.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 pub struct KindLabel {
-    /// The kind.
+    /// The type of the packet.
     pub kind: PacketKind,
 }
 
-/// The label for the reason of a refusal.
+/// Metric label for rejected messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 pub struct RefusedLabel {
-    /// The reason.
+    /// The reason for the rejection.
     pub reason: Refused,
 }
 
-/// Why something was refused or dropped.
+/// The reason that a message was rejected or dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, EncodeLabelValue)]
 pub enum Refused {
     /// An invalid message.
     Garbage,
     /// A statement or accusation with a bad signature.
     Forged,
-    /// An accusation by a member that may not watch the one it accuses.
+    /// An accusation by a member that is not a plausible monitor of the subject.
     NoWatcher,
     /// The member list is full.
     MembersFull,
     /// The queue of received datagrams was full.
     QueueFull,
-    /// Too many requests to probe others, or exchanges of member lists.
+    /// Too many indirect probes or anti-entropy syncs are in progress.
     Overloaded,
 }
 
@@ -112,12 +112,12 @@ impl EncodeLabelValue for PacketKind {
 }
 
 impl SwimMetrics {
-    /// Registers everything under `membership_…`.
+    /// Registers all metrics with the prefix `membership`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("membership");
         registry.register("joined", "Members that joined or returned", self.joined.clone());
         registry.register("left", "Members that left", self.left.clone());
-        registry.register("suspected", "Suspicions that began", self.suspected.clone());
+        registry.register("suspected", "Suspicions started", self.suspected.clone());
         registry.register("refuted", "Suspicions refuted by their subject", self.refuted.clone());
         registry.register("confirmed", "Suspicions that were not refuted in time", self.confirmed.clone());
         registry.register("refutations", "Suspicions of this node that it refuted", self.refutations.clone());
@@ -136,11 +136,11 @@ impl SwimMetrics {
         registry.register("received", "Datagrams received", self.received.clone());
         registry.register_with_unit(
             "round_trip",
-            "Time until another member answered a probe",
+            "Round-trip time of direct probes",
             Unit::Seconds,
             self.round_trips.clone(),
         );
-        registry.register("probes_failed", "Direct probes without answer", self.probes_failed.clone());
+        registry.register("probes_failed", "Direct probes that timed out", self.probes_failed.clone());
         registry.register("syncs", "Exchanges of member lists completed", self.syncs.clone());
         registry.register("syncs_failed", "Exchanges of member lists failed", self.syncs_failed.clone());
         registry.register("refused", "Messages refused or dropped, by reason", self.refused.clone());

@@ -1,21 +1,22 @@
-//! The monitoring overlay: whom this node probes, and with whom it gossips first.
+//! The monitoring overlay, which determines the members that this node probes and prefers for gossip.
 //!
-//! On each of a few rings the members are ordered by SHA-256(ring number ‖ id). A node probes its successor on each
-//! ring and is probed by its predecessors; so it keeps two links a ring, however many members there are, and every
-//! member is watched from as many sides (the idea of Rapid §4.1, with fewer rings).
+//! Members are ordered on each of a few rings by SHA-256(ring number ‖ id). A node probes its successor on
+//! each ring and is probed by its predecessors. It therefore keeps two connections per ring regardless of
+//! mesh size, and every member has one monitor per ring. This follows Rapid §4.1, with fewer rings.
 
 use macula_proto::NodeId;
 use sha2::{Digest, Sha256};
 
 use crate::Statement;
 
-/// Most rings.
+/// Maximum number of rings.
 pub(crate) const RINGS_MAX: usize = 8;
 
-/// An accuser is believed if fewer than this many members are expected between it and the subject on one of the rings.
-const BETWEEN: u128 = 8;
+/// An accuser is trusted if, on some ring, fewer than this many members are expected between it and the
+/// subject.
+const MONITOR_DISTANCE_MAX: u128 = 8;
 
-/// Where a node stands on each ring.
+/// Returns the position of `id` on each ring.
 pub(crate) fn positions(id: &NodeId) -> [u64; RINGS_MAX] {
     std::array::from_fn(|ring| {
         let hash = Sha256::new().chain_update([ring as u8]).chain_update(id.as_bytes()).finalize();
@@ -23,13 +24,13 @@ pub(crate) fn positions(id: &NodeId) -> [u64; RINGS_MAX] {
     })
 }
 
-/// This node's neighbours on each ring, among the members that count as there.
+/// This node's neighbours on each ring, chosen among the live and suspected members.
 #[derive(Debug)]
 pub(crate) struct Overlay {
     me: NodeId,
     here: [u64; RINGS_MAX],
     rings: Vec<Ring>,
-    /// Successors and predecessors, each once, in order of id.
+    /// Successors and predecessors, deduplicated and sorted by id.
     neighbours: Vec<NodeId>,
 }
 
@@ -39,7 +40,7 @@ struct Ring {
     predecessor: Option<Neighbour>,
 }
 
-/// A member and how far along the ring it is. Ordered by distance, then by id, should two ever share a place.
+/// A member and its distance along the ring. Ordered by distance, with the id as a tie-breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Neighbour {
     distance: u64,
@@ -53,26 +54,26 @@ impl Overlay {
 
     /// Adds a member, which may be nearer than a current neighbour. Returns whether it became a neighbour.
     pub(crate) fn insert(&mut self, member: &Statement) -> bool {
-        let placed = self.place(member);
-        if placed {
+        let changed = self.consider(member);
+        if changed {
             self.list();
         }
-        placed
+        changed
     }
 
-    /// Replaces each neighbour that the member is nearer than. Returns whether there was one.
-    fn place(&mut self, member: &Statement) -> bool {
+    /// Installs `member` wherever it is nearer than the current neighbour. Returns whether anything changed.
+    fn consider(&mut self, member: &Statement) -> bool {
         let id = member.id();
         if id == self.me {
             return false;
         }
         let there = member.positions();
-        let mut placed = false;
+        let mut changed = false;
         for (ring, (here, there)) in self.rings.iter_mut().zip(self.here.iter().zip(there)) {
-            placed |= nearer(&mut ring.successor, Neighbour { distance: there.wrapping_sub(*here), id });
-            placed |= nearer(&mut ring.predecessor, Neighbour { distance: here.wrapping_sub(*there), id });
+            changed |= nearer(&mut ring.successor, Neighbour { distance: there.wrapping_sub(*here), id });
+            changed |= nearer(&mut ring.predecessor, Neighbour { distance: here.wrapping_sub(*there), id });
         }
-        placed
+        changed
     }
 
     fn list(&mut self) {
@@ -83,30 +84,31 @@ impl Overlay {
         self.neighbours.dedup();
     }
 
-    /// Removes a member; `rest` are the remaining ones. Returns whether it was a neighbour; if not, this costs nothing.
+    /// Removes a member and, if it was a neighbour, rebuilds the rings from `rest`. Returns whether it was
+    /// one.
     pub(crate) fn remove<'a>(&mut self, gone: &NodeId, rest: impl Iterator<Item = &'a Statement>) -> bool {
         if !self.contains(gone) {
             return false;
         }
         self.rings.fill(Ring::default());
         for member in rest {
-            self.place(member);
+            self.consider(member);
         }
         self.list();
         true
     }
 
-    /// The successors on all rings.
+    /// Returns the successor on each ring.
     pub(crate) fn successors(&self) -> impl Iterator<Item = NodeId> {
         self.rings.iter().filter_map(|ring| ring.successor).map(|neighbour| neighbour.id)
     }
 
-    /// The successor on one ring; `turn` counts round and round.
-    pub(crate) fn successor(&self, turn: usize) -> Option<NodeId> {
-        self.rings[turn % self.rings.len()].successor.map(|neighbour| neighbour.id)
+    /// Returns the successor on the ring selected by `probe_round`, cycling through the rings.
+    pub(crate) fn successor(&self, probe_round: usize) -> Option<NodeId> {
+        self.rings[probe_round % self.rings.len()].successor.map(|neighbour| neighbour.id)
     }
 
-    /// Successors and predecessors, each once, in order of id.
+    /// Returns the successors and predecessors, deduplicated and sorted by id.
     pub(crate) fn neighbours(&self) -> &[NodeId] {
         &self.neighbours
     }
@@ -116,7 +118,8 @@ impl Overlay {
     }
 }
 
-/// How many different members watch `subject`: its predecessors on `rings` rings among `members`.
+/// Returns the number of distinct members that monitor `subject`, which are its predecessors on `rings`
+/// rings.
 pub(crate) fn monitors<'a>(
     subject: &Statement,
     rings: usize,
@@ -124,7 +127,7 @@ pub(crate) fn monitors<'a>(
 ) -> usize {
     let mut overlay = Overlay::new(subject.id(), *subject.positions(), rings);
     for member in members {
-        overlay.place(member);
+        overlay.consider(member);
     }
     let mut watching: Vec<NodeId> =
         overlay.rings.iter().filter_map(|ring| ring.predecessor).map(|neighbour| neighbour.id).collect();
@@ -133,20 +136,20 @@ pub(crate) fn monitors<'a>(
     watching.len()
 }
 
-/// Whether `watcher` can be a predecessor of `subject`, among `present` members: on one of the rings, few of them are
-/// expected between the two. There may be some, since nearer ones may have died, or not be known to the watcher yet.
+/// Returns whether `watcher` is a plausible predecessor of `subject` in a mesh of `present` members. A few
+/// members may lie between them, since nearer ones may have died or be unknown to `watcher`.
 ///
-/// With n members the distance to the next one is exponentially distributed with a mean of 1/n of the ring. A true
-/// predecessor is farther away than [`BETWEEN`] times that once in three thousand cases.
-pub(crate) fn is_watcher(watcher: &Statement, subject: &Statement, rings: usize, present: usize) -> bool {
+/// With n members, the gap between neighbours is exponentially distributed with a mean of 1/n of the ring. A
+/// true predecessor is more than [`MONITOR_DISTANCE_MAX`] mean gaps away in about one case in 3,000.
+pub(crate) fn is_monitor(watcher: &Statement, subject: &Statement, rings: usize, present: usize) -> bool {
     let near = |(from, to): (&u64, &u64)| {
         let between = u128::from(to.wrapping_sub(*from)) * present as u128;
-        between < BETWEEN << u64::BITS
+        between < MONITOR_DISTANCE_MAX << u64::BITS
     };
     watcher.positions().iter().zip(subject.positions()).take(rings).any(near)
 }
 
-/// Takes the candidate if it is nearer. Returns whether it was.
+/// Stores `candidate` in `slot` if it is nearer, and returns whether it was.
 fn nearer(slot: &mut Option<Neighbour>, candidate: Neighbour) -> bool {
     let is_nearer = slot.is_none_or(|current| candidate < current);
     if is_nearer {

@@ -1,4 +1,4 @@
-//! Probes: direct ones, then through helpers; and helping others with theirs.
+//! Direct and indirect probes, and relaying of probes for other members.
 //!
 //! ```text
 //!   not linked          linked    half the time    no ack in time    half the time     no ack in time
@@ -9,9 +9,9 @@
 //!                         done             done              done               done
 //! ```
 //!
-//! Datagrams get lost, and a false suspicion costs every member a message. So each step repeats the one before: a
-//! suspected member was pinged four times directly, and twice through each helper. If one message in twenty is lost,
-//! that makes one false suspicion in about ten million probes; SWIM as published has one in two thousand.
+//! Datagrams can be lost, and a false suspicion costs every member a message, so each phase is retried. A
+//! member is suspected only after four direct pings and two through each helper. At 5 % packet loss this
+//! gives about one false suspicion in ten million probes, compared with one in 2,000 for SWIM as published.
 
 use std::time::Duration;
 
@@ -19,26 +19,26 @@ use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
 use crate::effect::{Effect, Effects};
-use crate::machine::{Machine, draw};
+use crate::machine::{Machine, sample};
 use crate::message::{Doubt, PacketKind, Update};
 use crate::metrics::Refused;
 use crate::roster::Entry;
 use crate::{Incarnation, MemberState};
 
-/// Most probes under way at once.
+/// Maximum number of concurrent probes.
 pub(crate) const PROBES_MAX: usize = 16;
 
-/// How long helpers have, in direct timeouts. They report after 0.8 of one that they got no answer either; the rest is
-/// for the round trip.
+/// Indirect probe timeout, as a multiple of the direct timeout. Helpers send a nack after 0.8 timeouts, and
+/// the remainder covers the round trip.
 const INDIRECT_TIMEOUTS: f64 = 1.2;
 
-/// Most requests of other members to probe for them, under way at once.
+/// Maximum number of concurrent probes on behalf of other members.
 pub(crate) const RELAYS_MAX: usize = 128;
 
-/// Most members waiting to be probed out of turn.
+/// Maximum number of members queued for an extra probe.
 pub(crate) const CHECKS_MAX: usize = 64;
 
-/// A probe by this node.
+/// A probe started by this node.
 #[derive(Debug)]
 pub(crate) struct Probe {
     pub(crate) target: NodeId,
@@ -47,9 +47,10 @@ pub(crate) struct Probe {
     sent: Timestamp,
     helpers: Vec<NodeId>,
     nacks: u32,
-    /// Others believe the target dead as of this incarnation: the ping tells it.
+    /// Incarnation at which a peer reported the target dead. Included in the ping so that the target can
+    /// refute it.
     notice: Option<Incarnation>,
-    /// The target's incarnation when the probe began. A newer statement of it is as good as an answer.
+    /// The target's incarnation at the start of the probe. A newer statement counts as an ack.
     incarnation: Incarnation,
 }
 
@@ -57,11 +58,11 @@ pub(crate) struct Probe {
 enum Phase {
     Dialling,
     Direct,
-    /// The same ping was sent again, since the first may just have been lost.
+    /// The direct ping was resent in case it was lost.
     Repeated,
-    /// Helpers were asked.
+    /// Ping requests were sent to the helpers.
     Indirect,
-    /// Those that have not answered were asked again.
+    /// Ping requests were resent to the helpers that have not responded.
     Last,
 }
 
@@ -72,7 +73,7 @@ pub(crate) struct Relay {
     origin_sequence: u64,
     target: NodeId,
     pinged: bool,
-    /// When to report that the target has not answered; `None` once that is done.
+    /// When to send a nack. `None` once it has been sent.
     nack: Option<Timestamp>,
     expires: Timestamp,
 }
@@ -84,21 +85,23 @@ impl Relay {
 }
 
 impl Machine {
-    /// Starts the probes of one protocol period: of the successor on the next ring (or, rarely, of a random member),
-    /// and of one member out of turn.
+    /// Starts the probes for one protocol period: the successor on the next ring (occasionally a random
+    /// member instead) and one queued member.
     pub(crate) fn probe_next(&mut self, now: Timestamp, out: &mut Effects) {
-        self.turn = self.turn.wrapping_add(1);
+        self.probe_round = self.probe_round.wrapping_add(1);
         let every = self.config.random_probe_every;
-        let anybody = every > 0 && self.turn.is_multiple_of(every);
-        let target = if anybody { self.random_member() } else { self.overlay.successor(self.turn as usize) };
+        let is_random = every > 0 && self.probe_round.is_multiple_of(every);
+        let target =
+            if is_random { self.random_member() } else { self.overlay.successor(self.probe_round as usize) };
         if let Some(target) = target {
             self.start_probe(now, target, None, out);
         }
         while let Some((id, notice)) = self.checks.pop_front() {
-            // A notice is pointless once the member has a newer incarnation: it has refuted. Without a notice, the
-            // member is probed as a neighbour.
+            // Skip a member that has already refuted the notice with a newer incarnation. Without a notice,
+            // probe it only if it is still a neighbour.
             let due = |entry: &Entry| {
-                let wanted = notice.map_or(self.overlay.contains(&id), |told| told >= entry.incarnation());
+                let wanted =
+                    notice.map_or(self.overlay.contains(&id), |reported| reported >= entry.incarnation());
                 entry.state().is_present() && wanted
             };
             if self.roster.get(&id).is_some_and(due) {
@@ -112,8 +115,8 @@ impl Machine {
         }
     }
 
-    /// Probes one of the members again that only this node suspects: if others do not believe this node, it has to find out
-    /// alone whether the member is alive.
+    /// Probes a random member that only this node suspects. Other members may have rejected the accusation,
+    /// so this node has to resolve the suspicion itself.
     fn probe_suspect(&mut self, now: Timestamp, out: &mut Effects) {
         let alone: Vec<NodeId> = self.suspicions.suspected_only_by(&self.me).collect();
         if !alone.is_empty() {
@@ -122,7 +125,7 @@ impl Machine {
         }
     }
 
-    /// Probes successors that are not connected yet soon, which connects them. For when the neighbours have changed.
+    /// Schedules early probes of unconnected successors, which dials them. Called when the neighbours change.
     pub(crate) fn link_successors(&mut self, now: Timestamp) {
         let unlinked = |id: &NodeId| !self.links.contains(id) && !self.dials.contains(id);
         let unlinked: Vec<NodeId> = self.overlay.successors().filter(unlinked).collect();
@@ -131,14 +134,14 @@ impl Machine {
         }
     }
 
-    /// Schedules a probe of a neighbour that does not wait for the end of the period.
+    /// Schedules a probe of a neighbour before the end of the protocol period.
     pub(crate) fn check_soon(&mut self, now: Timestamp, id: NodeId) {
         if self.check(id, None) {
             self.timers.probe = self.timers.probe.min(now + self.config.gossip_interval);
         }
     }
 
-    /// Schedules a probe out of turn. Returns `false` if one was scheduled already or there is no room.
+    /// Queues an extra probe. Returns `false` if one is already queued or the queue is full.
     pub(crate) fn check(&mut self, id: NodeId, notice: Option<Incarnation>) -> bool {
         let waits = self.checks.iter().any(|(other, _)| *other == id);
         let room = !waits && self.checks.len() < CHECKS_MAX && id != self.me;
@@ -152,7 +155,7 @@ impl Machine {
         if let Some(probe) = self.probes.get(&sequence)
             && (probe.target == from || probe.helpers.contains(&from))
         {
-            // Only a direct answer to a direct probe measures the path, and only if it was sent once (Karn's rule).
+            // Only a direct ack of a ping that was sent once is a valid RTT sample (Karn's algorithm).
             if probe.target == from && probe.phase == Phase::Direct {
                 let took = now - probe.sent;
                 self.metrics.round_trips.observe(took);
@@ -165,7 +168,7 @@ impl Machine {
         {
             self.send(relay.origin, PacketKind::Ack, relay.origin_sequence, None, Vec::new(), out);
         } else {
-            self.on_goodbye_acked(from, sequence, out);
+            self.on_leave_acked(from, sequence, out);
         }
     }
 
@@ -173,7 +176,7 @@ impl Machine {
         if let Some(probe) = self.probes.get_mut(&sequence)
             && let Some(at) = probe.helpers.iter().position(|helper| *helper == from)
         {
-            // Each helper counts once; its ack is still welcome, so it only moves to the back of the count.
+            // Count each helper's nack once. The helper stays in the list because a late ack is still valid.
             if at >= probe.nacks as usize {
                 probe.helpers.swap(at, probe.nacks as usize);
                 probe.nacks += 1;
@@ -181,7 +184,7 @@ impl Machine {
         }
     }
 
-    /// `origin` asks this node to probe `target`, perhaps for the second time.
+    /// Handles a request from `origin` to probe `target`. The request may be a retransmission.
     pub(crate) fn on_ping_req(
         &mut self,
         now: Timestamp,
@@ -225,13 +228,15 @@ impl Machine {
         }
     }
 
-    /// A connection came up: sends the pings that waited for it.
+    /// Sends the pings that were waiting for a connection to `id`.
     pub(crate) fn probes_linked(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
         let timeout = self.direct_timeout(&id);
         let mut pings = Vec::new();
         for (sequence, probe) in &mut self.probes {
             if probe.target == id && probe.phase == Phase::Dialling {
-                (probe.phase, probe.sent, probe.deadline) = (Phase::Direct, now, now + timeout / 2);
+                probe.phase = Phase::Direct;
+                probe.sent = now;
+                probe.deadline = now + timeout / 2;
                 pings.push((*sequence, probe.notice));
             }
         }
@@ -246,7 +251,7 @@ impl Machine {
         }
     }
 
-    /// A dial failed. Its probe goes on through helpers, unless the cause is this node (`local`).
+    /// Handles a failed dial by probing indirectly, or by abandoning the probe if the cause was `local`.
     pub(crate) fn probes_unlinked(&mut self, now: Timestamp, id: NodeId, local: bool, out: &mut Effects) {
         let waiting = |probe: &Probe| probe.target == id && probe.phase == Phase::Dialling;
         if local {
@@ -256,7 +261,7 @@ impl Machine {
         let failed: Vec<u64> =
             self.probes.iter().filter(|(_, probe)| waiting(probe)).map(|(sequence, _)| *sequence).collect();
         for sequence in failed {
-            self.ask_helpers(now, sequence, out);
+            self.probe_indirectly(now, sequence, out);
         }
     }
 
@@ -274,9 +279,9 @@ impl Machine {
         for (sequence, phase) in due {
             match phase {
                 Phase::Direct => self.repeat(now, sequence, out),
-                Phase::Dialling | Phase::Repeated => self.ask_helpers(now, sequence, out),
-                Phase::Indirect => self.ask_again(now, sequence, out),
-                Phase::Last => self.give_up(now, sequence, out),
+                Phase::Dialling | Phase::Repeated => self.probe_indirectly(now, sequence, out),
+                Phase::Indirect => self.retry_indirect(now, sequence, out),
+                Phase::Last => self.fail_probe(now, sequence, out),
             }
         }
     }
@@ -332,7 +337,7 @@ impl Machine {
         }
     }
 
-    /// Makes sure that a dial is under way; `false` if there are too many.
+    /// Dials `target` unless a dial is already in progress. Returns `false` if it cannot be dialled now.
     fn dial(&mut self, target: NodeId, out: &mut Effects) -> bool {
         if self.dials.contains(&target) {
             return true;
@@ -347,51 +352,63 @@ impl Machine {
     }
 
     fn ping(&mut self, target: NodeId, sequence: u64, notice: Option<Incarnation>, out: &mut Effects) {
-        let mut told = self.belief_to_refute(&target);
-        if let Some(incarnation) = notice.filter(|_| told.is_empty()) {
-            told.push(Update::Doubt(Doubt { id: target, incarnation }));
+        let mut updates = self.updates_to_refute(&target);
+        if let Some(incarnation) = notice.filter(|_| updates.is_empty()) {
+            updates.push(Update::Doubt(Doubt { id: target, incarnation }));
         }
-        self.send(target, PacketKind::Ping, sequence, None, told, out);
+        self.send(target, PacketKind::Ping, sequence, None, updates, out);
     }
 
-    /// Pings again. Half of the time for an answer is over, which is more than a round trip: the ping or its ack got lost.
+    /// Resends the ping after half the timeout. That exceeds a round trip, so the ping or its ack was
+    /// probably lost.
     fn repeat(&mut self, now: Timestamp, sequence: u64, out: &mut Effects) {
         let Some(probe) = self.probes.get_mut(&sequence) else { return };
         let target = probe.target;
         let notice = probe.notice;
         let half = probe.deadline - probe.sent;
-        (probe.phase, probe.deadline) = (Phase::Repeated, now + half);
+        probe.phase = Phase::Repeated;
+        probe.deadline = now + half;
         self.ping(target, sequence, notice, out);
     }
 
-    /// The direct probe got no answer: asks others to try (SWIM §3.1).
-    fn ask_helpers(&mut self, now: Timestamp, sequence: u64, out: &mut Effects) {
+    /// Starts an indirect probe after the direct probe failed (SWIM §3.1).
+    fn probe_indirectly(&mut self, now: Timestamp, sequence: u64, out: &mut Effects) {
         let Some(probe) = self.probes.get(&sequence) else { return };
         let target = probe.target;
         let notice = probe.notice;
         self.metrics.probes_failed.inc();
         let mut helpers: Vec<NodeId> = self.links.iter().copied().filter(|id| *id != target).collect();
         helpers.retain(|id| self.state_of(id) == Some(MemberState::Alive));
-        draw(&mut helpers, self.config.indirect_count, &mut self.rng);
+        sample(&mut helpers, self.config.indirect_count, &mut self.rng);
         let wait = self.indirect_timeout(&target) / 2;
         if let Some(probe) = self.probes.get_mut(&sequence) {
-            (probe.phase, probe.deadline, probe.helpers) = (Phase::Indirect, now + wait, helpers);
+            probe.phase = Phase::Indirect;
+            probe.deadline = now + wait;
+            probe.helpers = helpers;
         }
-        self.ask(sequence, target, notice, out);
+        self.send_ping_reqs(sequence, target, notice, out);
     }
 
-    /// Half of the helpers' time is over: asks them again.
-    fn ask_again(&mut self, now: Timestamp, sequence: u64, out: &mut Effects) {
+    /// Resends the ping requests after half the indirect timeout.
+    fn retry_indirect(&mut self, now: Timestamp, sequence: u64, out: &mut Effects) {
         let Some(target) = self.probes.get(&sequence).map(|probe| probe.target) else { return };
         let wait = self.indirect_timeout(&target) / 2;
         let Some(probe) = self.probes.get_mut(&sequence) else { return };
-        (probe.phase, probe.deadline) = (Phase::Last, now + wait);
+        probe.phase = Phase::Last;
+        probe.deadline = now + wait;
         let notice = probe.notice;
-        self.ask(sequence, target, notice, out);
+        self.send_ping_reqs(sequence, target, notice, out);
     }
 
-    /// Pings the target once more, if it is connected, and asks all helpers that have not reported a failure yet.
-    fn ask(&mut self, sequence: u64, target: NodeId, notice: Option<Incarnation>, out: &mut Effects) {
+    /// Pings the target again if it is connected, and sends a ping request to each helper that has not sent a
+    /// nack.
+    fn send_ping_reqs(
+        &mut self,
+        sequence: u64,
+        target: NodeId,
+        notice: Option<Incarnation>,
+        out: &mut Effects,
+    ) {
         let Some(probe) = self.probes.get(&sequence) else { return };
         let open = probe.helpers[probe.nacks as usize..].to_vec();
         if self.links.contains(&target) {
@@ -402,15 +419,15 @@ impl Machine {
         }
     }
 
-    /// How long helpers have: four round trips if that is more than configured.
+    /// Returns the indirect probe timeout, which is at least four round trips and is scaled by local health.
     fn indirect_timeout(&self, target: &NodeId) -> Duration {
         let rtt = self.rtts.get(target).copied().unwrap_or_default();
-        self.health.stretch(self.config.probe_timeout.mul_f64(INDIRECT_TIMEOUTS).max(rtt * 4))
+        self.health.scale(self.config.probe_timeout.mul_f64(INDIRECT_TIMEOUTS).max(rtt * 4))
     }
 
-    /// Neither this node nor its helpers reached the target. If helpers did not even report that, the fault may be this
-    /// node's (Lifeguard §IV-A).
-    fn give_up(&mut self, now: Timestamp, sequence: u64, out: &mut Effects) {
+    /// Fails a probe and accuses its target. Missing nacks suggest a local problem and raise the local health
+    /// score (Lifeguard §IV-A).
+    fn fail_probe(&mut self, now: Timestamp, sequence: u64, out: &mut Effects) {
         let Some(probe) = self.probes.remove(&sequence) else { return };
         let asked = probe.helpers.len() as u32;
         self.health.worsen(if asked == 0 { 1 } else { asked - probe.nacks });
@@ -419,17 +436,17 @@ impl Machine {
         }
     }
 
-    /// How long a direct probe waits: three round trips if that is more than configured, stretched by local health.
+    /// Returns the direct probe timeout, which is at least three round trips and is scaled by local health.
     fn direct_timeout(&self, target: &NodeId) -> Duration {
         let rtt = self.rtts.get(target).copied().unwrap_or_default();
-        self.health.stretch(self.config.probe_timeout.max(rtt * 3))
+        self.health.scale(self.config.probe_timeout.max(rtt * 3))
     }
 
     fn learn_rtt(&mut self, id: NodeId, sample: Duration) {
         if !self.overlay.contains(&id) {
             return;
         }
-        // The usual smoothing: seven parts old, one part new (RFC 6298 §2).
+        // Exponential moving average with a gain of 1/8 (RFC 6298 §2).
         let smoothed = self.rtts.get(&id).map_or(sample, |old| (*old * 7 + sample) / 8);
         self.rtts.insert(id, smoothed);
         if self.rtts.len() > 4 * self.config.rings {
@@ -437,7 +454,7 @@ impl Machine {
         }
     }
 
-    /// A random live or suspected member; `None` if eight draws hit none.
+    /// Returns a random live or suspected peer, or `None` if eight attempts find none.
     pub(crate) fn random_member(&mut self) -> Option<NodeId> {
         (0..8).find_map(|_| {
             let entry = self.roster.at(self.rng.random_range(0..self.roster.len()));

@@ -1,22 +1,22 @@
-//! The sizes and limits of the machine's collections, for tests that check the limits.
+//! Reports the size and capacity of the state machine's collections, so that tests can check the bounds.
 
 use crate::machine::Machine;
 use crate::probe::{CHECKS_MAX, PROBES_MAX, RELAYS_MAX};
 use crate::updates::LOST_CONTACTS_MAX;
 
-/// A bounded collection.
+/// Size and capacity of a bounded collection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Queue {
-    /// What it holds.
+    /// Name of the collection.
     pub name: &'static str,
-    /// Its size.
+    /// Current number of elements.
     pub len: usize,
-    /// Its limit.
+    /// Maximum number of elements.
     pub max: usize,
 }
 
 impl Machine {
-    /// All collections that peers can make grow.
+    /// Returns the size and capacity of every collection that peers can cause to grow.
     pub fn queues(&self) -> [Queue; 11] {
         let queue = |name, len, max| Queue { name, len, max };
         let config = &self.config;

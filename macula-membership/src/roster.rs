@@ -1,4 +1,4 @@
-//! The member list: compact, indexed by id, with hashes that are kept up to date for anti-entropy.
+//! The member list, indexed by id, with incrementally maintained hashes for anti-entropy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,27 +11,28 @@ use crate::message::BUCKETS;
 use crate::statement::Presence;
 use crate::{Incarnation, Member, MemberState, Statement};
 
-/// One member: 24 bytes, besides the shared statement.
+/// A member list entry. It takes 24 bytes, excluding the shared statement.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     statement: Arc<Statement>,
-    /// Until when accusations do not count against it, in nanoseconds since the clock's start.
+    /// Accusations are postponed until this time, in nanoseconds since the clock's start.
     protected_until: u64,
-    /// Tenths of a second since the clock's start, which overflows after 13 years.
+    /// Time of the last state change, in tenths of a second since the clock's start. Overflows after 13
+    /// years.
     since: u32,
     state: MemberState,
-    /// See [`bucket_of`]: to sort members into buckets without a look at their statements.
+    /// Cached [`bucket_of`], which avoids dereferencing the statement.
     bucket: u8,
 }
 
-/// All known members, the dead and this node itself included.
+/// All known members, including this node and tombstones.
 ///
-/// The entries lie in one vector, so that a random one is found in one step; a keyed hash table leads from id to place.
-/// Iteration is in the vector's order, which depends on nothing but the order of events.
+/// Entries are stored in a vector for constant-time random selection, and a keyed hash table maps ids to
+/// indices. Iteration order depends only on the order of events.
 #[derive(Debug)]
 pub(crate) struct Roster {
     entries: Vec<Entry>,
-    places: HashTable<u32>,
+    indices: HashTable<u32>,
     hash_key: u64,
     buckets: Box<[u64; BUCKETS]>,
     present: usize,
@@ -43,7 +44,6 @@ impl Entry {
         &self.statement
     }
 
-    /// Which bucket of anti-entropy it is in.
     pub(crate) const fn bucket(&self) -> u8 {
         self.bucket
     }
@@ -60,14 +60,14 @@ impl Entry {
         self.statement.incarnation()
     }
 
-    /// Whether it died or left at `at`.
+    /// Returns whether the member died or left at `at`.
     pub(crate) fn is_gone_since(&self, at: Timestamp) -> bool {
         !self.state.is_present() && self.since == tenths(at)
     }
 
-    /// Whether it continues the state of `before` with a newer statement, so that [`since`](Self::since) stays. A
-    /// member that died is forgotten by the time of its death, whichever statements arrive later; one that left, by the
-    /// time of its last leave.
+    /// Returns whether this entry continues the state of `before`, so that [`since`](Self::since) is
+    /// preserved. A dead member's tombstone dates from its death, regardless of later statements. A departed
+    /// member's dates from its latest leave.
     fn continues(&self, before: &Self) -> bool {
         let instance = |entry: &Self| entry.statement.presence().map(|presence| presence.instance);
         self.state == before.state
@@ -78,22 +78,22 @@ impl Entry {
             }
     }
 
-    /// Since when its state holds.
+    /// Returns when the member entered its current state.
     pub(crate) fn since(&self) -> Timestamp {
         Timestamp::from_start(Duration::from_millis(u64::from(self.since) * 100))
     }
 
-    /// Until when accusations do not count against it, because it refuted one or has just become known.
+    /// Returns the end of the grace period that follows a refutation or the member's first appearance.
     pub(crate) fn protected_until(&self) -> Timestamp {
         Timestamp::from_start(Duration::from_nanos(self.protected_until))
     }
 
-    /// The member as users see it; `None` if it left.
+    /// Returns the public view of the member, or `None` if it has left.
     pub(crate) fn member(&self) -> Option<Member> {
         Some(self.with(self.statement.presence()?))
     }
 
-    /// The member as far as it is still known: without addresses and tags if it left.
+    /// Returns the last known details of the member. A departed member has no addresses or tags.
     pub(crate) fn remembered(&self) -> Member {
         self.member().unwrap_or_else(|| {
             let contact = Arc::new(Contact { id: self.id(), addrs: Vec::new() });
@@ -101,7 +101,7 @@ impl Entry {
         })
     }
 
-    /// The member with this contact and these tags.
+    /// Returns the public view of the member with the contact and tags of `presence`.
     pub(crate) fn with(&self, presence: &Presence) -> Member {
         let Presence { contact, tags, instance } = presence.clone();
         Member {
@@ -114,43 +114,43 @@ impl Entry {
         }
     }
 
-    /// What a member adds to its bucket's hash: nothing if it died or left, so that nodes which have forgotten it do
-    /// not differ.
+    /// Returns the member's contribution to its bucket hash. Tombstones contribute zero, so that the hash
+    /// matches on nodes that have dropped them.
     fn hash(&self) -> u64 {
         if self.state.is_present() { mix(word(&self.id(), 1) ^ mix(self.incarnation().0)) } else { 0 }
     }
 }
 
 impl Roster {
-    /// An empty list. With the secret `hash_key`, nobody can choose ids that collide in the table.
+    /// Creates an empty list. The secret `hash_key` prevents hash flooding.
     pub(crate) fn new(hash_key: u64) -> Self {
         let entries = Vec::new();
-        let places = HashTable::new();
+        let indices = HashTable::new();
         let buckets = Box::new([0; BUCKETS]);
-        Self { entries, places, hash_key, buckets, present: 0, version: 0 }
+        Self { entries, indices, hash_key, buckets, present: 0, version: 0 }
     }
 
     pub(crate) fn get(&self, id: &NodeId) -> Option<&Entry> {
-        self.place(id).map(|place| self.at(place))
+        self.index(id).map(|index| self.at(index))
     }
 
-    /// The index of a member, valid until the next one is removed.
-    pub(crate) fn place(&self, id: &NodeId) -> Option<usize> {
-        let is_it = |place: &u32| self.entries[*place as usize].id() == *id;
-        self.places.find(self.hash(id), is_it).map(|place| *place as usize)
+    /// Returns the index of a member. Removing any member invalidates it.
+    pub(crate) fn index(&self, id: &NodeId) -> Option<usize> {
+        let is_it = |index: &u32| self.entries[*index as usize].id() == *id;
+        self.indices.find(self.hash(id), is_it).map(|index| *index as usize)
     }
 
-    /// The number of known members, including those that died or left.
+    /// Returns the number of entries, including tombstones.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// The number of live and suspected members, including this node.
+    /// Returns the number of live and suspected members, including this node.
     pub(crate) const fn present(&self) -> usize {
         self.present
     }
 
-    /// Grows with every change.
+    /// Returns a counter that increases with every change.
     pub(crate) const fn version(&self) -> u64 {
         self.version
     }
@@ -163,25 +163,25 @@ impl Roster {
         self.entries.iter()
     }
 
-    /// The statements of all live and suspected members.
+    /// Returns the statements of all live and suspected members.
     pub(crate) fn present_statements(&self) -> impl Iterator<Item = &Statement> {
         self.iter().filter(|entry| entry.state.is_present()).map(|entry| &*entry.statement)
     }
 
-    /// The entry at an index below [`len`](Self::len).
-    pub(crate) fn at(&self, place: usize) -> &Entry {
-        &self.entries[place]
+    /// Returns the entry at `index`, which must be below [`len`](Self::len).
+    pub(crate) fn at(&self, index: usize) -> &Entry {
+        &self.entries[index]
     }
 
-    /// Makes room for `more` members at once: growing step by step costs time and fragments memory.
+    /// Reserves capacity for `more` members, since growing incrementally is slow and fragments memory.
     pub(crate) fn reserve(&mut self, more: usize) {
         self.entries.reserve(more);
         let key = self.hash_key;
         let entries = &self.entries;
-        self.places.reserve(more, |place| keyed(key, &entries[*place as usize].id()));
+        self.indices.reserve(more, |index| keyed(key, &entries[*index as usize].id()));
     }
 
-    /// Adds or replaces a member. Its state holds since `now`, unless it is the state that it had before.
+    /// Inserts or replaces a member. Its `since` is set to `now` unless the previous state continues.
     pub(crate) fn put(&mut self, statement: Arc<Statement>, state: MemberState, now: Timestamp) {
         self.version += 1;
         let id = statement.id();
@@ -191,19 +191,19 @@ impl Roster {
         let hash = self.hash(&id);
         let key = self.hash_key;
         let entries = &self.entries;
-        let same = |place: &u32| entries[*place as usize].id() == id;
-        let rehash = |place: &u32| keyed(key, &entries[*place as usize].id());
-        match self.places.entry(hash, same, rehash) {
+        let same = |index: &u32| entries[*index as usize].id() == id;
+        let rehash = |index: &u32| keyed(key, &entries[*index as usize].id());
+        match self.indices.entry(hash, same, rehash) {
             Slot::Occupied(slot) => {
-                let place = *slot.get() as usize;
-                let before = &self.entries[place];
+                let index = *slot.get() as usize;
+                let before = &self.entries[index];
                 if entry.continues(before) {
                     entry.since = before.since;
                 }
                 entry.protected_until = before.protected_until;
-                self.uncount(place);
-                self.entries[place] = entry;
-                self.count(place);
+                self.uncount(index);
+                self.entries[index] = entry;
+                self.count(index);
             }
             Slot::Vacant(slot) => {
                 slot.insert(self.entries.len() as u32);
@@ -213,48 +213,47 @@ impl Roster {
         }
     }
 
-    /// A member refuted an accusation: until `until`, further ones do not count. Otherwise a liar could make members
-    /// refute, and the whole mesh gossip that, as often as it lies.
+    /// Postpones accusations against `id` until `until`. Without this grace period, a malicious member could
+    /// force a mesh-wide refutation with every false accusation.
     pub(crate) fn protect(&mut self, id: &NodeId, until: Timestamp) {
-        if let Some(place) = self.place(id) {
-            self.entries[place].protected_until =
+        if let Some(index) = self.index(id) {
+            self.entries[index].protected_until =
                 u64::try_from(until.since_start().as_nanos()).unwrap_or(u64::MAX);
         }
     }
 
-    /// Raises the version, because something changed that snapshots show and that is not in the entries.
+    /// Increments the version after a change that is visible in snapshots but not stored in the entries.
     pub(crate) const fn touch(&mut self) {
         self.version += 1;
     }
 
-    /// Forgets a member.
     pub(crate) fn remove(&mut self, id: &NodeId) {
         let hash = self.hash(id);
         let entries = &self.entries;
-        let Ok(slot) = self.places.find_entry(hash, |place| entries[*place as usize].id() == *id) else {
+        let Ok(slot) = self.indices.find_entry(hash, |index| entries[*index as usize].id() == *id) else {
             return;
         };
         self.version += 1;
-        let (place, _) = slot.remove();
-        self.uncount(place as usize);
-        self.entries.swap_remove(place as usize);
-        let Some(moved) = self.entries.get(place as usize) else { return };
+        let (index, _) = slot.remove();
+        self.uncount(index as usize);
+        self.entries.swap_remove(index as usize);
+        let Some(moved) = self.entries.get(index as usize) else { return };
         let hash = self.hash(&moved.id());
         let from = self.entries.len() as u32;
-        if let Some(slot) = self.places.find_mut(hash, |other| *other == from) {
-            *slot = place;
+        if let Some(slot) = self.indices.find_mut(hash, |other| *other == from) {
+            *slot = index;
         }
     }
 
-    fn count(&mut self, place: usize) {
-        let entry = &self.entries[place];
+    fn count(&mut self, index: usize) {
+        let entry = &self.entries[index];
         let bucket = &mut self.buckets[usize::from(entry.bucket)];
         *bucket = bucket.wrapping_add(entry.hash());
         self.present += usize::from(entry.state.is_present());
     }
 
-    fn uncount(&mut self, place: usize) {
-        let entry = &self.entries[place];
+    fn uncount(&mut self, index: usize) {
+        let entry = &self.entries[index];
         let bucket = &mut self.buckets[usize::from(entry.bucket)];
         *bucket = bucket.wrapping_sub(entry.hash());
         self.present -= usize::from(entry.state.is_present());
@@ -265,7 +264,7 @@ impl Roster {
     }
 }
 
-/// Which bucket of anti-entropy an id is in.
+/// Returns the anti-entropy bucket of `id`.
 const fn bucket_of(id: &NodeId) -> u8 {
     id.as_bytes()[0]
 }
@@ -274,7 +273,7 @@ fn tenths(now: Timestamp) -> u32 {
     u32::try_from(now.since_start().as_millis() / 100).unwrap_or(u32::MAX)
 }
 
-/// A hash of `id` that nobody can predict without `key`.
+/// Returns a hash of `id` that is unpredictable without `key`.
 pub(crate) fn keyed(key: u64, id: &NodeId) -> u64 {
     mix(word(id, 0) ^ key)
 }
@@ -283,7 +282,7 @@ fn word(id: &NodeId, n: usize) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|i| id.as_bytes()[n * 8 + i]))
 }
 
-/// Spreads every bit over all (the finaliser of SplitMix64).
+/// Mixes the bits of `x` with the SplitMix64 finaliser.
 const fn mix(mut x: u64) -> u64 {
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -19,18 +19,18 @@ const STATES: [MemberState; 4] =
     [MemberState::Alive, MemberState::Suspect, MemberState::Dead, MemberState::Left];
 
 #[test]
-fn an_entry_is_small() {
+fn entry_is_24_bytes() {
     assert_eq!(size_of::<Entry>(), 24);
 }
 
 #[test]
-fn a_newer_word_in_the_same_state_does_not_change_since_when_it_holds() {
+fn newer_statement_in_same_state_keeps_timestamp() {
     let at = |seconds| Timestamp::from_start(Duration::from_secs(seconds));
     let mut roster = Roster::new(1);
     let id = statement(1, 1).id();
-    let mut since = |word: Arc<Statement>, state, now| {
-        roster.put(word, state, at(now));
-        roster.get(&id).expect("just put in").since()
+    let mut since = |stmt: Arc<Statement>, state, now| {
+        roster.put(stmt, state, at(now));
+        roster.get(&id).expect("the entry was just inserted").since()
     };
     assert_eq!(since(statement(1, 1), MemberState::Alive, 10), at(10));
     assert_eq!(since(statement(1, 2), MemberState::Alive, 20), at(10), "as after a change of tags");
@@ -38,33 +38,42 @@ fn a_newer_word_in_the_same_state_does_not_change_since_when_it_holds() {
     assert_eq!(since(statement(1, 3), MemberState::Alive, 40), at(40), "refuted");
     assert_eq!(since(statement_of_run(1, 4, 7), MemberState::Alive, 50), at(50), "restarted");
     assert_eq!(since(statement_of_run(1, 4, 7), MemberState::Dead, 60), at(60));
-    assert_eq!(since(statement_of_run(1, 4, 8), MemberState::Dead, 70), at(60), "another word of a dead one");
-    assert!(roster.get(&id).is_some_and(|entry| entry.is_gone_since(at(60))), "it is forgotten in time");
+    assert_eq!(
+        since(statement_of_run(1, 4, 8), MemberState::Dead, 70),
+        at(60),
+        "a dead member's timestamp should not change"
+    );
+    assert!(
+        roster.get(&id).is_some_and(|entry| entry.is_gone_since(at(60))),
+        "the tombstone should date from the death"
+    );
 }
 
 #[test]
-fn who_refuted_is_proven_for_a_while_whatever_else_is_heard() {
+fn protection_survives_updates_but_not_removal() {
     let at = |millis| Timestamp::from_start(Duration::from_millis(millis));
     let mut roster = Roster::new(1);
-    let word = statement(1, 1);
-    let is_proven =
-        |roster: &Roster, now| roster.get(&word.id()).is_some_and(|entry| entry.protected_until() > now);
-    roster.put(word.clone(), MemberState::Alive, at(0));
-    assert!(!is_proven(&roster, at(0)));
-    roster.protect(&word.id(), at(4_050));
-    roster.put(word.clone(), MemberState::Suspect, at(1_000));
-    assert!(is_proven(&roster, at(4_049)) && !is_proven(&roster, at(4_051)));
-    roster.remove(&word.id());
-    roster.put(word.clone(), MemberState::Alive, at(2_000));
-    assert!(!is_proven(&roster, at(2_000)), "with the member that is forgotten too");
+    let stmt = statement(1, 1);
+    let is_protected =
+        |roster: &Roster, now| roster.get(&stmt.id()).is_some_and(|entry| entry.protected_until() > now);
+    roster.put(stmt.clone(), MemberState::Alive, at(0));
+    assert!(!is_protected(&roster, at(0)));
+    roster.protect(&stmt.id(), at(4_050));
+    roster.put(stmt.clone(), MemberState::Suspect, at(1_000));
+    assert!(is_protected(&roster, at(4_049)) && !is_protected(&roster, at(4_051)));
+    roster.remove(&stmt.id());
+    roster.put(stmt.clone(), MemberState::Alive, at(2_000));
+    assert!(!is_protected(&roster, at(2_000)), "removal should clear the protection");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// The hashes, the count and the index are those of a list that was built at once from what is left.
+    /// The bucket hashes, counts and index match those of a roster rebuilt from the final contents.
     #[test]
-    fn any_history_ends_like_a_fresh_list(steps in prop::collection::vec((0u8..6, 0u64..3, 0usize..5), 1..60)) {
+    fn incremental_state_matches_rebuilt_roster(
+        steps in prop::collection::vec((0u8..6, 0u64..3, 0usize..5), 1..60),
+    ) {
         let mut roster = Roster::new(1);
         let mut model = std::collections::BTreeMap::new();
         for (n, incarnation, what) in steps {

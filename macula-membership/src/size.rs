@@ -1,4 +1,4 @@
-//! The size of messages on the wire, computed without encoding them: the simulator counts the bytes of millions.
+//! Computes encoded message sizes without encoding, because the simulator measures millions of messages.
 
 use macula_proto::{Frame, FrameKind};
 use prost::encoding::encoded_len_varint;
@@ -7,11 +7,10 @@ use prost::{Message as _, length_delimiter_len};
 use crate::codec::ENTRY_BYTES;
 use crate::{BucketDigest, Packet, SyncMessage, Update};
 
-/// Bytes of an id on the wire.
 const ID_BYTES: usize = 32;
 
 impl Packet {
-    /// Size of [`to_frame`](Self::to_frame)'s frame, in bytes.
+    /// Returns the size in bytes of the frame produced by [`to_frame`](Self::to_frame).
     pub fn wire_len(&self) -> usize {
         let target = if self.target.is_some() { delimited(ID_BYTES) } else { 0 };
         let header = number(self.sequence) + target + updates(&self.updates);
@@ -20,23 +19,23 @@ impl Packet {
 }
 
 impl SyncMessage {
-    /// Size of [`to_frame`](Self::to_frame)'s frame, in bytes.
+    /// Returns the size in bytes of the frame produced by [`to_frame`](Self::to_frame).
     pub fn wire_len(&self) -> usize {
         let content = match self {
             Self::Buckets(hashes) => delimited(hashes.len() * 8),
             Self::Digest { buckets, last } => buckets.iter().map(bucket).sum::<usize>() + flag(*last),
-            Self::Exchange { updates: news, wants, last } => {
+            Self::Exchange { updates: list, wants, last } => {
                 let wants = if wants.is_empty() { 0 } else { delimited(wants.len() * ID_BYTES) };
-                updates(news) + wants + flag(*last)
+                updates(list) + wants + flag(*last)
             }
-            Self::Supply { updates: news, last } => updates(news) + flag(*last),
+            Self::Supply { updates: list, last } => updates(list) + flag(*last),
         };
         Frame::wire_len_with(FrameKind::SWIM_SYNC, content + number(self.step().into()), 0)
     }
 }
 
 impl Update {
-    /// Size of its message, in bytes.
+    /// Returns the size of the protobuf message in bytes.
     fn encoded_len(&self) -> usize {
         match self {
             Self::Statement(statement) => delimited(statement.signed().encoded_len()),
@@ -58,12 +57,12 @@ fn bucket(bucket: &BucketDigest) -> usize {
     delimited(number(bucket.index.into()) + flag(bucket.complete) + entries)
 }
 
-/// The size of a field of `bytes` bytes, with its tag and length. All tags here take one byte.
+/// Returns the size of a length-delimited field, including its one-byte tag and length prefix.
 fn delimited(bytes: usize) -> usize {
     1 + length_delimiter_len(bytes) + bytes
 }
 
-/// The size of a number with its tag; protobuf leaves zero out.
+/// Returns the size of a varint field including its tag. Protobuf omits fields that are zero.
 const fn number(number: u64) -> usize {
     if number == 0 { 0 } else { 1 + encoded_len_varint(number) }
 }

@@ -1,4 +1,4 @@
-//! Statements: what a member says about itself, signed. Others pass them on unchanged.
+//! Signed statements that members make about themselves. Other members forward them unchanged.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -17,12 +17,12 @@ use crate::member::{TagsError, check_tags};
 use crate::overlay::{self, RINGS_MAX};
 use crate::{Incarnation, Tags};
 
-/// Largest body that a statement may have: eight addresses, full tags and the numbers.
+/// Maximum size of a statement body, enough for eight addresses, the largest tags and the numeric fields.
 const BODY_BYTES_MAX: usize = 1_000;
 
-/// A member's signed statement that it is alive, or that it leaves.
+/// A member's signed statement that it is alive or is leaving.
 ///
-/// The member list, the gossip queue and messages share it behind an `Arc`, so that it is in memory once.
+/// The member list, the gossip queue and messages share one copy through an `Arc`.
 pub struct Statement {
     id: NodeId,
     incarnation: Incarnation,
@@ -32,7 +32,6 @@ pub struct Statement {
     positions: OnceLock<[u64; RINGS_MAX]>,
 }
 
-/// What a statement says.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Content {
     Alive(Presence),
@@ -47,35 +46,35 @@ pub(crate) struct Presence {
     pub(crate) instance: u64,
 }
 
-/// Why a statement is refused.
+/// An error parsing or verifying a statement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StatementError {
-    /// The body is larger than any may be.
-    #[error("a statement of {0} bytes: at most {BODY_BYTES_MAX} are allowed")]
+    /// The body exceeds the size limit.
+    #[error("statement of {0} bytes exceeds the limit of {BODY_BYTES_MAX}")]
     TooLong(usize),
-    /// The body is not the message it should be.
-    #[error("the statement is not the message it should be: {0}")]
+    /// The body could not be decoded.
+    #[error("malformed statement: {0}")]
     Malformed(#[from] MessageError),
-    /// The key in the envelope is no key.
+    /// The envelope's public key is invalid.
     #[error("statement: {0}")]
     Key(#[from] KeyError),
-    /// The contact breaks a rule.
+    /// The contact is invalid.
     #[error("statement: {0}")]
     Contact(#[from] ContactError),
-    /// The contact has another id than the signer.
-    #[error("the contact in the statement has another id than its signer")]
+    /// The contact's id does not match the signer.
+    #[error("statement's contact id does not match its signer")]
     NotTheSigner,
-    /// The tags break a rule.
+    /// The tags exceed the limits.
     #[error("statement: {0}")]
     Tags(#[from] TagsError),
-    /// The signature is not good.
+    /// The signature is invalid.
     #[error("statement: {0}")]
     Signature(#[from] SignedError),
 }
 
 impl Statement {
-    /// Signs that the signer is alive. `contact` and `tags` have been checked.
+    /// Creates and signs an alive statement. The caller must have validated `presence`.
     pub(crate) fn alive(
         signer: &dyn Signer,
         incarnation: Incarnation,
@@ -94,14 +93,14 @@ impl Statement {
         Self::own(presence.contact.id, incarnation, Content::Alive(presence), signed)
     }
 
-    /// Signs that the signer leaves.
+    /// Creates and signs a leave statement.
     pub(crate) fn leave(signer: &dyn Signer, id: NodeId, incarnation: Incarnation, unix: UnixMillis) -> Self {
         let body = wire::LeaveBody { incarnation: incarnation.0, unix_ms: unix.0 };
         let signed = seal(signer, Domain::LEAVE, body.encode_to_vec().into());
         Self::own(id, incarnation, Content::Leave, signed)
     }
 
-    /// Reads an alive statement. Its signature is not checked yet: see [`Statement::verify`].
+    /// Parses an alive statement without verifying its signature. See [`Statement::verify`].
     pub(crate) fn parse_alive(signed: wire::Signed) -> Result<Self, StatementError> {
         let id = claimed_id(&signed)?;
         let body = decode::<wire::AliveBody>(signed.body.clone())?;
@@ -115,14 +114,14 @@ impl Statement {
         Ok(Self::claimed(id, Incarnation(body.incarnation), Content::Alive(presence), signed))
     }
 
-    /// Reads a leave statement. Its signature is not checked yet.
+    /// Parses a leave statement without verifying its signature.
     pub(crate) fn parse_leave(signed: wire::Signed) -> Result<Self, StatementError> {
         let id = claimed_id(&signed)?;
         let body = decode::<wire::LeaveBody>(signed.body.clone())?;
         Ok(Self::claimed(id, Incarnation(body.incarnation), Content::Leave, signed))
     }
 
-    /// Checks the signature over the bytes received. A good one is checked only once.
+    /// Verifies the signature over the received bytes. A successful verification is cached.
     pub(crate) fn verify(&self, verifier: &dyn Verifier) -> Result<(), StatementError> {
         if self.verified.load(atomic::Ordering::Relaxed) {
             return Ok(());
@@ -132,22 +131,22 @@ impl Statement {
         Ok(())
     }
 
-    /// The member that made it.
+    /// Returns the id of the member that signed the statement.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// The member's incarnation when it made it.
+    /// Returns the member's incarnation at the time of signing.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// The signed bytes, as received.
+    /// Returns the signed envelope as it was received.
     pub fn signed(&self) -> &wire::Signed {
         &self.signed
     }
 
-    /// The content of an alive statement; `None` for a leave.
+    /// Returns the content of an alive statement, or `None` for a leave.
     pub(crate) fn presence(&self) -> Option<&Presence> {
         match &self.content {
             Content::Alive(presence) => Some(presence),
@@ -155,13 +154,13 @@ impl Statement {
         }
     }
 
-    /// Where the member stands on each ring.
+    /// Returns the member's position on each overlay ring.
     pub(crate) fn positions(&self) -> &[u64; RINGS_MAX] {
         self.positions.get_or_init(|| overlay::positions(&self.id))
     }
 
-    /// Which of two statements by the same member counts (the greater). The one with the higher incarnation; at the
-    /// same one, a leave; else the one with the larger bytes, so that all members that have seen both agree.
+    /// Orders two statements by the same member, so that the greater one wins. Compares incarnations, then
+    /// prefers a leave, then compares the bytes so that all members break ties the same way.
     pub(crate) fn precedence(&self, other: &Self) -> Ordering {
         if std::ptr::eq(self, other) {
             return Ordering::Equal;
@@ -211,7 +210,7 @@ impl Hash for Statement {
     }
 }
 
-/// The id of the key in the envelope; the signature is not checked yet.
+/// Checks the body size and returns the id of the envelope's key, without verifying the signature.
 fn claimed_id(signed: &wire::Signed) -> Result<NodeId, StatementError> {
     if signed.body.len() > BODY_BYTES_MAX {
         return Err(StatementError::TooLong(signed.body.len()));
@@ -219,7 +218,7 @@ fn claimed_id(signed: &wire::Signed) -> Result<NodeId, StatementError> {
     Ok(PublicKey::from_bytes(&signed.public_key)?.node_id())
 }
 
-/// Copies the envelope out of the frame that it arrived in, since keeping a part of that would keep up to 64 KiB in memory.
+/// Copies the envelope out of its frame, since holding a slice would keep up to 64 KiB allocated.
 pub(crate) fn compact(signed: wire::Signed) -> wire::Signed {
     let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
     wire::Signed {

@@ -1,15 +1,15 @@
-//! Suspicions and when they end (Lifeguard §IV-B): early if other members confirm, late if only this node suspects, and
-//! later still if nobody can confirm and this node itself is unhealthy.
+//! Suspicion timeouts (Lifeguard §IV-B). Confirmations from other members shorten the timeout. It is extended
+//! when no member can confirm and this node's local health is poor.
 //!
-//! Members may lie about others. Each accusation is signed, so that one liar cannot speak for several members, and an
-//! accuser is believed only about the few members that it may watch. Against several liars, three rules protect a
-//! member:
+//! Members may send false accusations. Accusations are signed, so one member cannot pose as several, and they
+//! are accepted only for the few members that the accuser could be monitoring. Three rules protect against
+//! colluding accusers:
 //!
-//! - Even the shortest suspicion lasts several times as long as a refutation needs to spread.
-//! - The accusation is gossiped again after half of that time, so that members with a newer statement of the subject
-//!   send it.
-//! - For as long after a refutation, accusations do not count. They are postponed until then, and dropped if a newer
-//!   statement of the subject arrives before; if none does, it may really have died.
+//! - The minimum timeout is several times longer than a refutation takes to spread.
+//! - The accusation is gossiped again after half of that time, so that members with a newer statement reply
+//!   with it.
+//! - For one minimum timeout after a refutation, accusations are postponed. They are dropped if a newer
+//!   statement arrives, and otherwise applied, since the member may really have died.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,86 +20,86 @@ use macula_proto::{NodeId, Timestamp};
 
 use crate::Accusation;
 
-/// Most confirmations that shorten a suspicion.
+/// Maximum number of confirmations that shorten a suspicion.
 const CONFIRMATIONS_MAX: usize = 8;
 
-/// How long a suspicion lasts.
+/// Lower and upper bounds of a suspicion timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Span {
-    /// When all have confirmed.
+pub(crate) struct TimeoutBounds {
+    /// Timeout once all possible confirmations have arrived.
     pub(crate) min: Duration,
-    /// When nobody has confirmed.
+    /// Timeout without any confirmation.
     pub(crate) max: Duration,
-    /// How many members can confirm. With 0, the health of this node decides.
+    /// Number of members that can confirm. If zero, the timeout depends on local health.
     pub(crate) confirmations: usize,
 }
 
-/// The factors by which suspicions currently last longer; 1 changes nothing.
+/// Current multipliers of suspicion timeouts. A value of 1 has no effect.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Stretch {
-    /// For all suspicions, while many members are suspected at once.
+pub(crate) struct TimeoutScale {
+    /// Applied to all suspicions while many members are suspected at once.
     pub(crate) all: f64,
-    /// For suspicions that nobody can confirm, while this node is unhealthy.
+    /// Applied to suspicions that no member can confirm, based on local health.
     pub(crate) unconfirmed: u32,
 }
 
-/// All running suspicions.
+/// The active suspicions and postponed accusations.
 #[derive(Debug, Default)]
 pub(crate) struct Suspicions {
     by_id: BTreeMap<NodeId, Suspicion>,
     by_deadline: BTreeSet<(Timestamp, NodeId)>,
-    /// One postponed accusation a subject, and when it starts to count.
+    /// At most one postponed accusation per subject, with the time at which it takes effect.
     postponed: BTreeMap<NodeId, (Timestamp, Arc<Accusation>)>,
-    /// The same, in order of time.
+    /// Index of `postponed` by time.
     postponed_by_time: BTreeSet<(Timestamp, NodeId)>,
 }
 
 #[derive(Debug)]
 struct Suspicion {
     started: Timestamp,
-    span: Span,
-    /// The accusation that started it.
+    bounds: TimeoutBounds,
+    /// The accusation that started the suspicion.
     first: Arc<Accusation>,
     /// All accusers, including the first.
     by: Vec<NodeId>,
     /// Whether the first accusation was gossiped again.
     reminded: bool,
-    /// It ends no earlier than this, because it was stretched.
+    /// Earliest expiry after applying the [`TimeoutScale`].
     not_before: Option<Timestamp>,
 }
 
-/// Something to do at a deadline.
+/// An expired suspicion timer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Due {
-    /// Half of the shortest time is over: gossip the first accusation again.
+pub(crate) enum SuspicionTimer {
+    /// Half of the minimum timeout has passed, so the first accusation must be gossiped again.
     Reminder(Arc<Accusation>),
     /// This member did not refute in time.
     End(NodeId),
-    /// A postponed accusation starts to count.
+    /// A postponed accusation takes effect.
     Accusation(Arc<Accusation>),
 }
 
 impl Suspicions {
     /// Starts a suspicion, unless the member is suspected already.
-    pub(crate) fn start(&mut self, now: Timestamp, first: Arc<Accusation>, span: Span) {
+    pub(crate) fn start(&mut self, now: Timestamp, first: Arc<Accusation>, bounds: TimeoutBounds) {
         let id = first.subject();
         let accuser = first.accuser();
         if self.by_id.contains_key(&id) {
             return;
         }
-        let span = Span { confirmations: span.confirmations.min(CONFIRMATIONS_MAX), ..span };
+        let bounds = TimeoutBounds { confirmations: bounds.confirmations.min(CONFIRMATIONS_MAX), ..bounds };
         let by = vec![accuser];
-        let suspicion = Suspicion { started: now, span, first, by, reminded: false, not_before: None };
+        let suspicion = Suspicion { started: now, bounds, first, by, reminded: false, not_before: None };
         self.by_deadline.insert((suspicion.next(), id));
         self.by_id.insert(id, suspicion);
     }
 
-    /// Whether an accusation by `by` would confirm a suspicion: it is its first, and confirmations are still missing.
+    /// Returns whether `by` is a new accuser of `id` and the suspicion still needs confirmations.
     pub(crate) fn is_confirmation(&self, id: &NodeId, by: &NodeId) -> bool {
-        let is_news = |suspicion: &Suspicion| {
-            suspicion.by.len() <= suspicion.span.confirmations && !suspicion.by.contains(by)
+        let is_new = |suspicion: &Suspicion| {
+            suspicion.by.len() <= suspicion.bounds.confirmations && !suspicion.by.contains(by)
         };
-        self.by_id.get(id).is_some_and(is_news)
+        self.by_id.get(id).is_some_and(is_new)
     }
 
     /// Adds an accuser. Returns whether that [confirms](Self::is_confirmation) the suspicion.
@@ -114,7 +114,7 @@ impl Suspicions {
         true
     }
 
-    /// Ends everything about a member that refuted, left or died.
+    /// Clears the suspicion and postponed accusation of a member that refuted, left or died.
     pub(crate) fn end(&mut self, id: &NodeId) {
         self.drop_postponed(id);
         if let Some(suspicion) = self.by_id.remove(id) {
@@ -122,40 +122,39 @@ impl Suspicions {
         }
     }
 
-    /// Keeps an accusation of a member that refuted recently, until `until`. It might not be gossiped again. One a
-    /// member is enough.
+    /// Holds an accusation against a recently refuted member until `until`, since it may not be gossiped
+    /// again. Only the first one per member is stored.
     pub(crate) fn postpone(&mut self, accusation: &Arc<Accusation>, until: Timestamp) {
         let id = accusation.subject();
-        if let Entry::Vacant(place) = self.postponed.entry(id) {
-            place.insert((until, accusation.clone()));
+        if let Entry::Vacant(slot) = self.postponed.entry(id) {
+            slot.insert((until, accusation.clone()));
             self.postponed_by_time.insert((until, id));
         }
     }
 
-    /// Whether an accusation of this member is postponed.
     pub(crate) fn is_postponed(&self, id: &NodeId) -> bool {
         self.postponed.contains_key(id)
     }
 
-    /// Drops the postponed accusation of a member, because a newer statement of it has arrived.
+    /// Removes and returns the postponed accusation against `id`.
     pub(crate) fn drop_postponed(&mut self, id: &NodeId) -> Option<Arc<Accusation>> {
         let (until, accusation) = self.postponed.remove(id)?;
         self.postponed_by_time.remove(&(until, *id));
         Some(accusation)
     }
 
-    /// When [`due`](Self::due) has something next.
+    /// Returns the next time at which [`due`](Self::due) may return a timer.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         let firsts = [self.by_deadline.first(), self.postponed_by_time.first()];
         firsts.into_iter().flatten().map(|(at, _)| *at).min()
     }
 
-    /// Takes what is due by `now`, with suspicions stretched by `stretch`.
-    pub(crate) fn due(&mut self, now: Timestamp, stretch: Stretch) -> Option<Due> {
+    /// Pops the next timer that has expired by `now`, with timeouts multiplied by `scale`.
+    pub(crate) fn due(&mut self, now: Timestamp, scale: TimeoutScale) -> Option<SuspicionTimer> {
         if let Some((at, id)) = self.postponed_by_time.first().copied()
             && at <= now
         {
-            return self.drop_postponed(&id).map(Due::Accusation);
+            return self.drop_postponed(&id).map(SuspicionTimer::Accusation);
         }
         loop {
             let (at, id) = *self.by_deadline.first()?;
@@ -166,19 +165,19 @@ impl Suspicions {
             let suspicion = self.by_id.get_mut(&id)?;
             let is_reminder = !suspicion.reminded;
             suspicion.reminded = true;
-            suspicion.not_before = Some(suspicion.started + suspicion.span.shortest(stretch));
+            suspicion.not_before = Some(suspicion.started + suspicion.bounds.shortest(scale));
             if !is_reminder && suspicion.next() <= now {
                 self.by_id.remove(&id);
-                return Some(Due::End(id));
+                return Some(SuspicionTimer::End(id));
             }
             self.by_deadline.insert((suspicion.next(), id));
             if is_reminder {
-                return Some(Due::Reminder(suspicion.first.clone()));
+                return Some(SuspicionTimer::Reminder(suspicion.first.clone()));
             }
         }
     }
 
-    /// Members that only `accuser` suspects.
+    /// Returns the members that only `accuser` suspects.
     pub(crate) fn suspected_only_by(&self, accuser: &NodeId) -> impl Iterator<Item = NodeId> {
         let alone = move |(_, suspicion): &(&NodeId, &Suspicion)| suspicion.by == [*accuser];
         self.by_id.iter().filter(alone).map(|(id, _)| *id)
@@ -188,33 +187,33 @@ impl Suspicions {
         self.by_id.len()
     }
 
-    /// The number of postponed accusations.
     pub(crate) fn postponed_len(&self) -> usize {
         self.postponed.len()
     }
 }
 
-impl Span {
-    fn shortest(self, stretch: Stretch) -> Duration {
+impl TimeoutBounds {
+    fn shortest(self, scale: TimeoutScale) -> Duration {
         let min =
-            if self.confirmations == 0 { (self.min * stretch.unconfirmed).min(self.max) } else { self.min };
-        self.min.mul_f64(stretch.all).max(min)
+            if self.confirmations == 0 { (self.min * scale.unconfirmed).min(self.max) } else { self.min };
+        self.min.mul_f64(scale.all).max(min)
     }
 }
 
 impl Suspicion {
-    /// When its next step is due: first the reminder, then the end. The reminder comes first, since no suspicion is
-    /// shorter than `span.min`.
+    /// Returns the time of the reminder or, after that, of the expiry. The reminder is always earlier,
+    /// because no suspicion is shorter than `bounds.min`.
     fn next(&self) -> Timestamp {
         if !self.reminded {
-            return self.started + self.span.min / 2;
+            return self.started + self.bounds.min / 2;
         }
         self.not_before.map_or(self.deadline(), |at| at.max(self.deadline()))
     }
 
-    /// max − (max − min) · ln(c + 1) / ln(k + 1), with c of k confirmations.
+    /// Returns the expiry, using the timeout max − (max − min) · ln(c + 1) / ln(k + 1) for c of k
+    /// confirmations.
     fn deadline(&self) -> Timestamp {
-        let Span { min, max, confirmations } = self.span;
+        let TimeoutBounds { min, max, confirmations } = self.bounds;
         if confirmations == 0 {
             return self.started + min;
         }
@@ -235,15 +234,14 @@ mod tests {
         Timestamp::from_start(Duration::from_secs_f64(seconds))
     }
 
-    fn span(confirmations: usize) -> Span {
-        Span { min: Duration::from_secs(4), max: Duration::from_secs(24), confirmations }
+    fn bounds(confirmations: usize) -> TimeoutBounds {
+        TimeoutBounds { min: Duration::from_secs(4), max: Duration::from_secs(24), confirmations }
     }
 
-    /// Nothing is stretched.
-    const NORMAL: Stretch = stretched(1.0);
+    const NORMAL: TimeoutScale = scaled(1.0);
 
-    const fn stretched(all: f64) -> Stretch {
-        Stretch { all, unconfirmed: 1 }
+    const fn scaled(all: f64) -> TimeoutScale {
+        TimeoutScale { all, unconfirmed: 1 }
     }
 
     const ID: NodeId = NodeId::from_bytes([1; 32]);
@@ -256,61 +254,61 @@ mod tests {
         SecretKey::from_seed([n; 32])
     }
 
-    /// An accusation of [`ID`] by member `n`.
+    /// Returns an accusation against [`ID`] by member `n`.
     fn accusation(n: u8) -> Arc<Accusation> {
         Arc::new(Accusation::new(&key(n), ID, Incarnation(1)))
     }
 
     #[test]
-    fn each_independent_confirmation_brings_the_end_nearer() {
+    fn each_confirmation_shortens_timeout() {
         let mut suspicions = Suspicions::default();
-        suspicions.start(Timestamp::ZERO, accusation(1), span(3));
-        assert_eq!(suspicions.due(at(2.0), NORMAL), Some(Due::Reminder(accusation(1))));
+        suspicions.start(Timestamp::ZERO, accusation(1), bounds(3));
+        assert_eq!(suspicions.due(at(2.0), NORMAL), Some(SuspicionTimer::Reminder(accusation(1))));
         assert_eq!(suspicions.deadline(), Some(at(24.0)));
-        assert!(!suspicions.confirm(ID, by(1)), "the same member again is no confirmation");
+        assert!(!suspicions.confirm(ID, by(1)), "a repeated accuser should not count");
         assert!(suspicions.confirm(ID, by(2)));
         assert_eq!(suspicions.deadline(), Some(at(14.0)));
         assert!(suspicions.confirm(ID, by(3)));
         assert!(suspicions.confirm(ID, by(4)));
         assert_eq!(suspicions.deadline(), Some(at(4.0)));
-        assert!(!suspicions.confirm(ID, by(5)), "more than all changes nothing");
+        assert!(!suspicions.confirm(ID, by(5)), "extra confirmations should be ignored");
         assert_eq!(suspicions.due(at(3.9), NORMAL), None);
-        assert_eq!(suspicions.due(at(4.0), NORMAL), Some(Due::End(ID)));
+        assert_eq!(suspicions.due(at(4.0), NORMAL), Some(SuspicionTimer::End(ID)));
         assert_eq!(suspicions.len(), 0);
     }
 
     #[test]
-    fn where_nobody_can_confirm_the_shortest_time_holds() {
+    fn minimum_timeout_applies_without_possible_confirmers() {
         let mut suspicions = Suspicions::default();
-        suspicions.start(Timestamp::ZERO, accusation(1), span(0));
-        assert_eq!(suspicions.due(at(4.0), NORMAL), Some(Due::Reminder(accusation(1))));
+        suspicions.start(Timestamp::ZERO, accusation(1), bounds(0));
+        assert_eq!(suspicions.due(at(4.0), NORMAL), Some(SuspicionTimer::Reminder(accusation(1))));
         assert_eq!(suspicions.deadline(), Some(at(4.0)));
         suspicions.end(&ID);
         assert_eq!(suspicions.deadline(), None);
     }
 
     #[test]
-    fn a_suspicion_is_gossiped_again_once_at_half_its_shortest_time() {
+    fn accusation_is_regossiped_once_at_half_minimum_timeout() {
         let mut suspicions = Suspicions::default();
-        suspicions.start(Timestamp::ZERO, accusation(1), span(1));
+        suspicions.start(Timestamp::ZERO, accusation(1), bounds(1));
         assert_eq!(suspicions.deadline(), Some(at(2.0)));
-        assert!(suspicions.confirm(ID, by(2)), "all confirm: the shortest time");
+        assert!(suspicions.confirm(ID, by(2)), "the only possible confirmation should count");
         assert_eq!(suspicions.due(at(1.9), NORMAL), None);
-        assert_eq!(suspicions.due(at(2.0), NORMAL), Some(Due::Reminder(accusation(1))));
+        assert_eq!(suspicions.due(at(2.0), NORMAL), Some(SuspicionTimer::Reminder(accusation(1))));
         assert_eq!(suspicions.due(at(2.0), NORMAL), None);
-        assert_eq!(suspicions.due(at(4.0), NORMAL), Some(Due::End(ID)));
+        assert_eq!(suspicions.due(at(4.0), NORMAL), Some(SuspicionTimer::End(ID)));
         assert_eq!((suspicions.due(at(9.0), NORMAL), suspicions.len()), (None, 0));
     }
 
     #[test]
-    fn accusations_of_a_member_that_refuted_are_postponed() {
+    fn postponed_accusations_fire_or_are_dropped() {
         let mut suspicions = Suspicions::default();
         for n in [1, 2] {
             suspicions.postpone(&accusation(n), at(4.0));
         }
         assert!(suspicions.is_postponed(&ID));
         assert_eq!((suspicions.deadline(), suspicions.due(at(3.9), NORMAL)), (Some(at(4.0)), None));
-        assert_eq!(suspicions.due(at(4.0), NORMAL), Some(Due::Accusation(accusation(1))));
+        assert_eq!(suspicions.due(at(4.0), NORMAL), Some(SuspicionTimer::Accusation(accusation(1))));
         assert_eq!((suspicions.due(at(9.0), NORMAL), suspicions.postponed_len()), (None, 0));
         suspicions.postpone(&accusation(1), at(13.0));
         assert_eq!(suspicions.drop_postponed(&ID), Some(accusation(1)), "a newer statement has arrived");
@@ -321,29 +319,37 @@ mod tests {
     }
 
     #[test]
-    fn a_suspicion_among_many_ends_later() {
+    fn mass_suspicion_extends_timeout() {
         let mut suspicions = Suspicions::default();
-        suspicions.start(Timestamp::ZERO, accusation(1), span(0));
-        assert_eq!(suspicions.due(at(2.0), NORMAL), Some(Due::Reminder(accusation(1))));
-        assert_eq!(suspicions.due(at(4.0), stretched(2.5)), None);
+        suspicions.start(Timestamp::ZERO, accusation(1), bounds(0));
+        assert_eq!(suspicions.due(at(2.0), NORMAL), Some(SuspicionTimer::Reminder(accusation(1))));
+        assert_eq!(suspicions.due(at(4.0), scaled(2.5)), None);
         assert_eq!(suspicions.deadline(), Some(at(10.0)));
-        assert_eq!(suspicions.due(at(10.0), stretched(3.0)), None);
-        assert_eq!(suspicions.due(at(12.0), NORMAL), Some(Due::End(ID)));
+        assert_eq!(suspicions.due(at(10.0), scaled(3.0)), None);
+        assert_eq!(suspicions.due(at(12.0), NORMAL), Some(SuspicionTimer::End(ID)));
     }
 
     #[test]
-    fn an_unhealthy_node_that_nobody_can_confirm_waits_longer_but_not_for_ever() {
-        let unwell = Stretch { all: 1.0, unconfirmed: 9 };
+    fn poor_local_health_extends_timeout_up_to_maximum() {
+        let unwell = TimeoutScale { all: 1.0, unconfirmed: 9 };
         let mut alone = Suspicions::default();
         let mut asked = Suspicions::default();
-        alone.start(Timestamp::ZERO, accusation(1), span(0));
-        asked.start(Timestamp::ZERO, accusation(1), span(1));
+        alone.start(Timestamp::ZERO, accusation(1), bounds(0));
+        asked.start(Timestamp::ZERO, accusation(1), bounds(1));
         assert!(asked.confirm(ID, by(2)));
         for suspicions in [&mut alone, &mut asked] {
-            assert_eq!(suspicions.due(at(2.0), unwell), Some(Due::Reminder(accusation(1))));
+            assert_eq!(suspicions.due(at(2.0), unwell), Some(SuspicionTimer::Reminder(accusation(1))));
         }
-        assert_eq!(asked.due(at(4.0), unwell), Some(Due::End(ID)), "another says so too");
+        assert_eq!(
+            asked.due(at(4.0), unwell),
+            Some(SuspicionTimer::End(ID)),
+            "a confirmed suspicion should not be extended"
+        );
         assert_eq!(alone.due(at(23.9), unwell), None);
-        assert_eq!(alone.due(at(24.0), unwell), Some(Due::End(ID)), "the longest time holds");
+        assert_eq!(
+            alone.due(at(24.0), unwell),
+            Some(SuspicionTimer::End(ID)),
+            "the maximum timeout should apply"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! [`Swim`]: the handle that the node uses, and to which its transport delivers.
+//! The [`Swim`] handle, which connects the state machine to a transport.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use crate::driver::SwimDriver;
 use crate::effect::{Effect, Effects};
 use crate::exchange;
-use crate::inbox::{Errand, Inbox, Input};
+use crate::inbox::{Inbox, Input, IoTask};
 use crate::machine::{Machine, MachineParts};
 use crate::member::check_tags;
 use crate::metrics::{Refused, SwimMetrics};
@@ -24,22 +24,23 @@ use crate::{
     SwimConfig, SyncError, Tags, TagsError, Voucher,
 };
 
-/// Most remembered seeds.
+/// Maximum number of seeds remembered for retries.
 const SEEDS_MAX: usize = 16;
 
-/// Most exchanges with one peer that are answered at a time. It needs one, and another if it joins through two addresses of this node.
-const SYNCS_OF_PEER_MAX: usize = 2;
+/// Maximum number of concurrent syncs served for one peer. A peer needs two if it joins through two addresses
+/// of this node.
+const SYNCS_PER_PEER_MAX: usize = 2;
 
-/// Most attempts to exchange member lists with a seed that answers but is too busy.
+/// Maximum number of sync attempts with a seed that is reachable but overloaded.
 const JOIN_ATTEMPTS: u32 = 4;
 
-/// How long the exchange with one seed waits for that with another to finish.
-const JOIN_TURN: Duration = Duration::from_secs(1);
+/// Maximum time that a sync with one seed waits for a sync with another seed to finish.
+const JOIN_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// SWIM over a transport. Cheap to clone; all clones are the same node.
+/// A [`Membership`] that runs SWIM over a transport. Clones are cheap and refer to the same node.
 ///
-/// It does nothing by itself: the caller runs a [`SwimDriver`], and passes what the transport delivers to
-/// [`on_datagram`](Self::on_datagram), [`on_stream`](Self::on_stream) and [`on_peer`](Self::on_peer).
+/// The caller must run a [`SwimDriver`] and forward inbound traffic to [`on_datagram`](Self::on_datagram),
+/// [`on_stream`](Self::on_stream) and [`on_peer`](Self::on_peer).
 pub struct Swim<T: Transport> {
     pub(crate) shared: Arc<Shared<T>>,
 }
@@ -67,15 +68,15 @@ pub(crate) struct Shared<T> {
     /// Wakes the driver when an input arrived or a timer may have changed.
     pub(crate) wake: Notify,
     machine: Mutex<Machine>,
-    /// The version of the machine's member list. The snapshot is brought up to it when somebody asks.
+    /// Current version of the member list. The snapshot is rebuilt lazily when it falls behind.
     version: AtomicU64,
     snapshot: ArcSwap<Snapshot>,
     events: broadcast::Sender<crate::Event>,
     departed: watch::Sender<bool>,
     pub(crate) seeds: Mutex<Vec<Target>>,
-    /// Held during the exchange with a seed, so that the next one only has to send what still differs.
+    /// Serialises syncs with seeds, so that later ones only transfer the remaining differences.
     joining: tokio::sync::Mutex<()>,
-    /// Exchanges that others ask for.
+    /// Limits concurrent inbound syncs.
     answering: Turns,
 }
 
@@ -88,18 +89,20 @@ struct Snapshot {
 /// Optional settings of a [`Swim`].
 #[derive(Clone, Debug, Default)]
 pub struct SwimOptions {
-    /// The configuration; must be [valid](SwimConfig::validate).
+    /// Protocol parameters, which must pass [`SwimConfig::validate`].
     pub config: SwimConfig,
     /// The initial tags.
     pub tags: Tags,
-    /// The smallest incarnation to start with: a saved one plus one. The wall clock is used if it is higher.
+    /// Lower bound for the initial incarnation, typically a persisted incarnation plus one. The wall clock is
+    /// used if it is higher.
     pub incarnation_min: Incarnation,
 }
 
 impl<T: Transport> Swim<T> {
-    /// A membership that knows only this node, and its first driver.
+    /// Creates a membership that contains only this node, and its driver.
     ///
-    /// `signer` must be the key of the transport's identity; `seed` determines all random choices.
+    /// `signer` must hold the key of the transport's identity. `seed` initialises the random number
+    /// generator.
     pub fn new(
         transport: T,
         config: SwimConfig,
@@ -109,13 +112,14 @@ impl<T: Transport> Swim<T> {
         seed: u64,
     ) -> (Self, SwimDriver<T>) {
         let options = SwimOptions { config, ..SwimOptions::default() };
-        Self::with_options(transport, options, signer, verifier, clock, seed).expect("no tags break no rule")
+        Self::with_options(transport, options, signer, verifier, clock, seed)
+            .expect("empty tags are always valid")
     }
 
-    /// As [`new`](Self::new), with tags and a saved incarnation.
+    /// Like [`new`](Self::new), but also accepts initial tags and a persisted incarnation.
     ///
     /// # Errors
-    /// [`TagsError`] if the tags break a rule.
+    /// [`TagsError`] if the tags exceed the limits.
     pub fn with_options(
         transport: T,
         options: SwimOptions,
@@ -153,7 +157,7 @@ impl<T: Transport> Swim<T> {
             departed: watch::channel(false).0,
             seeds: Mutex::default(),
             joining: tokio::sync::Mutex::default(),
-            answering: Turns::new(config.syncs_max, SYNCS_OF_PEER_MAX),
+            answering: Turns::new(config.syncs_max, SYNCS_PER_PEER_MAX),
             metrics,
             clock,
             config,
@@ -163,61 +167,64 @@ impl<T: Transport> Swim<T> {
         Ok((swim, driver))
     }
 
-    /// Another driver, to replace one that ended. It continues with the same state. Run only one at a time.
+    /// Creates a driver to replace one that has ended. It resumes with the same state. Run only one at a
+    /// time.
     pub fn driver(&self) -> SwimDriver<T> {
         SwimDriver::new(self.clone())
     }
 
-    /// Its counters and gauges.
+    /// Returns the membership metrics.
     pub fn metrics(&self) -> &SwimMetrics {
         &self.shared.metrics
     }
 
-    /// The number of [`members`](Membership::members). It takes the same time however many there are.
+    /// Returns the number of [`members`](Membership::members) in constant time.
     pub fn members_len(&self) -> usize {
         let machine = self.shared.machine.lock();
         if machine.has_left() { 1 } else { machine.members_len() }
     }
 
-    /// Whether `id` is among the [`members`](Membership::members), in the same time.
+    /// Returns whether `id` is one of the [`members`](Membership::members), in constant time.
     pub fn is_member(&self, id: &NodeId) -> bool {
         let machine = self.shared.machine.lock();
         let is_there = machine.state_of(id).is_some_and(MemberState::is_present);
         if machine.has_left() { *id == machine.id() } else { is_there }
     }
 
-    /// Members that died or left, until they are forgotten. This blocks the state machine while it searches the member
-    /// list.
+    /// Returns the dead and departed members that are still remembered. Locks the state machine while it
+    /// scans the member list.
     pub fn gone(&self) -> BTreeMap<NodeId, MemberState> {
         self.shared.machine.lock().gone().collect()
     }
 
-    /// The same, with what is still known about them, in order of id. Members that left have no addresses and tags.
+    /// Returns the last known details of dead and departed members, sorted by id. Departed members have no
+    /// addresses or tags.
     pub fn gone_members(&self) -> Vec<Member> {
         let mut gone: Vec<Member> = self.shared.machine.lock().gone_members().collect();
         gone.sort_unstable_by_key(Member::id);
         gone
     }
 
-    /// Expels these members, and nobody else: they count as dead at once, and may return once they are not among those that are
-    /// given here.
-    pub fn bar(&self, barred: BTreeSet<NodeId>) {
-        self.shared.turn(|machine, now, out| machine.bar(now, barred, out));
+    /// Replaces the set of expelled members. They are marked dead immediately, and may rejoin once a later
+    /// call omits them.
+    pub fn set_expelled(&self, expelled: BTreeSet<NodeId>) {
+        self.shared.with_machine(|machine, now, out| machine.set_expelled(now, expelled, out));
     }
 
-    /// From now on, at most 256 members may be there for whom `voucher` does not vouch: where every node has a certificate, nobody can
-    /// fill the member list with nodes that do not exist.
+    /// Limits the members that `voucher` does not vouch for to 256. In a mesh with certificates, this
+    /// prevents a node from filling the member list with fake members.
     pub fn set_voucher(&self, voucher: Voucher) {
-        self.shared.turn(|machine, _, _| machine.set_voucher(voucher));
+        self.shared.with_machine(|machine, _, _| machine.set_voucher(voucher));
     }
 
-    /// The address of another process that uses this node's key, if a statement of it arrived within the last minute. Other
-    /// members see only one of the two.
+    /// Returns the contact of another process that uses this node's key, if one sent a statement in the last
+    /// minute. Other members see only one of the two processes.
     pub fn rival(&self) -> Option<Arc<Contact>> {
         self.shared.machine.lock().rival(self.shared.clock.now())
     }
 
-    /// A datagram of this layer arrived. Does not block. If the queue is full, the datagram is dropped and counted.
+    /// Queues an inbound membership datagram without blocking. If the queue is full, it is dropped and
+    /// counted.
     pub fn on_datagram(&self, from: NodeId, frame: Frame) {
         if self.shared.inbox.push_datagram(from, frame) {
             self.shared.wake.notify_one();
@@ -226,7 +233,7 @@ impl<T: Transport> Swim<T> {
         }
     }
 
-    /// A connection came up or went down. Does not block.
+    /// Queues a connection event without blocking.
     pub fn on_peer(&self, event: &PeerEvent) {
         let input = match event {
             PeerEvent::Up(peer) => Input::LinkUp(peer.id),
@@ -237,16 +244,16 @@ impl<T: Transport> Swim<T> {
         self.shared.wake.notify_one();
     }
 
-    /// A peer opened a stream whose first frame is of this layer. Returns when the stream is done.
+    /// Serves an inbound stream whose first frame belongs to this layer. Returns when the stream is finished.
     pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
-        let Some(_turn) = self.shared.answering.begin(from) else {
+        let Some(_permit) = self.shared.answering.begin(from) else {
             self.shared.metrics.refuse(Refused::Overloaded);
             tx.reset(ResetCode::OVERLOADED);
             return;
         };
-        let patience = self.shared.config.stream_timeout;
-        let answer = exchange::answer(&self.shared, from, &first, &mut tx, &mut rx);
-        let outcome = tokio::time::timeout(patience, answer).await;
+        let timeout = self.shared.config.stream_timeout;
+        let respond = exchange::respond(&self.shared, from, &first, &mut tx, &mut rx);
+        let outcome = tokio::time::timeout(timeout, respond).await;
         if let Ok(Err(SyncError::Protocol(_))) = outcome {
             self.shared.metrics.refuse(Refused::Garbage);
             tx.reset(ResetCode::PROTOCOL);
@@ -271,7 +278,7 @@ impl<T: Transport> Membership for Swim<T> {
         seeds.truncate(SEEDS_MAX);
         self.shared.remember(&seeds);
         self.shared.departed.send_replace(false);
-        self.shared.turn(|machine, now, _| machine.rejoin(now));
+        self.shared.with_machine(|machine, now, _| machine.rejoin(now));
         let mut attempts = JoinSet::new();
         for target in seeds {
             let shared = self.shared.clone();
@@ -294,24 +301,24 @@ impl<T: Transport> Membership for Swim<T> {
         Err(MembershipError::Unreachable(failures))
     }
 
-    async fn leave(&self, patience: Duration) -> Result<(), MembershipError> {
+    async fn leave(&self, timeout: Duration) -> Result<(), MembershipError> {
         let mut departed = self.shared.departed.subscribe();
-        self.shared.turn(Machine::leave);
-        match tokio::time::timeout(patience, departed.wait_for(|departed| *departed)).await {
+        self.shared.with_machine(Machine::leave);
+        match tokio::time::timeout(timeout, departed.wait_for(|departed| *departed)).await {
             Ok(_) => Ok(()),
-            Err(_) => Err(MembershipError::GoodbyeUnheard(patience)),
+            Err(_) => Err(MembershipError::GoodbyeUnheard(timeout)),
         }
     }
 
     fn set_tags(&self, tags: Tags) -> Result<(), MembershipError> {
-        Ok(self.shared.turn(|machine, now, out| machine.set_tags(now, tags, out))?)
+        Ok(self.shared.with_machine(|machine, now, out| machine.set_tags(now, tags, out))?)
     }
 }
 
 impl<T: Transport> Shared<T> {
-    /// Calls the machine and performs its effects. The lock is held throughout, so that versions, events and packets
-    /// keep the machine's order; nothing in here waits.
-    pub(crate) fn turn<R>(&self, act: impl FnOnce(&mut Machine, Timestamp, &mut Effects) -> R) -> R {
+    /// Calls the state machine and performs its effects. The lock is held throughout to keep versions, events
+    /// and packets in order, so nothing here may block.
+    pub(crate) fn with_machine<R>(&self, act: impl FnOnce(&mut Machine, Timestamp, &mut Effects) -> R) -> R {
         let mut machine = self.machine.lock();
         let mut out = Effects::new();
         let result = act(&mut machine, self.clock.now(), &mut out);
@@ -323,12 +330,10 @@ impl<T: Transport> Shared<T> {
         result
     }
 
-    /// When the machine's next timer is due.
     pub(crate) fn deadline(&self) -> Timestamp {
         self.machine.lock().deadline()
     }
 
-    /// The first message of an exchange.
     pub(crate) fn begin_sync(&self) -> crate::SyncMessage {
         self.machine.lock().begin_sync()
     }
@@ -340,8 +345,8 @@ impl<T: Transport> Shared<T> {
         self.version.store(machine.version(), Ordering::Release);
     }
 
-    /// The current members. Sorting thousands of them at each change would cost more than everything else that the
-    /// machine does, so they are sorted when somebody asks.
+    /// Returns the current snapshot, rebuilding it if necessary. This is lazy because sorting thousands of
+    /// members on every change would dominate the cost of the protocol.
     fn members(&self) -> Arc<[Member]> {
         let snapshot = self.snapshot.load();
         if snapshot.version == self.version.load(Ordering::Acquire) {
@@ -361,19 +366,19 @@ impl<T: Transport> Shared<T> {
     fn perform(&self, effect: Effect) {
         match effect {
             Effect::Send { to, packet } => {
-                // Datagrams may get lost, so one that cannot be sent does not matter. But if the transport has no
-                // connection where the machine believes in one, the machine must know.
+                // Send errors are treated as packet loss, except that the state machine must learn of a lost
+                // connection.
                 let sent = packet.to_frame().map(|frame| self.transport.datagram(to, frame));
                 if matches!(sent, Ok(Err(TransportError::NotConnected(_)))) {
                     self.inbox.push_link(Input::LinkDown(to));
                 }
             }
-            Effect::Connect(contact) => self.inbox.push_errand(Errand::Dial(contact)),
-            Effect::Sync(contact) => self.inbox.push_errand(Errand::Sync(contact)),
-            Effect::RetrySeeds => self.inbox.push_errand(Errand::RetrySeeds),
+            Effect::Connect(contact) => self.inbox.push_io_task(IoTask::Dial(contact)),
+            Effect::Sync(contact) => self.inbox.push_io_task(IoTask::Sync(contact)),
+            Effect::RetrySeeds => self.inbox.push_io_task(IoTask::RetrySeeds),
             Effect::Event(event) => {
                 tracing::debug!(?event, "membership");
-                // There may be no subscribers.
+                // Sending fails only if there are no subscribers.
                 let _ = self.events.send(event);
             }
             Effect::Departed => {
@@ -392,20 +397,20 @@ impl<T: Transport> Shared<T> {
     }
 }
 
-/// Connects to a seed and exchanges member lists with it. Waits up to a second for an exchange with another seed, and
-/// asks again if the seed is too busy.
+/// Connects to a seed and syncs with it. Waits up to a second for a sync with another seed, and retries if
+/// the seed is overloaded.
 pub(crate) async fn join_through<T: Transport>(shared: &Shared<T>, seed: Target) -> Result<(), SyncError> {
-    let patience = shared.config.stream_timeout;
-    let connect = tokio::time::timeout(patience, shared.transport.connect(seed));
-    let peer = connect.await.map_err(|_| SyncError::TimedOut(patience))??;
-    let _turn = tokio::time::timeout(JOIN_TURN, shared.joining.lock()).await;
+    let timeout = shared.config.stream_timeout;
+    let connect = tokio::time::timeout(timeout, shared.transport.connect(seed));
+    let peer = connect.await.map_err(|_| SyncError::TimedOut(timeout))??;
+    let _permit = tokio::time::timeout(JOIN_LOCK_TIMEOUT, shared.joining.lock()).await;
     let mut pause = Duration::from_millis(250);
     for _ in 1..JOIN_ATTEMPTS {
-        match exchange::ask(shared, peer.id).await {
+        match exchange::initiate(shared, peer.id).await {
             Err(SyncError::Stream(_)) => tokio::time::sleep(pause).await,
             outcome => return outcome,
         }
         pause *= 2;
     }
-    exchange::ask(shared, peer.id).await
+    exchange::initiate(shared, peer.id).await
 }

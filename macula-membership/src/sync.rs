@@ -1,5 +1,5 @@
-//! Anti-entropy: two nodes compare their member lists and exchange what differs. The machine keeps nothing between the
-//! steps, so that a broken stream only costs another try.
+//! Anti-entropy, in which two nodes compare their member lists and exchange the differences. No state is held
+//! between the steps, so a broken stream only requires a retry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,57 +13,57 @@ use crate::message::{BUCKETS, BucketDigest, DigestEntry, Doubt, Update};
 use crate::roster::Entry;
 use crate::{Incarnation, MemberState, SyncMessage};
 
-/// Digest entries in one frame: 41 bytes each.
-const ENTRIES_A_PAGE: usize = 1_000;
+/// Maximum number of digest entries per frame, at 41 bytes each.
+const ENTRIES_PER_PAGE: usize = 1_000;
 
-/// Bytes of updates in one frame.
+/// Maximum size of the updates in one frame.
 const PAGE_BYTES: usize = 28 * 1024;
 
-/// Ids wanted in one frame: 32 bytes each.
-const WANTS_A_PAGE: usize = 512;
+/// Maximum number of requested ids per frame, at 32 bytes each.
+const WANTS_PER_PAGE: usize = 512;
 
-/// Up to this many updates in one page are gossiped as well. More means that a new member catches up or a partition
-/// heals: those spread by further exchanges, and do not flood the gossip queue.
-const NEWS_A_PAGE_MAX: usize = 32;
+/// Pages with up to this many updates are also gossiped. Larger pages come from a join or a healing
+/// partition. They would flood the gossip queue, so they spread through further syncs instead.
+const GOSSIPED_PER_PAGE_MAX: usize = 32;
 
-/// If more than half of the gossip queue is full, gossip takes longer than an exchange of lists: about 60 updates are
-/// sent a second, each several times.
+/// Sync early when more than half of the gossip queue is in use. Gossip sends about 60 updates per second,
+/// each several times, so a sync is faster at that point.
 const BACKLOG_SHARE: usize = 2;
 
-/// If more than a quarter of the members changed since the last exchange, as when a partition heals, gossip leaves gaps.
-const UPHEAVAL_SHARE: usize = 4;
+/// Sync early when more than a quarter of the members changed since the last sync, as after a partition.
+/// Gossip leaves gaps under such churn.
+const CHURN_SHARE: usize = 4;
 
-/// The first exchange after such an upheaval comes within the configured interval divided by this.
-const UPHEAVAL_PACE: u32 = 4;
+/// Divisor of the configured interval for the first sync after heavy churn.
+const CHURN_INTERVAL_DIVISOR: u32 = 4;
 
-/// Up to this many members, the configured interval applies as it is.
+/// Largest mesh that uses the configured sync interval without scaling.
 const UNSCALED_MEMBERS: usize = 32;
 
-/// The pause between exchanges: short after a start and after an upheaval, then doubled each time (as in Trickle, RFC
-/// 6206 §4.2).
+/// The sync interval, which is short after startup or heavy churn and then doubles (as in Trickle, RFC 6206
+/// §4.2).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pace {
-    /// Before the next exchange.
+pub(crate) struct SyncBackoff {
+    /// Delay before the next sync.
     pause: Duration,
-    /// The version of the member list at the last one.
+    /// Version of the member list at the last sync.
     version: u64,
 }
 
-impl Pace {
-    /// The pace after a start, with the first pause.
+impl SyncBackoff {
     pub(crate) const fn new(pause: Duration) -> Self {
         Self { pause, version: 0 }
     }
 }
 
 impl Machine {
-    /// The first message of an exchange.
+    /// Returns the opening message of a sync.
     pub fn begin_sync(&self) -> SyncMessage {
         SyncMessage::Buckets(Box::new(*self.roster.buckets()))
     }
 
-    /// Handles a message of an exchange with `from`. Appends the answers to `replies`; the caller sends them in this
-    /// order over the same stream.
+    /// Handles a sync message from `from` and appends the responses to `replies`. The caller must send them
+    /// in order on the same stream.
     pub fn on_sync(
         &mut self,
         now: Timestamp,
@@ -87,7 +87,7 @@ impl Machine {
         }
     }
 
-    /// An exchange that [`Effect::Sync`] asked for has ended.
+    /// Reports the end of a sync requested by [`Effect::Sync`]. `done` is whether it succeeded.
     pub fn on_sync_end(&mut self, id: NodeId, done: bool) {
         self.syncs.remove(&id);
         if done {
@@ -97,7 +97,7 @@ impl Machine {
         };
     }
 
-    /// Asks for an exchange with `id`, unless enough are under way.
+    /// Requests a sync with `id`, unless the concurrency limit has been reached.
     pub(crate) fn sync_with(&mut self, id: NodeId, out: &mut Effects) {
         if let Some(member) = self.roster.get(&id).and_then(Entry::member) {
             self.sync_at(member.contact, out);
@@ -105,19 +105,19 @@ impl Machine {
     }
 
     pub(crate) fn sync_at(&mut self, contact: Arc<Contact>, out: &mut Effects) {
-        let may_ask = self.syncs.len() < self.config.syncs_max && !self.barred.contains(&contact.id);
+        let may_ask = self.syncs.len() < self.config.syncs_max && !self.expelled.contains(&contact.id);
         if may_ask && self.syncs.insert(contact.id) {
             out.push(Effect::Sync(contact));
         }
     }
 
-    /// Starts the periodic exchange, with a neighbour. A new member has much to learn and is known to few, so it starts
-    /// with short pauses.
+    /// Starts the periodic sync with a random neighbour. Intervals start short, because a new member has an
+    /// incomplete list and is known to few others.
     pub(crate) fn sync_next(&mut self, now: Timestamp, out: &mut Effects) {
         let jitter = self.rng.random_range(0.75..1.25);
-        self.timers.sync = now + self.pace.pause.mul_f64(jitter);
-        let pause = (self.pace.pause * 2).min(self.sync_pause_max());
-        self.pace = Pace { pause, version: self.roster.version() };
+        self.timers.sync = now + self.sync_backoff.pause.mul_f64(jitter);
+        let pause = (self.sync_backoff.pause * 2).min(self.sync_pause_max());
+        self.sync_backoff = SyncBackoff { pause, version: self.roster.version() };
         let neighbours = self.overlay.neighbours();
         if !neighbours.is_empty() {
             let partner = neighbours[self.rng.random_range(0..neighbours.len())];
@@ -125,24 +125,25 @@ impl Machine {
         }
     }
 
-    /// Brings the next exchange forward if gossip cannot keep up, as when thousands join at once; after an upheaval,
-    /// the next several.
-    pub(crate) fn hasten_sync(&mut self, now: Timestamp) {
+    /// Schedules the next sync earlier if gossip is backlogged, such as when thousands of nodes join at once.
+    /// Heavy churn also resets the backoff.
+    pub(crate) fn expedite_sync(&mut self, now: Timestamp) {
         let interval = self.config.sync_interval;
         if self.gossip_queue.len() > self.config.news_max / BACKLOG_SHARE {
             let soon = interval.mul_f64(self.rng.random_range(0.2..0.5));
             self.timers.sync = self.timers.sync.min(now + soon);
         }
-        let changes = self.roster.version() - self.pace.version;
-        let upheaval = (self.roster.len() / UPHEAVAL_SHARE).max(NEWS_A_PAGE_MAX);
-        if self.pace.pause >= interval && changes > upheaval as u64 {
-            self.pace.pause = interval / UPHEAVAL_PACE;
-            let soon = self.pace.pause.mul_f64(self.rng.random_range(0.75..1.25));
+        let changes = self.roster.version() - self.sync_backoff.version;
+        let churn_threshold = (self.roster.len() / CHURN_SHARE).max(GOSSIPED_PER_PAGE_MAX);
+        if self.sync_backoff.pause >= interval && changes > churn_threshold as u64 {
+            self.sync_backoff.pause = interval / CHURN_INTERVAL_DIVISOR;
+            let soon = self.sync_backoff.pause.mul_f64(self.rng.random_range(0.75..1.25));
             self.timers.sync = self.timers.sync.min(now + soon);
         }
     }
 
-    /// Tries to reach a random dead member, forgotten or not; and the seeds, if this node is alone.
+    /// Tries to reach a random dead member, including forgotten ones. Also retries the seeds if this node is
+    /// isolated.
     pub(crate) fn recontact_next(&mut self, now: Timestamp, out: &mut Effects) {
         let jitter = self.rng.random_range(0.75..1.25);
         self.timers.recontact = now + self.config.recontact_interval.mul_f64(jitter);
@@ -164,7 +165,7 @@ impl Machine {
         }
     }
 
-    /// The longest pause: the configured interval, extended in a large mesh.
+    /// Returns the configured sync interval, scaled for the size of the mesh.
     fn sync_pause_max(&self) -> Duration {
         let ratio = self.roster.present() as f64 / UNSCALED_MEMBERS as f64;
         let scale = if ratio > 1.0 { ratio.log2().ceil() + 1.0 } else { 1.0 };
@@ -180,7 +181,7 @@ impl Machine {
         });
         for entry in self.roster.iter() {
             let Some(digest) = &mut digests[usize::from(entry.bucket())] else { continue };
-            if digest.entries.len() < ENTRIES_A_PAGE {
+            if digest.entries.len() < ENTRIES_PER_PAGE {
                 digest.entries.push(digest_of(entry));
             } else {
                 digest.complete = false;
@@ -189,7 +190,7 @@ impl Machine {
         let mut page: Vec<BucketDigest> = Vec::new();
         let mut entries = 0;
         for digest in digests.into_iter().flatten() {
-            if entries + digest.entries.len() > ENTRIES_A_PAGE && !page.is_empty() {
+            if entries + digest.entries.len() > ENTRIES_PER_PAGE && !page.is_empty() {
                 replies.push(SyncMessage::Digest { buckets: std::mem::take(&mut page), last: false });
                 entries = 0;
             }
@@ -199,7 +200,7 @@ impl Machine {
         replies.push(SyncMessage::Digest { buckets: page, last: true });
     }
 
-    /// Step 3: sends what they lack, and asks for what this node lacks.
+    /// Step 3: sends the updates that the peer lacks and requests those that this node lacks.
     fn answer_digest(
         &mut self,
         now: Timestamp,
@@ -215,17 +216,17 @@ impl Machine {
         let mut lacking = Vec::new();
         let mut wants = Vec::new();
         for entry in buckets.iter().flat_map(|bucket| &bucket.entries) {
-            let place = self.roster.place(&entry.id);
-            // Skips members that are listed twice.
-            if place.is_some_and(|place| std::mem::replace(&mut known[place], true)) {
+            let index = self.roster.index(&entry.id);
+            // Skip members that are listed twice.
+            if index.is_some_and(|index| std::mem::replace(&mut known[index], true)) {
                 continue;
             }
-            let mine = place.map(|place| self.roster.at(place));
+            let mine = index.map(|index| self.roster.at(index));
             match self.compare(entry, mine) {
                 Difference::None => {}
-                Difference::TheyKnowMore => wants.push(entry.id),
-                Difference::TheyKnowLess => mine.iter().for_each(|it| self.updates_about(it, &mut lacking)),
-                Difference::TheyDoubt => self.on_doubt(now, entry.id, entry.incarnation),
+                Difference::RemoteNewer => wants.push(entry.id),
+                Difference::LocalNewer => mine.iter().for_each(|it| self.updates_about(it, &mut lacking)),
+                Difference::RemoteSuspects => self.on_doubt(now, entry.id, entry.incarnation),
             }
         }
         wants.sort_unstable();
@@ -241,26 +242,26 @@ impl Machine {
     fn compare(&self, theirs: &DigestEntry, mine: Option<&Entry>) -> Difference {
         let Some(mine) = mine else {
             let useful = theirs.state != MemberState::Dead;
-            return if useful { Difference::TheyKnowMore } else { Difference::None };
+            return if useful { Difference::RemoteNewer } else { Difference::None };
         };
         let left = MemberState::Left;
         let dead = MemberState::Dead;
         match theirs.incarnation.cmp(&mine.incarnation()) {
-            std::cmp::Ordering::Greater => Difference::TheyKnowMore,
-            std::cmp::Ordering::Less => Difference::TheyKnowLess,
+            std::cmp::Ordering::Greater => Difference::RemoteNewer,
+            std::cmp::Ordering::Less => Difference::LocalNewer,
             std::cmp::Ordering::Equal => match (mine.state(), theirs.state) {
                 (mine, theirs) if mine == theirs => Difference::None,
-                (_, theirs) if theirs == left => Difference::TheyKnowMore,
-                (mine, _) if mine == left || mine == dead => Difference::TheyKnowLess,
-                (_, theirs) if theirs == dead => Difference::TheyDoubt,
+                (_, theirs) if theirs == left => Difference::RemoteNewer,
+                (mine, _) if mine == left || mine == dead => Difference::LocalNewer,
+                (_, theirs) if theirs == dead => Difference::RemoteSuspects,
                 // Suspicions spread by gossip. If this node is the suspect, it refutes at once.
-                (_, MemberState::Suspect) if theirs.id == self.me => Difference::TheyDoubt,
+                (_, MemberState::Suspect) if theirs.id == self.me => Difference::RemoteSuspects,
                 _ => Difference::None,
             },
         }
     }
 
-    /// Appends what to send about a member: its statement, and that this node believes it dead, if so.
+    /// Appends a member's statement, followed by a [`Doubt`] if this node considers it dead.
     fn updates_about(&self, entry: &Entry, updates: &mut Vec<Update>) {
         updates.push(Update::Statement(entry.statement().clone()));
         if entry.state() == MemberState::Dead {
@@ -270,7 +271,7 @@ impl Machine {
 
     /// Applies the updates of one page.
     fn merge(&mut self, now: Timestamp, from: NodeId, updates: &[Update], out: &mut Effects) {
-        let spread = updates.len() <= NEWS_A_PAGE_MAX;
+        let spread = updates.len() <= GOSSIPED_PER_PAGE_MAX;
         if !spread {
             self.roster.reserve(updates.len());
         }
@@ -278,15 +279,15 @@ impl Machine {
             match update {
                 Update::Statement(statement) => self.on_statement(now, Some(from), statement, spread, out),
                 Update::Doubt(doubt) => self.on_doubt(now, doubt.id, doubt.incarnation),
-                // These spread by gossip only.
+                // Accusations are only accepted through gossip.
                 Update::Suspect(_) | Update::Dead(_) => {}
             }
         }
     }
 
-    /// Another node believes a member dead that this node believes alive. That may be outdated, after a partition, so
-    /// it starts no suspicion. This node probes the member and tells it: either it refutes, or it does not answer and
-    /// is suspected for that.
+    /// Handles a peer's view that a member is dead while this node considers it alive. That view may be stale
+    /// after a partition, so it does not start a suspicion. Instead the member is probed, and either refutes
+    /// it or fails the probe.
     fn on_doubt(&mut self, now: Timestamp, id: NodeId, incarnation: Incarnation) {
         if id == self.me {
             self.refute(now, incarnation);
@@ -304,22 +305,22 @@ impl Machine {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Difference {
     None,
-    /// They have a newer statement of the member.
-    TheyKnowMore,
+    /// The peer has a newer statement.
+    RemoteNewer,
     /// This node has a newer statement, or knows that the member died or left.
-    TheyKnowLess,
-    /// They believe the member dead, and this node believes it alive.
-    TheyDoubt,
+    LocalNewer,
+    /// The peer considers the member dead, but this node considers it alive.
+    RemoteSuspects,
 }
 
 fn digest_of(entry: &Entry) -> DigestEntry {
     DigestEntry { id: entry.id(), incarnation: entry.incarnation(), state: entry.state() }
 }
 
-/// Appends as many frames of step 3 as are needed; the last of them ends the step if `last`.
+/// Appends the frames of step 3. If `last` is set, the final frame ends the step.
 pub(crate) fn exchange(updates: Vec<Update>, wants: &[NodeId], last: bool, replies: &mut Vec<SyncMessage>) {
     let mut pages = pages(updates).into_iter();
-    let mut wants = wants.chunks(WANTS_A_PAGE);
+    let mut wants = wants.chunks(WANTS_PER_PAGE);
     // The end of a step needs a frame, even an empty one.
     let frames = pages.len().max(wants.len()).max(usize::from(last));
     for further in (0..frames).rev() {
@@ -329,7 +330,7 @@ pub(crate) fn exchange(updates: Vec<Update>, wants: &[NodeId], last: bool, repli
     }
 }
 
-/// The same for step 4.
+/// Appends the frames of step 4. If `last` is set, the final frame ends the sync.
 fn supply(updates: Vec<Update>, last: bool, replies: &mut Vec<SyncMessage>) {
     let mut pages = pages(updates).into_iter();
     for further in (0..pages.len().max(usize::from(last))).rev() {

@@ -1,5 +1,5 @@
-//! What an update does to the member list: a member's own statement replaces what was known about it, another's accusation
-//! only starts or confirms a suspicion.
+//! Applies updates to the member list. A member's own statement replaces its entry, while an accusation only
+//! starts or confirms a suspicion.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -8,46 +8,46 @@ use std::time::Duration;
 use macula_proto::{Contact, NodeId, Timestamp};
 
 use crate::effect::{Effect, Effects};
-use crate::machine::{Machine, audience};
+use crate::machine::{Machine, recipients};
 use crate::message::{PacketKind, UPDATES_BYTES_MAX, Update};
 use crate::metrics::Refused;
-use crate::overlay::{is_watcher, monitors};
+use crate::overlay::{is_monitor, monitors};
 use crate::roster::Entry;
-use crate::suspicion::Span;
+use crate::suspicion::TimeoutBounds;
 use crate::{Accusation, Event, Incarnation, Member, MemberState, Statement};
 
-/// Up to this many members, the watchers of a suspect are counted. In larger meshes, each ring is assumed to have
-/// another one.
+/// Largest mesh in which a suspect's distinct monitors are counted. Larger meshes assume one per ring.
 const COUNTED_MONITORS_MAX: usize = 256;
 
-/// Most contacts kept of members that died and were forgotten.
+/// Maximum number of contacts retained for dead members whose tombstones have expired.
 pub(crate) const LOST_CONTACTS_MAX: usize = 64;
 
-/// These contacts are kept for [`forget_after`](crate::SwimConfig::forget_after) times this.
+/// Retention of those contacts, as a multiple of [`forget_after`](crate::SwimConfig::forget_after).
 const LOST_CONTACTS_AGE_FACTOR: u32 = 24;
 
-/// Most bytes of newer statements sent to a peer that spread outdated accusations: half a packet, so that what the peer
-/// must learn about itself fits as well.
+/// Maximum size of the statements sent in reply to stale accusations. Half a packet leaves space for updates
+/// about the peer itself.
 const CORRECTIONS_BYTES_MAX: usize = UPDATES_BYTES_MAX / 2;
 
-/// Most refutations by this node within the shortest time that a suspicion lasts.
-const REFUTATIONS_A_SUSPICION: u32 = 3;
+/// Maximum number of refutations by this node within the minimum suspicion timeout.
+const REFUTATIONS_PER_SUSPICION: u32 = 3;
 
-/// It is a mass suspicion if more than a quarter of the members, and more than four, are suspected at once.
+/// Suspicion timeouts are extended once more than a quarter of the members, and more than four, are
+/// suspected.
 const MASS_SUSPICION_SHARE: usize = 4;
 
-/// Beyond that, suspicions last longer by this factor times the share of the members that is suspected.
-const MASS_SUSPICION_STRETCH: f64 = 8.0;
+/// Growth of the timeout multiplier with the fraction of members suspected beyond that threshold.
+const MASS_SUSPICION_SCALE: f64 = 8.0;
 
-/// Another process with this node's key counts as gone after this long without a statement from it. While it talks to
-/// the same members, its statements arrive every few seconds, and at least with each exchange of lists.
-const RIVAL_MEMORY: Duration = Duration::from_secs(60);
+/// Time without a statement after which another process with this node's key is considered gone. While it is
+/// in the same mesh, its statements arrive every few seconds, and at least with every sync.
+const RIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Shortest time between two answers to another process with this node's key.
-const CONTEST_PAUSE: Duration = Duration::from_secs(1);
+/// Minimum interval between responses to another process that uses this node's key.
+const CONFLICT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 impl Machine {
-    /// Handles one update. `source` sent it, so it is not sent back there.
+    /// Applies an update received from `source`, which is excluded when the update is gossiped.
     pub(crate) fn on_update(
         &mut self,
         now: Timestamp,
@@ -70,14 +70,14 @@ impl Machine {
         }
     }
 
-    /// `source` knows this update: there is no need to send it there.
+    /// Records that `source` already has `update`, so that it is not sent there.
     fn mark_known(&mut self, source: Option<NodeId>, update: &Update) {
         if let Some(source) = source {
-            self.gossip_queue.mark_known(&source, update, audience(&self.config, &self.overlay));
+            self.gossip_queue.mark_known(&source, update, recipients(&self.config, &self.overlay));
         }
     }
 
-    /// Handles a member's statement about itself. `spread` says whether to gossip it.
+    /// Applies a member's statement, and gossips it if `spread` is set.
     pub(crate) fn on_statement(
         &mut self,
         now: Timestamp,
@@ -91,15 +91,15 @@ impl Machine {
             self.on_own_statement(now, statement, out);
             return;
         }
-        if self.barred.contains(&id) {
+        if self.expelled.contains(&id) {
             return;
         }
         let known = self.roster.get(&id);
         if let Some(entry) = known {
             match statement.precedence(entry.statement()) {
                 Ordering::Less => {
-                    // A restarted member that lost its incarnation gets its own newest statement, so that it can go
-                    // above it.
+                    // A restarted member may have lost its incarnation. Send it its latest statement so that
+                    // it can supersede it.
                     if source == Some(id) && statement.incarnation() < entry.incarnation() {
                         let proof = Update::Statement(entry.statement().clone());
                         self.send(id, PacketKind::Gossip, 0, None, vec![proof], out);
@@ -137,11 +137,11 @@ impl Machine {
         }
     }
 
-    /// An accusation starts or confirms a suspicion if the accuser [may watch](is_watcher) the subject. If this node is the
-    /// subject, it refutes. Returns whether the accusation was new and believed.
+    /// Starts or confirms a suspicion if the accuser is a [plausible monitor](is_monitor) of the subject, or
+    /// refutes the accusation if it concerns this node. Returns whether it was new and accepted.
     ///
-    /// It counts only if it names the subject's incarnation that this node knows. One about a newer incarnation will arrive
-    /// again, after the subject's newer statement.
+    /// The accusation must name the subject's currently known incarnation. One for a newer incarnation will
+    /// arrive again after the corresponding statement.
     pub(crate) fn on_accusation(
         &mut self,
         now: Timestamp,
@@ -151,20 +151,20 @@ impl Machine {
     ) -> bool {
         let id = accusation.subject();
         let by = accusation.accuser();
-        if self.barred.contains(&by) {
+        if self.expelled.contains(&by) {
             return false;
         }
         let Some((subject, accuser)) = self.roster.get(&id).zip(self.roster.get(&by)) else { return false };
         let state = subject.state();
         let protected_until = subject.protected_until();
-        let is_news = match state {
+        let is_new = match state {
             _ if id == self.me => !self.has_just_refuted(now),
             MemberState::Alive => !self.suspicions.is_postponed(&id),
             MemberState::Suspect => self.suspicions.is_confirmation(&id, &by),
             MemberState::Dead | MemberState::Left => false,
         };
         let named = accusation.incarnation() == subject.incarnation();
-        if !is_news || !named {
+        if !is_new || !named {
             return false;
         }
         if !self.is_credible(accuser, subject) {
@@ -187,17 +187,18 @@ impl Machine {
         true
     }
 
-    /// Whether an accusation of one member by another counts.
+    /// Returns whether `accuser` is allowed to accuse `subject`.
     fn is_credible(&self, accuser: &Entry, subject: &Entry) -> bool {
         let rings = self.config.rings;
         let present = self.roster.present();
-        is_watcher(accuser.statement(), subject.statement(), rings, present)
+        is_monitor(accuser.statement(), subject.statement(), rings, present)
     }
 
-    /// A member suspects this node, or believes it dead. Only an accusation of the current incarnation needs an answer:
-    /// no member can have a newer statement than this node signed. Soon after a refutation there is no need for
-    /// another: members that have it ignore accusations for a while, and a member that suspects this node for its own
-    /// reasons repeats them.
+    /// Refutes a suspicion of this node by raising its incarnation.
+    ///
+    /// Only the current incarnation needs refuting, since no peer can hold a newer statement than this node
+    /// signed. Refutations are rate limited. Members that received the last one postpone accusations for a
+    /// while, and a member whose own probes fail repeats its accusation.
     pub(crate) fn refute(&mut self, now: Timestamp, incarnation: Incarnation) {
         if self.leaving.is_some() || incarnation != self.own().incarnation() || self.has_just_refuted(now) {
             return;
@@ -209,19 +210,19 @@ impl Machine {
     }
 
     fn has_just_refuted(&self, now: Timestamp) -> bool {
-        let pause = self.shortest_suspicion() / REFUTATIONS_A_SUSPICION;
+        let pause = self.shortest_suspicion() / REFUTATIONS_PER_SUSPICION;
         self.refuted.is_some_and(|at| now.since(at) < pause)
     }
 
-    /// Handles a statement signed with this node's own key. If it is newer than the newest that this process signed, it is
-    /// from an earlier run whose clock was ahead, or another process has the same key. Either way, this node raises its
-    /// incarnation above it.
+    /// Handles a statement signed with this node's key. A newer one than this process signed comes from an
+    /// earlier run with a fast clock, or from another process with the same key. In both cases this node
+    /// raises its incarnation above it.
     fn on_own_statement(&mut self, now: Timestamp, statement: &Arc<Statement>, out: &mut Effects) {
         let is_newer = statement.precedence(self.own().statement()).is_gt();
         if !is_newer || self.leaving.is_some() {
             return;
         }
-        let paused = self.contested.is_some_and(|at| now.since(at) < CONTEST_PAUSE);
+        let paused = self.contested.is_some_and(|at| now.since(at) < CONFLICT_INTERVAL_MIN);
         if paused || statement.verify(&*self.verifier).is_err() {
             return;
         }
@@ -236,19 +237,20 @@ impl Machine {
                 ?addrs,
                 "another process uses this node's key: other members see only one of the two"
             );
-            // The two transports decide which of the processes keeps its connections.
+            // Dial it, so that the transports can decide which process keeps its connections.
             out.push(Effect::Connect(presence.contact.clone()));
         }
         self.raise_incarnation(now, statement.incarnation());
     }
 
-    /// The address of another process that uses this node's key, if a statement of it arrived within the last minute.
+    /// Returns the contact of another process that uses this node's key, if one sent a statement in the last
+    /// minute.
     pub fn rival(&self, now: Timestamp) -> Option<Arc<Contact>> {
         let (at, contact) = self.rival.as_ref()?;
-        (now.since(*at) < RIVAL_MEMORY).then(|| contact.clone())
+        (now.since(*at) < RIVAL_TIMEOUT).then(|| contact.clone())
     }
 
-    /// Neither this node nor its helpers could reach `id`: suspects it, or confirms a suspicion.
+    /// Starts or confirms a suspicion of `id` after a failed probe.
     pub(crate) fn accuse(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
         let Some(entry) = self.roster.get(&id) else { return };
         match entry.state() {
@@ -269,7 +271,7 @@ impl Machine {
         Arc::new(Accusation::new(&*self.signer, entry.id(), entry.incarnation()))
     }
 
-    /// Starts to suspect an alive member. `source` sent the accusation; `None` if it is this node's own.
+    /// Marks a live member as suspect. `source` is the sender of the accusation, or `None` if it is local.
     fn suspect(
         &mut self,
         now: Timestamp,
@@ -280,22 +282,22 @@ impl Machine {
         let id = accusation.subject();
         let Some(entry) = self.roster.get(&id) else { return };
         let statement = entry.statement().clone();
-        let span = self.span(entry);
+        let bounds = self.bounds(entry);
         self.roster.put(statement, MemberState::Suspect, now);
-        self.suspicions.start(now, accusation.clone(), span);
+        self.suspicions.start(now, accusation.clone(), bounds);
         self.spread(now, Update::Suspect(accusation), source);
         self.metrics.suspected.inc();
         self.emit(&id, Event::Suspected, out);
     }
 
-    /// Gossips the accusation again when half of the suspicion is over: members with a newer statement of the subject
-    /// [answer with it](Self::correct).
+    /// Gossips an accusation again halfway through the minimum timeout, so that members with a newer
+    /// statement [reply with it](Self::correct).
     pub(crate) fn repeat_accusation(&mut self, now: Timestamp, accusation: Arc<Accusation>) {
         self.spread(now, Update::Suspect(accusation), None);
     }
 
-    /// If a peer sent an accusation that is outdated by a newer statement of the subject, appends that statement to
-    /// `corrections`, as far as there is room in one packet. The subject may be this node.
+    /// If `update` is a stale accusation, appends the subject's newer statement to `corrections`, space
+    /// permitting. The subject may be this node.
     pub(crate) fn correct(&self, update: &Update, corrections: &mut Vec<Update>) {
         let (id, incarnation) = match update {
             Update::Suspect(accusation) | Update::Dead(accusation) => {
@@ -321,28 +323,28 @@ impl Machine {
         }
     }
 
-    /// The subject did not refute the suspicion in time: it counts as dead.
+    /// Declares a member dead after its suspicion timed out.
     pub(crate) fn declare_dead(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
         let Some(entry) = self.roster.get(&id) else { return };
-        // Others believe only accusations of members that this node may watch.
+        // Peers would reject the accusation unless this node is a plausible monitor.
         let accusation = self.is_credible(self.own(), entry).then(|| self.accusation(entry));
-        self.bury(now, id, out);
+        self.mark_dead(now, id, out);
         if let Some(accusation) = accusation {
             self.spread(now, Update::Dead(accusation), None);
         }
     }
 
-    /// The member counts as dead from now on.
-    pub(crate) fn bury(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
+    /// Marks a member as dead locally and emits the event.
+    pub(crate) fn mark_dead(&mut self, now: Timestamp, id: NodeId, out: &mut Effects) {
         let Some(entry) = self.roster.get(&id) else { return };
         self.roster.put(entry.statement().clone(), MemberState::Dead, now);
         self.stop_tracking(now, id);
-        self.schedule_reunion(now);
+        self.schedule_redial(now);
         self.metrics.confirmed.inc();
         self.emit(&id, Event::Confirmed, out);
     }
 
-    /// Forgets members that died or left longer ago than they are remembered.
+    /// Removes expired tombstones and lost contacts.
     pub(crate) fn forget(&mut self, now: Timestamp) {
         while let Some((at, id)) = self.tombstones.front().copied()
             && now.since(at) >= self.config.forget_after
@@ -357,7 +359,7 @@ impl Machine {
         }
     }
 
-    /// Makes room by forgetting the member that died or left first. Returns whether there was one.
+    /// Evicts the oldest tombstone. Returns whether there was one.
     fn forget_oldest(&mut self, now: Timestamp) -> bool {
         while let Some((at, id)) = self.tombstones.pop_front() {
             if self.forget_if_gone_since(now, at, &id) {
@@ -367,8 +369,8 @@ impl Machine {
         false
     }
 
-    /// Forgets `id` if it is still gone since `at`: it may have returned, or have died again and stand further back in the
-    /// queue.
+    /// Removes `id` if its tombstone dates from `at`. The member may have returned since, or died again and
+    /// have a later entry in the queue.
     fn forget_if_gone_since(&mut self, now: Timestamp, at: Timestamp, id: &NodeId) -> bool {
         let Some(entry) = self.roster.get(id).filter(|entry| entry.is_gone_since(at)) else { return false };
         if entry.state() == MemberState::Dead
@@ -383,11 +385,11 @@ impl Machine {
         true
     }
 
-    /// Applies a newer alive statement whose signature was checked.
+    /// Applies a newer, verified alive statement.
     fn apply_alive(&mut self, now: Timestamp, statement: &Arc<Statement>, out: &mut Effects) {
         let id = statement.id();
         let before = self.roster.get(&id).cloned();
-        // Another statement with the same incarnation refutes nothing.
+        // A statement with the same incarnation is not a refutation.
         let not_raised = before.as_ref().filter(|entry| entry.incarnation() == statement.incarnation());
         let state = not_raised.map_or(MemberState::Alive, Entry::state);
         self.roster.put(statement.clone(), state, now);
@@ -401,9 +403,9 @@ impl Machine {
         let known = before.as_ref().and_then(Entry::member);
         let refutes = |known: &Member| known.incarnation < after.incarnation && !differs(known, &after);
         if known.as_ref().is_none_or(refutes) {
-            // A raised incarnation without any other change refutes an accusation. This node may have missed that
-            // accusation, or learn of the member only now: it must not believe it later, when the other members do not
-            // any more.
+            // A higher incarnation with no other change is a refutation. This node may have missed the
+            // accusation or only just learned of the member, so protect the member in case that accusation
+            // arrives late.
             self.roster.protect(&id, now + self.shortest_suspicion());
             self.suspicions.drop_postponed(&id);
         }
@@ -422,7 +424,7 @@ impl Machine {
         }
     }
 
-    /// Applies a leave statement whose signature was checked.
+    /// Applies a verified leave statement.
     fn apply_leave(&mut self, now: Timestamp, statement: &Arc<Statement>, out: &mut Effects) {
         let id = statement.id();
         let before = self.roster.get(&id).cloned();
@@ -435,7 +437,7 @@ impl Machine {
         }
     }
 
-    /// Ends suspicions and probes of a member that died or left; the member list remembers it for a while.
+    /// Cancels the suspicion and probes of a dead or departed member, and queues its tombstone.
     fn stop_tracking(&mut self, now: Timestamp, id: NodeId) {
         self.suspicions.end(&id);
         self.probes.retain(|_, probe| probe.target != id);
@@ -444,21 +446,20 @@ impl Machine {
             self.link_successors(now);
         }
         self.tombstones.push_back((now, id));
-        // Entries of members that returned stay in the queue. A member adds only one each time it dies or leaves, but
-        // the queue must be bounded.
+        // Entries for members that came back stay in the queue, so it needs its own bound.
         if self.tombstones.len() > 2 * self.config.members_max {
             self.tombstones.pop_front();
         }
     }
 
-    /// The shortest time that a suspicion lasts.
+    /// Returns the minimum suspicion timeout for the current mesh size.
     fn shortest_suspicion(&self) -> Duration {
         let scale = (self.roster.present().max(10) as f64).log10();
         self.config.suspect_timeout.mul_f64(scale)
     }
 
-    /// How long a suspicion of `entry` that starts now lasts (Lifeguard §IV-B).
-    fn span(&self, entry: &Entry) -> Span {
+    /// Returns the timeout bounds for a new suspicion of `entry` (Lifeguard §IV-B).
+    fn bounds(&self, entry: &Entry) -> TimeoutBounds {
         let present = self.roster.present();
         let min = self.shortest_suspicion();
         let watchers = if present <= COUNTED_MONITORS_MAX {
@@ -467,9 +468,9 @@ impl Machine {
             self.config.rings
         };
         let confirmations = watchers.saturating_sub(1);
-        // With two members, nobody can tell either of them whether the fault is its own.
+        // With only two members, no third member can confirm, so waiting longer does not help.
         let factor = if present <= 2 { 1 } else { self.config.suspect_timeout_max_factor };
-        Span { min, max: min * factor, confirmations }
+        TimeoutBounds { min, max: min * factor, confirmations }
     }
 
     fn emit(&self, id: &NodeId, event: fn(Member) -> Event, out: &mut Effects) {
@@ -477,14 +478,15 @@ impl Machine {
     }
 }
 
-/// The factor by which the shortest suspicion is extended while many members are suspected at once. A lying member or a
-/// broken link of this node is more likely then than so many deaths, and so many refutations take longer to spread.
-pub(crate) fn mass_suspicion_stretch(suspects: usize, present: usize) -> f64 {
+/// Returns the multiplier of the minimum suspicion timeout while many members are suspected at once. A
+/// malicious member or a local network fault is then more likely than mass failure, and the refutations take
+/// longer to spread.
+pub(crate) fn mass_suspicion_scale(suspects: usize, present: usize) -> f64 {
     let usual = (present / MASS_SUSPICION_SHARE).max(MASS_SUSPICION_SHARE);
-    1.0 + MASS_SUSPICION_STRETCH * suspects.saturating_sub(usual) as f64 / present.max(1) as f64
+    1.0 + MASS_SUSPICION_SCALE * suspects.saturating_sub(usual) as f64 / present.max(1) as f64
 }
 
-/// Whether anything that users see of a member changed.
+/// Returns whether the contact, tags or instance of a member changed.
 fn differs(before: &Member, after: &Member) -> bool {
     before.contact != after.contact || before.tags != after.tags || before.instance != after.instance
 }

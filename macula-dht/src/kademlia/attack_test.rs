@@ -1,4 +1,4 @@
-//! What a hostile peer can send, and what it gets: refusals, within bounded memory.
+//! Tests that requests from malicious peers are rejected with bounded memory use.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ fn id(n: u32) -> NodeId {
     NodeId::from_bytes(*Key::derive("attack", &Realm::default(), &n.to_string()).as_bytes())
 }
 
-/// Shares its first `bits` bits with `with`, and no more.
+/// Returns an id that shares exactly its first `bits` bits with `with`.
 fn near(with: &[u8; 32], bits: usize, n: u32) -> NodeId {
     let mut bytes = *id(n).as_bytes();
     for bit in 0..=bits {
@@ -50,7 +50,6 @@ fn near(with: &[u8; 32], bits: usize, n: u32) -> NodeId {
     NodeId::from_bytes(bytes)
 }
 
-/// A node of its own subnet, or one of few.
 fn at(id: NodeId, addr: [u8; 4]) -> Contact {
     Contact::new(id, SocketAddr::from((addr, 4000)))
 }
@@ -79,7 +78,7 @@ fn record_of(secret: &SecretKey, key: Key, value: usize, addr: [u8; 4]) -> wire:
     SignedRecord::sign(secret, body).envelope().clone()
 }
 
-/// What the victim answers to a store.
+/// Sends a store request to `node` and returns the refusal, if any, for each record.
 fn store(node: &mut Node, records: Vec<wire::Signed>) -> Vec<Option<Refusal>> {
     let mut out = Vec::new();
     node.on_request(now(1), id(9), None, Request::Store(records), ReplyTo(1), &mut out);
@@ -90,7 +89,7 @@ fn store(node: &mut Node, records: Vec<wire::Signed>) -> Vec<Option<Refusal>> {
 }
 
 #[test]
-fn ids_near_this_node_flooded_from_one_subnet_take_few_places() {
+fn sybil_ids_from_one_subnet_are_limited() {
     let (mut node, metrics) = victim();
     let own = *node.local().id.as_bytes();
     let mut out = Vec::new();
@@ -104,7 +103,7 @@ fn ids_near_this_node_flooded_from_one_subnet_take_few_places() {
     }
     let limits = KademliaConfig::default().subnets;
     let snapshot = node.snapshot(now(200));
-    let of_sybils = |contacts: &[Known]| {
+    let of_sybils = |contacts: &[TableEntry]| {
         contacts
             .iter()
             .filter(|known| known.contact.addrs[0].ip().to_string().starts_with("203.0.113."))
@@ -114,27 +113,30 @@ fn ids_near_this_node_flooded_from_one_subnet_take_few_places() {
     let sybils: usize = each.iter().sum();
     assert!((1..=limits.table_max).contains(&sybils), "{each:?}");
     assert!(each.iter().all(|count| *count <= limits.bucket_max), "{each:?}");
-    assert!(metrics.contacts_crowded.get() > 1_900, "the others are counted");
-    let is_gone = |known: &&Known| node.table().get(&known.contact.id).is_none();
+    assert!(metrics.contacts_crowded.get() > 1_900, "rejected contacts should be counted");
+    let is_gone = |known: &&TableEntry| node.table().get(&known.contact.id).is_none();
     for bucket in &before.buckets {
         let mut known = bucket.contacts.clone();
         known.sort_by_key(|known| known.since);
-        let (eldest, others) = known.split_at(KademliaConfig::default().k.div_ceil(2).min(known.len()));
-        assert_eq!(eldest.iter().find(is_gone), None, "nobody pushes out who is known for longest");
-        assert!(others.iter().filter(is_gone).count() <= limits.bucket_max, "nor more than may come in");
+        let (oldest, others) = known.split_at(KademliaConfig::default().k.div_ceil(2).min(known.len()));
+        assert_eq!(oldest.iter().find(is_gone), None, "the oldest contacts should not be evicted");
+        assert!(
+            others.iter().filter(is_gone).count() <= limits.bucket_max,
+            "evictions should not exceed the subnet limit"
+        );
     }
     let neighbour = at(near(&own, 30, 1), [11, 77, 77, 1]);
     node.peer_up(now(300), neighbour.clone(), &mut out);
-    assert!(node.table().get(&neighbour.id).is_some(), "an honest neighbour still finds a place");
+    assert!(node.table().get(&neighbour.id).is_some(), "an honest neighbour should still be added");
     let waiting: usize = snapshot.buckets.iter().map(|bucket| bucket.waiting).sum();
-    assert!(waiting <= 100, "only honest ones wait: {waiting}");
+    assert!(waiting <= 100, "only honest contacts should be cached: {waiting}");
 }
 
-/// Keeps one node out from when it changes.
+/// A gate that denies one node from its second generation onwards.
 #[derive(Default)]
-struct Turncoat(AtomicU64);
+struct RevokingGate(AtomicU64);
 
-impl Gate for Turncoat {
+impl Gate for RevokingGate {
     fn check(&self, _access: Access<'_>) -> Result<(), Forbidden> {
         Ok(())
     }
@@ -150,8 +152,8 @@ impl Gate for Turncoat {
 }
 
 #[test]
-fn what_a_node_announced_goes_when_it_may_announce_no_more() {
-    let gate = Arc::new(Turncoat(AtomicU64::new(1)));
+fn records_are_removed_when_announcer_loses_permission() {
+    let gate = Arc::new(RevokingGate(AtomicU64::new(1)));
     let (mut node, _) = victim_with(gate.clone());
     let key = Key::derive("topic", &Realm::default(), "a");
     let mut out = Vec::new();
@@ -162,26 +164,29 @@ fn what_a_node_announced_goes_when_it_may_announce_no_more() {
         other => panic!("{other:?}"),
     };
     assert_eq!(shown(&mut out), 2);
-    node.heed_gate(now(3), &mut out);
+    node.apply_gate_changes(now(3), &mut out);
     assert!(out.is_empty(), "nothing has changed");
     gate.0.store(2, Relaxed);
-    node.heed_gate(now(4), &mut out);
+    node.apply_gate_changes(now(4), &mut out);
     assert_eq!((shown(&mut out), node.store().len()), (1, 1));
     node.on_request(now(5), id(9), None, Request::Notify(vec![record(key, 1, 2)]), ReplyTo(2), &mut out);
-    assert!(!out.iter().any(|effect| matches!(effect, Effect::Watched { .. })), "nor does it come back");
+    assert!(
+        !out.iter().any(|effect| matches!(effect, Effect::Watched { .. })),
+        "a notification should not restore the record"
+    );
 }
 
 #[test]
-fn made_up_contacts_are_probed_a_few_at_a_time_and_never_believed() {
+fn fake_contacts_are_probed_with_bounded_concurrency() {
     let (mut node, metrics) = victim();
     let mut out = Vec::new();
     for n in 0..10_000 {
         node.add_contact(now(1), honest(n), &mut out);
     }
     assert!(out.len() <= 16, "{} requests at once", out.len());
-    assert!(metrics.overloads.get() > 9_000, "what does not fit is counted");
-    assert!(node.table().is_empty(), "nobody has answered");
-    // All of them stay silent: each is given up, and in the end nothing is left to do but upkeep.
+    assert!(metrics.overloads.get() > 9_000, "dropped contacts should be counted");
+    assert!(node.table().is_empty(), "unresponsive contacts should not be added");
+    // No contact responds, so every probe times out until only maintenance is left.
     let mut asked = 0;
     while let Some(due) = node.deadline().filter(|due| *due < Timestamp::from_start(Duration::from_mins(3))) {
         asked += std::mem::take(&mut out).len();
@@ -219,20 +224,20 @@ fn oversized_values_and_batches_are_refused() {
     );
     let one = record(here, 10, 3);
     let answers = store(&mut node, vec![one; 5_000]);
-    assert!(answers.len() <= 32, "{} of a batch were looked at", answers.len());
+    assert!(answers.len() <= 32, "{} records of the batch were processed", answers.len());
     let mut forged = record(here, 10, 4);
     forged.signature = record(here, 11, 4).signature;
     assert_eq!(store(&mut node, vec![forged]), [Some(Refusal::Invalid)]);
     assert_eq!(node.store().len(), 2);
 }
 
-/// Looks something up where everybody who is asked answers and knows twenty more that are closer than all before, at the
-/// addresses that `addr` gives them. How many were asked, and what came of it.
+/// Runs a lookup in which every peer responds with twenty closer contacts at addresses chosen by `addr`.
+/// Returns the number of queries and the outcome.
 fn in_an_endless_chain(node: &mut Node, addr: impl Fn(u32) -> [u8; 4]) -> (usize, Done) {
     let target = Key::derive("attack", &Realm::default(), "target");
     let mut out = Vec::new();
     node.peer_up(now(1), honest(0), &mut out);
-    // The bootstrap that the first contact starts is left without an answer.
+    // Let the bootstrap triggered by the first contact time out.
     let started = 20_000;
     node.on_timeout(now(started), &mut Vec::new());
     out.clear();
@@ -261,18 +266,18 @@ fn in_an_endless_chain(node: &mut Node, addr: impl Fn(u32) -> [u8; 4]) -> (usize
         }
         millis += 1;
         node.on_timeout(now(millis), &mut out);
-        assert!(millis < 60_000, "no end");
+        assert!(millis < 60_000, "the lookup did not terminate");
     }
 }
 
 #[test]
-fn endless_referrals_to_ever_closer_liars_end_within_the_budget() {
+fn endless_referrals_end_within_request_budget() {
     let config = KademliaConfig::default();
     let (mut node, _) = victim();
     let (asked, done) = in_an_endless_chain(&mut node, |_| [12, 0, 0, 1]);
     assert!(matches!(done, Done::Found(Ok(ref found)) if found.records.is_empty()), "{done:?}");
     assert!(asked <= 1 + config.subnets.lookup_max, "{asked} were asked, all but one in one subnet");
-    assert!(node.table().len() <= 1 + config.subnets.table_max, "they answered, but are of one subnet");
+    assert!(node.table().len() <= 1 + config.subnets.table_max, "the subnet limit should apply to the table");
 
     let (mut node, _) = victim();
     let everywhere = |n: u32| [12, (n >> 8) as u8, n as u8, 1];
@@ -282,7 +287,7 @@ fn endless_referrals_to_ever_closer_liars_end_within_the_budget() {
 }
 
 #[test]
-fn records_flooded_from_one_subnet_leave_room_for_others() {
+fn record_flood_from_one_subnet_leaves_room_for_others() {
     let (mut node, metrics) = victim();
     let here = Key::from_bytes(*node.local().id.as_bytes());
     let quota = KademliaConfig::default().quotas.per_key_and_subnet;
@@ -301,8 +306,8 @@ fn records_flooded_from_one_subnet_leave_room_for_others() {
     assert_eq!(store(&mut node, vec![record_of(&other, here, 10, [11, 1, 1, 1])]), [None]);
 }
 
-/// Lets all time up to `end` pass for a node whose requests are all answered with nothing; says what it asked for when, in
-/// milliseconds.
+/// Runs `node` until `end`, giving an empty response to every query. Returns each query's time in
+/// milliseconds, peer and key.
 fn answered_with_nothing(node: &mut Node, out: &mut Vec<Effect>, end: u64) -> Vec<(u64, NodeId, Key)> {
     let mut asked = Vec::new();
     let mut millis = 1;
@@ -324,7 +329,7 @@ fn answered_with_nothing(node: &mut Node, out: &mut Vec<Effect>, end: u64) -> Ve
 }
 
 #[test]
-fn the_neighbourhood_is_looked_up_again_soon_after_the_join_and_then_ever_less_often() {
+fn self_lookup_backs_off_after_join() {
     let (mut node, _) = victim();
     let mut out = Vec::new();
     node.peer_up(now(1), honest(0), &mut out);
@@ -340,7 +345,7 @@ fn the_neighbourhood_is_looked_up_again_soon_after_the_join_and_then_ever_less_o
 }
 
 #[test]
-fn who_surrounds_a_key_in_the_table_is_not_on_all_paths() {
+fn second_path_escapes_eclipsed_key() {
     let (mut node, _) = victim();
     let target = Key::derive("attack", &Realm::default(), "surrounded");
     let mut out = Vec::new();
@@ -356,6 +361,6 @@ fn who_surrounds_a_key_in_the_table_is_not_on_all_paths() {
         let asked = answered_with_nothing(&mut node, &mut out, 10_001);
         asked.iter().any(|(_, to, key)| *to == seed.id && *key == target)
     };
-    assert!(!asked_over(1), "twenty liars are closer");
-    assert!(asked_over(2), "whom it knows for longest is asked as well");
+    assert!(!asked_over(1), "a single path should only reach malicious nodes");
+    assert!(asked_over(2), "the second path should query the oldest contact");
 }

@@ -1,49 +1,50 @@
-//! A bucket, and which contacts stay in a full one.
+//! K-buckets and their eviction policy.
 //!
 //! ```text
-//!   full bucket of k      k − k/2 places: those known longest        k/2 places: drawn by lot
+//!   full bucket of k      k − k/2 slots: oldest contacts        k/2 slots: random sample
 //! ```
 //!
-//! Plain Kademlia keeps the contacts that came first. That protects against any number of hostile nodes that come
-//! later, but not against those that came before all others. So half of a full bucket is a random sample of all nodes
-//! ever heard from: each id has a number that only this node can compute, and the lowest stay (min-wise sampling, as in
-//! Brahms, Bortnikov et al. 2009). Neither being early nor sending often lowers that number. Hostile nodes get the same
-//! share of this half as they have of the mesh, and at most all of the other half, by being early.
+//! Standard Kademlia keeps the oldest contacts. That resists any number of malicious nodes that join later,
+//! but not those that joined first. Half of a full bucket is therefore a random sample of all nodes ever
+//! seen. Each id has a rank derived from a local secret, and the lowest ranks stay (min-wise sampling, as in
+//! Brahms, Bortnikov et al. 2009). Joining early or sending often does not improve a rank. Malicious nodes
+//! hold the same share of this half as of the mesh, and can capture at most the other half by joining early.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use macula_proto::{NodeId, Timestamp};
 
-use super::table::Known;
+use super::table::TableEntry;
 
-/// One bucket.
+/// A k-bucket and its replacement cache.
 #[derive(Debug, Default)]
 pub(super) struct Bucket {
     /// Least recently seen first.
-    pub(super) known: Vec<Known>,
+    pub(super) known: Vec<TableEntry>,
     /// The replacement cache, most recently seen last.
-    pub(super) waiting: VecDeque<Known>,
+    pub(super) waiting: VecDeque<TableEntry>,
     /// The time of the last lookup in this bucket's range.
     pub(super) looked_up: Timestamp,
 }
 
-/// The secret from which each id's number is computed.
+/// The secret from which the sampling rank of each id is derived.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Lots(pub(super) u64);
+pub(super) struct SamplingKey(pub(super) u64);
 
-/// A waiting contact that was silent for this long is the first to make room for others.
+/// Age at which an entry of the replacement cache becomes the first to be evicted.
 const WAIT_MAX: Duration = Duration::from_mins(5);
 
-impl Lots {
-    /// The number of an id, which looks random to anybody without the secret.
+impl SamplingKey {
+    /// Returns the rank of `id`, which is unpredictable without the secret.
     pub(super) fn of(self, id: &NodeId) -> u64 {
-        // Ids are hashes, so their last bytes differ even if they share all first bits. The rest is SplitMix64.
+        // Use the last bytes, which differ even between ids with a long common prefix, and mix them with
+        // SplitMix64.
         let last = id.as_bytes().last_chunk().copied().unwrap_or_default();
-        let mut lot = (u64::from_le_bytes(last) ^ self.0).wrapping_add(0x9e37_79b9_7f4a_7c15);
-        lot = (lot ^ (lot >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        lot = (lot ^ (lot >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        lot ^ (lot >> 31)
+        let mut rank = (u64::from_le_bytes(last) ^ self.0).wrapping_add(0x9e37_79b9_7f4a_7c15);
+        rank = (rank ^ (rank >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        rank = (rank ^ (rank >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        rank ^ (rank >> 31)
     }
 }
 
@@ -52,36 +53,39 @@ impl Bucket {
         self.known.iter().position(|known| known.contact.id == *id)
     }
 
-    /// The index of the contact that `newcomer` replaces in this full bucket; `None` if it has to wait.
-    pub(super) fn loser(&self, newcomer: &NodeId, lots: Lots) -> Option<usize> {
+    /// Returns the index of the contact that `newcomer` evicts from this full bucket, or `None` if it evicts
+    /// none.
+    pub(super) fn evicted(&self, newcomer: &NodeId, sampling_key: SamplingKey) -> Option<usize> {
         let drawn = self.known.len() / 2;
-        let lot = lots.of(newcomer);
-        let mut numbers: Vec<u64> = self.known.iter().map(|known| lots.of(&known.contact.id)).collect();
+        let rank = sampling_key.of(newcomer);
+        let mut numbers: Vec<u64> =
+            self.known.iter().map(|known| sampling_key.of(&known.contact.id)).collect();
         numbers.sort_unstable();
-        if drawn == 0 || lot >= numbers[drawn - 1] {
+        if drawn == 0 || rank >= numbers[drawn - 1] {
             return None;
         }
-        // With the new contact, the random half ends one earlier: its last member loses.
+        // The newcomer displaces the highest rank from the sampled half. Evict the youngest contact outside
+        // that half.
         let edge = numbers[drawn - 1];
         let others = self.known.iter().enumerate();
-        let undrawn = others.filter(|(_, known)| lots.of(&known.contact.id) >= edge);
+        let undrawn = others.filter(|(_, known)| sampling_key.of(&known.contact.id) >= edge);
         undrawn.max_by_key(|(_, known)| (known.since, known.contact.id)).map(|(at, _)| at)
     }
 
-    /// Adds a contact to the replacement cache. If that has more than `max`, one is dropped: a contact that was silent
-    /// for too long, or else the one with the highest number.
-    pub(super) fn wait(&mut self, now: Timestamp, known: Known, lots: Lots, max: usize) {
+    /// Adds a contact to the replacement cache. If the cache then exceeds `max`, evicts a stale entry or else
+    /// the one with the highest rank.
+    pub(super) fn wait(&mut self, now: Timestamp, known: TableEntry, sampling_key: SamplingKey, max: usize) {
         self.waiting.retain(|other| other.contact.id != known.contact.id);
         self.waiting.push_back(known);
         if self.waiting.len() <= max {
             return;
         }
-        let is_silent = |known: &Known| now.since(known.seen) > WAIT_MAX;
+        let is_silent = |known: &TableEntry| now.since(known.seen) > WAIT_MAX;
         if self.waiting.front().is_some_and(is_silent) {
             self.waiting.pop_front();
             return;
         }
-        let numbers = self.waiting.iter().map(|known| lots.of(&known.contact.id)).enumerate();
+        let numbers = self.waiting.iter().map(|known| sampling_key.of(&known.contact.id)).enumerate();
         if let Some((at, _)) = numbers.max_by_key(|(_, number)| *number) {
             self.waiting.remove(at);
         }
@@ -98,55 +102,55 @@ mod tests {
 
     const K: usize = 20;
 
-    fn known(n: u32, seconds: u64) -> Known {
+    fn known(n: u32, seconds: u64) -> TableEntry {
         let key = Key::derive("bucket", &Realm::default(), &n.to_string());
         let contact =
             Contact::new(NodeId::from_bytes(*key.as_bytes()), SocketAddr::from(([127, 0, 0, 1], 4000)));
         let at = Timestamp::from_start(Duration::from_secs(seconds));
-        Known { contact, since: at, seen: at, rtt: None, failures: 0 }
+        TableEntry { contact, since: at, seen: at, rtt: None, failures: 0 }
     }
 
     fn full(numbers: std::ops::Range<u32>) -> Bucket {
         Bucket { known: numbers.map(|n| known(n, n.into())).collect(), ..Bucket::default() }
     }
 
-    fn offer(bucket: &mut Bucket, n: u32, lots: Lots) {
+    fn offer(bucket: &mut Bucket, n: u32, sampling_key: SamplingKey) {
         let newcomer = known(n, n.into());
-        if let Some(loser) = bucket.loser(&newcomer.contact.id, lots) {
-            bucket.known.remove(loser);
+        if let Some(evicted) = bucket.evicted(&newcomer.contact.id, sampling_key) {
+            bucket.known.remove(evicted);
             bucket.known.push(newcomer);
         }
     }
 
     #[test]
-    fn who_came_first_keeps_one_half_and_the_other_is_drawn_from_all() {
+    fn full_bucket_keeps_oldest_half_and_samples_the_rest() {
         let mut first = 0;
         let mut late = 0;
         for secret in 0..20 {
-            let lots = Lots(secret);
+            let sampling_key = SamplingKey(secret);
             let mut bucket = full(0..K as u32);
-            (20..520).for_each(|n| offer(&mut bucket, n, lots));
-            let is_first = |known: &&Known| known.since < Timestamp::from_start(Duration::from_secs(20));
+            (20..520).for_each(|n| offer(&mut bucket, n, sampling_key));
+            let is_first = |known: &&TableEntry| known.since < Timestamp::from_start(Duration::from_secs(20));
             let kept = bucket.known.iter().filter(is_first).count();
             assert_eq!(bucket.known.len(), K);
-            assert!(kept >= K / 2, "those known longest have their half: {kept}");
+            assert!(kept >= K / 2, "the oldest contacts should keep half of the bucket: {kept}");
             first += kept - K / 2;
             late += K - kept;
         }
-        // The first are 4 % of all.
-        assert!(first * 10 < late, "{first} of the drawn came first, {late} later");
+        // The initial contacts make up 4 % of all those offered.
+        assert!(first * 10 < late, "the sample has {first} initial and {late} later contacts");
     }
 
     #[test]
-    fn calling_again_and_again_gains_nothing() {
-        let lots = Lots(7);
+    fn repeated_offers_do_not_change_bucket() {
+        let sampling_key = SamplingKey(7);
         let mut bucket = full(0..K as u32);
-        (20..120).for_each(|n| offer(&mut bucket, n, lots));
+        (20..120).for_each(|n| offer(&mut bucket, n, sampling_key));
         let before = bucket.known.clone();
         for _ in 0..50 {
             for n in 20..120 {
                 if bucket.position(&known(n, 0).contact.id).is_none() {
-                    offer(&mut bucket, n, lots);
+                    offer(&mut bucket, n, sampling_key);
                 }
             }
         }
@@ -154,23 +158,27 @@ mod tests {
     }
 
     #[test]
-    fn those_that_wait_are_the_lowest_numbers_of_late() {
-        let lots = Lots(3);
+    fn replacement_cache_keeps_lowest_recent_ranks() {
+        let sampling_key = SamplingKey(3);
         let mut bucket = Bucket::default();
         for n in 0..100 {
             let now = Timestamp::from_start(Duration::from_secs(n.into()));
-            bucket.wait(now, known(n, n.into()), lots, 5);
+            bucket.wait(now, known(n, n.into()), sampling_key, 5);
         }
-        let mut numbers: Vec<u64> = (0..100).map(|n| lots.of(&known(n, 0).contact.id)).collect();
+        let mut numbers: Vec<u64> = (0..100).map(|n| sampling_key.of(&known(n, 0).contact.id)).collect();
         numbers.sort_unstable();
-        let mut waiting: Vec<u64> = bucket.waiting.iter().map(|known| lots.of(&known.contact.id)).collect();
+        let mut waiting: Vec<u64> =
+            bucket.waiting.iter().map(|known| sampling_key.of(&known.contact.id)).collect();
         waiting.sort_unstable();
         assert_eq!(waiting, numbers[..5]);
         for n in 1_000..1_005 {
             let now = Timestamp::from_start(Duration::from_secs(n.into()));
-            bucket.wait(now, known(n, n.into()), lots, 5);
+            bucket.wait(now, known(n, n.into()), sampling_key, 5);
         }
         let late = Timestamp::from_start(Duration::from_secs(1_000));
-        assert!(bucket.waiting.iter().all(|known| known.seen >= late), "the silent have made room");
+        assert!(
+            bucket.waiting.iter().all(|known| known.seen >= late),
+            "stale entries should have been evicted"
+        );
     }
 }

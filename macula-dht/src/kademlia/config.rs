@@ -1,65 +1,70 @@
-//! The configuration of a Kademlia node: each value with its reason, unit and default.
+//! Kademlia configuration.
 
 use std::time::Duration;
 
-/// The configuration of a Kademlia node. `Default` is meant for production.
+/// Parameters of a Kademlia node. The defaults are suitable for production.
 #[derive(Clone, Debug)]
 pub struct KademliaConfig {
-    /// Number of contacts in a bucket, and of holders of a record. With 20 (Maymounkov & Mazières), it is very unlikely
-    /// that all fail within one republish interval. At least 1.
+    /// Bucket size and replication factor. Must be at least 1. With the default of 20 (Maymounkov &
+    /// Mazières), all holders of a record are very unlikely to fail within one republish interval.
     pub k: usize,
-    /// Number of requests that a lookup has under way at first. 3.
+    /// Initial number of concurrent requests per lookup. Defaults to 3.
     pub alpha: usize,
-    /// Number of requests that it may have under way once answers bring nothing closer. Only the k closest nodes remain
-    /// to be asked then, and asking them at once saves rounds. 10.
+    /// Maximum number of concurrent requests once responses stop yielding closer nodes. Only the k closest
+    /// remain at that point, and querying them in parallel saves round trips. Defaults to 10.
     pub alpha_max: usize,
-    /// Longest time that a lookup waits for one peer before it also asks the next one. It waits less if peers usually
-    /// answer faster. 500 ms.
+    /// Maximum time that a lookup waits for a peer before also querying the next one. The delay is shorter if
+    /// peers usually respond faster. Defaults to 500 ms.
     pub hedge_max: Duration,
-    /// Timeout of a request, including dialling: after it, the peer counts as failed. 3 s, less than a publisher waits
-    /// for its lookups.
+    /// Timeout for a request, including dialling, after which the peer is considered failed. Defaults to 3 s,
+    /// which is less than a publisher waits for its lookups.
     pub request_timeout: Duration,
-    /// Timeout of storing a record. It is shorter because the peer has just answered, and the announcer waits. 2 s.
+    /// Timeout for a store request. It is shorter than other timeouts because the peer has just responded and
+    /// the announcer is waiting. Defaults to 2 s.
     pub store_timeout: Duration,
-    /// Number of paths without a common node that lookups use, to find, announce and watch. Each path contributes its
-    /// share of the k closest nodes, so hostile nodes may capture some paths without harm; several paths cost about
-    /// twice as much as one. 1 to 8: 1 if nodes trust each other, 4 if not.
+    /// Number of disjoint paths used to find, announce and watch, from 1 to 8. Each path contributes a share
+    /// of the k closest nodes, so a lookup survives the capture of some paths, at about twice the cost of a
+    /// single path. Use 1 (the default) if nodes trust each other, and 4 otherwise.
     pub paths: usize,
-    /// Timeout of a lookup, after which it ends with what it has found. 15 s.
+    /// Time after which a lookup returns its partial result. Defaults to 15 s.
     pub lookup_timeout: Duration,
-    /// Most requests of one lookup, whatever peers refer it to. 200.
+    /// Maximum number of requests per lookup. Defaults to 200.
     pub lookup_requests_max: usize,
-    /// Longest chain of referrals that a lookup follows; longer ones are invented. 16.
+    /// Maximum length of a referral chain. Longer chains are assumed to be fabricated. Defaults to 16.
     pub hops_max: u32,
-    /// Number of holders that must give the same complete answer for a `find` to end before all k have answered. 3.
+    /// Number of identical, complete responses that let `find` return before all k holders have responded.
+    /// Defaults to 3.
     pub agree: usize,
-    /// Most lookups for maintenance (refresh, republish, renewal) at the same time. 8.
+    /// Maximum number of concurrent background lookups (refresh, republish and watch renewal). Defaults to 8.
     pub background_max: usize,
-    /// How long a record is valid unless it is announced again. At most 48 h. 1 h.
+    /// Time to live of a record that is not republished, up to 48 h. Defaults to 1 h.
     pub record_ttl: Duration,
-    /// How often a node announces its records again. A third of [`record_ttl`](Self::record_ttl), so that two failures
-    /// in a row do no harm: 20 min.
+    /// Interval at which a node republishes its records. Defaults to 20 min, a third of
+    /// [`record_ttl`](Self::record_ttl), so that two consecutive failures are tolerated.
     pub republish_interval: Duration,
-    /// How often a watch looks up its key again, which also renews it at the holders. 30 s.
+    /// Interval at which a watch repeats its lookup and renews its registration. Defaults to 30 s.
     pub cache_ttl: Duration,
-    /// How long a holder keeps a watch that is not renewed. Twice [`cache_ttl`](Self::cache_ttl): 60 s.
+    /// Time after which a holder drops a watch that was not renewed. Defaults to 60 s, twice
+    /// [`cache_ttl`](Self::cache_ttl).
     pub watch_lapse: Duration,
-    /// Number of closest nodes at which a key is watched. Each is asked every [`cache_ttl`](Self::cache_ttl) and pushes
-    /// every change, so it is less than k. With 8, a change is missed only if all 8 fail within one refresh.
+    /// Number of closest nodes with which a watch is registered. It is lower than k because each is queried
+    /// every [`cache_ttl`](Self::cache_ttl) and pushes every change. A change is missed only if all of them
+    /// fail within one refresh. Defaults to 8.
     pub watch_holders: usize,
-    /// How long a holder waits for watchers' acknowledgements before it answers a store. 500 ms.
+    /// Time that a holder waits for watchers to acknowledge a change before it responds to a store. Defaults
+    /// to 500 ms.
     pub notify_timeout: Duration,
-    /// A bucket without any lookup for this long is refreshed. 15 min.
+    /// Time without a lookup after which a bucket is refreshed. Defaults to 15 min.
     pub refresh_interval: Duration,
-    /// When a new contact finds its bucket full, the least recently seen contact is probed if it was silent for this
-    /// long. 60 s.
+    /// Minimum idle time of a full bucket's least recently seen contact before a new contact causes it to be
+    /// probed. Defaults to 60 s.
     pub probe_after: Duration,
-    /// Limits on contacts of one subnet in the routing table, and in a lookup.
+    /// Per-subnet limits for the routing table and for lookups.
     pub subnets: SubnetLimits,
-    /// Limits on what this node stores for others.
+    /// Limits on the records and watches held for other nodes.
     pub quotas: Quotas,
-    /// A random number that identifies this run of the process. Records of an earlier run do not count any more
-    /// ([`Kademlia::peer_is`](super::Kademlia::peer_is)). 0 if not given.
+    /// Random identifier of this process instance, or 0 if unset. Records from earlier instances are
+    /// discarded (see [`Kademlia::set_peer_instance`](super::Kademlia::set_peer_instance)).
     pub life: u64,
 }
 
@@ -93,29 +98,30 @@ impl Default for KademliaConfig {
     }
 }
 
-/// Limits on contacts of one subnet (IPv4 /24, IPv6 /48) in a routing table and in a lookup, so that the owner of one
-/// subnet can capture neither: ids are free, addresses are not.
+/// Limits on the contacts from one subnet (IPv4 /24 or IPv6 /48) in the routing table and in a lookup.
 ///
-/// Loopback, private and link-local addresses are exempt by default: a mesh on one LAN has all its nodes in one subnet,
-/// and no node on the internet has such an address.
+/// Node ids are free to generate but addresses are not, so these limits keep the owner of one subnet from
+/// mounting an eclipse attack. Loopback, private and link-local addresses are exempt by default, because a
+/// LAN mesh lies within one subnet and such addresses are not routable on the internet.
 #[derive(Clone, Copy, Debug)]
 pub struct SubnetLimits {
-    /// Most contacts in the whole table. 10.
+    /// Maximum number of contacts per subnet in the whole table. Defaults to 10.
     pub table_max: usize,
-    /// Most contacts in one bucket. 2.
+    /// Maximum number of contacts per subnet in one bucket. Defaults to 2.
     pub bucket_max: usize,
-    /// Most contacts that one lookup asks, not counting those that fail. With 4, ids invented near a key in one subnet
-    /// remain a small part of the k closest.
+    /// Maximum number of contacts per subnet that one lookup queries, excluding those that fail. The default
+    /// of 4 keeps Sybil ids from one subnet to a small share of the k closest.
     pub lookup_max: usize,
-    /// Whether loopback addresses are exempt. `true`.
+    /// Whether loopback addresses are exempt. Defaults to `true`.
     pub exempt_loopback: bool,
-    /// Whether private and link-local addresses are exempt (RFC 1918, RFC 3927, RFC 4193, RFC 4291). `true`.
+    /// Whether private and link-local addresses (RFC 1918, RFC 3927, RFC 4193, RFC 4291) are exempt. Defaults
+    /// to `true`.
     pub exempt_private: bool,
 }
 
 impl SubnetLimits {
-    /// The default limits, scaled so that the whole table takes `table_max` contacts of one subnet. A mesh within one
-    /// public subnet needs as many as it has nodes.
+    /// Returns the default limits, scaled to allow `table_max` contacts per subnet in the table. For a mesh
+    /// within one public subnet, pass its number of nodes.
     pub fn of_table(table_max: usize) -> Self {
         let part = |of_ten: usize| (table_max * of_ten).div_ceil(10).max(1);
         Self { table_max, bucket_max: part(2), lookup_max: part(4), ..Self::default() }
@@ -128,32 +134,33 @@ impl Default for SubnetLimits {
     }
 }
 
-/// Limits on what a node stores for others.
+/// Limits on the records and watches that a node holds for other nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Quotas {
-    /// Most records at one key. 1,000.
+    /// Maximum number of records per key. Defaults to 1,000.
     pub per_key: usize,
-    /// Most records of one announcer. 50,000, a quarter of the store: a node has one record for each procedure and each
-    /// topic that it subscribes to. Ids are free, so the limits on subnets are what stops a hostile node.
+    /// Maximum number of records per announcer. A node has one record for each procedure and each subscribed
+    /// topic. Ids are free to generate, so only the subnet limits stop an attacker. Defaults to 50,000, a
+    /// quarter of the store.
     pub per_announcer: usize,
-    /// Most records at one key from announcers of one subnet. 200, a fifth of a key. [`SubnetLimits`] says what a
-    /// subnet is and which are exempt.
+    /// Maximum number of records per key from one subnet, as defined by [`SubnetLimits`]. Defaults to 200, a
+    /// fifth of `per_key`.
     pub per_key_and_subnet: usize,
-    /// Most records from announcers of one subnet. 20,000, a tenth of the store.
+    /// Maximum number of records from one subnet. Defaults to 20,000, a tenth of the store.
     pub per_subnet: usize,
-    /// Most records. 200,000.
+    /// Maximum total number of records. Defaults to 200,000.
     pub records: usize,
-    /// Most bytes of all records, including signatures. 64 MiB.
+    /// Maximum total size of the records in bytes, including signatures. Defaults to 64 MiB.
     pub bytes: usize,
-    /// Up to this many records of a key are sent in full, page by page. If there are more, the answer is a random
-    /// sample. 1,000, as many as a key can have, so that a publisher misses no subscriber.
+    /// Maximum number of records under a key that are returned in full. Larger sets are sampled. Defaults to
+    /// 1,000, equal to `per_key`, so that a publisher sees every subscriber.
     pub answer_records: usize,
-    /// Most watchers of one key. 512.
+    /// Maximum number of watchers per key. Defaults to 512.
     pub watchers_per_key: usize,
-    /// Most keys watched by one peer. 32,768: a publisher watches about three for each of its topics, and remembers
-    /// 10,000 topics.
+    /// Maximum number of keys watched by one peer. Defaults to 32,768, since a publisher caches 10,000 topics
+    /// and watches about three keys for each.
     pub watches_per_peer: usize,
-    /// Most watches. 100,000.
+    /// Maximum total number of watches. Defaults to 100,000.
     pub watches: usize,
 }
 

@@ -1,4 +1,4 @@
-//! The task that owns a node's machine: one `select!` between commands, answers and the clock.
+//! The task that drives the state machine with commands, responses and timers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,69 +12,69 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::board::Board;
 use super::lookup::LookupTrace;
 use super::message::{Request, Response};
 use super::node::{Done, Effect, Failure, Node, Now, Op, ReplyTo, RequestId};
 use super::table::TableSnapshot;
+use super::watch_registry::WatchRegistry;
 use crate::{Announced, DirectoryError, Found};
 
-/// Most requests of this node under way. Further ones fail at once.
+/// Maximum number of outbound requests in flight. Further requests fail immediately.
 const REQUESTS_MAX: usize = 1_024;
 
-/// Most commands of users under way. Further ones wait in the queue.
+/// Maximum number of user operations in progress. Further commands wait in the queue.
 const OPERATIONS_MAX: usize = 4_096;
 
-/// Most commands taken before other tasks have a turn. Each may bring 32 records with signatures to check.
+/// Maximum number of commands handled before yielding. Each may carry 32 signatures to verify.
 const BUDGET: usize = 8;
 
-/// How often dropped watches are removed.
+/// Interval between sweeps for dropped watches.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of keys that each of these sweeps checks. The next one continues behind them.
+/// Number of keys checked per periodic sweep. The next sweep resumes where this one stopped.
 const SWEEP_KEYS: usize = 4_096;
 
-/// Number of keys checked for each new watch, so that dropped watches cannot pile up however fast new ones are made.
+/// Number of keys swept per new watch, so that cleanup keeps pace with watch creation.
 const SWEEP_KEYS_PER_WATCH: usize = 4;
 
-type Answer<A> = oneshot::Sender<A>;
+type ReplySender<A> = oneshot::Sender<A>;
 
-/// What [`Kademlia`](super::Kademlia) asks of the driver.
+/// A message from the [`Kademlia`](super::Kademlia) handle to the driver.
 #[derive(Debug)]
 pub(super) enum Command {
-    Announce { key: Key, value: Bytes, lasting: bool, reply: Answer<Result<Announced, DirectoryError>> },
-    Withdraw { key: Key, reply: Answer<Result<(), DirectoryError>> },
-    Find { key: Key, paths: Option<usize>, reply: Answer<Result<Found, DirectoryError>> },
-    Nodes { key: Key, reply: Answer<Result<LookupTrace, DirectoryError>> },
-    Trace { key: Key, reply: Answer<Result<(LookupTrace, Found), DirectoryError>> },
-    Bootstrap(Answer<Result<usize, DirectoryError>>),
-    Snapshot(Answer<TableSnapshot>),
-    Save(Answer<Bytes>),
-    Lasting(Answer<Vec<wire::Signed>>),
+    Announce { key: Key, value: Bytes, lasting: bool, reply: ReplySender<Result<Announced, DirectoryError>> },
+    Withdraw { key: Key, reply: ReplySender<Result<(), DirectoryError>> },
+    Find { key: Key, paths: Option<usize>, reply: ReplySender<Result<Found, DirectoryError>> },
+    Nodes { key: Key, reply: ReplySender<Result<LookupTrace, DirectoryError>> },
+    Trace { key: Key, reply: ReplySender<Result<(LookupTrace, Found), DirectoryError>> },
+    Bootstrap(ReplySender<Result<usize, DirectoryError>>),
+    Snapshot(ReplySender<TableSnapshot>),
+    Save(ReplySender<Bytes>),
+    Persistent(ReplySender<Vec<wire::Signed>>),
     KeepAbandoned(bool),
     Contact(Contact),
     PeerUp(Contact),
     PeerLost(NodeId),
     PeerSuspected(NodeId),
     PeerBack(NodeId, u64),
-    PeerIs(NodeId, u64),
-    Request { from: NodeId, sender: Option<Contact>, request: Request, reply: Answer<Response> },
+    PeerInstance(NodeId, u64),
+    Request { from: NodeId, sender: Option<Contact>, request: Request, reply: ReplySender<Response> },
 }
 
-/// Where the result of a command goes.
+/// The reply channel of an operation in progress.
 #[derive(Debug)]
-enum Waiting {
-    Announce(Answer<Result<Announced, DirectoryError>>),
-    Withdraw(Answer<Result<(), DirectoryError>>),
-    Find(Answer<Result<Found, DirectoryError>>),
-    Nodes(Answer<Result<LookupTrace, DirectoryError>>),
-    Trace(Answer<Result<(LookupTrace, Found), DirectoryError>>),
-    Bootstrap(Answer<Result<usize, DirectoryError>>),
+enum PendingOp {
+    Announce(ReplySender<Result<Announced, DirectoryError>>),
+    Withdraw(ReplySender<Result<(), DirectoryError>>),
+    Find(ReplySender<Result<Found, DirectoryError>>),
+    Nodes(ReplySender<Result<LookupTrace, DirectoryError>>),
+    Trace(ReplySender<Result<(LookupTrace, Found), DirectoryError>>),
+    Bootstrap(ReplySender<Result<usize, DirectoryError>>),
 }
 
-/// Runs a [`Kademlia`](super::Kademlia). If its task ends, [`Kademlia::driver`](super::Kademlia::driver) makes another
-/// one that continues where it stopped.
-#[must_use = "nothing happens until it runs"]
+/// The background task of a [`Kademlia`](super::Kademlia). If it ends,
+/// [`Kademlia::driver`](super::Kademlia::driver) creates a replacement with the same state.
+#[must_use = "the driver does nothing unless it is run"]
 pub struct KademliaDriver<T> {
     state: Arc<Mutex<State<T>>>,
 }
@@ -84,7 +84,7 @@ impl<T: Transport> KademliaDriver<T> {
         Self { state }
     }
 
-    /// Runs until `stop` is cancelled or every handle is dropped. After that, waiting calls return
+    /// Runs until `stop` is cancelled or every handle is dropped. Pending calls then return
     /// [`DirectoryError::Closed`]. A second driver waits until the first has ended.
     pub async fn run(self, stop: CancellationToken) {
         self.state.lock().await.run(stop).await;
@@ -103,9 +103,9 @@ pub(super) struct State<T> {
     node: Node,
     clock: Arc<dyn Clock>,
     commands: mpsc::Receiver<Command>,
-    board: Arc<Board>,
-    waiting: BTreeMap<Op, Waiting>,
-    replies: BTreeMap<ReplyTo, Answer<Response>>,
+    registry: Arc<WatchRegistry>,
+    waiting: BTreeMap<Op, PendingOp>,
+    replies: BTreeMap<ReplyTo, ReplySender<Response>>,
     requests: JoinSet<(RequestId, Option<Response>)>,
     effects: Vec<Effect>,
     last_number: u64,
@@ -117,14 +117,14 @@ impl<T: Transport> State<T> {
         node: Node,
         clock: Arc<dyn Clock>,
         commands: mpsc::Receiver<Command>,
-        board: Arc<Board>,
+        registry: Arc<WatchRegistry>,
     ) -> Self {
         Self {
             transport,
             node,
             clock,
             commands,
-            board,
+            registry,
             waiting: BTreeMap::new(),
             replies: BTreeMap::new(),
             requests: JoinSet::new(),
@@ -134,7 +134,7 @@ impl<T: Transport> State<T> {
     }
 
     async fn run(&mut self, stop: CancellationToken) {
-        let board = self.board.clone();
+        let registry = self.registry.clone();
         let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -152,7 +152,7 @@ impl<T: Transport> State<T> {
                         self.answered(id, response);
                     }
                 }
-                keys = board.wanted() => {
+                keys = registry.wanted() => {
                     for key in &keys {
                         let now = self.now();
                         self.node.watch(now, *key, &mut self.effects);
@@ -165,16 +165,16 @@ impl<T: Transport> State<T> {
                 }
                 _ = sweep.tick() => self.sweep(),
             }
-            self.carry_out();
-            board.show_silent(self.node.silent());
+            self.apply_effects();
+            registry.show_silent(self.node.silent());
             tokio::task::yield_now().await;
         }
         self.close();
     }
 
-    /// Ends all waiting calls, and takes no more commands.
+    /// Fails all pending calls and stops accepting commands.
     fn close(&mut self) {
-        self.board.close();
+        self.registry.close();
         self.commands.close();
         while self.commands.try_recv().is_ok() {}
         self.waiting.clear();
@@ -186,7 +186,7 @@ impl<T: Transport> State<T> {
         self.command(first);
         for _ in 1..BUDGET {
             let Ok(next) = self.commands.try_recv() else { break };
-            self.carry_out();
+            self.apply_effects();
             self.command(next);
         }
     }
@@ -195,45 +195,47 @@ impl<T: Transport> State<T> {
         let now = self.now();
         match command {
             Command::Announce { key, value, lasting, reply } => {
-                let op = self.wait(Waiting::Announce(reply));
+                let op = self.wait(PendingOp::Announce(reply));
                 match lasting {
                     false => self.node.announce(now, op, key, value, &mut self.effects),
                     true => self.node.announce_lasting(now, op, key, value, &mut self.effects),
                 }
             }
             Command::Withdraw { key, reply } => {
-                let op = self.wait(Waiting::Withdraw(reply));
+                let op = self.wait(PendingOp::Withdraw(reply));
                 self.node.withdraw(now, op, key, &mut self.effects);
             }
             Command::Find { key, paths, reply } => {
-                let op = self.wait(Waiting::Find(reply));
+                let op = self.wait(PendingOp::Find(reply));
                 self.node.find(now, op, key, paths, &mut self.effects);
             }
             Command::Trace { key, reply } => {
-                let op = self.wait(Waiting::Trace(reply));
+                let op = self.wait(PendingOp::Trace(reply));
                 self.node.trace(now, op, key, &mut self.effects);
             }
             Command::Nodes { key, reply } => {
-                let op = self.wait(Waiting::Nodes(reply));
+                let op = self.wait(PendingOp::Nodes(reply));
                 self.node.find_node(now, op, key, &mut self.effects);
             }
             Command::Bootstrap(reply) => {
-                let op = self.wait(Waiting::Bootstrap(reply));
+                let op = self.wait(PendingOp::Bootstrap(reply));
                 self.node.bootstrap(now, op, &mut self.effects);
             }
-            Command::Snapshot(reply) => tell(reply, self.node.snapshot(now)),
-            Command::Save(reply) => tell(reply, self.node.save_table()),
-            Command::Lasting(reply) => tell(reply, self.node.lasting()),
+            Command::Snapshot(reply) => send_reply(reply, self.node.snapshot(now)),
+            Command::Save(reply) => send_reply(reply, self.node.save_table()),
+            Command::Persistent(reply) => send_reply(reply, self.node.persistent_records()),
             Command::KeepAbandoned(keeps) => self.node.keep_abandoned(keeps),
             Command::Contact(contact) => self.node.add_contact(now, contact, &mut self.effects),
             Command::PeerUp(contact) => self.node.peer_up(now, contact, &mut self.effects),
             Command::PeerSuspected(id) => self.node.peer_suspected(&id),
             Command::PeerLost(id) => self.node.peer_lost(now, &id, &mut self.effects),
-            Command::PeerBack(id, life) => {
-                self.node.peer_is(now, &id, life, &mut self.effects);
+            Command::PeerBack(id, instance) => {
+                self.node.set_peer_instance(now, &id, instance, &mut self.effects);
                 self.node.peer_back(now, &id, &mut self.effects);
             }
-            Command::PeerIs(id, life) => self.node.peer_is(now, &id, life, &mut self.effects),
+            Command::PeerInstance(id, instance) => {
+                self.node.set_peer_instance(now, &id, instance, &mut self.effects);
+            }
             Command::Request { from, sender, request, reply } => {
                 let to = ReplyTo(self.number());
                 self.replies.insert(to, reply);
@@ -242,7 +244,7 @@ impl<T: Transport> State<T> {
         }
     }
 
-    /// The current time, by this node's clocks.
+    /// Returns the current time, corrected for clock skew.
     fn now(&self) -> Now {
         self.node.correct(now(&*self.clock))
     }
@@ -255,18 +257,18 @@ impl<T: Transport> State<T> {
         }
     }
 
-    /// Performs the effects in order. If one fails at once, that may add further ones.
-    fn carry_out(&mut self) {
+    /// Performs the pending effects in order, including those produced by sends that fail immediately.
+    fn apply_effects(&mut self) {
         while !self.effects.is_empty() {
             for effect in std::mem::take(&mut self.effects) {
                 match effect {
                     Effect::Send { id, to, request, timeout } => self.send(id, to, &request, timeout),
                     Effect::Reply { to, response } => {
                         if let Some(reply) = self.replies.remove(&to) {
-                            tell(reply, response);
+                            send_reply(reply, response);
                         }
                     }
-                    Effect::Watched { key, found } => self.board.show(&key, &found),
+                    Effect::Watched { key, found } => self.registry.show(&key, &found),
                     Effect::Done { op, outcome } => self.done(op, outcome),
                 }
             }
@@ -282,7 +284,7 @@ impl<T: Transport> State<T> {
         };
         let transport = self.transport.clone();
         self.requests.spawn(async move {
-            let answer = timeout(limit, ask(transport, to, frame)).await;
+            let answer = timeout(limit, send_request(transport, to, frame)).await;
             (id, answer.ok().flatten())
         });
     }
@@ -290,22 +292,22 @@ impl<T: Transport> State<T> {
     fn done(&mut self, op: Op, outcome: Done) {
         let Some(waiting) = self.waiting.remove(&op) else { return };
         match (waiting, outcome) {
-            (Waiting::Announce(reply), Done::Announced(result)) => tell(reply, result),
-            (Waiting::Withdraw(reply), Done::Withdrawn(result)) => tell(reply, result),
-            (Waiting::Find(reply), Done::Found(result)) => tell(reply, result),
-            (Waiting::Nodes(reply), Done::Nodes(result)) => tell(reply, result),
-            (Waiting::Trace(reply), Done::Traced(result)) => tell(reply, result),
-            (Waiting::Bootstrap(reply), Done::Bootstrapped(result)) => tell(reply, result),
+            (PendingOp::Announce(reply), Done::Announced(result)) => send_reply(reply, result),
+            (PendingOp::Withdraw(reply), Done::Withdrawn(result)) => send_reply(reply, result),
+            (PendingOp::Find(reply), Done::Found(result)) => send_reply(reply, result),
+            (PendingOp::Nodes(reply), Done::Nodes(result)) => send_reply(reply, result),
+            (PendingOp::Trace(reply), Done::Traced(result)) => send_reply(reply, result),
+            (PendingOp::Bootstrap(reply), Done::Bootstrapped(result)) => send_reply(reply, result),
             (waiting, outcome) => {
-                // Each command has its own kind of result. Should they not match, dropping the sender tells the caller
-                // "closed".
+                // Each command has exactly one result type. On a mismatch, dropping the sender makes the
+                // caller see `Closed`.
                 debug_assert!(false, "{waiting:?} cannot end in {outcome:?}");
             }
         }
     }
 
     fn end_dropped_watches(&mut self, keys_max: usize) {
-        for key in self.board.sweep(keys_max) {
+        for key in self.registry.sweep(keys_max) {
             self.node.unwatch(&key);
         }
     }
@@ -315,10 +317,10 @@ impl<T: Transport> State<T> {
         let local = self.transport.local();
         let now = self.now();
         self.node.set_local(now, local);
-        self.node.heed_gate(now, &mut self.effects);
+        self.node.apply_gate_changes(now, &mut self.effects);
     }
 
-    fn wait(&mut self, waiting: Waiting) -> Op {
+    fn wait(&mut self, waiting: PendingOp) -> Op {
         let op = Op(self.number());
         self.waiting.insert(op, waiting);
         op
@@ -330,8 +332,12 @@ impl<T: Transport> State<T> {
     }
 }
 
-/// One request and its response on a stream of their own.
-async fn ask<T: Transport>(transport: T, to: Contact, request: macula_proto::Frame) -> Option<Response> {
+/// Sends a request on a new stream and reads the response.
+async fn send_request<T: Transport>(
+    transport: T,
+    to: Contact,
+    request: macula_proto::Frame,
+) -> Option<Response> {
     let id = to.id;
     transport.connect(Target::Contact(to)).await.ok()?;
     let (mut tx, mut rx) = transport.stream(id, request).await.ok()?;
@@ -340,12 +346,11 @@ async fn ask<T: Transport>(transport: T, to: Contact, request: macula_proto::Fra
     Response::from_frame(&answer).ok()
 }
 
-/// What time it is.
 pub(super) fn now(clock: &dyn Clock) -> Now {
     Now { at: clock.now(), unix: clock.unix() }
 }
 
-/// The caller may have gone away since.
-fn tell<A>(reply: Answer<A>, answer: A) {
+/// Sends a reply, ignoring the error if the caller is no longer waiting.
+fn send_reply<A>(reply: ReplySender<A>, answer: A) {
     let _ = reply.send(answer);
 }

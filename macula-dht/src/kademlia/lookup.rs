@@ -1,4 +1,4 @@
-//! The iterative lookup (Maymounkov & Mazières 2002, §2.3), with disjoint paths on request (S/Kademlia, §4.4).
+//! Iterative lookup (Maymounkov & Mazières 2002, §2.3), with optional disjoint paths (S/Kademlia, §4.4).
 //!
 //! ```text
 //!              poll: ask it             answered
@@ -13,11 +13,11 @@
 //!                                                 └────────┘
 //! ```
 //!
-//! Contacts that only nodes with failed referrals refer to are asked last: see [`Credit`].
+//! Contacts referred only by distrusted nodes are queried last. See [`ReferrerReputation`].
 //!
-//! A slow peer can still answer, but does not delay the lookup: it does not count as a request under way, and the next
-//! closest contact is asked as well. If there are too few others, the lookup waits for it a while longer, at most a
-//! second; not at all if its last request failed, too.
+//! Requests to slow peers are hedged. A slow peer may still respond, but no longer counts as in flight, so
+//! the next closest contact is queried too. If there are too few other contacts, the lookup waits up to one
+//! more second for the slow peer, unless its previous request also failed.
 
 mod path;
 
@@ -32,59 +32,56 @@ use super::message::Find;
 use super::record::SignedRecord;
 use path::{AskedSubnets, Path, State, fingerprint};
 
-/// What a lookup searches for, and its limits.
+/// The target and limits of a lookup.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Goal {
-    /// The key.
+pub(super) struct LookupParams {
     pub(super) target: Key,
-    /// The number of closest nodes that must answer.
+    /// Number of closest nodes that must respond.
     pub(super) want: usize,
     /// Whether to collect records.
     pub(super) records: bool,
-    /// If given, register a watch for this long.
+    /// If set, registers a watch for this duration.
     pub(super) watch: Option<Duration>,
-    /// End once this many holders gave the same complete answer; `None`: ask all of the closest nodes.
+    /// Number of identical, complete responses after which to stop early. `None` queries all of the closest
+    /// nodes.
     pub(super) agree: Option<usize>,
-    /// The number of paths without a common node. More make it harder for hostile nodes to capture the lookup; 1 is
-    /// usual.
+    /// Number of disjoint paths, normally 1. More paths make the lookup harder to capture.
     pub(super) paths: usize,
-    /// Limits on contacts of one subnet.
     pub(super) subnets: SubnetLimits,
-    /// The number of requests under way on each path at first.
+    /// Initial number of concurrent requests per path.
     pub(super) alpha: usize,
-    /// The number that it grows to.
+    /// Maximum number of concurrent requests per path.
     pub(super) alpha_max: usize,
-    /// Most requests. Each path has its share of them, so that none can use up the others'.
+    /// Maximum number of requests, divided evenly so that one path cannot starve the others.
     pub(super) requests_max: usize,
-    /// Longest chain of referrals.
+    /// Maximum length of a referral chain.
     pub(super) hops_max: u32,
-    /// When it ends with what it has found.
+    /// Time at which the lookup returns its partial result.
     pub(super) deadline: Timestamp,
 }
 
-/// An answer whose records were checked.
+/// A peer's response with verified records.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Answer {
-    /// The contacts that the peer refers to.
+    /// Contacts referred by the peer.
     pub(super) contacts: Vec<Contact>,
-    /// Records whose signatures were checked.
     pub(super) records: Vec<Arc<SignedRecord>>,
     /// The number of records that the peer has.
     pub(super) estimate: usize,
     /// Whether there are further pages.
     pub(super) more: bool,
-    /// Whether the peer pushes changes from now on.
+    /// Whether the peer registered the watch.
     pub(super) watching: bool,
 }
 
 /// A running lookup.
 #[derive(Debug)]
 pub(super) struct Lookup {
-    goal: Goal,
+    params: LookupParams,
     own: NodeId,
     started: Timestamp,
     paths: Vec<Path>,
-    /// Contacts that one path has asked, so that the others must not.
+    /// Contacts already queried by one path, which the other paths must skip.
     taken: BTreeSet<NodeId>,
     subnets: AskedSubnets,
     records: BTreeMap<NodeId, Arc<SignedRecord>>,
@@ -95,93 +92,92 @@ pub(super) struct Lookup {
     steps: Vec<LookupStep>,
 }
 
-/// One request of a lookup, for display.
+/// One request in a [`LookupTrace`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct LookupStep {
     /// The length of the chain of referrals that led to the node, plus one.
     pub round: u32,
-    /// The node asked.
+    /// The node that was queried.
     pub peer: Contact,
-    /// How many leading bits its id shares with the target.
+    /// Number of leading bits that the node's id shares with the target.
     pub shared_bits: u32,
-    /// When it was asked, since the lookup's start.
+    /// Time of the request, relative to the start of the lookup.
     pub asked: Duration,
-    /// How long it took until the outcome; `None` if there was none.
+    /// Time until the response or failure, or `None` if the lookup ended first.
     pub took: Option<Duration>,
-    /// The outcome.
+    /// The outcome of the request.
     pub outcome: StepOutcome,
 }
 
-/// How one query of a lookup ended.
+/// The outcome of one request in a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepOutcome {
-    /// The lookup ended before the answer.
+    /// The lookup ended before the node responded.
     Unanswered,
     /// The node answered.
     Answered {
-        /// The number of contacts in the answer.
+        /// The number of contacts in the response.
         contacts: usize,
-        /// The number of records in the answer.
+        /// The number of records in the response.
         records: usize,
     },
     /// The node did not answer in time, or could not be reached.
     Failed,
 }
 
-/// How a lookup went, request by request.
+/// A record of the requests made by a lookup.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LookupTrace {
-    /// The key.
+    /// The key that was looked up.
     pub key: Key,
-    /// How long it took.
+    /// Total duration of the lookup.
     pub took: Duration,
     /// All requests, in the order in which they were sent.
     pub steps: Vec<LookupStep>,
     /// The closest nodes that answered, closest first.
     pub closest: Vec<Contact>,
-    /// The number of nodes asked one after the other to reach the closest ones.
+    /// Number of sequential requests needed to reach the closest node.
     pub hops: u32,
 }
 
 /// The result of a lookup.
 #[derive(Clone, Debug)]
 pub(super) struct Outcome {
-    /// The closest nodes that answered, closest first; at most as many as wanted.
+    /// Up to `want` of the closest nodes that responded, closest first.
     pub(super) closest: Vec<Contact>,
     /// The newest record of each announcer, withdrawals included.
     pub(super) records: BTreeMap<NodeId, Arc<SignedRecord>>,
-    /// The estimated number of further live records, if the answers were samples.
+    /// The estimated number of further live records, if the responses were samples.
     pub(super) unseen: usize,
-    /// The number of nodes asked.
+    /// Number of requests sent.
     pub(super) asked: usize,
     /// The number of nodes that answered.
     pub(super) answered: usize,
-    /// The number of slow nodes.
+    /// Number of requests that were hedged.
     pub(super) hedged: usize,
-    /// Nodes that have not answered.
+    /// Slow nodes that the lookup stopped waiting for.
     pub(super) silent: Vec<NodeId>,
-    /// The number of nodes that push changes from now on.
+    /// Number of nodes that registered the watch.
     pub(super) watching: usize,
-    /// How it went.
     pub(super) trace: LookupTrace,
 }
 
 impl Lookup {
-    /// A lookup by the node `own` with one path from each of `starts`.
-    pub(super) fn new(now: Timestamp, own: NodeId, goal: Goal, starts: Vec<Vec<Contact>>) -> Self {
+    /// Starts a lookup from the node `own`, with one path for each element of `starts`.
+    pub(super) fn new(now: Timestamp, own: NodeId, params: LookupParams, starts: Vec<Vec<Contact>>) -> Self {
         let mut lookup = Self {
             own,
             started: now,
-            paths: starts.iter().map(|_| Path::new(goal.alpha)).collect(),
+            paths: starts.iter().map(|_| Path::new(params.alpha)).collect(),
             taken: BTreeSet::new(),
-            subnets: AskedSubnets::new(goal.subnets),
+            subnets: AskedSubnets::new(params.subnets),
             records: BTreeMap::new(),
             estimate: 0,
             requests: 0,
             hedged: 0,
             watching: 0,
             steps: Vec::new(),
-            goal,
+            params,
         };
         for (at, start) in starts.into_iter().enumerate() {
             start.into_iter().for_each(|contact| lookup.refer(at, contact, 1, None));
@@ -189,24 +185,24 @@ impl Lookup {
         lookup
     }
 
-    /// What it searches for.
-    pub(super) fn goal(&self) -> &Goal {
-        &self.goal
+    pub(super) fn params(&self) -> &LookupParams {
+        &self.params
     }
 
-    /// The newest record of one announcer so far. If another answer has the same envelope, it need not be checked
+    /// Returns the newest record seen from `announcer`, so that an identical envelope need not be verified
     /// again.
     pub(super) fn record_of(&self, announcer: &NodeId) -> Option<&Arc<SignedRecord>> {
         self.records.get(announcer)
     }
 
-    /// Appends the requests to send now. Peers that have not answered for `hedge_after` count as slow from now on.
+    /// Appends the requests to send now, and marks peers as slow if they have not responded within
+    /// `hedge_after`.
     pub(super) fn poll(&mut self, now: Timestamp, hedge_after: Duration, out: &mut Vec<(Contact, Find)>) {
         let want = self.want_each();
         for at in 0..self.paths.len() {
             self.hedged += self.paths[at].hedge(now, hedge_after);
             while !self.is_spent(&self.paths[at])
-                && self.paths[at].under_way() < self.paths[at].alpha
+                && self.paths[at].in_flight() < self.paths[at].alpha
                 && let Some(distance) = self.paths[at].next(want, &self.subnets)
             {
                 out.push(self.ask(at, distance, now));
@@ -214,16 +210,17 @@ impl Lookup {
         }
     }
 
-    /// Call this if the last request to a peer from [`poll`](Self::poll) had failed: it is asked, but does not delay
-    /// the lookup.
-    pub(super) fn doubt(&mut self, now: Timestamp, peer: &NodeId) {
-        let distance = self.goal.target.distance(&(*peer).into());
-        // A lookup for records waits for the only node that there is, since that may have them.
-        let until = self.goal.records.then_some(self.goal.deadline);
-        self.paths.iter_mut().for_each(|path| path.doubt(now, &distance, until));
+    /// Marks a peer returned by [`poll`](Self::poll) as having failed its previous request. It is still
+    /// queried, but does not delay the lookup.
+    pub(super) fn mark_unresponsive(&mut self, now: Timestamp, peer: &NodeId) {
+        let distance = self.params.target.distance(&(*peer).into());
+        // If this is the only peer, a record lookup waits until the deadline, since the peer may hold the
+        // records.
+        let until = self.params.records.then_some(self.params.deadline);
+        self.paths.iter_mut().for_each(|path| path.mark_unresponsive(now, &distance, until));
     }
 
-    /// When [`poll`](Self::poll) must be called again if no answer arrives.
+    /// Returns when [`poll`](Self::poll) must be called again if no response arrives.
     pub(super) fn next_hedge(&self, now: Timestamp, hedge_after: Duration) -> Option<Timestamp> {
         let asked = self.paths.iter().flat_map(|path| path.candidates.values());
         let due = asked.filter_map(|candidate| match candidate.state {
@@ -234,9 +231,9 @@ impl Lookup {
         due.filter(|at| *at > now).min()
     }
 
-    /// A peer answered.
+    /// Handles a peer's response.
     pub(super) fn answered(&mut self, now: Timestamp, from: &NodeId, answer: Answer) {
-        let distance = self.goal.target.distance(&(*from).into());
+        let distance = self.params.target.distance(&(*from).into());
         let Some(at) = self.path_awaiting(&distance) else { return };
         self.step(
             now,
@@ -249,40 +246,39 @@ impl Lookup {
         let closest_before = path.candidates.keys().next().copied();
         let candidate = path.candidates.get_mut(&distance).expect("path_awaiting found it");
         let hops = candidate.hops;
-        path.credit.answered(&candidate.referrers, candidate.is_slow());
+        path.reputation.answered(&candidate.referrers, candidate.is_slow());
         candidate.take(&answer);
-        // Only a sample has fewer records than the estimate. A difference between holders, because one has missed a
-        // record, does not count.
+        // Use the estimate only if the response was a sample. Holders that merely missed a record do not
+        // affect it.
         if candidate.state == State::Answered && candidate.live < answer.estimate {
             self.estimate = self.estimate.max(answer.estimate);
         }
-        for contact in answer.contacts.into_iter().take(self.goal.want.max(20)) {
+        for contact in answer.contacts.into_iter().take(self.params.want.max(20)) {
             self.refer(at, contact, hops + 1, Some(*from));
         }
-        self.paths[at].adapt(closest_before, self.goal.alpha_max);
-        self.paths[at].trim(self.goal.want, &self.subnets);
+        self.paths[at].adapt(closest_before, self.params.alpha_max);
+        self.paths[at].trim(self.params.want, &self.subnets);
     }
 
-    /// A peer did not answer, or could not be reached.
+    /// Handles a request that timed out or could not be sent.
     pub(super) fn failed(&mut self, now: Timestamp, id: &NodeId) {
-        let distance = self.goal.target.distance(&(*id).into());
+        let distance = self.params.target.distance(&(*id).into());
         let Some(at) = self.path_awaiting(&distance) else { return };
         self.step(now, id, StepOutcome::Failed);
         self.paths[at].fail(&distance, &mut self.subnets);
     }
 
-    /// Whether it has ended.
+    /// Returns whether the lookup has converged or timed out.
     pub(super) fn is_done(&self, now: Timestamp) -> bool {
         let want = self.want_each();
         let is_settled = |path: &Path| path.is_settled(now, want, self.is_spent(path), &self.subnets);
-        now >= self.goal.deadline || self.holders_agree() || self.paths.iter().all(is_settled)
+        now >= self.params.deadline || self.holders_agree() || self.paths.iter().all(is_settled)
     }
 
-    /// Returns the result.
     pub(super) fn finish(self, now: Timestamp) -> Outcome {
         let candidates = self.paths.iter().flat_map(|path| path.candidates.values());
-        let in_vain = candidates.filter(|it| matches!(it.state, State::Slow(until) if until <= now));
-        let silent = in_vain.map(|candidate| candidate.contact.id).collect();
+        let timed_out = candidates.filter(|it| matches!(it.state, State::Slow(until) if until <= now));
+        let silent = timed_out.map(|candidate| candidate.contact.id).collect();
         let mut answered: Vec<(Distance, u32, Contact)> = Vec::new();
         for path in self.paths {
             let candidates = path.candidates.into_iter();
@@ -296,7 +292,7 @@ impl Lookup {
         let hops = answered.first().map_or(0, |(_, hops, _)| *hops);
         let count = answered.len();
         let closest: Vec<Contact> =
-            answered.into_iter().take(self.goal.want).map(|(_, _, contact)| contact).collect();
+            answered.into_iter().take(self.params.want).map(|(_, _, contact)| contact).collect();
         let live = self.records.values().filter(|record| !record.body().withdrawn).count();
         Outcome {
             closest: closest.clone(),
@@ -308,7 +304,7 @@ impl Lookup {
             silent,
             watching: self.watching,
             trace: LookupTrace {
-                key: self.goal.target,
+                key: self.params.target,
                 took: now - self.started,
                 steps: self.steps,
                 closest,
@@ -319,25 +315,25 @@ impl Lookup {
 
     /// Adds a candidate, unless the chain of referrals is too long.
     fn refer(&mut self, at: usize, contact: Contact, hops: u32, by: Option<NodeId>) {
-        if contact.id == self.own || contact.addrs.is_empty() || hops > self.goal.hops_max {
+        if contact.id == self.own || contact.addrs.is_empty() || hops > self.params.hops_max {
             return;
         }
         if self.taken.contains(&contact.id) {
-            // The path that has asked it needs no further referrers.
+            // Another referral is irrelevant once a path has queried the contact.
             return;
         }
-        let distance = self.goal.target.distance(&contact.id.into());
+        let distance = self.params.target.distance(&contact.id.into());
         self.paths[at].refer(distance, contact, hops, by, &self.subnets.limits);
     }
 
-    /// The number of answers that each path needs: twice as many in all as wanted, so that half of the paths may be
-    /// lost.
+    /// Returns the number of responses needed per path. The total is twice `want`, so that half of the paths
+    /// can be lost.
     fn want_each(&self) -> usize {
-        (2 * self.goal.want).div_ceil(self.paths.len().max(1)).min(self.goal.want)
+        (2 * self.params.want).div_ceil(self.paths.len().max(1)).min(self.params.want)
     }
 
     fn is_spent(&self, path: &Path) -> bool {
-        path.requests >= self.goal.requests_max / self.paths.len().max(1)
+        path.requests >= self.params.requests_max / self.paths.len().max(1)
     }
 
     fn ask(&mut self, at: usize, distance: Distance, now: Timestamp) -> (Contact, Find) {
@@ -359,8 +355,8 @@ impl Lookup {
                 path.candidates.remove(&distance);
             });
         }
-        let goal = &self.goal;
-        (contact, Find { key: goal.target, records: goal.records, watch: goal.watch, after })
+        let params = &self.params;
+        (contact, Find { key: params.target, records: params.records, watch: params.watch, after })
     }
 
     fn path_awaiting(&self, distance: &Distance) -> Option<usize> {
@@ -379,16 +375,16 @@ impl Lookup {
     fn collect(&mut self, answer: &Answer) {
         for record in &answer.records {
             let announcer = record.body().announcer.id;
-            let is_news = |held: &Arc<SignedRecord>| held.body().sequence < record.body().sequence;
-            if self.records.get(&announcer).is_none_or(is_news) {
+            let is_newer = |held: &Arc<SignedRecord>| held.body().sequence < record.body().sequence;
+            if self.records.get(&announcer).is_none_or(is_newer) {
                 self.records.insert(announcer, record.clone());
             }
         }
     }
 
-    /// Whether enough holders have exactly the records that were found.
+    /// Returns whether enough holders returned exactly the set of records found so far.
     fn holders_agree(&self) -> bool {
-        let Some(agree) = self.goal.agree else { return false };
+        let Some(agree) = self.params.agree else { return false };
         if self.records.is_empty() || self.paths.len() > 1 {
             return false;
         }

@@ -11,15 +11,15 @@ fn at(millis: u64) -> Timestamp {
     Timestamp::from_start(Duration::from_millis(millis))
 }
 
-/// Contacts by their distance from the target: the target is zero.
+/// Returns a contact at the given distance from the all-zero target.
 fn contact(distance: u32) -> Contact {
     let mut id = [0; 32];
     id[..4].copy_from_slice(&distance.to_be_bytes());
     Contact::new(NodeId::from_bytes(id), SocketAddr::from(([127, 0, 0, 1], 4000)))
 }
 
-fn goal(want: usize) -> Goal {
-    Goal {
+fn params(want: usize) -> LookupParams {
+    LookupParams {
         target: Key::from_bytes([0; 32]),
         want,
         records: true,
@@ -35,10 +35,10 @@ fn goal(want: usize) -> Goal {
     }
 }
 
-fn lookup(goal: Goal, seeds: impl IntoIterator<Item = u32>) -> Lookup {
-    let mut starts = vec![Vec::new(); goal.paths];
-    seeds.into_iter().enumerate().for_each(|(n, seed)| starts[n % goal.paths].push(contact(seed)));
-    Lookup::new(at(0), NodeId::from_bytes([0xff; 32]), goal, starts)
+fn lookup(params: LookupParams, seeds: impl IntoIterator<Item = u32>) -> Lookup {
+    let mut starts = vec![Vec::new(); params.paths];
+    seeds.into_iter().enumerate().for_each(|(n, seed)| starts[n % params.paths].push(contact(seed)));
+    Lookup::new(at(0), NodeId::from_bytes([0xff; 32]), params, starts)
 }
 
 fn asked(lookup: &mut Lookup, now: Timestamp) -> Vec<u32> {
@@ -77,9 +77,9 @@ fn records(records: &[Arc<SignedRecord>]) -> Answer {
 }
 
 #[test]
-fn it_asks_the_closest_three_then_closer_ones_and_ends_when_the_closest_have_answered() {
-    let mut lookup = lookup(goal(2), [40, 10, 30, 20]);
-    assert_eq!(asked(&mut lookup, at(0)), [10, 20], "no more than could count");
+fn lookup_converges_on_closest_nodes() {
+    let mut lookup = lookup(params(2), [40, 10, 30, 20]);
+    assert_eq!(asked(&mut lookup, at(0)), [10, 20], "only the two closest should be queried");
     lookup.answered(at(10), &contact(20).id, referrals([5, 50]));
     assert_eq!(asked(&mut lookup, at(10)), [5]);
     lookup.answered(at(20), &contact(5).id, referrals([]));
@@ -93,21 +93,21 @@ fn it_asks_the_closest_three_then_closer_ones_and_ends_when_the_closest_have_ans
 }
 
 #[test]
-fn failures_are_made_up_for_by_the_next_closest() {
-    let mut lookup = lookup(goal(2), [1, 2, 3, 4]);
+fn failed_peers_are_replaced_by_next_closest() {
+    let mut lookup = lookup(params(2), [1, 2, 3, 4]);
     assert_eq!(asked(&mut lookup, at(0)), [1, 2]);
     lookup.failed(at(1), &contact(1).id);
     lookup.failed(at(1), &contact(2).id);
     assert_eq!(asked(&mut lookup, at(1)), [3, 4]);
     lookup.answered(at(2), &contact(3).id, referrals([]));
     lookup.failed(at(2), &contact(4).id);
-    assert!(lookup.is_done(at(2)), "nobody is left");
+    assert!(lookup.is_done(at(2)), "no candidates remain");
     assert_eq!(lookup.finish(at(2)).closest, [contact(3)]);
 }
 
 #[test]
-fn a_slow_peer_is_passed_over_but_its_late_answer_counts() {
-    let mut lookup = lookup(goal(3), [1, 2, 3, 4]);
+fn slow_peer_is_hedged_and_late_response_counts() {
+    let mut lookup = lookup(params(3), [1, 2, 3, 4]);
     assert_eq!(asked(&mut lookup, at(0)), [1, 2, 3]);
     assert_eq!(lookup.next_hedge(at(0), HEDGE), Some(at(100)));
     lookup.answered(at(10), &contact(2).id, referrals([]));
@@ -115,15 +115,15 @@ fn a_slow_peer_is_passed_over_but_its_late_answer_counts() {
     assert_eq!(asked(&mut lookup, at(99)), [0; 0]);
     assert_eq!(asked(&mut lookup, at(100)), [4]);
     lookup.answered(at(110), &contact(1).id, referrals([]));
-    assert!(lookup.is_done(at(110)), "four is not needed any more");
+    assert!(lookup.is_done(at(110)), "the hedged request is no longer needed");
     let outcome = lookup.finish(at(110));
     assert_eq!(outcome.closest, [contact(1), contact(2), contact(3)]);
     assert_eq!(outcome.hedged, 1);
 }
 
 #[test]
-fn with_too_few_answers_the_slow_ones_are_waited_for() {
-    let mut lookup = lookup(goal(3), [1]);
+fn slow_peers_are_awaited_without_enough_responses() {
+    let mut lookup = lookup(params(3), [1]);
     asked(&mut lookup, at(0));
     asked(&mut lookup, at(500));
     assert!(!lookup.is_done(at(500)));
@@ -132,8 +132,8 @@ fn with_too_few_answers_the_slow_ones_are_waited_for() {
 }
 
 #[test]
-fn an_endless_chain_of_ever_closer_referrals_comes_to_an_end() {
-    let mut lookup = lookup(goal(20), [1 << 30]);
+fn endless_referral_chain_terminates() {
+    let mut lookup = lookup(params(20), [1 << 30]);
     let mut requests = 0;
     let mut now = 0;
     while !lookup.is_done(at(now)) {
@@ -154,14 +154,14 @@ fn an_endless_chain_of_ever_closer_referrals_comes_to_an_end() {
 }
 
 #[test]
-fn it_ends_early_when_holders_agree_on_a_complete_answer() {
-    let mut lookup = lookup(goal(20), 1..=20);
+fn lookup_ends_early_when_holders_agree() {
+    let mut lookup = lookup(params(20), 1..=20);
     asked(&mut lookup, at(0));
     let both = [record(1, 1, false), record(2, 1, false)];
     lookup.answered(at(1), &contact(1).id, records(&both));
     assert!(!lookup.is_done(at(1)));
     lookup.answered(at(2), &contact(2).id, records(&both[..1]));
-    assert!(!lookup.is_done(at(2)), "the second one knows less");
+    assert!(!lookup.is_done(at(2)), "the second holder is missing a record");
     lookup.answered(at(3), &contact(3).id, records(&both));
     assert!(lookup.is_done(at(3)));
     let outcome = lookup.finish(at(3));
@@ -169,8 +169,8 @@ fn it_ends_early_when_holders_agree_on_a_complete_answer() {
 }
 
 #[test]
-fn a_sample_is_no_complete_answer() {
-    let mut lookup = lookup(goal(2), [1, 2]);
+fn sampled_response_is_incomplete() {
+    let mut lookup = lookup(params(2), [1, 2]);
     asked(&mut lookup, at(0));
     let sample = Answer { estimate: 900, ..records(&[record(1, 1, false)]) };
     lookup.answered(at(1), &contact(1).id, sample.clone());
@@ -179,10 +179,10 @@ fn a_sample_is_no_complete_answer() {
 }
 
 #[test]
-fn further_pages_are_asked_for_until_there_are_none_or_they_make_no_progress() {
+fn paging_stops_without_progress() {
     let mut all = [record(1, 1, false), record(2, 1, false), record(3, 1, false)];
     all.sort_by_key(|record| record.body().announcer.id);
-    let mut lookup = lookup(goal(1), [1]);
+    let mut lookup = lookup(params(1), [1]);
     let page = |records: &[Arc<SignedRecord>], more| Answer {
         records: records.to_vec(),
         estimate: 3,
@@ -195,13 +195,13 @@ fn further_pages_are_asked_for_until_there_are_none_or_they_make_no_progress() {
     lookup.poll(at(1), HEDGE, &mut out);
     assert_eq!(out[0].1.after, Some(all[1].body().announcer.id));
     lookup.answered(at(2), &contact(1).id, page(&all[..1], true));
-    assert!(lookup.is_done(at(2)), "the same page again leads nowhere");
+    assert!(lookup.is_done(at(2)), "a repeated page should end the paging");
     assert_eq!(lookup.finish(at(2)).records.len(), 2);
 }
 
 #[test]
-fn the_newest_word_of_each_announcer_is_kept() {
-    let mut lookup = lookup(goal(2), [1, 2]);
+fn newest_record_per_announcer_wins() {
+    let mut lookup = lookup(params(2), [1, 2]);
     asked(&mut lookup, at(0));
     lookup.answered(at(1), &contact(1).id, records(&[record(1, 5, true)]));
     lookup.answered(at(1), &contact(2).id, records(&[record(1, 4, false)]));
@@ -211,8 +211,8 @@ fn the_newest_word_of_each_announcer_is_kept() {
 }
 
 #[test]
-fn disjoint_paths_have_no_node_in_common() {
-    let mut lookup = lookup(Goal { paths: 2, agree: None, ..goal(4) }, 100..110);
+fn disjoint_paths_share_no_nodes() {
+    let mut lookup = lookup(LookupParams { paths: 2, agree: None, ..params(4) }, 100..110);
     let mut now = 0;
     let mut all = BTreeSet::new();
     while !lookup.is_done(at(now)) {
@@ -228,8 +228,8 @@ fn disjoint_paths_have_no_node_in_common() {
 }
 
 #[test]
-fn the_deadline_ends_it_with_what_there_is() {
-    let mut lookup = lookup(goal(2), [1, 2]);
+fn deadline_returns_partial_result() {
+    let mut lookup = lookup(params(2), [1, 2]);
     asked(&mut lookup, at(0));
     lookup.answered(at(5), &contact(1).id, referrals([]));
     assert!(!lookup.is_done(at(9_999)));
@@ -239,8 +239,9 @@ fn the_deadline_ends_it_with_what_there_is() {
 }
 
 #[test]
-fn made_up_referrals_cost_a_few_questions_and_hold_nothing_up() {
-    let mut lookup = lookup(Goal { hops_max: 16, requests_max: 200, ..goal(3) }, [1000, 1001, 1002]);
+fn fake_referrals_do_not_stall_lookup() {
+    let mut lookup =
+        lookup(LookupParams { hops_max: 16, requests_max: 200, ..params(3) }, [1000, 1001, 1002]);
     let is_made_up = |distance: &u32| *distance < 500;
     let mut made_up = 0;
     let mut now = 0;
@@ -250,7 +251,7 @@ fn made_up_referrals_cost_a_few_questions_and_hold_nothing_up() {
         now += 10;
         for distance in questions {
             let answer = match distance {
-                // The liar, and those it makes up, who never answer.
+                // Node 1002 is malicious and refers to fake contacts that never respond.
                 1002 => referrals(1..=20),
                 1..500 => continue,
                 1000 | 1001 => referrals([500, 501, 502, 503]),
@@ -261,19 +262,19 @@ fn made_up_referrals_cost_a_few_questions_and_hold_nothing_up() {
         now = lookup
             .next_hedge(at(now), HEDGE)
             .map_or(now, |hedge| now.max(hedge.since_start().as_millis() as u64));
-        assert!(now < 2_000, "it must not wait until the made-up ones have failed");
+        assert!(now < 2_000, "the lookup should not wait for fake contacts");
     }
     assert!((1..=10).contains(&made_up), "{made_up}");
     assert_eq!(lookup.finish(at(now)).closest, [contact(500), contact(501), contact(502)]);
 }
 
 #[test]
-fn where_all_else_is_silent_the_doubtful_are_tried() {
-    let mut lookup = lookup(Goal { alpha: 1, alpha_max: 1, ..goal(2) }, [1000]);
+fn untrusted_referrals_are_last_resort() {
+    let mut lookup = lookup(LookupParams { alpha: 1, alpha_max: 1, ..params(2) }, [1000]);
     assert_eq!(asked(&mut lookup, at(0)), [1000]);
     lookup.answered(at(0), &contact(1000).id, referrals([1, 2, 3, 4, 5]));
     for distance in 1..=4 {
-        assert_eq!(asked(&mut lookup, at(0)), [distance], "a referrer of the silent, but there is no other");
+        assert_eq!(asked(&mut lookup, at(0)), [distance], "untrusted referrals are the only candidates");
         lookup.failed(at(0), &contact(distance).id);
         assert!(!lookup.is_done(at(0)));
     }
@@ -284,14 +285,14 @@ fn where_all_else_is_silent_the_doubtful_are_tried() {
 }
 
 #[test]
-fn a_captured_path_takes_nobody_from_the_others_by_naming_them() {
-    let mut lookup = lookup(Goal { paths: 2, agree: None, ..goal(4) }, [1000, 1001]);
+fn captured_path_cannot_claim_nodes_by_referral() {
+    let mut lookup = lookup(LookupParams { paths: 2, agree: None, ..params(4) }, [1000, 1001]);
     assert_eq!(asked(&mut lookup, at(0)), [1000, 1001]);
-    // The liar names all the honest ones, and made-up ones that are closer and keep its path busy.
+    // The malicious node refers to all honest nodes, and to closer fake ones that keep its path busy.
     lookup.answered(at(1), &contact(1000).id, referrals((1..=20).chain(500..504)));
     lookup.answered(at(1), &contact(1001).id, referrals(500..504));
     let next = asked(&mut lookup, at(1));
-    assert!(next.contains(&1) && next.contains(&500), "both go on: {next:?}");
+    assert!(next.contains(&1) && next.contains(&500), "both paths should continue: {next:?}");
     for distance in 500..504 {
         lookup.answered(at(2), &contact(distance).id, referrals([]));
         asked(&mut lookup, at(2));
@@ -301,16 +302,18 @@ fn a_captured_path_takes_nobody_from_the_others_by_naming_them() {
 }
 
 #[test]
-fn no_path_uses_up_the_requests_of_another() {
-    let mut lookup =
-        lookup(Goal { paths: 2, agree: None, requests_max: 20, hops_max: 99, ..goal(4) }, [1 << 20, 1 << 30]);
+fn request_budget_is_split_between_paths() {
+    let mut lookup = lookup(
+        LookupParams { paths: 2, agree: None, requests_max: 20, hops_max: 99, ..params(4) },
+        [1 << 20, 1 << 30],
+    );
     let mut now = 0;
     let mut honest = BTreeSet::new();
     while !lookup.is_done(at(now)) {
         let next = asked(&mut lookup, at(now));
         now += 1;
         for distance in next {
-            // Below, an endless chain of liars that all answer.
+            // Nodes at or below this distance form an endless chain of malicious referrals.
             let answer = if distance <= 1 << 20 {
                 referrals((1..=4).map(|n| distance - n))
             } else {
@@ -323,16 +326,16 @@ fn no_path_uses_up_the_requests_of_another() {
     }
     let outcome = lookup.finish(at(now));
     assert!(outcome.asked <= 15, "{} requests", outcome.asked);
-    assert_eq!(honest.len(), 5, "the other path has heard all of its own");
+    assert_eq!(honest.len(), 5, "the honest path should complete");
 }
 
 #[test]
-fn of_one_subnet_only_so_many_are_asked_and_silence_does_not_count() {
+fn subnet_limit_ignores_failed_queries() {
     let in_subnet = |distance: u32, last: u8| Contact {
         addrs: vec![SocketAddr::from(([203, 0, 113, last], 4000))],
         ..contact(distance)
     };
-    let mut lookup = lookup(Goal { agree: None, ..goal(6) }, [1000]);
+    let mut lookup = lookup(LookupParams { agree: None, ..params(6) }, [1000]);
     asked(&mut lookup, at(0));
     let mut contacts: Vec<Contact> = (1..=14).map(|n| in_subnet(n, n as u8)).collect();
     contacts.extend((100..106).map(contact));
@@ -355,5 +358,5 @@ fn of_one_subnet_only_so_many_are_asked_and_silence_does_not_count() {
     }
     assert_eq!(of_subnet as usize, SubnetLimits::default().lookup_max);
     let others = lookup.finish(at(now)).closest.iter().filter(|it| distance_of(it) >= 100).count();
-    assert_eq!(others, 2, "the rest of the six closest is of elsewhere");
+    assert_eq!(others, 2, "the remaining nodes should come from other subnets");
 }

@@ -1,4 +1,4 @@
-//! A network in a heap of events, for the machines alone: latency, loss and death, from a seed.
+//! A deterministic discrete-event network for testing the state machine with latency, loss and crashes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::{DirectoryError, Found};
 
-/// Signs by copying: what is tested here is not Ed25519.
+/// A signer that uses a cheap checksum, since these tests do not cover Ed25519.
 pub(super) struct CheapSigner(PublicKey);
 
 impl Signer for CheapSigner {
@@ -46,7 +46,7 @@ fn cheap(key: &PublicKey, _: Domain, bytes: &[u8]) -> Signature {
     Signature::from_bytes(sum)
 }
 
-/// What may go wrong on the way.
+/// Packet loss and latency of the simulated network.
 #[derive(Clone, Copy)]
 pub(super) struct Faults {
     /// Share of messages lost, in percent.
@@ -68,7 +68,7 @@ pub(super) struct Mesh {
     pub(super) done: BTreeMap<Op, Done>,
     pub(super) shown: BTreeMap<(NodeId, Key), Result<Found, DirectoryError>>,
     pub(super) metrics: DhtMetrics,
-    /// Milliseconds that a node takes over an answer, beyond latency.
+    /// Extra response delay per node, in milliseconds.
     pub(super) slow: BTreeMap<NodeId, u64>,
     pub(super) requests: usize,
     clock_back: BTreeMap<NodeId, u64>,
@@ -78,7 +78,7 @@ pub(super) struct Mesh {
     queue: BinaryHeap<Reverse<(Duration, u64)>>,
     timers: BTreeSet<(Timestamp, NodeId)>,
     timer_of: BTreeMap<NodeId, Timestamp>,
-    /// Replies that a node still owes: whom, and under which number they wait.
+    /// Requester and request id of each pending reply.
     owed: BTreeMap<(NodeId, ReplyTo), (NodeId, RequestId)>,
     rng: StdRng,
     last: u64,
@@ -109,7 +109,7 @@ impl Mesh {
         }
     }
 
-    /// A fault-free mesh of `count` nodes that joined through the first, one after the other, with empty tables.
+    /// Creates a loss-free mesh of `count` nodes that join one by one through the first.
     pub(super) fn joined(seed: u64, count: usize) -> Self {
         let faults = Faults { loss: 0, latency_ms: (5, 40) };
         let mut mesh = Self::new(seed, faults, KademliaConfig::default());
@@ -128,23 +128,23 @@ impl Mesh {
         self.run_for(Duration::from_secs(10));
     }
 
-    /// A connection from one to the other is up.
+    /// Reports a connection from `id` to `other`.
     pub(super) fn meet(&mut self, id: NodeId, other: NodeId) {
         let contact = self.nodes[&other].local().clone();
         self.with(id, |node, now, out| node.peer_up(now, contact, out));
     }
 
-    /// `id` hears that `other` is gone.
+    /// Tells `id` that `other` has died.
     pub(super) fn lose(&mut self, id: NodeId, other: NodeId) {
         self.with(id, |node, now, out| node.peer_lost(now, &other, out));
     }
 
-    /// `id` hears that `other` is back.
+    /// Tells `id` that `other` has returned.
     pub(super) fn back(&mut self, id: NodeId, other: NodeId) {
         self.with(id, |node, now, out| node.peer_back(now, &other, out));
     }
 
-    /// A node that knows nobody.
+    /// Adds a node with an empty routing table.
     pub(super) fn add(&mut self) -> NodeId {
         let n = self.ids.len() as u64;
         let id = self.make(n);
@@ -152,7 +152,7 @@ impl Mesh {
         id
     }
 
-    /// A new life of a node, with empty memory and a wall clock that went back.
+    /// Restarts a node with empty state and its wall clock set back by `back_ms`.
     pub(super) fn restart(&mut self, id: NodeId, back_ms: u64) {
         let n = self.ids.iter().position(|known| *known == id).unwrap() as u64;
         self.clock_back.insert(id, back_ms);
@@ -188,7 +188,7 @@ impl Mesh {
         self.with(id, |node, now, out| node.watch(now, key, out));
     }
 
-    /// Hands a node records as a stranger would.
+    /// Sends a store request to `holder` from an unknown peer.
     pub(super) fn store(&mut self, holder: NodeId, records: Vec<macula_proto::wire::Signed>) -> Stored {
         let now = self.time();
         let mut out = Vec::new();
@@ -206,7 +206,7 @@ impl Mesh {
         Now { at: Timestamp::from_start(self.now), unix }
     }
 
-    /// Calls a node and carries its effects out.
+    /// Calls a node and performs the resulting effects.
     pub(super) fn with<R>(
         &mut self,
         id: NodeId,
@@ -262,12 +262,12 @@ impl Mesh {
         }
     }
 
-    /// A node's wall clock is behind from now on.
+    /// Sets a node's wall clock back by `millis`.
     pub(super) fn set_back(&mut self, id: NodeId, millis: u64) {
         self.clock_back.insert(id, millis);
     }
 
-    /// A node's process is in this run from now on.
+    /// Sets a node's process instance id.
     pub(super) fn live(&mut self, id: NodeId, life: u64) {
         self.nodes.get_mut(&id).expect("a node of the mesh").set_life(life);
     }
@@ -311,7 +311,7 @@ impl Mesh {
         found.as_ref().unwrap().records.iter().map(|record| record.value.clone()).collect()
     }
 
-    /// The living nodes truly closest to `key`.
+    /// Returns the live nodes closest to `key`, using global knowledge.
     pub(super) fn closest(&self, key: &Key, count: usize) -> Vec<NodeId> {
         let mut ids: Vec<NodeId> = self.ids.iter().filter(|id| !self.dead.contains(id)).copied().collect();
         ids.sort_by_key(|id| key.distance(&(*id).into()));
@@ -346,17 +346,17 @@ impl Mesh {
         match effect {
             Effect::Send { id, to, request, .. } => {
                 self.requests += 1;
-                // Whatever is sent must fit a frame and come out of it as it went in.
+                // Every request must fit in a frame and survive a round trip through the codec.
                 let frame = request.to_frame(self.nodes[&from].local()).unwrap();
                 assert_eq!(Request::from_frame(&frame).unwrap().1, request);
                 self.post(0, Event::Request { from, id, to: to.id, request });
             }
             Effect::Reply { to, response } => {
-                let (asker, id) = self.owed.remove(&(from, to)).expect("each request is answered once");
+                let (requester, id) = self.owed.remove(&(from, to)).expect("each request is answered once");
                 let frame = response.to_frame().unwrap();
                 assert_eq!(Response::from_frame(&frame).unwrap(), response);
                 let extra = self.slow.get(&from).copied().unwrap_or(0);
-                self.post(extra, Event::Response { to: asker, id, response });
+                self.post(extra, Event::Response { to: requester, id, response });
             }
             Effect::Watched { key, found } => {
                 self.shown.insert((from, key), found);
@@ -382,7 +382,7 @@ impl Mesh {
         match event {
             Event::Request { to, .. } if !self.nodes.contains_key(&to) => {}
             Event::Request { from, id, to, .. } if self.dead.contains(&to) => {
-                // Half of the dead answer with a reset, the others are silent.
+                // Half of the dead nodes reset the connection, and the others never respond.
                 if to.as_bytes()[31] & 1 == 0 {
                     self.post(0, Event::Unreachable { to: from, id });
                 }

@@ -10,39 +10,39 @@ use prost::Message as _;
 
 use super::store::Refusal;
 
-/// Most records in one store or notify.
+/// Maximum number of records in one store or notify request.
 pub(super) const BATCH_RECORDS_MAX: usize = 32;
 
-/// Most bytes of records in one message: the limit of a header, less room for contacts.
+/// Maximum size of the records in one message. This is the header limit minus space for contacts.
 pub(super) const RECORDS_BYTES_MAX: usize = 52 * 1024;
 
-/// Most watcher ids in each list of a [`Stored`].
+/// Maximum number of watcher ids in each list of a [`Stored`].
 pub(super) const WATCHER_IDS_MAX: usize = 700;
 
-/// Most contacts accepted in an answer.
+/// Maximum number of contacts accepted in a response.
 const CONTACTS_MAX: usize = 64;
 
 /// A request from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
-    /// Asks for the closest contacts to a key, and for its records if wanted.
+    /// Requests the contacts closest to a key, and optionally its records.
     Find(Find),
-    /// Asks the receiver to store these records. Their signatures are not checked yet.
+    /// Asks the receiver to store these unverified records.
     Store(Vec<wire::Signed>),
-    /// Tells the receiver that these records changed at keys that it watches. Their signatures are not checked yet.
+    /// Notifies a watcher that these unverified records have changed.
     Notify(Vec<wire::Signed>),
 }
 
-/// See [`Request::Find`].
+/// The parameters of a [`Request::Find`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Find {
-    /// The key.
+    /// The key to look up.
     pub key: Key,
-    /// Whether records are wanted.
+    /// Whether to return records as well as contacts.
     pub records: bool,
-    /// If given, the receiver pushes changes to the sender for this long.
+    /// If set, the receiver pushes changes to the sender for this duration.
     pub watch: Option<Duration>,
-    /// For the next page: only records of announcers with a higher id than this.
+    /// Paging cursor. Only records with a higher announcer id are returned.
     pub after: Option<NodeId>,
 }
 
@@ -53,16 +53,17 @@ pub enum Response {
     Found(Findings),
     /// Answers [`Request::Store`].
     Stored(Stored),
-    /// Answers [`Request::Notify`]: the changes are visible. The sender does not watch the listed keys any more.
+    /// Acknowledges a [`Request::Notify`] once the changes are visible, and lists the keys that are no longer
+    /// watched.
     Notified(Vec<Key>),
 }
 
-/// See [`Response::Found`].
+/// The contents of a [`Response::Found`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Findings {
     /// The closest contacts that the sender knows, closest first.
     pub contacts: Vec<Contact>,
-    /// Records and withdrawals, whose signatures are not checked yet.
+    /// Unverified records, including withdrawals.
     pub records: Vec<wire::Signed>,
     /// The number of live records that the sender has.
     pub estimate: usize,
@@ -70,11 +71,11 @@ pub struct Findings {
     pub more: bool,
     /// Whether the watch is registered.
     pub watching: bool,
-    /// The sender's wall clock; 0 if not given.
+    /// The sender's wall-clock time, or 0 if not provided.
     pub unix: UnixMillis,
 }
 
-/// See [`Response::Stored`].
+/// The contents of a [`Response::Stored`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Stored {
     /// The result for each record, in order.
@@ -88,20 +89,20 @@ pub struct Stored {
 /// The result of storing one record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StoreOutcome {
-    /// Why it was not stored; `None` if it was.
+    /// The reason for rejecting the record, or `None` if it was stored.
     pub refusal: Option<Refusal>,
     /// The newer record, if the one sent was outdated.
     pub newer: Option<wire::Signed>,
 }
 
-/// Why a frame is not a valid request or response.
+/// An error decoding a request or response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MessageError {
-    /// The frame's kind does not belong here.
+    /// The frame kind is not valid in this context.
     #[error("a directory message cannot be a {0} frame")]
     Kind(FrameKind),
-    /// The header is not the message that the kind asks for.
+    /// The header could not be decoded as the message for this frame kind.
     #[error("directory message: {0}")]
     Proto(#[from] ProtoError),
     /// An invalid id or key.
@@ -116,10 +117,10 @@ pub enum MessageError {
 }
 
 impl Request {
-    /// Encodes it as a frame, with the sender's contact.
+    /// Encodes the request as a frame that includes the sender's contact.
     ///
     /// # Errors
-    /// [`ProtoError`] if it exceeds the limits of a frame. This crate makes no such requests.
+    /// [`ProtoError`] if the frame limits are exceeded. Requests built by this crate always fit.
     pub fn to_frame(&self, sender: &Contact) -> Result<Frame, ProtoError> {
         let sender = Some(sender.to_wire());
         match self {
@@ -144,7 +145,7 @@ impl Request {
         }
     }
 
-    /// The size of [its frame](Self::to_frame) in bytes, computed without encoding it.
+    /// Returns the size in bytes of [the encoded frame](Self::to_frame), without encoding it.
     pub fn wire_len(&self, sender: &Contact) -> usize {
         let sender = field_len(sender.wire_len());
         let (kind, header) = match self {
@@ -161,10 +162,10 @@ impl Request {
         Frame::wire_len_with(kind, sender + header, 0)
     }
 
-    /// Decodes a request, and the contact of its sender if given.
+    /// Decodes a request and the sender's contact, if present.
     ///
     /// # Errors
-    /// The first rule that the frame breaks.
+    /// [`MessageError`] if the frame is not a valid request.
     pub fn from_frame(frame: &Frame) -> Result<(Option<Contact>, Self), MessageError> {
         let contact = |sender: Option<wire::Contact>| {
             sender.map(|sender| Contact::from_wire(Some(&sender))).transpose().map_err(MessageError::from)
@@ -198,10 +199,10 @@ impl Request {
 }
 
 impl Response {
-    /// Encodes it as a frame.
+    /// Encodes the response as a frame.
     ///
     /// # Errors
-    /// [`ProtoError`] if it exceeds the limits of a frame. This crate makes no such responses.
+    /// [`ProtoError`] if the frame limits are exceeded. Responses built by this crate always fit.
     pub fn to_frame(&self) -> Result<Frame, ProtoError> {
         match self {
             Self::Found(found) => Frame::new(FrameKind::DHT_FOUND, &found.to_wire(), Bytes::new()),
@@ -213,7 +214,8 @@ impl Response {
         }
     }
 
-    /// The size of [its frame](Self::to_frame) in bytes, computed without encoding frequent responses.
+    /// Returns the size in bytes of [the encoded frame](Self::to_frame). Common responses are measured
+    /// without encoding.
     pub fn wire_len(&self) -> usize {
         let (kind, header) = match self {
             Self::Found(found) => (FrameKind::DHT_FOUND, found.wire_len()),
@@ -226,7 +228,7 @@ impl Response {
     /// Decodes a response.
     ///
     /// # Errors
-    /// The first rule that the frame breaks.
+    /// [`MessageError`] if the frame is not a valid response.
     pub fn from_frame(frame: &Frame) -> Result<Self, MessageError> {
         match frame.kind() {
             FrameKind::DHT_FOUND => Findings::from_wire(frame.header()?).map(Self::Found),
@@ -307,10 +309,10 @@ impl Stored {
     }
 }
 
-/// The size of a field with 32 bytes: tag, length, bytes.
+/// Encoded size of a 32-byte field, including its tag and length.
 const ID_LEN: usize = 2 + 32;
 
-/// The size of a field with this many bytes, including tag and length.
+/// Returns the encoded size of a length-delimited field, including its tag and length.
 fn field_len(bytes: usize) -> usize {
     1 + prost::encoding::encoded_len_varint(bytes as u64) + bytes
 }
@@ -360,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_those_of_the_frames() {
+    fn wire_len_matches_encoded_size() {
         let senders = [contact(1, &[]), contact(1, &["10.0.0.1:1"]), contact(1, &["[::1]:9", "1.2.3.4:5"])];
         let key = Key::from_bytes([7; 32]);
         let find = Find { key, records: false, watch: None, after: None };

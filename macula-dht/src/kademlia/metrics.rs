@@ -1,4 +1,4 @@
-//! The counters and gauges of the directory.
+//! Directory metrics.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -12,15 +12,15 @@ use super::store::Refusal;
 /// A node's directory metrics. Clones share the same counts.
 #[derive(Clone, Debug)]
 pub struct DhtMetrics {
-    /// Lookups begun, by this node's users and by maintenance.
+    /// Lookups started, including background lookups.
     pub lookups_started: Counter,
     /// Lookups that ended, successfully or not.
     pub lookups_completed: Counter,
-    /// Hops of a lookup: nodes asked one after the other to reach the closest ones.
+    /// Number of sequential requests that a lookup needed to reach the closest node.
     pub lookup_hops: Histogram,
-    /// Seconds from start to end of a lookup.
+    /// Duration of lookups in seconds.
     pub lookup_seconds: Histogram,
-    /// Slow peers, so that another one was asked as well.
+    /// Requests hedged because the peer was slow.
     pub peers_hedged: Counter,
     /// Buckets split.
     pub buckets_split: Counter,
@@ -30,7 +30,7 @@ pub struct DhtMetrics {
     pub table_size: Gauge,
     /// Contacts that replaced another one in a full bucket, by random sampling.
     pub contacts_drawn: Counter,
-    /// Contacts refused because the table has enough of their subnet.
+    /// Contacts rejected by the subnet limits.
     pub contacts_crowded: Counter,
     /// Records held for others.
     pub records_held: Gauge,
@@ -46,24 +46,24 @@ pub struct DhtMetrics {
     pub notifies_lapsed: Counter,
     /// Pushes received.
     pub notifies_received: Counter,
-    /// Watches of other nodes, held here.
+    /// Watches registered at this node by other nodes.
     pub watches_held: Gauge,
     /// Requests sent.
     pub requests_sent: Counter,
     /// Requests that were not answered.
     pub requests_failed: Counter,
-    /// Invalid requests and answers.
+    /// Invalid requests and responses.
     pub garbage: Counter,
     /// Contacts and requests dropped because a queue was full.
     pub overloads: Counter,
-    /// How many seconds this node's wall clock is behind those of its peers; negative if it is ahead. 0 within 30 s.
+    /// Seconds by which this node's wall clock lags its peers. Negative if it is ahead, and 0 if within 30 s.
     pub clock_skew: Gauge,
 }
 
-/// Why a record was refused.
+/// Metric label for rejected records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RefusalLabel {
-    /// The name of the reason.
+    /// The reason for the rejection.
     pub reason: String,
 }
 
@@ -98,22 +98,18 @@ impl Default for DhtMetrics {
 }
 
 impl DhtMetrics {
-    /// Registers everything with the prefix `dht`.
+    /// Registers all metrics with the prefix `dht`.
     pub fn register(&self, registry: &mut Registry) {
         let r = registry.sub_registry_with_prefix("dht");
-        r.register("lookups_started", "Lookups begun", self.lookups_started.clone());
-        r.register("lookups_completed", "Lookups ended", self.lookups_completed.clone());
+        r.register("lookups_started", "Lookups started", self.lookups_started.clone());
+        r.register("lookups_completed", "Lookups completed", self.lookups_completed.clone());
         r.register(
             "lookup_hops",
-            "Hops of a lookup: nodes asked one after the other",
+            "Sequential requests needed to reach the closest node",
             self.lookup_hops.clone(),
         );
         r.register_with_unit("lookup", "Duration of a lookup", Unit::Seconds, self.lookup_seconds.clone());
-        r.register(
-            "peers_hedged",
-            "Slow peers, so that another one was asked as well",
-            self.peers_hedged.clone(),
-        );
+        r.register("peers_hedged", "Requests hedged because the peer was slow", self.peers_hedged.clone());
         r.register("buckets_split", "Routing table buckets split", self.buckets_split.clone());
         r.register("buckets_refreshed", "Routing table buckets refreshed", self.buckets_refreshed.clone());
         r.register("table_size", "Contacts in the routing table", self.table_size.clone());
@@ -124,7 +120,7 @@ impl DhtMetrics {
         );
         r.register(
             "contacts_crowded",
-            "Contacts refused because the table has enough of their subnet",
+            "Contacts rejected by the subnet limits",
             self.contacts_crowded.clone(),
         );
         r.register("records_held", "Records held for other nodes", self.records_held.clone());

@@ -1,16 +1,16 @@
-//! The state machine of one node: time, messages and commands go in, effects come out.
+//! The sans-IO Kademlia state machine.
 //!
-//! Call order: [`Node::new`]; then any of the commands and `on_…` methods, each with the time; and [`Node::on_timeout`]
-//! whenever [`Node::deadline`] has come. Every method may append to `out`: perform these effects in order before the
-//! next call.
+//! Pass the current time to every command and `on_*` method, and call [`Node::on_timeout`] when
+//! [`Node::deadline`] is reached. Methods append effects to `out`, which must be performed in order before
+//! the next call.
 
 mod announcing;
 mod effect;
 mod finding;
-mod keeping;
-mod pace;
+mod hedge;
+mod maintenance;
+mod replication;
 mod serving;
-mod upkeep;
 mod watching;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,72 +25,72 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
 use super::config::KademliaConfig;
-use super::lives::Lives;
+use super::instances::PeerInstances;
 use super::message::{Find, Request, Response};
 use super::metrics::DhtMetrics;
 use super::record::SignedRecord;
 use super::skew::Skew;
 use super::store::Store;
-use super::table::{Heard, Table, TableSnapshot};
+use super::table::{InsertOutcome, Table, TableSnapshot};
 use super::watchers::Watchers;
 
 pub use effect::{Done, Effect, Failure, Now, Op, ReplyTo, RequestId};
 
 #[cfg(test)]
-pub(super) use watching::LOOKED_THROUGH;
+pub(super) use watching::WATCHES_SCANNED;
 
-use announcing::{OwnRecord, Storing};
+use announcing::{OwnRecord, StoreOp};
 use finding::{Bootstrap, RunningLookup};
-use keeping::Handover;
-use pace::Pace;
-use serving::{Push, Then};
+use hedge::HedgeTimer;
+use replication::Handover;
+use serving::{AfterPush, Push};
 use watching::WatchedKey;
 
-/// The directory's state machine of one node.
+/// The sans-IO Kademlia state machine of one node.
 pub struct Node {
     local: Contact,
     config: KademliaConfig,
     signer: Arc<dyn Signer>,
     verifier: Arc<dyn Verifier>,
     gate: Arc<dyn Gate>,
-    /// By which generation of the gate records were looked at last.
-    heeded: u64,
+    /// Gate generation against which the records were last checked.
+    gate_generation: u64,
     metrics: DhtMetrics,
     events: Events,
     rng: StdRng,
     table: Table,
     store: Store,
-    /// Whether lasting records stay though their announcers have not renewed them for days.
+    /// Whether to retain persistent records that their announcer has stopped renewing.
     keeps_abandoned: bool,
     watchers: Watchers,
-    lives: Lives,
+    instances: PeerInstances,
     skew: Skew,
     own: BTreeMap<Key, OwnRecord>,
     watched: BTreeMap<Key, WatchedKey>,
-    /// Nodes that are gone, so that some watches hide their records.
+    /// Lost nodes whose records are hidden by at least one watch.
     hidden: BTreeSet<NodeId>,
-    /// Contacts whose last request failed: lookups do not wait for them.
+    /// Contacts whose last request failed. Lookups do not wait for them.
     silent: BTreeSet<NodeId>,
     running: BTreeMap<LookupId, RunningLookup>,
-    /// The number of these that are for maintenance.
+    /// Number of running background lookups.
     background: usize,
-    storing: BTreeMap<StoringId, Storing>,
+    storing: BTreeMap<StoreOpId, StoreOp>,
     pushes: BTreeMap<PushId, Push>,
     handovers: BTreeMap<NodeId, Handover>,
     requests: BTreeMap<RequestId, Sent>,
     bootstrap: Option<Bootstrap>,
-    /// The pause before this node's neighbourhood is looked up again.
-    look_around_after: Duration,
-    /// Contacts that others know, waiting to be probed; and those being probed.
+    /// Delay before the next lookup of this node's own id.
+    self_lookup_interval: Duration,
+    /// Second-hand contacts waiting to be probed.
     unprobed: VecDeque<Contact>,
     probing: BTreeSet<NodeId>,
     timers: Timers<Timer>,
-    /// Maintenance that is due, but waits because too much is under way.
+    /// Maintenance tasks deferred by the limit on background lookups.
     backlog: BTreeSet<Timer>,
-    /// The entry last taken from it. The next one is taken from behind it, so that each has its turn.
+    /// The last task taken from `backlog`, used as a round-robin cursor.
     caught_up: Option<Timer>,
-    pace: Pace,
-    /// When this node last did something.
+    hedge_timer: HedgeTimer,
+    /// Wall-clock time of the last activity, used to detect a long suspension.
     last_active: UnixMillis,
     last_sequence: u64,
     last_number: u64,
@@ -100,7 +100,7 @@ pub struct Node {
 struct LookupId(u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct StoringId(u64);
+struct StoreOpId(u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct PushId(u64);
@@ -113,20 +113,20 @@ enum Timer {
     Lookup(LookupId),
     /// Watchers did not acknowledge in time.
     Push(PushId),
-    /// An own record must be announced again.
+    /// One of this node's records must be republished.
     Republish(Key),
     /// A watched key must be looked up again.
     Renew(Key),
     /// A stored record expires.
     Expire,
-    /// The copies of lasting records at a key must be checked.
-    Tend(Key),
+    /// The persistent records under a key may need to be replicated.
+    Replicate(Key),
     /// The next records for a new node must be sent.
     HandOver(NodeId),
-    /// This node's neighbourhood must be looked up again.
+    /// This node's own id must be looked up again.
     Neighbours,
     /// Stale buckets must be refreshed, and expired watches removed.
-    Upkeep,
+    Maintenance,
 }
 
 #[derive(Debug)]
@@ -136,35 +136,34 @@ struct Sent {
     purpose: Purpose,
 }
 
-/// What a request is for.
+/// The operation that a request belongs to.
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
     Lookup(LookupId),
-    Store(StoringId),
+    Store(StoreOpId),
     Push { push: PushId, key: Key },
     Handover(u64),
     Probe,
 }
 
-/// Most contacts waiting to be probed.
+/// Maximum number of contacts waiting to be probed.
 const UNPROBED_MAX: usize = 256;
 
-/// Most probes under way.
+/// Maximum number of concurrent probes.
 const PROBING_MAX: usize = 16;
 
-/// This node's neighbourhood is first looked up again after a bootstrap within the refresh interval divided by this: 15
-/// s by default.
-const LOOK_AROUNDS_PER_REFRESH: u32 = 60;
+/// Divisor of the refresh interval for the first self-lookup after a bootstrap, giving 15 s by default.
+const SELF_LOOKUPS_PER_REFRESH: u32 = 60;
 
-/// The pause grows by this factor each time.
-const LOOK_AROUND_GROWTH: u32 = 4;
+/// Growth factor of the interval between self-lookups.
+const SELF_LOOKUP_BACKOFF: u32 = 4;
 
-/// The pause if stale buckets are due but too much maintenance is under way.
+/// Retry delay for bucket refreshes while background lookups are at their limit.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Node {
-    /// A node without contacts. `seed` determines its random choices.
-    #[allow(clippy::too_many_arguments)] // Its whole world, given once.
+    /// Creates a node with an empty routing table. `seed` initialises the random number generator.
+    #[allow(clippy::too_many_arguments)] // All dependencies are injected here.
     pub fn new(
         now: Now,
         local: Contact,
@@ -180,19 +179,19 @@ impl Node {
             table: Table::new(local.id, &config, rng.random()),
             store: Store::new(local.id, config.quotas, config.subnets),
             watchers: Watchers::new(config.quotas),
-            pace: Pace::new(config.hedge_max),
-            look_around_after: config.refresh_interval / LOOK_AROUNDS_PER_REFRESH,
+            hedge_timer: HedgeTimer::new(config.hedge_max),
+            self_lookup_interval: config.refresh_interval / SELF_LOOKUPS_PER_REFRESH,
             rng,
             local,
             config,
             signer,
             verifier,
-            heeded: gate.generation(),
+            gate_generation: gate.generation(),
             gate,
             metrics,
             events: Events::default(),
             keeps_abandoned: true,
-            lives: Lives::default(),
+            instances: PeerInstances::default(),
             skew: Skew::default(),
             own: BTreeMap::new(),
             watched: BTreeMap::new(),
@@ -214,58 +213,63 @@ impl Node {
             last_sequence: 0,
             last_number: 0,
         };
-        node.set_upkeep(now);
+        node.schedule_maintenance(now);
         node
     }
 
-    /// This node's own contact.
+    /// Returns this node's contact.
     pub fn local(&self) -> &Contact {
         &self.local
     }
 
-    /// What happens in it.
+    /// Returns the node's event stream.
     pub const fn events(&self) -> &Events {
         &self.events
     }
 
-    /// The routing table.
+    /// Returns the routing table.
     pub fn table(&self) -> &Table {
         &self.table
     }
 
-    /// The records held for others.
+    /// Returns the records held for other nodes.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Contacts whose last request failed, or that are suspected to be dead, until they are heard from.
+    /// Returns the contacts that failed their last request or are suspected dead, and have not been seen
+    /// since.
     pub fn silent(&self) -> &BTreeSet<NodeId> {
         &self.silent
     }
 
-    /// The records here that outlive their announcers, as they were signed: those of others, and this node's own.
-    pub fn lasting(&self) -> Vec<wire::Signed> {
+    /// Returns the signed envelopes of all persistent records on this node, including its own.
+    pub fn persistent_records(&self) -> Vec<wire::Signed> {
         let held = self.store.keys().flat_map(|key| self.store.at(key));
         let own = self.own.values().map(|own| &own.record);
-        held.chain(own).filter(|record| record.is_kept()).map(|record| record.envelope().clone()).collect()
+        held.chain(own)
+            .filter(|record| record.is_persistent())
+            .map(|record| record.envelope().clone())
+            .collect()
     }
 
-    /// Whether lasting records stay though their announcers have not renewed them for days, while there is room for them.
+    /// Sets whether to retain persistent records that their announcer has stopped renewing, as long as there
+    /// is space.
     pub fn keep_abandoned(&mut self, keeps: bool) {
         self.keeps_abandoned = keeps;
     }
 
-    /// The routing table, for display.
+    /// Returns a snapshot of the routing table.
     pub fn snapshot(&self, now: Now) -> TableSnapshot {
         self.table.snapshot(now.at)
     }
 
-    /// When [`on_timeout`](Self::on_timeout) must be called next.
+    /// Returns the time at which [`on_timeout`](Self::on_timeout) must next be called.
     pub fn deadline(&self) -> Option<Timestamp> {
         self.timers.next()
     }
 
-    /// Changes this node's contact, which its records must name.
+    /// Updates this node's contact and, if it changed, republishes the records that contain it.
     pub fn set_local(&mut self, now: Now, local: Contact) {
         if self.local == local {
             return;
@@ -277,7 +281,7 @@ impl Node {
         }
     }
 
-    /// Adds a contact that others know. It gets into the table once it has answered.
+    /// Probes a second-hand contact and adds it to the routing table if it responds.
     pub fn add_contact(&mut self, now: Now, contact: Contact, out: &mut Vec<Effect>) {
         let is_known = contact.id == self.local.id
             || contact.addrs.is_empty()
@@ -295,20 +299,19 @@ impl Node {
         }
     }
 
-    /// Call this when an authenticated connection to a contact is up.
+    /// Handles a new authenticated connection to `contact`.
     pub fn peer_up(&mut self, now: Now, contact: Contact, out: &mut Vec<Effect>) {
-        self.heard(now, contact, None, out);
+        self.observe(now, contact, None, out);
     }
 
-    /// Call this when a node is suspected to be dead: lookups do not wait for it until it is heard from.
+    /// Marks a node as suspected dead. Lookups do not wait for it until it is seen again.
     pub fn peer_suspected(&mut self, id: &NodeId) {
         if self.table.get(id).is_some() {
             self.silent.insert(*id);
         }
     }
 
-    /// Call this when membership says that a node died or left; not when a connection was merely closed. Its records
-    /// are hidden.
+    /// Removes a node that died or left, and hides its records. Do not call this for a closed connection.
     pub fn peer_lost(&mut self, now: Now, id: &NodeId, out: &mut Vec<Effect>) {
         self.table.remove(id);
         self.silent.remove(id);
@@ -336,28 +339,28 @@ impl Node {
         self.config.life = life;
     }
 
-    /// Call this when membership says which run of its process a node is in: records from earlier ones do not count any
-    /// more.
-    pub fn peer_is(&mut self, now: Now, id: &NodeId, life: u64, out: &mut Vec<Effect>) {
-        if self.lives.set(*id, life) {
-            self.store.forget(id, |body| self.lives.is_past(body));
+    /// Sets a peer's current process instance, as reported by membership. Regular records from earlier
+    /// instances are discarded.
+    pub fn set_peer_instance(&mut self, now: Now, id: &NodeId, life: u64, out: &mut Vec<Effect>) {
+        if self.instances.set(*id, life) {
+            self.store.forget(id, |body| self.instances.is_past(body));
             self.forget_watched(id, now, out);
-            self.forget_lasting_at(id);
+            self.forget_persistent_at(id);
             self.hand_over_again(now, id);
             self.gauge();
         }
     }
 
-    /// Call this when a node has returned: its records count again, and their watchers are told.
+    /// Restores the hidden records of a node that has returned, and notifies their watchers.
     pub fn peer_back(&mut self, now: Now, id: &NodeId, out: &mut Vec<Effect>) {
         self.show_watched(id, now, out);
         let records = self.store.show(id);
         if !records.is_empty() {
-            self.tell_watchers(now, &records, Then::Nothing, out);
+            self.notify_watchers(now, &records, AfterPush::Nothing, out);
         }
     }
 
-    /// Handles a peer's request. `sender` is the contact that it gives for itself.
+    /// Handles a peer's request. `sender` is the contact that the peer claims for itself.
     pub fn on_request(
         &mut self,
         now: Now,
@@ -368,10 +371,10 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         self.note_time(now.unix);
-        // A node can only give its own addresses.
+        // A peer may only supply its own addresses.
         let sender = sender.filter(|sender| sender.id == from && !sender.addrs.is_empty());
         if let Some(sender) = sender.clone() {
-            self.heard(now, sender, None, out);
+            self.observe(now, sender, None, out);
         }
         match request {
             Request::Find(find) => self.on_find(now, from, sender, find, to, out),
@@ -385,10 +388,10 @@ impl Node {
     pub fn on_response(&mut self, now: Now, id: RequestId, response: Response, out: &mut Vec<Effect>) {
         let Some(sent) = self.take_request(id) else { return };
         let took = now.at - sent.at;
-        self.pace.sample(took);
-        self.heard(now, sent.to.clone(), Some(took), out);
+        self.hedge_timer.sample(took);
+        self.observe(now, sent.to.clone(), Some(took), out);
         if let Response::Found(found) = &response {
-            self.heard_time(now, sent.to.id, found.unix);
+            self.observe_time(now, sent.to.id, found.unix);
         }
         match (sent.purpose, response) {
             (Purpose::Lookup(lookup), Response::Found(found)) => {
@@ -416,7 +419,7 @@ impl Node {
         self.gauge();
     }
 
-    /// Handles a request that will not be answered.
+    /// Handles the failure of an outbound request.
     pub fn on_failure(&mut self, now: Now, id: RequestId, failure: Failure, out: &mut Vec<Effect>) {
         let Some(sent) = self.take_request(id) else { return };
         match failure {
@@ -434,7 +437,7 @@ impl Node {
         self.gauge();
     }
 
-    /// Handles what is due. Call this when the [`deadline`](Self::deadline) has come.
+    /// Handles expired timers. Call this when the [`deadline`](Self::deadline) is reached.
     pub fn on_timeout(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.note_time(now.unix);
         while let Some(timer) = self.timers.pop(now.at) {
@@ -443,13 +446,13 @@ impl Node {
         self.gauge();
     }
 
-    /// Encodes the routing table's contacts to keep them on disk.
+    /// Serialises the routing table's contacts for storage on disk.
     pub fn save_table(&self) -> Bytes {
         self.table.save()
     }
 
-    /// Handles that a contact was heard from, by an answer or over an authenticated connection.
-    fn heard(&mut self, now: Now, contact: Contact, rtt: Option<Duration>, out: &mut Vec<Effect>) {
+    /// Updates the routing table after a response or authenticated connection from `contact`.
+    fn observe(&mut self, now: Now, contact: Contact, rtt: Option<Duration>, out: &mut Vec<Effect>) {
         self.note_time(now.unix);
         self.probing.remove(&contact.id);
         self.silent.remove(&contact.id);
@@ -458,23 +461,23 @@ impl Node {
             return;
         }
         let buckets = self.table.bucket_count();
-        match self.table.heard(now.at, contact.clone(), rtt) {
-            Heard::Added => self.new_contact(now, &contact, out),
-            Heard::Drawn => {
+        match self.table.observe(now.at, contact.clone(), rtt) {
+            InsertOutcome::Added => self.new_contact(now, &contact, out),
+            InsertOutcome::Drawn => {
                 self.metrics.contacts_drawn.inc();
                 self.new_contact(now, &contact, out);
             }
-            Heard::SubnetFull => {
+            InsertOutcome::SubnetFull => {
                 self.metrics.contacts_crowded.inc();
             }
-            Heard::Waiting { oldest } => {
+            InsertOutcome::Waiting { oldest } => {
                 let is_silent = now.at.since(oldest.seen) >= self.config.probe_after;
                 if is_silent && self.probing.len() < PROBING_MAX && !self.probing.contains(&oldest.contact.id)
                 {
                     self.probe(now, oldest.contact, out);
                 }
             }
-            Heard::Updated | Heard::Myself => {}
+            InsertOutcome::Updated | InsertOutcome::Myself => {}
         }
         let split = self.table.bucket_count() - buckets;
         if split > 0 {
@@ -483,12 +486,12 @@ impl Node {
         }
     }
 
-    /// Soon sends a new contact the records that belong there, and registers watches at it.
+    /// Schedules the record handover and watch registrations for a newly added contact.
     fn new_contact(&mut self, now: Now, contact: &Contact, out: &mut Vec<Effect>) {
         if self.table.len() == 1 {
-            self.bootstrap_alone(now, out);
+            self.start_bootstrap(now, out);
         }
-        self.place_again(now);
+        self.republish_unplaced(now);
         self.rewatch_at(now, contact);
         self.hand_over_to(now, contact);
     }
@@ -548,7 +551,7 @@ impl Node {
         }
     }
 
-    /// The newest record of each announcer that this node itself stores or announces at a key.
+    /// Returns the newest local record of each announcer under `key`, including this node's own.
     fn local_records(&self, key: &Key) -> BTreeMap<NodeId, Arc<SignedRecord>> {
         let mut records: BTreeMap<_, _> =
             self.store.shown_at(key).map(|record| (record.body().announcer.id, record.clone())).collect();

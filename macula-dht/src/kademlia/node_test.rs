@@ -5,7 +5,7 @@ use bytes::Bytes;
 use macula_proto::{Key, NodeId, SecretKey, UnixMillis};
 
 use super::mesh_test::{Faults, Mesh, key};
-use super::node::LOOKED_THROUGH;
+use super::node::WATCHES_SCANNED;
 use super::*;
 use crate::{DirectoryError, Found};
 
@@ -14,7 +14,7 @@ fn seconds(seconds: u64) -> Duration {
 }
 
 #[test]
-fn a_lone_node_finds_only_itself_and_spreads_its_record_once_it_joins() {
+fn isolated_node_replicates_record_after_joining() {
     let mut mesh = Mesh::joined(1, 30);
     let lone = mesh.add();
     assert_eq!(mesh.find(lone, key(1), 1), Err(DirectoryError::NoPeers));
@@ -31,7 +31,7 @@ fn a_lone_node_finds_only_itself_and_spreads_its_record_once_it_joins() {
 }
 
 #[test]
-fn three_hundred_nodes_that_joined_cold_find_the_closest_and_what_they_hold() {
+fn lookups_find_closest_nodes_and_records_among_300_nodes() {
     let mut mesh = Mesh::joined(2, 300);
     let mut recall = 0;
     for n in 0..20 {
@@ -55,7 +55,7 @@ fn three_hundred_nodes_that_joined_cold_find_the_closest_and_what_they_hold() {
 }
 
 #[test]
-fn loss_and_sudden_death_of_a_fifth_do_not_hide_records() {
+fn records_survive_packet_loss_and_mass_failure() {
     let faults = Faults { loss: 2, latency_ms: (5, 80) };
     let mut mesh = Mesh::new(3, faults, KademliaConfig::default());
     mesh.grow(300);
@@ -64,7 +64,7 @@ fn loss_and_sudden_death_of_a_fifth_do_not_hide_records() {
         let holders = mesh.announce(announcer, key(n), "value").unwrap().holders;
         assert!(holders >= 15, "{holders} holders");
     }
-    // Nobody is told: the tables are full of the dead.
+    // No node is notified, so the routing tables still contain the dead nodes.
     mesh.dead = mesh.ids.iter().skip(100).step_by(3).take(60).copied().collect();
     let alive: Vec<NodeId> = mesh.ids.iter().filter(|id| !mesh.dead.contains(id)).copied().collect();
     let mut slowest = Duration::ZERO;
@@ -74,7 +74,7 @@ fn loss_and_sudden_death_of_a_fifth_do_not_hide_records() {
         slowest = slowest.max(mesh.now - started);
         assert_eq!(found.records.len(), 1, "key {n}");
     }
-    assert!(slowest < seconds(4), "{slowest:?}: the dead hold up nobody for long");
+    assert!(slowest < seconds(4), "dead nodes delayed a lookup by {slowest:?}");
     let mut recall = 0;
     for n in 20..40 {
         let from = alive[n as usize * 5];
@@ -87,11 +87,11 @@ fn loss_and_sudden_death_of_a_fifth_do_not_hide_records() {
 }
 
 #[test]
-fn a_mesh_that_grew_around_a_record_still_finds_it() {
+fn record_is_handed_over_as_mesh_grows() {
     let mut mesh = Mesh::joined(4, 10);
     let announcer = mesh.ids[3];
     mesh.announce(announcer, key(1), "old").unwrap();
-    // Its announcer is gone: only the holders can hand it over.
+    // With the announcer dead, only the holders can hand the record over.
     mesh.dead.insert(announcer);
     mesh.grow(120);
     let finder = *mesh.ids.last().unwrap();
@@ -102,7 +102,7 @@ fn a_mesh_that_grew_around_a_record_still_finds_it() {
 }
 
 #[test]
-fn watches_are_pushed_to_wherever_they_are() {
+fn changes_are_pushed_to_all_watchers() {
     let mut mesh = Mesh::joined(5, 120);
     let watchers: Vec<NodeId> = mesh.ids.iter().skip(10).step_by(10).copied().collect();
     for watcher in &watchers {
@@ -115,7 +115,7 @@ fn watches_are_pushed_to_wherever_they_are() {
     for watcher in &watchers {
         assert_eq!(mesh.values(*watcher, key(1)), ["first"]);
     }
-    // The same again is no change: nobody is bothered.
+    // Announcing the same value again does not notify the watchers.
     let again = mesh.announce(announcer, key(1), "first").unwrap();
     assert_eq!((again.watchers_told, again.watchers_lapsed), (0, 0));
     mesh.withdraw(announcer, key(1)).unwrap();
@@ -123,14 +123,14 @@ fn watches_are_pushed_to_wherever_they_are() {
         assert!(mesh.values(*watcher, key(1)).is_empty());
     }
 
-    // The first four are not there any more; their watches lapse without holding anybody up.
+    // Kill four watchers. Their notifications time out without blocking the others.
     mesh.dead = watchers[..4].iter().copied().collect();
     let announced = mesh.announce(announcer, key(1), "second").unwrap();
     assert_eq!((announced.watchers_told, announced.watchers_lapsed), (watchers.len() - 4, 4));
 }
 
 #[test]
-fn what_the_dead_announced_is_hidden_until_they_are_back() {
+fn dead_announcers_records_are_hidden_until_it_returns() {
     let mut mesh = Mesh::joined(15, 60);
     let announcer = mesh.ids[7];
     let watcher = mesh.ids[8];
@@ -143,7 +143,7 @@ fn what_the_dead_announced_is_hidden_until_they_are_back() {
     mesh.run_for(seconds(1));
     assert!(mesh.values(watcher, key(1)).is_empty());
     mesh.dead.remove(&announcer);
-    // It was not dead after all. Nobody had told it, so it has announced nothing again.
+    // The death was a false positive. The announcer never learned of it, so it has not announced again.
     others.iter().for_each(|id| mesh.back(*id, announcer));
     mesh.run_for(seconds(1));
     assert_eq!(mesh.values(watcher, key(1)), ["value"]);
@@ -151,7 +151,7 @@ fn what_the_dead_announced_is_hidden_until_they_are_back() {
 }
 
 #[test]
-fn a_newcomer_is_not_handed_what_was_announced_by_those_who_died_before() {
+fn records_of_dead_announcers_are_not_handed_over() {
     let mut mesh = Mesh::joined(17, 6);
     let dead = mesh.ids[2];
     let other = mesh.ids[3];
@@ -161,7 +161,7 @@ fn a_newcomer_is_not_handed_what_was_announced_by_those_who_died_before() {
     for id in mesh.ids.clone().into_iter().filter(|id| *id != dead) {
         mesh.lose(id, dead);
     }
-    // It is among the closest of so few, so it holds what the others do, and nobody tells it who has died.
+    // In a mesh this small the new node holds every key, but it is not told about earlier deaths.
     let newcomer = mesh.add();
     let seed = mesh.ids[0];
     mesh.meet(newcomer, seed);
@@ -172,8 +172,8 @@ fn a_newcomer_is_not_handed_what_was_announced_by_those_who_died_before() {
 }
 
 #[test]
-fn a_watch_that_began_alone_is_looked_up_as_soon_as_there_is_somebody() {
-    // Right after the start, when its clock has just begun to run.
+fn watch_started_in_isolation_is_looked_up_on_first_contact() {
+    // Run right after startup, while the monotonic clock is still near zero.
     let mut mesh = Mesh::new(18, Faults { loss: 0, latency_ms: (1, 5) }, KademliaConfig::default());
     let announcer = mesh.add();
     let newcomer = mesh.add();
@@ -186,7 +186,7 @@ fn a_watch_that_began_alone_is_looked_up_as_soon_as_there_is_somebody() {
 }
 
 #[test]
-fn whoever_watches_after_the_first_meeting_is_not_shown_what_was_known_before() {
+fn second_watch_after_first_contact_triggers_lookup() {
     let mut mesh = Mesh::new(19, Faults { loss: 0, latency_ms: (1, 2) }, KademliaConfig::default());
     let announcer = mesh.add();
     let newcomer = mesh.add();
@@ -194,13 +194,13 @@ fn whoever_watches_after_the_first_meeting_is_not_shown_what_was_known_before() 
     mesh.watch(newcomer, key(1));
     mesh.meet(newcomer, announcer);
     mesh.watch(newcomer, key(1));
-    // Sooner than the first watch is looked up again.
+    // This is shorter than the delay before the first watch is renewed.
     mesh.run_for(Duration::from_millis(50));
     assert_eq!(mesh.values(newcomer, key(1)), ["value"]);
 }
 
 #[test]
-fn a_watch_hides_whom_its_node_knows_to_be_gone_before_the_holders_do() {
+fn watch_hides_dead_announcer_before_holders_do() {
     let mut mesh = Mesh::joined(16, 8);
     let announcer = mesh.ids[2];
     let other = mesh.ids[3];
@@ -210,7 +210,8 @@ fn a_watch_hides_whom_its_node_knows_to_be_gone_before_the_holders_do() {
     mesh.watch(watcher, key(1));
     mesh.run_for(seconds(2));
     assert_eq!(mesh.values(watcher, key(1)).len(), 2);
-    // Of so few all are holders, so the watch is looked up again at once, at those who do not know yet.
+    // Every node is a holder in this small mesh, so the watch is renewed at holders that are unaware of the
+    // death.
     mesh.dead.insert(announcer);
     mesh.lose(watcher, announcer);
     assert_eq!(mesh.values(watcher, key(1)), ["other"]);
@@ -224,11 +225,14 @@ fn a_watch_hides_whom_its_node_knows_to_be_gone_before_the_holders_do() {
     mesh.announce(announcer, key(1), "again").unwrap();
     mesh.run_for(seconds(1));
     let shown = mesh.values(watcher, key(1));
-    assert!(shown.len() == 2 && shown.contains(&"again".into()), "who announces anew is there: {shown:?}");
+    assert!(
+        shown.len() == 2 && shown.contains(&"again".into()),
+        "a new announcement should be visible: {shown:?}"
+    );
 }
 
 #[test]
-fn a_watch_that_failed_is_answered_as_soon_as_the_silent_are_known_to_be_gone() {
+fn failed_watch_recovers_once_peer_is_reported_dead() {
     let mut mesh = Mesh::joined(20, 2);
     let watcher = mesh.ids[0];
     let other = mesh.ids[1];
@@ -242,7 +246,7 @@ fn a_watch_that_failed_is_answered_as_soon_as_the_silent_are_known_to_be_gone() 
 }
 
 #[test]
-fn a_watch_moves_on_when_its_holders_die() {
+fn watch_moves_to_new_holders() {
     let mut mesh = Mesh::joined(6, 80);
     let watcher = mesh.ids[5];
     let announcer = mesh.ids[40];
@@ -264,7 +268,7 @@ fn a_watch_moves_on_when_its_holders_die() {
 }
 
 #[test]
-fn an_unwatched_key_is_not_pushed_for_long() {
+fn pushes_stop_after_unwatch() {
     let mut mesh = Mesh::joined(7, 40);
     let watcher = mesh.ids[5];
     let announcer = mesh.ids[30];
@@ -279,7 +283,7 @@ fn an_unwatched_key_is_not_pushed_for_long() {
 }
 
 #[test]
-fn many_announcers_are_paged_and_beyond_the_cap_sampled() {
+fn large_results_are_paged_then_sampled() {
     let config = KademliaConfig {
         quotas: Quotas { answer_records: 150, ..Quotas::default() },
         ..KademliaConfig::default()
@@ -305,7 +309,7 @@ fn many_announcers_are_paged_and_beyond_the_cap_sampled() {
 }
 
 #[test]
-fn records_of_the_dead_expire_and_those_of_the_living_are_republished() {
+fn records_expire_unless_republished() {
     let mut mesh = Mesh::joined(9, 40);
     let living = mesh.ids[10];
     let dying = mesh.ids[20];
@@ -328,16 +332,16 @@ fn records_of_the_dead_expire_and_those_of_the_living_are_republished() {
 }
 
 #[test]
-fn what_was_announced_in_a_run_that_is_over_counts_for_nothing() {
+fn records_from_previous_instance_are_ignored() {
     let mut mesh = Mesh::joined(17, 30);
     let announcer = mesh.ids[2];
     let watcher = mesh.ids[4];
     let finder = mesh.ids[6];
     let ids: Vec<NodeId> = mesh.ids.iter().copied().filter(|id| *id != announcer).collect();
-    let tell = |mesh: &mut Mesh, id: NodeId, life: u64| {
-        mesh.with(id, |node, now, out| node.peer_is(now, &announcer, life, out));
+    let set_instance = |mesh: &mut Mesh, id: NodeId, life: u64| {
+        mesh.with(id, |node, now, out| node.set_peer_instance(now, &announcer, life, out));
     };
-    ids.iter().for_each(|id| tell(&mut mesh, *id, 1));
+    ids.iter().for_each(|id| set_instance(&mut mesh, *id, 1));
     mesh.live(announcer, 1);
     mesh.announce(announcer, key(1), "old").unwrap();
     mesh.announce_lasting(announcer, key(2), "lasting");
@@ -345,12 +349,16 @@ fn what_was_announced_in_a_run_that_is_over_counts_for_nothing() {
     mesh.run_for(seconds(2));
     assert_eq!(mesh.values(watcher, key(1)), ["old"]);
 
-    // It restarts. What it says now counts before others know that it did.
+    // Restart the announcer. Its new records are valid even before the others learn of the restart.
     mesh.live(announcer, 2);
     mesh.announce(announcer, key(3), "new").unwrap();
-    tell(&mut mesh, watcher, 2);
-    assert_eq!(mesh.values(watcher, key(1)), [""; 0], "though the holders have not heard of it");
-    ids.iter().for_each(|id| tell(&mut mesh, *id, 2));
+    set_instance(&mut mesh, watcher, 2);
+    assert_eq!(
+        mesh.values(watcher, key(1)),
+        [""; 0],
+        "the watcher should drop the record before the holders do"
+    );
+    ids.iter().for_each(|id| set_instance(&mut mesh, *id, 2));
     mesh.run_for(seconds(60));
     assert_eq!(mesh.values(watcher, key(1)), [""; 0]);
     for (at, expected) in [(1, None), (2, Some("lasting")), (3, Some("new"))] {
@@ -363,7 +371,7 @@ fn what_was_announced_in_a_run_that_is_over_counts_for_nothing() {
 }
 
 #[test]
-fn somebody_who_just_died_holds_up_a_lookup_in_a_small_mesh_by_a_second_at_most() {
+fn dead_peer_delays_small_mesh_lookup_briefly() {
     let mut mesh = Mesh::joined(18, 5);
     mesh.announce(mesh.ids[1], key(1), "value").unwrap();
     mesh.dead.insert(mesh.ids[2]);
@@ -374,14 +382,14 @@ fn somebody_who_just_died_holds_up_a_lookup_in_a_small_mesh_by_a_second_at_most(
 }
 
 #[test]
-fn a_node_whose_clock_begins_in_another_year_is_found_and_finds() {
+fn node_with_wrong_clock_can_announce_and_find() {
     let mut mesh = Mesh::joined(20, 30);
     let behind = mesh.ids[5];
     let other = mesh.ids[9];
     mesh.announce(behind, key(1), "before").unwrap();
     mesh.set_back(behind, 365 * 24 * 3_600_000);
     mesh.announce(other, key(2), "other").unwrap();
-    assert_eq!(mesh.find(behind, key(2), 1).unwrap().records.len(), 1, "once it has heard what time it is");
+    assert_eq!(mesh.find(behind, key(2), 1).unwrap().records.len(), 1, "the lookup should correct the clock");
     assert_eq!(mesh.announce(behind, key(3), "value").unwrap().holders, 20);
     mesh.announce(behind, key(1), "after").unwrap();
     for (at, value) in [(1, "after"), (3, "value")] {
@@ -394,12 +402,12 @@ fn a_node_whose_clock_begins_in_another_year_is_found_and_finds() {
 }
 
 #[test]
-fn a_record_signed_while_the_clock_was_ahead_stays_at_its_holders() {
+fn record_signed_with_fast_clock_stays_stored() {
     let mut mesh = Mesh::joined(21, 4);
     let announcer = mesh.ids[0];
     let holder = mesh.ids[1];
     mesh.announce(announcer, key(1), "value").unwrap();
-    // All clocks were a year ahead, and are corrected.
+    // Simulate that all clocks were a year ahead and have now been corrected.
     for id in mesh.ids.clone() {
         mesh.set_back(id, 365 * 24 * 3_600_000);
     }
@@ -410,7 +418,7 @@ fn a_record_signed_while_the_clock_was_ahead_stays_at_its_holders() {
 }
 
 #[test]
-fn who_is_all_that_there_is_gets_all_the_time() {
+fn only_peer_gets_full_request_timeout() {
     let mut mesh = Mesh::joined(19, 2);
     mesh.dead.insert(mesh.ids[0]);
     let before = mesh.now;
@@ -419,7 +427,7 @@ fn who_is_all_that_there_is_gets_all_the_time() {
 }
 
 #[test]
-fn a_withdrawal_beats_an_older_record_that_comes_late() {
+fn withdrawal_supersedes_late_older_record() {
     let mut mesh = Mesh::joined(10, 25);
     let announcer = mesh.ids[3];
     let holder = mesh.closest(&key(1), 1)[0];
@@ -467,11 +475,11 @@ fn forged_expired_and_foreign_records_are_refused() {
 }
 
 #[test]
-fn a_node_whose_clock_went_back_overtakes_its_former_self() {
+fn node_with_clock_set_back_supersedes_its_old_record() {
     let mut mesh = Mesh::joined(12, 30);
     let announcer = mesh.ids[9];
     mesh.announce(announcer, key(1), "former").unwrap();
-    // By less than others would set it right by.
+    // Set the clock back by less than the threshold for skew correction.
     mesh.restart(announcer, 25_000);
     mesh.meet(announcer, mesh.ids[0]);
     mesh.run_for(seconds(5));
@@ -481,7 +489,7 @@ fn a_node_whose_clock_went_back_overtakes_its_former_self() {
 }
 
 #[test]
-fn a_slow_peer_does_not_hold_a_lookup_up() {
+fn slow_peer_does_not_stall_lookup() {
     let mut mesh = Mesh::joined(13, 100);
     let near: Vec<NodeId> = mesh.closest(&key(1), 3);
     let from = *mesh.ids.iter().find(|id| !near.contains(id)).unwrap();
@@ -491,12 +499,12 @@ fn a_slow_peer_does_not_hold_a_lookup_up() {
     let started = mesh.now;
     let trace = mesh.trace(from, key(1));
     assert!(mesh.now - started < seconds(2), "{:?}", mesh.now - started);
-    assert_eq!(trace.closest.len(), 20, "others stand in for the slow ones");
+    assert_eq!(trace.closest.len(), 20, "other nodes should replace the slow ones");
     assert!(mesh.metrics.peers_hedged.get() >= 3);
 }
 
 #[test]
-fn disjoint_paths_agree_with_the_single_one() {
+fn disjoint_paths_find_same_records() {
     let mut mesh = Mesh::joined(14, 100);
     let announcer = mesh.ids[3];
     let finder = mesh.ids[60];
@@ -507,7 +515,7 @@ fn disjoint_paths_agree_with_the_single_one() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
+fn same_seed_is_deterministic() {
     let run = |seed| {
         let mut mesh = Mesh::new(seed, Faults { loss: 5, latency_ms: (1, 90) }, KademliaConfig::default());
         mesh.grow(40);
@@ -522,7 +530,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
-fn an_idle_mesh_is_quiet() {
+fn idle_mesh_sends_few_requests() {
     let mut mesh = Mesh::joined(15, 100);
     for n in 0..10 {
         mesh.announce(mesh.ids[n as usize * 9], key(n), "v").unwrap();
@@ -540,25 +548,25 @@ fn numbered(n: usize) -> Key {
 }
 
 #[test]
-fn an_answer_costs_the_same_however_many_keys_are_watched() {
+fn response_cost_is_independent_of_watch_count() {
     let mut mesh = Mesh::joined(22, 3);
     let watcher = mesh.ids[1];
     let lost = mesh.ids[2];
     (0..1_000).for_each(|n| mesh.watch(watcher, numbered(n)));
     mesh.run_for(seconds(5));
-    let before = LOOKED_THROUGH.get();
+    let before = WATCHES_SCANNED.get();
     mesh.watch(watcher, numbered(1_000));
     mesh.run_for(seconds(1));
-    assert_eq!(LOOKED_THROUGH.get(), before, "nobody was gone");
-    // Who announced nothing that is watched need not be looked for when it is back.
+    assert_eq!(WATCHES_SCANNED.get(), before, "a response should not scan the watches");
+    // The return of a node without watched records must not scan the watches.
     mesh.lose(watcher, lost);
-    let before = LOOKED_THROUGH.get();
+    let before = WATCHES_SCANNED.get();
     mesh.back(watcher, lost);
-    assert_eq!(LOOKED_THROUGH.get(), before);
+    assert_eq!(WATCHES_SCANNED.get(), before);
 }
 
 #[test]
-fn who_comes_and_goes_costs_few_requests_however_much_is_announced() {
+fn churn_costs_few_requests_with_many_records() {
     const RECORDS: usize = 640;
     let mut mesh = Mesh::joined(24, 5);
     let announcer = mesh.ids[1];
@@ -573,9 +581,9 @@ fn who_comes_and_goes_costs_few_requests_however_much_is_announced() {
     mesh.meet(newcomer, mesh.ids[0]);
     mesh.run_for(seconds(30));
     assert_eq!(mesh.nodes[&newcomer].store().len(), RECORDS);
-    // The announcer brings them in 20 requests, and so do three of the holders.
+    // The announcer and three holders each transfer the records in 20 requests.
     let for_newcomer = mesh.requests - before;
-    assert!(for_newcomer < RECORDS / 4, "{for_newcomer} requests when it came");
+    assert!(for_newcomer < RECORDS / 4, "{for_newcomer} requests after the join");
 
     let before = mesh.requests;
     mesh.dead.insert(newcomer);
@@ -584,11 +592,11 @@ fn who_comes_and_goes_costs_few_requests_however_much_is_announced() {
     }
     mesh.run_for(seconds(30));
     let after = mesh.requests - before;
-    assert!(after < RECORDS / 4, "{after} requests when it had gone: all others have everything");
+    assert!(after < RECORDS / 4, "{after} requests after the departure");
 }
 
 #[test]
-fn a_record_for_which_only_its_announcer_has_room_is_refused() {
+fn announce_fails_when_all_other_holders_are_full() {
     let quotas = Quotas { per_announcer: 2, ..Quotas::default() };
     let config = KademliaConfig { quotas, ..KademliaConfig::default() };
     let mut mesh = Mesh::new(25, Faults { loss: 0, latency_ms: (1, 5) }, config);
@@ -601,20 +609,20 @@ fn a_record_for_which_only_its_announcer_has_room_is_refused() {
     let before = mesh.requests;
     mesh.run_for(seconds(300));
     let requests = mesh.requests - before;
-    assert!(requests < 100, "{requests} requests: it is not tried again and again");
+    assert!(requests < 100, "{requests} requests for a rejected record");
 }
 
 #[test]
-fn each_of_many_watches_is_renewed_in_its_turn() {
+fn all_watches_are_renewed_under_backlog() {
     const WATCHES: usize = 450;
-    // One look-up at a time, ten a second: they take most of the time for which a holder remembers a watch.
+    // At ten sequential lookups per second, renewing all watches takes most of the registration time.
     let config = KademliaConfig { background_max: 1, ..KademliaConfig::default() };
     let mut mesh = Mesh::new(23, Faults { loss: 0, latency_ms: (50, 50) }, config);
     mesh.grow(2);
     let watcher = mesh.ids[0];
     let holder = mesh.ids[1];
     (0..WATCHES).for_each(|n| mesh.watch(watcher, numbered(n)));
-    // At first all are due at once.
+    // Let the initial burst of renewals pass.
     mesh.run_for(seconds(180));
     for _ in 0..5 {
         mesh.run_for(seconds(31));

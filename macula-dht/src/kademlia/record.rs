@@ -10,55 +10,56 @@ use prost::Message;
 
 use crate::{Record, VALUE_BYTES_MAX};
 
-/// Longest time to live of a record.
+/// Maximum time to live of a record.
 pub const TTL_MAX: Duration = Duration::from_hours(48);
 
-/// How long holders remember that a lasting record was withdrawn. A copy that returns later than that, from a node that
-/// was cut off, would count again.
+/// How long holders retain the withdrawal of a persistent record. A replica that reappears later, from a
+/// partitioned node, would become valid again.
 pub(super) const WITHDRAWN_TTL: Duration = Duration::from_hours(24);
 
-/// No envelope of a valid record is larger: value, contact and signature, with room to spare.
+/// Maximum envelope size, which covers the value, contact and signature with some margin.
 const ENVELOPE_BYTES_MAX: usize = VALUE_BYTES_MAX + 512;
 
 /// The signed content of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordBody {
-    /// The key that it is announced at.
+    /// The key under which the record is announced.
     pub key: Key,
-    /// The node that announces it.
+    /// The announcing node and its addresses.
     pub announcer: Contact,
-    /// The value; empty in a withdrawal.
+    /// The payload, which is empty in a withdrawal.
     pub value: Bytes,
-    /// The record with the higher number is newer.
+    /// Version of the record. A higher number is newer.
     pub sequence: u64,
-    /// When it was signed, by the announcer's wall clock.
+    /// Signing time according to the announcer's wall clock.
     pub issued: UnixMillis,
-    /// How long it is valid after that.
+    /// Validity period, starting at `issued`.
     pub ttl: Duration,
-    /// Whether it withdraws the records before it. A withdrawal is kept for as long as an older record may still be
-    /// around.
+    /// Whether this is a withdrawal of earlier versions. Withdrawals are retained for as long as an older
+    /// version may exist.
     pub withdrawn: bool,
-    /// Whether holders keep it until it is replaced or withdrawn, even when its announcer is gone.
+    /// Whether the record is persistent. Holders retain such a record until it is replaced or withdrawn, even
+    /// if its announcer is gone.
     pub lasting: bool,
-    /// Identifies the run of the announcer's process; 0 if not known.
+    /// The announcer's process instance, or 0 if unknown.
     pub life: u64,
 }
 
-/// A record whose signature was checked, with the bytes that were signed.
+/// A verified record and its signed envelope.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SignedRecord {
     envelope: wire::Signed,
     body: RecordBody,
 }
 
-/// Why an envelope is not a valid record.
+/// An error decoding or verifying a record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordError {
     /// The envelope exceeds the size limit.
-    #[error("a signed record of {0} bytes: at most {ENVELOPE_BYTES_MAX} are allowed")]
+    #[error("signed record of {0} bytes exceeds the limit of {ENVELOPE_BYTES_MAX}")]
     TooLarge(usize),
-    /// The signature is bad.
+    /// The signature is invalid.
     #[error("record: {0}")]
     Signed(#[from] SignedError),
     /// The body is not a valid message.
@@ -77,7 +78,7 @@ pub enum RecordError {
     #[error("a record's value has at most {VALUE_BYTES_MAX} bytes, not {0}")]
     Value(usize),
     /// The time to live is zero or too long.
-    #[error("a record lives for 1 ms to {TTL_MAX:?}, not {0:?}")]
+    #[error("a record's time to live must be between 1 ms and {TTL_MAX:?}, not {0:?}")]
     Ttl(Duration),
 }
 
@@ -88,10 +89,11 @@ impl SignedRecord {
         Self { envelope: seal(signer, Domain::RECORD, bytes), body }
     }
 
-    /// Decodes and checks a record.
+    /// Decodes a record and verifies its signature.
     ///
     /// # Errors
-    /// The first rule that it breaks. The signature is checked last, because that costs most.
+    /// [`RecordError`] for the first check that fails. The signature is verified last because it is the most
+    /// expensive.
     pub fn open(verifier: &dyn Verifier, envelope: wire::Signed) -> Result<Self, RecordError> {
         let body = Self::peek(&envelope)?;
         let (signer, _) = open(verifier, Domain::RECORD, Some(&envelope))?;
@@ -101,10 +103,10 @@ impl SignedRecord {
         Ok(Self { envelope, body })
     }
 
-    /// Decodes a record without checking its signature.
+    /// Decodes a record without verifying its signature.
     ///
     /// # Errors
-    /// The first rule that it breaks.
+    /// [`RecordError`] if the record is malformed or exceeds a limit.
     pub fn peek(envelope: &wire::Signed) -> Result<RecordBody, RecordError> {
         let bytes = envelope.encoded_len();
         if bytes > ENVELOPE_BYTES_MAX {
@@ -113,38 +115,38 @@ impl SignedRecord {
         RecordBody::from_wire(decode::<wire::DhtRecord>(envelope.body.clone())?)
     }
 
-    /// The signed content.
+    /// Returns the signed content.
     pub fn body(&self) -> &RecordBody {
         &self.body
     }
 
-    /// The bytes as they were signed, to send to others.
+    /// Returns the signed envelope, for forwarding to other nodes.
     pub fn envelope(&self) -> &wire::Signed {
         &self.envelope
     }
 
-    /// Size on the wire, in bytes.
+    /// Returns the encoded size in bytes.
     pub fn wire_len(&self) -> usize {
         self.envelope.encoded_len()
     }
 
-    /// How much longer it is valid. A record from the future (its announcer's clock runs ahead) counts as issued now.
+    /// Returns the remaining time to live. A record with a future timestamp is treated as issued now.
     pub fn remaining(&self, now: UnixMillis) -> Duration {
         let age = Duration::from_millis(now.0.saturating_sub(self.body.issued.0));
         self.body.ttl.saturating_sub(age)
     }
 
-    /// Whether it does not count any more. A lasting record counts until it is replaced or withdrawn.
-    pub fn is_over(&self, now: UnixMillis) -> bool {
-        !self.is_kept() && self.remaining(now).is_zero()
+    /// Returns whether the record has expired. Persistent records do not expire.
+    pub fn is_expired(&self, now: UnixMillis) -> bool {
+        !self.is_persistent() && self.remaining(now).is_zero()
     }
 
-    /// Whether holders keep it beyond its time to live.
-    pub(super) fn is_kept(&self) -> bool {
+    /// Returns whether holders retain the record beyond its time to live.
+    pub(super) fn is_persistent(&self) -> bool {
         self.body.lasting && !self.body.withdrawn
     }
 
-    /// The record as users see it; `None` for a withdrawal.
+    /// Converts to the public [`Record`] type. Returns `None` for a withdrawal.
     pub fn to_record(&self) -> Option<Record> {
         let body = &self.body;
         let record = || Record {
@@ -156,8 +158,8 @@ impl SignedRecord {
         (!body.withdrawn).then(record)
     }
 
-    /// Whether users would see a difference to `other`.
-    pub fn says_the_same(&self, other: &Self) -> bool {
+    /// Returns whether both records have the same value, announcer contact and flags.
+    pub fn has_same_content(&self, other: &Self) -> bool {
         let a = &self.body;
         let b = &other.body;
         (a.withdrawn, a.lasting) == (b.withdrawn, b.lasting)
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_round_trips_and_no_byte_of_it_can_be_changed() {
+    fn record_round_trips_and_rejects_tampering() {
         let secret = SecretKey::from_seed([1; 32]);
         let signed = SignedRecord::sign(&secret, body(&secret));
         assert_eq!(open_one(signed.envelope().clone()), Ok(signed.clone()));
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_has_its_error() {
+    fn invalid_records_report_specific_errors() {
         let secret = SecretKey::from_seed([1; 32]);
         let broken = |change: &dyn Fn(&mut RecordBody)| {
             let mut body = body(&secret);
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_its_time_follows_the_wall_clock_but_never_exceeds_the_ttl() {
+    fn remaining_time_follows_wall_clock_up_to_ttl() {
         let secret = SecretKey::from_seed([1; 32]);
         let signed = SignedRecord::sign(&secret, body(&secret));
         assert_eq!(signed.remaining(UnixMillis(1_010_000)), Duration::from_secs(50));

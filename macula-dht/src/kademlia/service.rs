@@ -1,4 +1,4 @@
-//! [`Kademlia`]: the handle that users and the rest of the node call.
+//! The [`Kademlia`] handle, which sends commands to the driver.
 
 use std::sync::Arc;
 
@@ -8,30 +8,31 @@ use macula_transport::{PeerInfo, ResetCode, StreamTx, Target, Transport};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::board::Board;
 use super::config::KademliaConfig;
 use super::driver::{Command, KademliaDriver, State};
 use super::lookup::LookupTrace;
 use super::message::Request;
 use super::metrics::DhtMetrics;
 use super::table::{Table, TableSnapshot};
+use super::watch_registry::WatchRegistry;
 use crate::{Announced, Directory, DirectoryError, Found, Watch};
 
 /// Size of the command queue.
 const COMMANDS_MAX: usize = 1_024;
 
-/// Most seeds dialled at the same time.
+/// Maximum number of seeds dialled concurrently.
 const DIALS_MAX: usize = 16;
 
-/// A [`Directory`] made of all nodes together. Cheap to clone; all clones are the same node.
+/// A [`Directory`] backed by a Kademlia DHT. Clones are cheap and refer to the same node.
 ///
-/// It does nothing until its [`KademliaDriver`] runs, and knows no other nodes until [`bootstrap`](Self::bootstrap),
-/// [`peer_up`](Self::peer_up) or [`add_contact`](Self::add_contact). Incoming streams of
-/// [`Service::Directory`](macula_proto::Service::Directory) go to [`on_stream`](Self::on_stream).
+/// The caller must run the [`KademliaDriver`] and forward inbound streams of
+/// [`Service::Directory`](macula_proto::Service::Directory) to [`on_stream`](Self::on_stream). The routing
+/// table is empty until [`bootstrap`](Self::bootstrap), [`peer_up`](Self::peer_up) or
+/// [`add_contact`](Self::add_contact) is called.
 pub struct Kademlia<T> {
     transport: T,
     commands: mpsc::Sender<Command>,
-    board: Arc<Board>,
+    registry: Arc<WatchRegistry>,
     metrics: DhtMetrics,
     events: Events,
     state: Arc<Mutex<State<T>>>,
@@ -48,7 +49,7 @@ impl<T: Clone> Clone for Kademlia<T> {
         Self {
             transport: self.transport.clone(),
             commands: self.commands.clone(),
-            board: self.board.clone(),
+            registry: self.registry.clone(),
             metrics: self.metrics.clone(),
             events: self.events.clone(),
             state: self.state.clone(),
@@ -57,9 +58,10 @@ impl<T: Clone> Clone for Kademlia<T> {
 }
 
 impl<T: Transport> Kademlia<T> {
-    /// The directory for a node with this transport, and the driver that must [run](KademliaDriver::run).
+    /// Creates a directory on `transport`, and the driver that the caller must [run](KademliaDriver::run).
     ///
-    /// `signer` must hold the key of `transport.local().id`. `seed` determines random choices: draw it at random.
+    /// `signer` must hold the key of `transport.local().id`. `seed` initialises the random number generator
+    /// and should be unpredictable.
     pub fn new(
         transport: T,
         config: KademliaConfig,
@@ -70,28 +72,29 @@ impl<T: Transport> Kademlia<T> {
         seed: u64,
     ) -> (Self, KademliaDriver<T>) {
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
-        let board = Arc::new(Board::default());
+        let registry = Arc::new(WatchRegistry::default());
         let metrics = DhtMetrics::default();
         let now = super::driver::now(&*clock);
         let local = transport.local();
         let node = super::Node::new(now, local, config, signer, verifier, gate, metrics.clone(), seed);
         let events = node.events().clone();
-        let state = Arc::new(Mutex::new(State::new(transport.clone(), node, clock, inbox, board.clone())));
+        let state = Arc::new(Mutex::new(State::new(transport.clone(), node, clock, inbox, registry.clone())));
         let driver = KademliaDriver::new(state.clone());
-        (Self { transport, commands, board, metrics, events, state }, driver)
+        (Self { transport, commands, registry, metrics, events, state }, driver)
     }
 
-    /// Another driver, to replace one whose task ended. Records, watches and announcements are kept.
+    /// Creates a driver to replace one whose task has ended. Records, watches and announcements are
+    /// preserved.
     pub fn driver(&self) -> KademliaDriver<T> {
         KademliaDriver::new(self.state.clone())
     }
 
-    /// Joins the mesh: connects to `seeds`, looks itself up through them and fills the routing table. Returns how many
-    /// contacts the table has then. Call it again whenever the table has run empty.
+    /// Connects to `seeds` and fills the routing table, returning its new size. Call this again if the table
+    /// becomes empty.
     ///
     /// # Errors
-    /// [`DirectoryError::Unreachable`] if no seed could be reached; [`DirectoryError::NoPeers`] without seeds and known
-    /// contacts; [`DirectoryError::Closed`].
+    /// [`DirectoryError::Unreachable`] if no seed could be reached, [`DirectoryError::NoPeers`] if there are
+    /// neither seeds nor contacts, or [`DirectoryError::Closed`].
     pub async fn bootstrap(&self, seeds: Vec<Target>) -> Result<usize, DirectoryError> {
         let asked = seeds.len();
         let started = tokio::time::Instant::now();
@@ -120,48 +123,49 @@ impl<T: Transport> Kademlia<T> {
         }
     }
 
-    /// Adds a contact that others know, for instance from membership. It gets into the routing table once it has
-    /// answered. Dropped and counted if the queue is full.
+    /// Probes a second-hand contact, such as one from membership, and adds it to the routing table if it
+    /// responds. If the command queue is full, the contact is dropped and counted.
     pub fn add_contact(&self, contact: Contact) {
         self.hint(Command::Contact(contact));
     }
 
-    /// Call this when a connection is up, which counts as an answer of the peer. Peers that do not take part in the
-    /// directory are ignored.
+    /// Reports a new connection, which proves that the peer is alive. Peers without the directory capability
+    /// are ignored.
     pub fn peer_up(&self, peer: &PeerInfo) {
         if peer.capabilities.contains(Capabilities::DIRECTORY) {
             self.hint(Command::PeerUp(contact_of(peer)));
         }
     }
 
-    /// Call this when membership suspects a node to be dead: lookups do not wait for it until it is heard from.
+    /// Reports that membership suspects a node. Lookups do not wait for it until it is seen again.
     pub fn peer_suspected(&self, id: NodeId) {
         self.hint(Command::PeerSuspected(id));
     }
 
-    /// Whether the last request to a node failed, or it is suspected to be dead, and it was not heard from since.
+    /// Returns whether a node failed its last request or is suspected dead, and has not been seen since.
     pub fn is_silent(&self, id: &NodeId) -> bool {
-        self.board.is_silent(id)
+        self.registry.is_silent(id)
     }
 
-    /// Call this when membership says that a node died or left; not when a connection was merely closed. Its records
-    /// are hidden until it is [back](Self::peer_back).
+    /// Reports that a node died or left, which hides its records until [`peer_back`](Self::peer_back). Do not
+    /// call this for a closed connection.
     pub fn peer_lost(&self, id: NodeId) {
         self.hint(Command::PeerLost(id));
     }
 
-    /// Call this when membership says which run of its process a node is in. Records from earlier runs do not count any
-    /// more, except lasting ones.
-    pub fn peer_is(&self, id: NodeId, life: u64) {
-        self.hint(Command::PeerIs(id, life));
+    /// Reports a peer's current process instance. Records from earlier instances are discarded unless they
+    /// are persistent.
+    pub fn set_peer_instance(&self, id: NodeId, instance: u64) {
+        self.hint(Command::PeerInstance(id, instance));
     }
 
-    /// Call this when membership says that a node has returned, in this run of its process.
-    pub fn peer_back(&self, id: NodeId, life: u64) {
-        self.hint(Command::PeerBack(id, life));
+    /// Reports that a lost node has returned with the given process instance.
+    pub fn peer_back(&self, id: NodeId, instance: u64) {
+        self.hint(Command::PeerBack(id, instance));
     }
 
-    /// Serves one incoming stream: one request, one response. Runs as long as that takes.
+    /// Serves one request on an inbound stream. Returns once the response has been delivered or the stream
+    /// has failed.
     pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, rx: T::Rx) {
         let Ok((sender, request)) = Request::from_frame(&first) else {
             self.metrics.garbage.inc();
@@ -174,14 +178,14 @@ impl<T: Transport> Kademlia<T> {
             tx.reset(ResetCode::OVERLOADED);
             return;
         };
-        // If this fails, the peer is gone and needs no answer.
+        // A send error means that the peer is gone, so it can be ignored.
         if tx.send(frame).await.is_ok() && tx.finish().is_ok() {
             let _ = tx.closed().await;
         }
         drop(rx);
     }
 
-    /// The k nodes closest to `key`, closest first.
+    /// Looks up the k nodes closest to `key`, closest first.
     ///
     /// # Errors
     /// As [`Directory::find`].
@@ -190,8 +194,8 @@ impl<T: Transport> Kademlia<T> {
         Ok(trace.closest)
     }
 
-    /// Looks up the records at `key`, asks all of the closest nodes, and returns how the lookup went, request by
-    /// request.
+    /// Looks up the records under `key` at all of the closest nodes, and returns them with a trace of the
+    /// requests.
     ///
     /// # Errors
     /// As [`Directory::find`].
@@ -199,8 +203,8 @@ impl<T: Transport> Kademlia<T> {
         self.ask(|reply| Command::Trace { key, reply }).await?
     }
 
-    /// Like [`Directory::find`], over `paths` paths that have no node in common, 1 to 8, whatever is
-    /// [configured](super::KademliaConfig::paths). A hostile node can spoil at most one of them.
+    /// Like [`Directory::find`], but uses `paths` disjoint paths (1 to 8) instead of the
+    /// [configured](super::KademliaConfig::paths) number. A malicious node can affect at most one path.
     ///
     /// # Errors
     /// As [`Directory::find`].
@@ -208,7 +212,7 @@ impl<T: Transport> Kademlia<T> {
         self.ask(|reply| Command::Find { key, paths: Some(paths), reply }).await?
     }
 
-    /// The routing table at this moment.
+    /// Returns a snapshot of the routing table.
     ///
     /// # Errors
     /// [`DirectoryError::Closed`].
@@ -216,7 +220,7 @@ impl<T: Transport> Kademlia<T> {
         self.ask(Command::Snapshot).await
     }
 
-    /// Encodes the routing table's contacts to keep them on disk, so that a restarted node needs no seeds.
+    /// Serialises the routing table's contacts, so that a restarted node can rejoin without seeds.
     ///
     /// # Errors
     /// [`DirectoryError::Closed`].
@@ -224,8 +228,8 @@ impl<T: Transport> Kademlia<T> {
         self.ask(Command::Save).await
     }
 
-    /// Reads what [`export_table`](Self::export_table) returned, and asks each contact; it gets into the table once it
-    /// answers. Returns the number of contacts asked; 0 if the bytes are damaged.
+    /// Probes the contacts saved by [`export_table`](Self::export_table) and adds those that respond. Returns
+    /// the number of saved contacts, or 0 if the data is corrupt.
     pub fn import_table(&self, saved: Bytes) -> usize {
         let Ok(contacts) = Table::saved(saved) else {
             self.metrics.garbage.inc();
@@ -236,26 +240,26 @@ impl<T: Transport> Kademlia<T> {
         count
     }
 
-    /// The records that this node holds and that outlive their announcers, as these signed them. It asks nobody.
+    /// Returns the signed envelopes of the persistent records on this node, without querying any peer.
     ///
     /// # Errors
     /// [`DirectoryError::Closed`].
-    pub async fn lasting_records(&self) -> Result<Vec<wire::Signed>, DirectoryError> {
-        self.ask(Command::Lasting).await
+    pub async fn persistent_records(&self) -> Result<Vec<wire::Signed>, DirectoryError> {
+        self.ask(Command::Persistent).await
     }
 
-    /// Whether lasting records stay here though their announcers have not renewed them for two days. By default, they do while there is
-    /// room for them.
+    /// Sets whether to retain persistent records that their announcer has not renewed for two days. By
+    /// default they are retained while there is space.
     pub fn keep_abandoned(&self, keeps: bool) {
         self.hint(Command::KeepAbandoned(keeps));
     }
 
-    /// Its counters and gauges.
+    /// Returns the directory metrics.
     pub fn metrics(&self) -> &DhtMetrics {
         &self.metrics
     }
 
-    /// What happens in it: lookups that are done, and changes of the routing table.
+    /// Returns the stream of events for completed lookups and routing table changes.
     pub const fn events(&self) -> &Events {
         &self.events
     }
@@ -295,11 +299,12 @@ impl<T: Transport> Directory for Kademlia<T> {
     }
 
     fn watch(&self, key: Key) -> Watch {
-        self.board.watch(key)
+        self.registry.watch(key)
     }
 }
 
-/// The contact of a connected peer: the addresses that it advertises, or else the one that it is connected from.
+/// Returns a peer's advertised contact. If it has no addresses and this node dialled it, the dialled address
+/// is used.
 fn contact_of(peer: &PeerInfo) -> Contact {
     let mut contact = peer.contact.clone();
     if contact.addrs.is_empty() && peer.dialled {

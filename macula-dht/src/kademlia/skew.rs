@@ -1,37 +1,38 @@
-//! Estimates how far this node's wall clock is off, from those of its peers.
+//! Estimates the offset of this node's wall clock from its peers' clocks.
 //!
-//! The validity of a record depends on its announcer's clock, and holders and readers check it by their own. So the
-//! records of a small board whose clock starts in 1970 would silently be found by nobody. Therefore answers carry the
-//! sender's time, and a node uses the time of the majority. One peer is enough to move a node's time forward. To move
-//! it back takes two that agree: of two clocks, nobody can tell which one is right, and a record from the future does
-//! no harm.
+//! Announcers timestamp records with their own clock, while holders and readers check expiry against theirs.
+//! Records from a device whose clock starts in 1970 would therefore never be found. To prevent this,
+//! responses carry the sender's time and each node follows the majority.
+//!
+//! One peer is enough to move the time forward, since records from the future are harmless. Moving it back
+//! takes two peers, because with only two clocks there is no way to tell which is right.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use macula_proto::{NodeId, UnixMillis};
 
-/// Most peers whose time is remembered.
+/// Maximum number of peers whose offset is remembered.
 const PEERS_MAX: usize = 15;
 
-/// A smaller difference may be due to the network's delay, and does no harm.
+/// Offsets up to this size are ignored. They are harmless and may be caused by network delay.
 const SLACK_MS: i64 = 30_000;
 
-/// A larger difference is logged as a warning, and so is each further change of this size.
+/// A warning is logged whenever the correction has changed by this much since the last warning.
 const WARN_MS: i64 = 60_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Skew {
-    /// How far ahead of this node's clock each peer is, in milliseconds; the latest last.
+    /// Each peer's lead over the local clock in milliseconds, most recent last.
     peers: VecDeque<(NodeId, i64)>,
     correction: i64,
     warned: i64,
 }
 
 impl Skew {
-    /// Takes a peer's time, received when this node's uncorrected clock says `own`. Returns whether that changed the
-    /// correction.
-    pub(super) fn heard(&mut self, peer: NodeId, theirs: UnixMillis, own: UnixMillis) -> bool {
+    /// Records a peer's time, received at the uncorrected local time `own`. Returns whether the correction
+    /// changed.
+    pub(super) fn observe(&mut self, peer: NodeId, theirs: UnixMillis, own: UnixMillis) -> bool {
         if theirs.0 == 0 {
             return false;
         }
@@ -40,7 +41,7 @@ impl Skew {
             self.peers.pop_front();
         }
         self.peers.push_back((peer, difference(theirs, own)));
-        let correction = self.reckon();
+        let correction = self.median_offset();
         let has_changed = (correction - self.correction).abs() > SLACK_MS;
         if has_changed {
             self.correction = correction;
@@ -49,7 +50,7 @@ impl Skew {
         has_changed
     }
 
-    /// The corrected time.
+    /// Applies the correction to a local time.
     pub(super) fn correct(&self, own: UnixMillis) -> UnixMillis {
         UnixMillis(own.0.saturating_add_signed(self.correction))
     }
@@ -59,13 +60,14 @@ impl Skew {
         UnixMillis(time.0.saturating_add_signed(-self.correction))
     }
 
-    /// The correction, in milliseconds.
+    /// Returns the correction in milliseconds.
     pub(super) const fn millis(&self) -> i64 {
         self.correction
     }
 
-    /// The median difference; of the two in the middle, the one that changes less.
-    fn reckon(&self) -> i64 {
+    /// Returns the median offset, or 0 if it should be ignored. With an even count, the smaller correction is
+    /// used.
+    fn median_offset(&self) -> i64 {
         let mut sorted: Vec<i64> = self.peers.iter().map(|(_, ahead)| *ahead).collect();
         sorted.sort_unstable();
         let low = sorted[(sorted.len() - 1) / 2];
@@ -106,46 +108,46 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_behind_follows_one_other_and_one_that_is_ahead_follows_two() {
+    fn slow_clock_follows_one_peer_and_fast_clock_needs_two() {
         let behind = UnixMillis(NOW.0 - YEAR);
         let mut skew = Skew::default();
-        assert!(skew.heard(peer(1), NOW, behind));
+        assert!(skew.observe(peer(1), NOW, behind));
         assert_eq!((skew.correct(behind), skew.uncorrected(NOW)), (NOW, behind));
 
         let mut skew = Skew::default();
-        assert!(!skew.heard(peer(1), behind, NOW));
-        assert!(!skew.heard(peer(1), behind, NOW), "the same one again");
-        assert!(skew.heard(peer(2), behind, NOW));
+        assert!(!skew.observe(peer(1), behind, NOW));
+        assert!(!skew.observe(peer(1), behind, NOW), "a repeated peer should count once");
+        assert!(skew.observe(peer(2), behind, NOW));
         assert_eq!(skew.correct(NOW), behind);
     }
 
     #[test]
-    fn few_that_are_wrong_change_nothing() {
+    fn minority_of_wrong_clocks_is_ignored() {
         let mut skew = Skew::default();
         for n in 1..=8 {
-            assert!(!skew.heard(peer(n), UnixMillis(NOW.0 + 900), NOW));
+            assert!(!skew.observe(peer(n), UnixMillis(NOW.0 + 900), NOW));
         }
         for n in 9..=15 {
-            assert!(!skew.heard(peer(n), UnixMillis(NOW.0 + YEAR), NOW), "{n}");
+            assert!(!skew.observe(peer(n), UnixMillis(NOW.0 + YEAR), NOW), "{n}");
         }
         assert_eq!(skew.millis(), 0);
     }
 
     #[test]
-    fn a_clock_that_is_set_right_is_not_corrected_any_more() {
+    fn correction_ends_once_clock_is_fixed() {
         let mut skew = Skew::default();
         for n in 1..=3 {
-            skew.heard(peer(n), NOW, UnixMillis(NOW.0 - YEAR));
+            skew.observe(peer(n), NOW, UnixMillis(NOW.0 - YEAR));
         }
         for n in 1..=2 {
-            skew.heard(peer(n), NOW, NOW);
+            skew.observe(peer(n), NOW, NOW);
         }
         assert_eq!(skew.correct(NOW), NOW);
     }
 
     proptest! {
         #[test]
-        fn the_median_is_within_what_the_majority_says(
+        fn corrected_time_follows_honest_majority(
             honest in prop::collection::vec(-5_000i64..5_000, 8),
             liars in prop::collection::vec(any::<i64>(), 0..7),
             own_is_off in -1_000_000_000_000i64..1_000_000_000_000,
@@ -154,7 +156,7 @@ mod tests {
             let mut skew = Skew::default();
             let all = honest.iter().chain(&liars).map(|off| UnixMillis(NOW.0.saturating_add_signed(*off)));
             for (n, theirs) in all.enumerate() {
-                skew.heard(peer(n as u8), theirs, own);
+                skew.observe(peer(n as u8), theirs, own);
             }
             let off = difference(skew.correct(own), NOW).abs();
             prop_assert!(off <= 2 * SLACK_MS + 5_000, "{off}");

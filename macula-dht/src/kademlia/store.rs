@@ -1,4 +1,4 @@
-//! Records held for others, within quotas.
+//! Storage for the records that this node holds for other nodes, subject to quotas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Unbounded};
@@ -11,25 +11,26 @@ use rand::{Rng, RngExt};
 use super::config::{Quotas, SubnetLimits};
 use super::message::RECORDS_BYTES_MAX;
 use super::record::{RecordBody, SignedRecord};
-use super::subnet::{Subnet, Tally};
+use super::subnet::{Subnet, SubnetCounts};
 
-/// Bytes counted for each record besides its envelope.
+/// Bookkeeping overhead charged per record, in addition to its envelope.
 const RECORD_OVERHEAD_BYTES: usize = 256;
 
-/// Why a holder refuses a record. The code goes over the wire.
+/// The reason that a holder rejected a record. It is sent as a numeric code.
+// The `Display` texts are also metric label values, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
     /// The record is invalid, or not signed by its announcer.
     #[error("it is no valid record")]
     Invalid,
-    /// The holder has a newer one.
+    /// The holder has a newer version.
     #[error("a newer record is held")]
     Outdated,
-    /// The key has the most records allowed.
+    /// The per-key quota has been reached.
     #[error("the key is full")]
     KeyFull,
-    /// The announcer has the most records allowed.
+    /// The per-announcer quota has been reached.
     #[error("the announcer's share is full")]
     AnnouncerFull,
     /// The store is full, with records whose keys are closer to the holder.
@@ -38,10 +39,10 @@ pub enum Refusal {
     /// Enough other nodes are closer to the key than the holder.
     #[error("the key is too far away")]
     Far,
-    /// Announcers of one subnet have the most records allowed, at this key or in all.
+    /// The quota of the announcer's subnet has been reached, for this key or overall.
     #[error("the announcer's subnet has its share")]
     SubnetFull,
-    /// The holder's policy forbids it.
+    /// The holder's policy forbids the record.
     #[error("forbidden")]
     Forbidden,
     /// The record has expired.
@@ -65,17 +66,17 @@ impl Refusal {
         (9, Self::SubnetFull),
     ];
 
-    /// Whether the record would be stored if there were fewer others.
-    pub(super) const fn is_for_room(self) -> bool {
+    /// Returns whether the record was rejected because of a quota.
+    pub(super) const fn is_capacity_limit(self) -> bool {
         matches!(self, Self::KeyFull | Self::AnnouncerFull | Self::SubnetFull | Self::Full)
     }
 
-    /// The code on the wire; 0 means "stored".
+    /// Returns the wire code. Code 0 is reserved for success.
     pub fn code(self) -> u32 {
         Self::CODES.iter().find(|(_, refusal)| *refusal == self).map_or(u32::MAX, |(code, _)| *code)
     }
 
-    /// Decodes the code on the wire.
+    /// Decodes a wire code. Returns `None` for success.
     pub fn from_code(code: u32) -> Option<Self> {
         let known = Self::CODES.iter().find(|(known, _)| *known == code);
         (code != 0).then(|| known.map_or(Self::Other, |(_, refusal)| *refusal))
@@ -85,74 +86,75 @@ impl Refusal {
 /// The effect of storing a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Put {
-    /// Users see a difference: the watchers must be told.
+    /// The visible content changed, so watchers must be notified.
     Changed,
-    /// Nothing but a longer time to live, or nothing at all.
+    /// At most the time to live changed.
     Refreshed,
 }
 
-/// A part of the records at a key.
+/// One page of the records under a key.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
-    /// In order of announcer id, including withdrawals.
+    /// The records, including withdrawals, sorted by announcer id.
     pub records: Vec<Arc<SignedRecord>>,
-    /// The number of all live records at the key.
+    /// Total number of live records under the key.
     pub estimate: usize,
-    /// Whether there are more after the last one.
+    /// Whether another page follows.
     pub more: bool,
 }
 
-/// The records that this node holds for others.
+/// The records that this node holds for other nodes.
 ///
-/// Keys are in order of their distance from this node. When the store is full, a record with a closer key replaces the
-/// one with the farthest.
+/// Keys are ordered by their distance from this node. When the store is full, a record with a closer key
+/// evicts one with the farthest key.
 #[derive(Debug)]
 pub struct Store {
     own: Key,
     quotas: Quotas,
-    keys: BTreeMap<Distance, Shelf>,
+    keys: BTreeMap<Distance, KeyRecords>,
     /// The keys at which each announcer has records, as distances from this node.
     per_announcer: BTreeMap<NodeId, BTreeSet<Distance>>,
     limits: SubnetLimits,
-    per_subnet: Tally,
-    /// Announcers that are gone and have records here.
+    per_subnet: SubnetCounts,
+    /// Lost announcers whose records are hidden.
     gone: BTreeSet<NodeId>,
     expiry: BTreeSet<(Timestamp, Distance, NodeId)>,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Shelf {
+struct KeyRecords {
     key: Key,
-    records: BTreeMap<NodeId, Held>,
+    records: BTreeMap<NodeId, StoredRecord>,
     refused: Refused,
 }
 
-/// Records for which a key had no room, counted over [`REFUSED_FOR`].
+/// Number of records rejected by a quota under one key, counted in windows of [`REFUSED_FOR`].
 #[derive(Debug, Default)]
 struct Refused {
     since: Timestamp,
     count: usize,
-    /// In the time before that.
+    /// Count for the previous window.
     before: usize,
 }
 
 #[derive(Debug)]
-struct Held {
+struct StoredRecord {
     record: Arc<SignedRecord>,
     expires: Timestamp,
-    /// When a node last sent it.
+    /// Time at which the record was last received.
     sent: Timestamp,
 }
 
-/// An announcer that was refused for lack of room, and still wants some, tries again within this time.
+/// Window within which a rejected announcer is expected to retry.
 const REFUSED_FOR: Duration = Duration::from_mins(10);
 
-/// The expiry of a record that is kept for ever: later than this process can run.
+/// Time to live used for persistent records, longer than any process runs.
 const NEVER: Duration = Duration::from_hours(24 * 365 * 100);
 
 impl Store {
-    /// An empty store for the node `own`. `limits` says which subnets are exempt from the quotas.
+    /// Creates an empty store for the node `own`. `limits` determines which subnets are exempt from the
+    /// quotas.
     pub fn new(own: NodeId, quotas: Quotas, limits: SubnetLimits) -> Self {
         Self {
             own: own.into(),
@@ -160,37 +162,37 @@ impl Store {
             keys: BTreeMap::new(),
             per_announcer: BTreeMap::new(),
             limits,
-            per_subnet: Tally::default(),
+            per_subnet: SubnetCounts::default(),
             gone: BTreeSet::new(),
             expiry: BTreeSet::new(),
             bytes: 0,
         }
     }
 
-    /// The number of records, including withdrawals.
+    /// Returns the number of records, including withdrawals.
     pub fn len(&self) -> usize {
         self.expiry.len()
     }
 
-    /// Whether the store is empty.
+    /// Returns whether the store is empty.
     pub fn is_empty(&self) -> bool {
         self.expiry.is_empty()
     }
 
-    /// The size of all records, in bytes.
+    /// Returns the total size of the records in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether the store is more than half full.
+    /// Returns whether the store is more than half full.
     pub fn is_half_full(&self) -> bool {
         2 * self.len() > self.quotas.records || 2 * self.bytes > self.quotas.bytes
     }
 
-    /// Stores a record, in place of an older one by the same announcer at the same key.
+    /// Stores a record, replacing an older one with the same key and announcer.
     ///
     /// # Errors
-    /// The reason for refusing it. The store is unchanged then.
+    /// [`Refusal`] if the record is rejected, in which case it is not stored.
     pub fn put(
         &mut self,
         now: Timestamp,
@@ -199,18 +201,18 @@ impl Store {
     ) -> Result<Put, Refusal> {
         let key = record.body().key;
         let announcer = record.body().announcer.id;
-        if record.is_over(unix) {
+        if record.is_expired(unix) {
             return Err(Refusal::Expired);
         }
-        let left = if record.is_kept() { NEVER } else { record.remaining(unix) };
+        let left = if record.is_persistent() { NEVER } else { record.remaining(unix) };
         let has_moved =
             |held: &Arc<SignedRecord>| held.body().announcer.addrs != record.body().announcer.addrs;
         let put = match self.get(&key, &announcer) {
             Some(held) if held.body().sequence > record.body().sequence => return Err(Refusal::Outdated),
-            // Of two different records with the same sequence number, the first stays.
+            // If two records have the same sequence number, the first one wins.
             Some(held) if held.body().sequence == record.body().sequence => return Ok(Put::Refreshed),
-            Some(held) if held.says_the_same(&record) => Put::Refreshed,
-            // Moving must not get around the limit.
+            Some(held) if held.has_same_content(&record) => Put::Refreshed,
+            // An address change must not bypass the subnet quotas.
             Some(held) if has_moved(held) => {
                 self.check_subnets(&key, &record)?;
                 Put::Changed
@@ -226,38 +228,40 @@ impl Store {
         };
         let distance = self.own.distance(&key);
         self.take(distance, &announcer);
-        self.insert(distance, Held { record, expires: now + left, sent: now });
+        self.insert(distance, StoredRecord { record, expires: now + left, sent: now });
         Ok(put)
     }
 
-    /// How many announcers, at most, would have a record at `key` if there were room.
+    /// Returns an upper estimate of the announcers recently rejected under `key` because of a quota.
     pub(super) fn refused_at(&mut self, now: Timestamp, key: &Key) -> usize {
         self.count_refused(now, key, 0);
-        let shelf = self.keys.get(&self.own.distance(key));
-        shelf.map_or(0, |shelf| shelf.refused.count.max(shelf.refused.before))
+        let key_records = self.keys.get(&self.own.distance(key));
+        key_records.map_or(0, |key_records| key_records.refused.count.max(key_records.refused.before))
     }
 
     fn count_refused(&mut self, now: Timestamp, key: &Key, more: usize) {
-        let Some(shelf) = self.keys.get_mut(&self.own.distance(key)) else { return };
-        let Refused { since, count, before } = &mut shelf.refused;
+        let Some(key_records) = self.keys.get_mut(&self.own.distance(key)) else { return };
+        let Refused { since, count, before } = &mut key_records.refused;
         if now.since(*since) >= REFUSED_FOR {
-            (*since, *before, *count) = (now, *count, 0);
+            *since = now;
+            *before = *count;
+            *count = 0;
         }
         *count += more;
     }
 
-    /// The record of one announcer at one key.
+    /// Returns the record of `announcer` under `key`.
     pub fn get(&self, key: &Key, announcer: &NodeId) -> Option<&Arc<SignedRecord>> {
         Some(&self.keys.get(&self.own.distance(key))?.records.get(announcer)?.record)
     }
 
-    /// All records at a key, withdrawals included.
+    /// Returns all records under `key`, including withdrawals.
     pub fn at(&self, key: &Key) -> impl Iterator<Item = &Arc<SignedRecord>> {
-        let shelf = self.keys.get(&self.own.distance(key));
-        shelf.into_iter().flat_map(|shelf| shelf.records.values().map(|held| &held.record))
+        let key_records = self.keys.get(&self.own.distance(key));
+        key_records.into_iter().flat_map(|key_records| key_records.records.values().map(|held| &held.record))
     }
 
-    /// All records at a key in order of announcer, without those that are hidden because their announcer is gone.
+    /// Returns the records under `key` that are not [hidden](Self::hide), sorted by announcer.
     pub fn shown_at(&self, key: &Key) -> impl Iterator<Item = &Arc<SignedRecord>> {
         self.at(key).filter(|record| {
             let body = record.body();
@@ -265,15 +269,15 @@ impl Store {
         })
     }
 
-    /// Hides the records of an announcer that is gone, except lasting ones. They are kept until they expire or the
-    /// announcer returns.
+    /// Hides the regular records of a lost announcer until they expire or it returns. Persistent records stay
+    /// visible.
     pub fn hide(&mut self, announcer: &NodeId) {
         if self.per_announcer.contains_key(announcer) {
             self.gone.insert(*announcer);
         }
     }
 
-    /// Shows the records of an announcer that has returned. Returns those that were hidden.
+    /// Restores and returns the hidden records of an announcer.
     pub fn show(&mut self, announcer: &NodeId) -> Vec<Arc<SignedRecord>> {
         if !self.gone.remove(announcer) {
             return Vec::new();
@@ -281,18 +285,18 @@ impl Store {
         self.of(announcer).map(|(_, held)| held.record.clone()).collect()
     }
 
-    /// Removes the records of an announcer that are over.
-    pub(super) fn forget(&mut self, announcer: &NodeId, is_over: impl Fn(&RecordBody) -> bool) {
-        let over = self.of(announcer).filter(|(_, held)| is_over(held.record.body()));
-        let places: Vec<Distance> = over.map(|(distance, _)| distance).collect();
-        places.into_iter().for_each(|distance| self.take(distance, announcer));
+    /// Removes the records of `announcer` that match `is_obsolete`.
+    pub(super) fn forget(&mut self, announcer: &NodeId, is_obsolete: impl Fn(&RecordBody) -> bool) {
+        let over = self.of(announcer).filter(|(_, held)| is_obsolete(held.record.body()));
+        let distances: Vec<Distance> = over.map(|(distance, _)| distance).collect();
+        distances.into_iter().for_each(|distance| self.take(distance, announcer));
     }
 
-    /// Removes all records that are over; returns their number.
-    pub(super) fn forget_all(&mut self, is_over: impl Fn(&RecordBody) -> bool) -> usize {
+    /// Removes all records that match `is_obsolete` and returns their number.
+    pub(super) fn forget_all(&mut self, is_obsolete: impl Fn(&RecordBody) -> bool) -> usize {
         let before = self.len();
         for announcer in self.per_announcer.keys().copied().collect::<Vec<_>>() {
-            self.forget(&announcer, &is_over);
+            self.forget(&announcer, &is_obsolete);
         }
         before - self.len()
     }
@@ -304,24 +308,24 @@ impl Store {
         Some(record)
     }
 
-    /// Notes that a node has sent this record again.
+    /// Records that an identical copy of the record was received.
     pub(super) fn sent_again(&mut self, now: Timestamp, key: &Key, announcer: &NodeId) {
-        let shelf = self.keys.get_mut(&self.own.distance(key));
-        if let Some(held) = shelf.and_then(|shelf| shelf.records.get_mut(announcer)) {
+        let key_records = self.keys.get_mut(&self.own.distance(key));
+        if let Some(held) = key_records.and_then(|key_records| key_records.records.get_mut(announcer)) {
             held.sent = now;
         }
     }
 
-    /// Whether no node has sent one of the lasting records at `key` since `since`; if so, they count as sent `now`.
-    /// `None` if there are no lasting records.
-    pub(super) fn tend(&mut self, key: &Key, since: Timestamp, now: Timestamp) -> Option<bool> {
-        let shelf = self.keys.get_mut(&self.own.distance(key))?;
-        let lasting = shelf.records.values_mut().filter(|held| held.record.body().lasting);
+    /// Returns whether any persistent record under `key` was last received by `since`, and marks them all as
+    /// received `now`. Returns `None` if there are no persistent records.
+    pub(super) fn replicate(&mut self, key: &Key, since: Timestamp, now: Timestamp) -> Option<bool> {
+        let key_records = self.keys.get_mut(&self.own.distance(key))?;
+        let lasting = key_records.records.values_mut().filter(|held| held.record.body().lasting);
         lasting.map(|held| std::mem::replace(&mut held.sent, now) <= since).reduce(|one, other| one || other)
     }
 
-    /// Removes lasting records at `key` whose announcer has not renewed them in time; if `keeps`, only where the store is
-    /// more than half full.
+    /// Removes the records under `key` that are past their time to live. If `keeps` is set, this only happens
+    /// when the store is more than half full.
     pub(super) fn drop_abandoned(&mut self, key: &Key, unix: UnixMillis, keeps: bool) {
         if !keeps || self.is_half_full() {
             let is_abandoned = |record: &&Arc<SignedRecord>| record.remaining(unix).is_zero();
@@ -331,24 +335,24 @@ impl Store {
         }
     }
 
-    /// Removes all records that are kept beyond their time to live.
-    pub(super) fn drop_kept(&mut self) {
-        let kept = self.keys.iter().flat_map(|(place, shelf)| {
-            let kept = shelf.records.iter().filter(|(_, held)| held.record.is_kept());
-            kept.map(move |(announcer, _)| (*place, *announcer))
+    /// Removes all persistent records.
+    pub(super) fn drop_persistent(&mut self) {
+        let kept = self.keys.iter().flat_map(|(distance, key_records)| {
+            let kept = key_records.records.iter().filter(|(_, held)| held.record.is_persistent());
+            kept.map(move |(announcer, _)| (*distance, *announcer))
         });
         let kept: Vec<(Distance, NodeId)> = kept.collect();
-        kept.iter().for_each(|(place, announcer)| self.take(*place, announcer));
+        kept.iter().for_each(|(distance, announcer)| self.take(*distance, announcer));
     }
 
-    /// All keys with records, closest to this node first.
+    /// Returns all keys that have records, closest to this node first.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
-        self.keys.values().map(|shelf| &shelf.key)
+        self.keys.values().map(|key_records| &key_records.key)
     }
 
-    /// The same with their distances, starting at one.
+    /// Returns the keys and their distances, starting at `from`.
     pub(super) fn keys_from(&self, from: Bound<Distance>) -> impl Iterator<Item = (Distance, Key)> {
-        self.keys.range((from, Unbounded)).map(|(distance, shelf)| (*distance, shelf.key))
+        self.keys.range((from, Unbounded)).map(|(distance, key_records)| (*distance, key_records.key))
     }
 
     /// Removes expired records; returns their number.
@@ -362,39 +366,48 @@ impl Store {
         before - self.len()
     }
 
-    /// When the next record expires.
+    /// Returns the time at which the next record expires.
     pub fn next_expiry(&self) -> Option<Timestamp> {
         self.expiry.first().map(|(at, _, _)| *at)
     }
 
-    /// The records of one announcer.
-    fn of(&self, announcer: &NodeId) -> impl Iterator<Item = (Distance, &Held)> {
-        let places = self.per_announcer.get(announcer).into_iter().flatten();
-        places.filter_map(|place| Some((*place, self.keys.get(place)?.records.get(announcer)?)))
+    /// Returns the records of `announcer`.
+    fn of(&self, announcer: &NodeId) -> impl Iterator<Item = (Distance, &StoredRecord)> {
+        let distances = self.per_announcer.get(announcer).into_iter().flatten();
+        distances.filter_map(|distance| Some((*distance, self.keys.get(distance)?.records.get(announcer)?)))
     }
 
-    /// Makes room for a new record, or returns the reason for refusing it. Only records with farther keys are dropped.
+    /// Makes space for a new record by evicting records with farther keys, or returns the quota that prevents
+    /// it.
     fn make_room(&mut self, key: &Key, announcer: &NodeId, bytes: usize) -> Result<(), Refusal> {
         let distance = self.own.distance(key);
-        if self.keys.get(&distance).is_some_and(|shelf| shelf.records.len() >= self.quotas.per_key) {
+        if self
+            .keys
+            .get(&distance)
+            .is_some_and(|key_records| key_records.records.len() >= self.quotas.per_key)
+        {
             return Err(Refusal::KeyFull);
         }
-        if self.per_announcer.get(announcer).is_some_and(|places| places.len() >= self.quotas.per_announcer) {
+        if self
+            .per_announcer
+            .get(announcer)
+            .is_some_and(|distances| distances.len() >= self.quotas.per_announcer)
+        {
             return Err(Refusal::AnnouncerFull);
         }
         while self.len() >= self.quotas.records || self.bytes + bytes > self.quotas.bytes {
-            let (farthest, shelf) = self.keys.last_key_value().ok_or(Refusal::Full)?;
+            let (farthest, key_records) = self.keys.last_key_value().ok_or(Refusal::Full)?;
             if *farthest <= distance {
                 return Err(Refusal::Full);
             }
             let farthest = *farthest;
-            let victim = *shelf.records.keys().next().expect("no shelf is empty");
+            let victim = *key_records.records.keys().next().expect("keys without records are removed");
             self.take(farthest, &victim);
         }
         Ok(())
     }
 
-    /// Checks the quotas of the announcer's subnet, at this key and in all.
+    /// Checks the per-key and overall quotas of the announcer's subnets.
     fn check_subnets(&self, key: &Key, record: &SignedRecord) -> Result<(), Refusal> {
         let subnets = self.subnets(record);
         let at_key = |subnet| {
@@ -410,7 +423,7 @@ impl Store {
         self.limits.subnets(&record.body().announcer)
     }
 
-    fn insert(&mut self, distance: Distance, held: Held) {
+    fn insert(&mut self, distance: Distance, held: StoredRecord) {
         let body = held.record.body();
         let key = body.key;
         let announcer = body.announcer.id;
@@ -418,26 +431,26 @@ impl Store {
         self.per_subnet.add(&self.limits.subnets(&body.announcer));
         self.expiry.insert((held.expires, distance, announcer));
         self.per_announcer.entry(announcer).or_default().insert(distance);
-        let shelf = self.keys.entry(distance).or_insert_with(|| Shelf {
+        let key_records = self.keys.entry(distance).or_insert_with(|| KeyRecords {
             key,
             records: BTreeMap::new(),
             refused: Refused::default(),
         });
-        shelf.records.insert(announcer, held);
+        key_records.records.insert(announcer, held);
     }
 
     fn take(&mut self, distance: Distance, announcer: &NodeId) {
-        let Some(shelf) = self.keys.get_mut(&distance) else { return };
-        let Some(held) = shelf.records.remove(announcer) else { return };
-        if shelf.records.is_empty() {
+        let Some(key_records) = self.keys.get_mut(&distance) else { return };
+        let Some(held) = key_records.records.remove(announcer) else { return };
+        if key_records.records.is_empty() {
             self.keys.remove(&distance);
         }
         self.expiry.remove(&(held.expires, distance, *announcer));
         self.bytes -= cost(&held.record);
         self.per_subnet.remove(&self.limits.subnets(&held.record.body().announcer));
-        if let Some(places) = self.per_announcer.get_mut(announcer) {
-            places.remove(&distance);
-            if places.is_empty() {
+        if let Some(distances) = self.per_announcer.get_mut(announcer) {
+            distances.remove(&distance);
+            if distances.is_empty() {
                 self.per_announcer.remove(announcer);
                 self.gone.remove(announcer);
             }
@@ -446,8 +459,8 @@ impl Store {
 }
 
 impl Page {
-    /// The part of `records` (in order of announcer) for one answer: as many as fit after the announcer `after`. If
-    /// more than `complete_max` are live, it is a random sample without further pages.
+    /// Returns the page of `records` that follows the announcer `after`. `records` must be sorted by
+    /// announcer. If more than `complete_max` are live, returns a single page with a random sample instead.
     pub fn cut(
         records: Vec<Arc<SignedRecord>>,
         after: Option<NodeId>,
@@ -474,10 +487,10 @@ impl Page {
     }
 }
 
-/// Bytes of a record in a list besides its own: tag and length.
+/// Encoding overhead of a record in a list (tag and length).
 const ENTRY_BYTES: usize = 4;
 
-/// A random sample that fits into one message, in order of announcer.
+/// Returns a random sample that fits in one message, sorted by announcer.
 fn sample(mut records: Vec<Arc<SignedRecord>>, rng: &mut impl Rng) -> Vec<Arc<SignedRecord>> {
     records.retain(|record| !record.body().withdrawn);
     let mut drawn = Vec::new();

@@ -49,7 +49,7 @@ fn store(quotas: Quotas) -> Store {
 }
 
 #[test]
-fn the_higher_sequence_wins_and_the_same_again_is_no_change() {
+fn higher_sequence_wins_and_duplicates_only_refresh() {
     let mut store = store(Quotas::default());
     assert_eq!(store.put(at(0), UNIX, record(1, 1, 5)), Ok(Put::Changed));
     assert_eq!(store.put(at(0), UNIX, record(1, 1, 5)), Ok(Put::Refreshed));
@@ -64,7 +64,7 @@ fn the_higher_sequence_wins_and_the_same_again_is_no_change() {
 }
 
 #[test]
-fn each_quota_has_its_refusal_and_replacing_needs_no_room() {
+fn quotas_refuse_new_records_but_allow_replacement() {
     let quotas = Quotas { per_key: 2, per_announcer: 2, records: 4, ..Quotas::default() };
     let mut store = store(quotas);
     for (n, announcer) in [(1, 1), (1, 2)] {
@@ -75,14 +75,14 @@ fn each_quota_has_its_refusal_and_replacing_needs_no_room() {
     assert_eq!(store.put(at(0), UNIX, record(2, 1, 1)), Ok(Put::Changed));
     assert_eq!(store.put(at(0), UNIX, record(3, 1, 1)), Err(Refusal::AnnouncerFull));
     assert_eq!(store.put(at(0), UNIX, record(4, 2, 1)), Ok(Put::Changed));
-    assert_eq!(store.put(at(0), UNIX, record(9, 3, 1)), Err(Refusal::Full), "farther than all that is held");
+    assert_eq!(store.put(at(0), UNIX, record(9, 3, 1)), Err(Refusal::Full), "farther than every stored key");
     assert_eq!(store.put(at(0), UNIX, record(3, 3, 1)), Ok(Put::Changed), "closer than the farthest");
     let keys: Vec<Key> = store.keys().copied().collect();
-    assert_eq!(keys, [key(1), key(2), key(3)], "the farthest gave way");
+    assert_eq!(keys, [key(1), key(2), key(3)], "the farthest key should be evicted");
 }
 
 #[test]
-fn bytes_are_bounded_too() {
+fn byte_quota_is_enforced() {
     let one = cost(&record(1, 1, 1));
     let mut store = store(Quotas { bytes: 3 * one, ..Quotas::default() });
     for announcer in 1..=3 {
@@ -94,7 +94,7 @@ fn bytes_are_bounded_too() {
 }
 
 #[test]
-fn records_expire_when_their_announcer_said() {
+fn records_expire_at_end_of_ttl() {
     let mut store = store(Quotas::default());
     let later = UnixMillis(UNIX.0 + 40_000);
     assert_eq!(store.put(at(10), later, record(1, 1, 1)), Ok(Put::Changed));
@@ -139,25 +139,25 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn counts_always_agree_with_contents(puts in prop::collection::vec((0u8..6, 1u8..6, 0u64..4, 0u64..120), 0..60)) {
+    fn counters_match_contents(puts in prop::collection::vec((0u8..6, 1u8..6, 0u64..4, 0u64..120), 0..60)) {
         let quotas = Quotas { per_key: 3, per_announcer: 5, records: 10, ..Quotas::default() };
         let mut store = store(quotas);
         for (n, announcer, sequence, second) in puts {
             let _ = store.put(at(second), UNIX, record(n, announcer, sequence));
             store.expire(at(second));
         }
-        let held: Vec<&Held> = store.keys.values().flat_map(|shelf| shelf.records.values()).collect();
+        let held: Vec<&StoredRecord> = store.keys.values().flat_map(|slot| slot.records.values()).collect();
         prop_assert_eq!(held.len(), store.len());
         prop_assert_eq!(held.iter().map(|held| cost(&held.record)).sum::<usize>(), store.bytes());
         prop_assert_eq!(store.per_announcer.values().map(BTreeSet::len).sum::<usize>(), store.len());
         prop_assert!(store.len() <= 10);
-        prop_assert!(store.keys.values().all(|shelf| !shelf.records.is_empty() && shelf.records.len() <= 3));
+        prop_assert!(store.keys.values().all(|slot| !slot.records.is_empty() && slot.records.len() <= 3));
         prop_assert!(store.per_announcer.values().all(|places| (1..=5).contains(&places.len())));
     }
 }
 
 #[test]
-fn announcers_of_one_subnet_share_a_quota_at_a_key_and_in_all() {
+fn subnet_quotas_apply_per_key_and_in_total() {
     let at_host = |n: u8, announcer: u8, host: [u8; 4], sequence| {
         let mut body = body(key(n), announcer, sequence);
         body.announcer.addrs = vec![(host, 4000).into()];
@@ -168,12 +168,20 @@ fn announcers_of_one_subnet_share_a_quota_at_a_key_and_in_all() {
     let mut put = |record| store.put(at(0), UNIX, record);
     assert_eq!(put(at_host(1, 1, [203, 0, 113, 1], 1)), Ok(Put::Changed));
     assert_eq!(put(at_host(1, 2, [203, 0, 113, 2], 1)), Ok(Put::Changed));
-    assert_eq!(put(at_host(1, 3, [203, 0, 113, 3], 1)), Err(Refusal::SubnetFull), "two at a key");
-    assert_eq!(put(at_host(1, 3, [198, 51, 100, 3], 1)), Ok(Put::Changed), "others still may");
-    assert_eq!(put(at_host(1, 3, [203, 0, 113, 3], 2)), Err(Refusal::SubnetFull), "moving does not help");
-    assert_eq!(put(at_host(1, 1, [203, 0, 113, 9], 2)), Ok(Put::Changed), "one within it may move");
+    assert_eq!(put(at_host(1, 3, [203, 0, 113, 3], 1)), Err(Refusal::SubnetFull), "per-key subnet quota");
+    assert_eq!(put(at_host(1, 3, [198, 51, 100, 3], 1)), Ok(Put::Changed), "other subnets are unaffected");
+    assert_eq!(
+        put(at_host(1, 3, [203, 0, 113, 3], 2)),
+        Err(Refusal::SubnetFull),
+        "an address change must not bypass the quota"
+    );
+    assert_eq!(
+        put(at_host(1, 1, [203, 0, 113, 9], 2)),
+        Ok(Put::Changed),
+        "moving within the subnet is allowed"
+    );
     assert_eq!(put(at_host(2, 1, [203, 0, 113, 1], 1)), Ok(Put::Changed));
-    assert_eq!(put(at_host(3, 1, [203, 0, 113, 1], 1)), Err(Refusal::SubnetFull), "three in all");
+    assert_eq!(put(at_host(3, 1, [203, 0, 113, 1], 1)), Err(Refusal::SubnetFull), "overall quota");
     for announcer in 1..20 {
         assert_eq!(
             put(at_host(4, announcer, [10, 0, 0, announcer], 1)),

@@ -1,7 +1,7 @@
-//! Subnets, and how many contacts in each count.
+//! Groups contacts by subnet and counts them.
 //!
-//! Ids are free, addresses are not: an attacker that invents a thousand ids still needs addresses for them. So the
-//! routing table, the candidates of a lookup and the stored records each take a limited number from one subnet.
+//! An attacker can generate any number of ids but has a limited range of addresses. The routing table,
+//! lookups and the store therefore each limit their entries per subnet.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -10,31 +10,28 @@ use macula_proto::Contact;
 
 use super::config::SubnetLimits;
 
-/// The address range that one owner usually has: an IPv4 /24 or an IPv6 /48.
+/// An IPv4 /24 or IPv6 /48, the typical allocation of a single owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Subnet([u8; 6]);
 
 /// A count for each subnet.
 #[derive(Debug, Default)]
-pub(super) struct Tally(BTreeMap<Subnet, usize>);
+pub(super) struct SubnetCounts(BTreeMap<Subnet, usize>);
 
-impl Tally {
-    /// The count of one subnet.
+impl SubnetCounts {
     pub(super) fn of(&self, subnet: &Subnet) -> usize {
         self.0.get(subnet).copied().unwrap_or(0)
     }
 
-    /// Whether the count of each of `subnets` is below `max`.
+    /// Returns whether the count of each of `subnets` is below `max`.
     pub(super) fn has_room(&self, subnets: &[Subnet], max: usize) -> bool {
         subnets.iter().all(|subnet| self.of(subnet) < max)
     }
 
-    /// Adds one to each.
     pub(super) fn add(&mut self, subnets: &[Subnet]) {
         subnets.iter().for_each(|subnet| *self.0.entry(*subnet).or_default() += 1);
     }
 
-    /// Subtracts one from each.
     pub(super) fn remove(&mut self, subnets: &[Subnet]) {
         for subnet in subnets {
             if let Some(count) = self.0.get_mut(subnet) {
@@ -46,7 +43,6 @@ impl Tally {
         }
     }
 
-    /// Whether all counts are zero.
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -54,7 +50,7 @@ impl Tally {
 }
 
 impl SubnetLimits {
-    /// The subnets of a contact's addresses, each once, without exempt ones.
+    /// Returns the distinct, non-exempt subnets of a contact's addresses.
     pub(super) fn subnets(&self, contact: &Contact) -> Vec<Subnet> {
         let mut subnets: Vec<Subnet> = contact
             .addrs
@@ -78,7 +74,7 @@ impl SubnetLimits {
 }
 
 impl Subnet {
-    /// IPv4 gets a prefix of its own: the IPv6 form of an address differs only beyond the /48.
+    /// IPv4 gets its own prefix, because all IPv4-mapped addresses would fall within one /48.
     fn of(ip: &IpAddr) -> Self {
         match ip {
             IpAddr::V4(ip) => {
@@ -109,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subnet_is_24_bits_of_ipv4_or_48_of_ipv6_and_private_ones_are_exempt() {
+    fn subnets_are_ipv4_24_or_ipv6_48_except_private() {
         let limits = SubnetLimits::default();
         let one = limits.subnets(&at(&["203.0.113.1:1", "203.0.113.200:2", "[::ffff:203.0.113.9]:3"]));
         assert_eq!(one, limits.subnets(&at(&["203.0.113.77:9"])), "mapped IPv4 is IPv4");
@@ -126,9 +122,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_back_makes_room_again() {
+    fn removal_frees_subnet_capacity() {
         let subnets = SubnetLimits::default().subnets(&at(&["203.0.113.1:1"]));
-        let mut tally = Tally::default();
+        let mut tally = SubnetCounts::default();
         tally.add(&subnets);
         tally.add(&subnets);
         assert!(!tally.has_room(&subnets, 2) && tally.has_room(&[], 0));

@@ -7,9 +7,9 @@
 //!   bucket n      the same first n bits: this node's own neighbourhood; the only one that splits
 //! ```
 //!
-//! Only contacts that this node has heard from get in. New contacts do not push live ones out of one half of a full
-//! bucket; the other half is a random sample of all contacts ever heard from (see `bucket.rs`). Contacts without a
-//! place wait in the bucket's replacement cache until one of the bucket fails to answer.
+//! Only contacts that have communicated with this node are added. Half of a full bucket keeps its oldest live
+//! contacts, and the other half is a random sample of all contacts seen (see `bucket.rs`). Other contacts
+//! wait in the bucket's replacement cache until an entry fails to respond.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -20,156 +20,155 @@ use prost::Message;
 use rand::Rng;
 use rand::seq::IteratorRandom as _;
 
-use super::bucket::{Bucket, Lots};
+use super::bucket::{Bucket, SamplingKey};
 use super::config::{KademliaConfig, SubnetLimits};
-use super::subnet::Tally;
+use super::subnet::SubnetCounts;
 
-/// Most buckets: ids have 256 bits.
+/// Maximum number of buckets, one per id bit.
 const BUCKETS_MAX: usize = 256;
 
-/// After this many failed requests in a row, a contact is dropped even if none waits to replace it.
+/// Number of consecutive failures after which a contact is dropped even if there is no replacement.
 const FAILURES_MAX: u32 = 3;
 
-/// Most contacts read from a saved table.
+/// Maximum number of contacts in a saved table.
 const SAVED_MAX: usize = 10_000;
 
-/// A contact, and what this node knows about it.
+/// A contact in the routing table and its liveness data.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Known {
-    /// Its id and addresses.
+pub struct TableEntry {
+    /// The node's id and addresses.
     pub contact: Contact,
-    /// When it got into the table; while it waits for a place, when it was last heard from.
+    /// Time at which the contact was added. In the replacement cache, the time it was last seen.
     pub since: Timestamp,
-    /// When it was last heard from.
+    /// Time at which the contact was last seen.
     pub seen: Timestamp,
-    /// Its smoothed round-trip time; `None` if it was never asked.
+    /// Smoothed round-trip time, or `None` if it has not been measured.
     pub rtt: Option<Duration>,
-    /// The number of unanswered requests in a row.
+    /// Number of consecutive failed requests.
     pub failures: u32,
 }
 
-/// The k-buckets.
+/// A Kademlia routing table of k-buckets.
 #[derive(Debug)]
 pub struct Table {
     own: Key,
     k: usize,
     limits: SubnetLimits,
     buckets: Vec<Bucket>,
-    subnets: Tally,
-    lots: Lots,
+    subnets: SubnetCounts,
+    sampling_key: SamplingKey,
     len: usize,
     last_heard: Timestamp,
 }
 
-/// What the table did with a contact that was heard from.
+/// The result of [`Table::observe`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Heard {
-    /// Added it.
+pub enum InsertOutcome {
+    /// The contact was added.
     Added,
-    /// Added it in place of another one, by random sampling.
+    /// The contact was added, and evicted another one through random sampling.
     Drawn,
-    /// Updated it, since it was in the table.
+    /// The contact was already in the table and was updated.
     Updated,
-    /// Put it into the replacement cache, because its bucket is full. The caller may probe the oldest contact.
+    /// The bucket is full, so the contact went into the replacement cache. The caller may probe `oldest`.
     Waiting {
-        /// The contact of the bucket that was heard from longest ago.
-        oldest: Known,
+        /// The least recently seen contact in the bucket.
+        oldest: TableEntry,
     },
-    /// Refused it, because the table has enough contacts of its subnet.
+    /// The contact was rejected by the subnet limits.
     SubnetFull,
-    /// Ignored it, since it is this node.
+    /// The contact is this node and was ignored.
     Myself,
 }
 
-/// One bucket, for display.
+/// A snapshot of one bucket.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BucketSnapshot {
-    /// The number of leading bits that its contacts share with this node; in the last bucket, at least this many.
+    /// Number of leading bits that the contacts share with this node. For the last bucket this is a minimum.
     pub shared_bits: usize,
-    /// Its contacts, least recently seen first.
-    pub contacts: Vec<Known>,
+    /// The contacts, least recently seen first.
+    pub contacts: Vec<TableEntry>,
     /// The number of contacts in the replacement cache.
     pub waiting: usize,
 }
 
-/// The routing table at one moment.
+/// A snapshot of the routing table.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableSnapshot {
-    /// The key of the table's node.
+    /// The local node's id as a key.
     pub own: Key,
-    /// The time of the snapshot: compare it with [`Known::seen`].
+    /// Time of the snapshot, for comparison with [`TableEntry::seen`].
     pub at: Timestamp,
     /// The buckets, farthest first.
     pub buckets: Vec<BucketSnapshot>,
 }
 
 impl TableSnapshot {
-    /// The number of contacts.
+    /// Returns the number of contacts.
     pub fn len(&self) -> usize {
         self.buckets.iter().map(|bucket| bucket.contacts.len()).sum()
     }
 
-    /// Whether there are no contacts.
+    /// Returns whether there are no contacts.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
 impl Table {
-    /// An empty table for the node `own`. The `secret` decides which contacts the random sampling keeps: no other node
-    /// may know it.
+    /// Creates an empty table for the node `own`. `secret` keys the random sampling and must not be known to
+    /// other nodes.
     pub fn new(own: NodeId, config: &KademliaConfig, secret: u64) -> Self {
         Self {
             own: own.into(),
             k: config.k.max(1),
             limits: config.subnets,
             buckets: vec![Bucket::default()],
-            subnets: Tally::default(),
-            lots: Lots(secret),
+            subnets: SubnetCounts::default(),
+            sampling_key: SamplingKey(secret),
             len: 0,
             last_heard: Timestamp::ZERO,
         }
     }
 
-    /// The number of contacts.
+    /// Returns the number of contacts.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are no contacts.
+    /// Returns whether there are no contacts.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The number of buckets, which grows by one with each split.
+    /// Returns the number of buckets, which grows by one with each split.
     pub fn bucket_count(&self) -> usize {
         self.buckets.len()
     }
 
-    /// The number of contacts in bucket `at`.
+    /// Returns the number of contacts in bucket `at`.
     pub(super) fn bucket_len(&self, at: usize) -> usize {
         self.buckets.get(at).map_or(0, |bucket| bucket.known.len())
     }
 
-    /// Call this when a contact has answered, or has sent a request over an authenticated connection.
-    pub fn heard(&mut self, now: Timestamp, contact: Contact, rtt: Option<Duration>) -> Heard {
+    /// Adds or updates a contact that responded, or that sent a request over an authenticated connection.
+    pub fn observe(&mut self, now: Timestamp, contact: Contact, rtt: Option<Duration>) -> InsertOutcome {
         if Key::from(contact.id) == self.own {
-            return Heard::Myself;
+            return InsertOutcome::Myself;
         }
         self.last_heard = now;
         let at = self.bucket_of(&contact.id.into());
         if self.buckets[at].position(&contact.id).is_some() {
             return self.update(at, now, contact, rtt);
         }
-        let newcomer = Known { contact, since: now, seen: now, rtt, failures: 0 };
+        let newcomer = TableEntry { contact, since: now, seen: now, rtt, failures: 0 };
         self.add(now, newcomer)
     }
 
-    /// Call this when a contact did not answer a request sent at `asked`. Returns whether it was removed, and replaced
-    /// if another one waits.
+    /// Records that a contact failed a request sent at `asked`. Returns whether the contact was removed.
     ///
-    /// If no contact at all was heard from since then, this node itself is probably cut off: it keeps its contacts, to
-    /// find back into the mesh.
+    /// If no contact at all has been seen since `asked`, this node is probably disconnected. The contact is
+    /// then retained so that the node can reconnect later.
     pub fn failed(&mut self, id: &NodeId, asked: Timestamp) -> bool {
         let is_cut_off = self.last_heard <= asked;
         let at = self.bucket_of(&(*id).into());
@@ -185,8 +184,8 @@ impl Table {
         is_over && !is_cut_off
     }
 
-    /// Removes a contact that is known to be gone. The most recently seen waiting contact replaces it.
-    pub fn remove(&mut self, id: &NodeId) -> Option<Known> {
+    /// Removes a contact and promotes the most recently seen entry of the replacement cache.
+    pub fn remove(&mut self, id: &NodeId) -> Option<TableEntry> {
         let at = self.bucket_of(&(*id).into());
         self.buckets[at].waiting.retain(|known| known.contact.id != *id);
         let position = self.buckets[at].position(id)?;
@@ -202,24 +201,24 @@ impl Table {
         Some(gone)
     }
 
-    /// The entry of a node.
-    pub fn get(&self, id: &NodeId) -> Option<&Known> {
+    /// Returns the entry for `id`.
+    pub fn get(&self, id: &NodeId) -> Option<&TableEntry> {
         let bucket = &self.buckets[self.bucket_of(&(*id).into())];
         bucket.position(id).map(|position| &bucket.known[position])
     }
 
-    /// The `count` contacts closest to `target`, closest first. Contacts whose last request failed are left out unless
-    /// `failed_too`.
+    /// Returns the `count` contacts closest to `target`, closest first. Contacts whose last request failed
+    /// are included only if `failed_too` is set.
     pub fn closest(&self, target: &Key, count: usize, failed_too: bool) -> Vec<Contact> {
         self.closest_where(target, count, |known| failed_too || known.failures == 0)
     }
 
-    /// The same, for contacts that are `wanted`.
+    /// Returns the `count` closest contacts that satisfy `wanted`.
     pub(super) fn closest_where(
         &self,
         target: &Key,
         count: usize,
-        wanted: impl Fn(&Known) -> bool,
+        wanted: impl Fn(&TableEntry) -> bool,
     ) -> Vec<Contact> {
         let mut by_distance: Vec<(Distance, &Contact)> = Vec::new();
         for buckets in self.by_closeness(target) {
@@ -239,42 +238,42 @@ impl Table {
         by_distance.into_iter().take(count).map(|(_, contact)| contact.clone()).collect()
     }
 
-    /// The `count` contacts known longest, without those whose last request failed.
-    pub fn eldest(&self, count: usize) -> Vec<Contact> {
-        let mut known: Vec<&Known> = self.iter().filter(|known| known.failures == 0).collect();
+    /// Returns the `count` oldest contacts, excluding those whose last request failed.
+    pub fn oldest(&self, count: usize) -> Vec<Contact> {
+        let mut known: Vec<&TableEntry> = self.iter().filter(|known| known.failures == 0).collect();
         known.sort_unstable_by_key(|known| (known.since, known.contact.id));
         known.into_iter().take(count).map(|known| known.contact.clone()).collect()
     }
 
-    /// `count` random contacts, without those whose last request failed.
-    pub fn drawn(&self, count: usize, rng: &mut impl Rng) -> Vec<Contact> {
+    /// Returns `count` random contacts, excluding those whose last request failed.
+    pub fn random_contacts(&self, count: usize, rng: &mut impl Rng) -> Vec<Contact> {
         let known = self.iter().filter(|known| known.failures == 0);
         known.map(|known| known.contact.clone()).sample(rng, count)
     }
 
-    /// The number of contacts closer to `target` than `distance`, without those whose last request failed.
+    /// Counts the contacts closer to `target` than `distance`, excluding those whose last request failed.
     pub fn closer_than(&self, target: &Key, distance: &Distance) -> usize {
-        let closer = |known: &&Known| target.distance(&known.contact.id.into()) < *distance;
+        let closer = |known: &&TableEntry| target.distance(&known.contact.id.into()) < *distance;
         self.iter().filter(|known| known.failures == 0).filter(closer).count()
     }
 
-    /// All contacts, farthest bucket first.
-    pub fn iter(&self) -> impl Iterator<Item = &Known> {
+    /// Returns all contacts, farthest bucket first.
+    pub fn iter(&self) -> impl Iterator<Item = &TableEntry> {
         self.buckets.iter().flat_map(|bucket| &bucket.known)
     }
 
-    /// Notes a lookup near `target`, so that its bucket needs no refresh for a while.
+    /// Records a lookup of `target`, which postpones the refresh of its bucket.
     pub fn looked_up(&mut self, now: Timestamp, target: &Key) {
         let at = self.bucket_of(target);
         self.buckets[at].looked_up = now;
     }
 
-    /// Buckets without any lookup since `since`.
+    /// Returns the indices of the buckets with no lookup since `since`.
     pub fn stale(&self, since: Timestamp) -> Vec<usize> {
         (0..self.buckets.len()).filter(|at| self.buckets[*at].looked_up < since).collect()
     }
 
-    /// A target in the range of bucket `at`, from random bits.
+    /// Returns a key in the range of bucket `at`, taking the unconstrained bits from `random`.
     pub fn target_in(&self, at: usize, random: [u8; 32]) -> Key {
         let own = self.own.as_bytes();
         let last = at + 1 >= self.buckets.len();
@@ -292,7 +291,7 @@ impl Table {
         Key::from_bytes(target)
     }
 
-    /// The whole table, for display.
+    /// Returns a snapshot of the table.
     pub fn snapshot(&self, at: Timestamp) -> TableSnapshot {
         let snapshot = |(shared_bits, bucket): (usize, &Bucket)| BucketSnapshot {
             shared_bits,
@@ -302,27 +301,26 @@ impl Table {
         TableSnapshot { own: self.own, at, buckets: self.buckets.iter().enumerate().map(snapshot).collect() }
     }
 
-    /// Encodes the contacts to keep them on disk, most recently heard from first.
+    /// Serialises the contacts for storage on disk, most recently seen first.
     pub fn save(&self) -> Bytes {
-        let mut known: Vec<&Known> = self.iter().collect();
+        let mut known: Vec<&TableEntry> = self.iter().collect();
         known.sort_by_key(|known| (known.failures, std::cmp::Reverse(known.seen), known.contact.id));
         let contacts = known.iter().take(SAVED_MAX).map(|known| known.contact.to_wire()).collect();
         wire::DhtTable { contacts }.encode_to_vec().into()
     }
 
-    /// Decodes what [`save`](Self::save) returned. Invalid contacts are left out.
+    /// Decodes the output of [`save`](Self::save), skipping invalid contacts.
     ///
     /// # Errors
-    /// If the bytes are not a saved table.
+    /// [`MessageError`] if the bytes are not a saved table.
     pub fn saved(bytes: Bytes) -> Result<Vec<Contact>, MessageError> {
         let table: wire::DhtTable = decode(bytes)?;
         let contacts = table.contacts.iter().take(SAVED_MAX);
         Ok(contacts.filter_map(|contact| Contact::from_wire(Some(contact)).ok()).collect())
     }
 
-    /// Ranges of buckets in order of distance: all contacts in one are closer to `target` than all in the next. First
-    /// comes the range on its own branch, then the one that differs from it where this node does, then those that
-    /// differ ever earlier.
+    /// Returns ranges of bucket indices in order of distance from `target`. These are the target's own
+    /// bucket, then all deeper buckets together, then each shallower bucket from the deepest up.
     fn by_closeness(&self, target: &Key) -> impl Iterator<Item = Range<usize>> {
         let at = self.bucket_of(target);
         let near = [at..at + 1, at + 1..self.buckets.len()];
@@ -334,7 +332,13 @@ impl Table {
         shared.min(self.buckets.len() - 1)
     }
 
-    fn update(&mut self, at: usize, now: Timestamp, contact: Contact, rtt: Option<Duration>) -> Heard {
+    fn update(
+        &mut self,
+        at: usize,
+        now: Timestamp,
+        contact: Contact,
+        rtt: Option<Duration>,
+    ) -> InsertOutcome {
         let position = self.buckets[at].position(&contact.id).expect("the caller found it");
         let mut known = self.buckets[at].known.remove(position);
         self.count_subnets(&known.contact, false);
@@ -344,25 +348,25 @@ impl Table {
             (Some(old), Some(new)) => Some((old * 7 + new) / 8),
             (old, new) => new.or(old),
         };
-        // A changed address is checked like a new contact: moving must not get around the limit.
+        // Check a new address against the subnet limits, so that an address change cannot bypass them.
         if known.contact.addrs != contact.addrs && self.has_subnet_room(at, &contact) {
             known.contact = contact;
         }
         self.count_subnets(&known.contact, true);
         self.buckets[at].known.push(known);
-        Heard::Updated
+        InsertOutcome::Updated
     }
 
-    fn add(&mut self, now: Timestamp, newcomer: Known) -> Heard {
+    fn add(&mut self, now: Timestamp, newcomer: TableEntry) -> InsertOutcome {
         loop {
             let at = self.bucket_of(&newcomer.contact.id.into());
             if !self.has_subnet_room(at, &newcomer.contact) {
-                return Heard::SubnetFull;
+                return InsertOutcome::SubnetFull;
             }
             if self.buckets[at].known.len() < self.k {
                 self.buckets[at].waiting.retain(|known| known.contact.id != newcomer.contact.id);
                 self.put(at, newcomer);
-                return Heard::Added;
+                return InsertOutcome::Added;
             }
             if at + 1 < self.buckets.len() || self.buckets.len() >= BUCKETS_MAX {
                 return self.compete(now, at, newcomer);
@@ -371,37 +375,38 @@ impl Table {
         }
     }
 
-    /// Decides between a new contact and those in a full bucket. A contact that failed is replaced at once. Otherwise
-    /// the random sampling decides, and the loser waits.
-    fn compete(&mut self, now: Timestamp, at: usize, newcomer: Known) -> Heard {
-        // Half as many waiting contacts as places are enough until more arrive.
+    /// Inserts a contact into a full bucket. A failed entry is replaced first. Otherwise random sampling
+    /// decides which contact goes to the replacement cache.
+    fn compete(&mut self, now: Timestamp, at: usize, newcomer: TableEntry) -> InsertOutcome {
+        // A cache of half the bucket size is enough, since new contacts keep arriving.
         let waiting_max = self.k.div_ceil(2);
         let bucket = &mut self.buckets[at];
         let failed = bucket.known.iter().find(|known| known.failures > 0).map(|known| known.contact.id);
         if let Some(failed) = failed {
-            bucket.wait(now, newcomer, self.lots, usize::MAX);
+            bucket.wait(now, newcomer, self.sampling_key, usize::MAX);
             self.remove(&failed);
-            return Heard::Added;
+            return InsertOutcome::Added;
         }
-        let Some(loser) = bucket.loser(&newcomer.contact.id, self.lots) else {
-            bucket.wait(now, newcomer, self.lots, waiting_max);
-            return Heard::Waiting { oldest: self.buckets[at].known[0].clone() };
+        let Some(evicted) = bucket.evicted(&newcomer.contact.id, self.sampling_key) else {
+            bucket.wait(now, newcomer, self.sampling_key, waiting_max);
+            return InsertOutcome::Waiting { oldest: self.buckets[at].known[0].clone() };
         };
-        let loser = bucket.known.remove(loser);
+        let evicted = bucket.known.remove(evicted);
         bucket.waiting.retain(|known| known.contact.id != newcomer.contact.id);
         self.len -= 1;
-        self.count_subnets(&loser.contact, false);
+        self.count_subnets(&evicted.contact, false);
         self.put(at, newcomer);
-        self.buckets[at].wait(now, loser, self.lots, waiting_max);
-        Heard::Drawn
+        self.buckets[at].wait(now, evicted, self.sampling_key, waiting_max);
+        InsertOutcome::Drawn
     }
 
-    /// Splits the last bucket: one half of its range has this node, the other has not.
+    /// Splits the last bucket into the half that contains this node's id and the half that does not.
     fn split(&mut self) {
         let depth = self.buckets.len() - 1;
         let last = self.buckets.last_mut().expect("there is always a bucket");
         let own = self.own;
-        let is_far = |known: &Known| own.distance(&known.contact.id.into()).leading_zeros() as usize == depth;
+        let is_far =
+            |known: &TableEntry| own.distance(&known.contact.id.into()).leading_zeros() as usize == depth;
         let (far, near) = std::mem::take(&mut last.known).into_iter().partition(is_far);
         let (far_waiting, near_waiting) = std::mem::take(&mut last.waiting).into_iter().partition(is_far);
         let looked_up = last.looked_up;
@@ -409,7 +414,7 @@ impl Table {
         self.buckets.push(Bucket { known: near, waiting: near_waiting, looked_up });
     }
 
-    fn put(&mut self, at: usize, known: Known) {
+    fn put(&mut self, at: usize, known: TableEntry) {
         self.count_subnets(&known.contact, true);
         self.buckets[at].known.push(known);
         self.len += 1;

@@ -8,7 +8,7 @@ fn at(seconds: u64) -> Timestamp {
     Timestamp::from_start(Duration::from_secs(seconds))
 }
 
-/// Ids spread over the whole space, the same in every run.
+/// Returns a deterministic, uniformly distributed id.
 fn id(n: u32) -> NodeId {
     let key = Key::derive("id", &macula_proto::Realm::default(), &n.to_string());
     NodeId::from_bytes(*key.as_bytes())
@@ -23,60 +23,64 @@ fn table(k: usize) -> Table {
 }
 
 #[test]
-fn a_full_far_bucket_keeps_its_live_contacts_and_newcomers_wait() {
+fn full_bucket_keeps_live_contacts_and_caches_new_ones() {
     let mut table = table(2);
     let far: Vec<u32> = (0..1000).filter(|n| id(*n).as_bytes()[0] >= 0x80).take(4).collect();
     let near: Vec<u32> = (0..1000).filter(|n| id(*n).as_bytes()[0] < 0x80).take(1).collect();
-    assert_eq!(table.heard(at(1), contact(far[0]), None), Heard::Added);
-    assert_eq!(table.heard(at(2), contact(far[1]), None), Heard::Added);
-    assert_eq!(table.heard(at(2), contact(near[0]), None), Heard::Added);
-    let Heard::Waiting { oldest } = table.heard(at(3), contact(far[2]), None) else {
-        panic!("room in a full bucket")
+    assert_eq!(table.observe(at(1), contact(far[0]), None), InsertOutcome::Added);
+    assert_eq!(table.observe(at(2), contact(far[1]), None), InsertOutcome::Added);
+    assert_eq!(table.observe(at(2), contact(near[0]), None), InsertOutcome::Added);
+    let InsertOutcome::Waiting { oldest } = table.observe(at(3), contact(far[2]), None) else {
+        panic!("the bucket should be full")
     };
     assert_eq!(oldest.contact, contact(far[0]));
     assert!(table.get(&id(far[2])).is_none());
 
-    assert!(table.failed(&id(far[0]), at(2)), "one that fails is replaced at once if somebody waits");
+    assert!(table.failed(&id(far[0]), at(2)), "a failed contact should be replaced from the cache");
     assert!(table.get(&id(far[0])).is_none());
     assert!(table.get(&id(far[2])).is_some());
-    assert!(!table.failed(&id(far[1]), at(2)), "nobody waits any more");
-    assert_eq!(table.heard(at(4), contact(far[3]), None), Heard::Added, "a failed contact makes room");
+    assert!(!table.failed(&id(far[1]), at(2)), "the replacement cache is empty");
+    assert_eq!(
+        table.observe(at(4), contact(far[3]), None),
+        InsertOutcome::Added,
+        "a failed contact makes room"
+    );
     assert!(table.get(&id(far[1])).is_none());
 }
 
 #[test]
-fn a_node_that_is_cut_off_keeps_whom_it_knew() {
+fn disconnected_node_keeps_its_contacts() {
     let mut table = table(20);
-    table.heard(at(1), contact(1), None);
-    table.heard(at(1), contact(2), None);
+    table.observe(at(1), contact(1), None);
+    table.observe(at(1), contact(2), None);
     for _ in 0..10 {
         table.failed(&id(1), at(1));
         table.failed(&id(2), at(1));
     }
     assert_eq!(table.len(), 2);
-    assert!(table.closest(&id(1).into(), 9, false).is_empty(), "but it does not recommend them");
+    assert!(table.closest(&id(1).into(), 9, false).is_empty(), "failed contacts should not be returned");
     assert_eq!(table.closest(&id(1).into(), 9, true).len(), 2);
-    table.heard(at(2), contact(2), None);
+    table.observe(at(2), contact(2), None);
     assert!(table.failed(&id(1), at(1)));
     assert_eq!(table.len(), 1);
 }
 
 #[test]
-fn one_subnet_fills_neither_a_bucket_nor_the_table() {
+fn subnet_limits_apply_to_buckets() {
     let public = |n: u32| Contact::new(id(n), SocketAddr::from(([203, 0, 113, n as u8], 4000)));
     let mut table = table(20);
-    let added = (0..200).filter(|n| table.heard(at(1), public(*n), None) == Heard::Added).count();
+    let added = (0..200).filter(|n| table.observe(at(1), public(*n), None) == InsertOutcome::Added).count();
     assert_eq!(added, 2, "one bucket so far");
     let lan = |n: u32| Contact::new(id(n), SocketAddr::from(([192, 168, 1, n as u8], 4000)));
-    let added = (300..330).filter(|n| table.heard(at(1), lan(*n), None) == Heard::Added).count();
+    let added = (300..330).filter(|n| table.observe(at(1), lan(*n), None) == InsertOutcome::Added).count();
     assert!(added > 10, "private addresses are exempt");
 }
 
 #[test]
-fn a_saved_table_round_trips_most_recent_first() {
+fn saved_table_round_trips_most_recent_first() {
     let mut table = table(20);
     for n in 1..10 {
-        table.heard(at(n.into()), contact(n), None);
+        table.observe(at(n.into()), contact(n), None);
     }
     let saved = Table::saved(table.save()).unwrap();
     assert_eq!(saved, (1..10).rev().map(contact).collect::<Vec<_>>());
@@ -87,7 +91,7 @@ fn a_saved_table_round_trips_most_recent_first() {
 fn stale_buckets_are_those_without_lookups() {
     let mut table = table(1);
     for n in 0..50 {
-        table.heard(at(1), contact(n), None);
+        table.observe(at(1), contact(n), None);
     }
     assert!(table.bucket_count() > 3);
     let target = table.target_in(2, [0xa5; 32]);
@@ -99,13 +103,13 @@ fn stale_buckets_are_those_without_lookups() {
 
 proptest! {
     #[test]
-    fn the_table_holds_its_laws(events in prop::collection::vec((0u32..400, 0u8..4), 0..600), k in 1usize..8) {
+    fn table_invariants_hold(events in prop::collection::vec((0u32..400, 0u8..4), 0..600), k in 1usize..8) {
         let mut table = table(k);
         for (step, (n, what)) in events.iter().enumerate() {
             match what {
                 0 => { table.failed(&id(*n), at(step as u64 / 2)); }
                 1 => { table.remove(&id(*n)); }
-                _ => { table.heard(at(step as u64), contact(*n), None); }
+                _ => { table.observe(at(step as u64), contact(*n), None); }
             }
         }
         prop_assert_eq!(table.iter().count(), table.len());
@@ -124,14 +128,14 @@ proptest! {
     }
 
     #[test]
-    fn closest_is_what_sorting_everything_would_give(
+    fn closest_matches_full_sort(
         ns in prop::collection::btree_set(0u32..500, 0..120), k in 2usize..20, shared in 0usize..12, target: [u8; 32],
     ) {
         let mut table = table(k);
         for n in &ns {
-            table.heard(at(1), contact(*n), None);
+            table.observe(at(1), contact(*n), None);
         }
-        // The table's owner is all zeros: so many leading bits are its own.
+        // The local id is all zeros, so clearing `shared` leading bits gives the target that common prefix.
         let bits = u16::from_be_bytes([target[0], target[1]]) & (u16::MAX >> shared);
         let mut target = target;
         target[..2].copy_from_slice(&bits.to_be_bytes());
@@ -147,10 +151,10 @@ proptest! {
     }
 
     #[test]
-    fn a_target_in_a_bucket_is_in_its_range(random: [u8; 32]) {
+    fn bucket_target_is_in_bucket_range(random: [u8; 32]) {
         let mut table = table(1);
         for n in 0..60 {
-            table.heard(at(1), contact(n), None);
+            table.observe(at(1), contact(n), None);
         }
         for at in 0..table.bucket_count() {
             prop_assert_eq!(table.bucket_of(&table.target_in(at, random)), at);

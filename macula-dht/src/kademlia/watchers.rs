@@ -7,14 +7,15 @@ use macula_proto::{Contact, Key, NodeId, Timestamp};
 
 use super::config::Quotas;
 
-/// Longest time for which a watch is registered.
+/// Maximum registration time of a watch.
 const LAPSE_MAX: Duration = Duration::from_mins(10);
 
-/// Peers do not report the end of a watch, so a publisher of ever new topics fills its quota here. An entry is therefore kept small.
+/// Remote watches by key and peer. Entries are kept small, because peers do not cancel watches and a
+/// publisher that keeps using new topics fills its whole quota.
 #[derive(Debug)]
 pub(super) struct Watchers {
     quotas: Quotas,
-    /// When each watch lapses.
+    /// Expiry time of each watch.
     watches: BTreeMap<(Key, NodeId), Timestamp>,
     peers: BTreeMap<NodeId, Watcher>,
 }
@@ -22,7 +23,7 @@ pub(super) struct Watchers {
 #[derive(Debug)]
 struct Watcher {
     contact: Contact,
-    /// The number of keys that it watches.
+    /// Number of keys that the peer watches.
     watches: usize,
 }
 
@@ -35,7 +36,7 @@ impl Watchers {
         self.watches.len()
     }
 
-    /// Registers or renews a watch; `false` if there is no room.
+    /// Registers or renews a watch. Returns `false` if a quota is exhausted.
     pub(super) fn register(&mut self, now: Timestamp, key: Key, contact: Contact, lapse: Duration) -> bool {
         let id = contact.id;
         let mut watches = self.peers.get(&id).map_or(0, |peer| peer.watches);
@@ -57,7 +58,7 @@ impl Watchers {
         self.watches.range((*key, NodeId::from_bytes([0; 32]))..=(*key, NodeId::from_bytes([u8::MAX; 32])))
     }
 
-    /// The live watchers of a key.
+    /// Returns the peers with an unexpired watch on `key`.
     pub(super) fn of(&self, now: Timestamp, key: &Key) -> Vec<Contact> {
         let live = self.at(key).filter(|(_, until)| **until > now);
         live.filter_map(|((_, id), _)| Some(self.peers.get(id)?.contact.clone())).collect()
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_lapses_unless_it_is_renewed() {
+    fn watch_expires_unless_renewed() {
         let mut watchers = Watchers::new(Quotas::default());
         assert!(watchers.register(at(0), key(1), contact(1), Duration::from_secs(30)));
         assert!(watchers.register(at(0), key(1), contact(2), Duration::from_secs(30)));
@@ -124,17 +125,17 @@ mod tests {
     }
 
     #[test]
-    fn each_quota_refuses_and_a_forgotten_peer_makes_room() {
+    fn quotas_are_enforced_and_freed_with_peer() {
         let quotas = Quotas { watchers_per_key: 2, watches_per_peer: 2, watches: 3, ..Quotas::default() };
         let mut watchers = Watchers::new(quotas);
         let register =
             |watchers: &mut Watchers, k, n| watchers.register(at(0), key(k), contact(n), LAPSE_MAX);
         assert!(register(&mut watchers, 1, 1));
         assert!(register(&mut watchers, 2, 1));
-        assert!(!register(&mut watchers, 3, 1), "two a peer");
+        assert!(!register(&mut watchers, 3, 1), "per-peer quota");
         assert!(register(&mut watchers, 1, 2));
-        assert!(!register(&mut watchers, 1, 3), "two a key");
-        assert!(!register(&mut watchers, 4, 3), "three in all");
+        assert!(!register(&mut watchers, 1, 3), "per-key quota");
+        assert!(!register(&mut watchers, 4, 3), "overall quota");
         watchers.forget(&NodeId::from_bytes([1; 32]));
         assert_eq!(watchers.len(), 1);
         assert!(register(&mut watchers, 4, 3));

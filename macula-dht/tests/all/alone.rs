@@ -1,10 +1,10 @@
-//! The example in `examples/`, run as its users run it.
+//! Runs the example program and checks its output.
 
 use std::process::Command;
 
-/// Cargo puts examples beside the folder of this test.
+/// Cargo builds examples into a sibling of the test binary's directory.
 #[test]
-fn what_one_announces_another_finds() {
+fn example_finds_announced_record() {
     let test = std::env::current_exe().unwrap();
     let example = test.parent().and_then(std::path::Path::parent).unwrap().join("examples/dht_alone");
     let output = Command::new(&example).output().unwrap_or_else(|error| {

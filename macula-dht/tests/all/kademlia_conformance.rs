@@ -1,4 +1,4 @@
-//! The conformance suite on Kademlia over the in-memory network, on a perfect one and on a bad one.
+//! Runs the conformance suite against Kademlia on the in-memory network, with and without faults.
 
 use macula_dht::conformance::{Harness, Member, Mortal};
 use macula_dht::{Kademlia, directory_conformance, directory_death_conformance};

@@ -1,4 +1,4 @@
-//! Kademlia over the in-memory network: what the conformance suite does not ask.
+//! Tests of Kademlia on the in-memory network that go beyond the conformance suite.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn key(n: u8) -> Key {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_known_is_an_error_of_its_own() {
+async fn isolated_node_reports_no_peers() {
     let lone = Mesh::new(1, Faults::default()).lone(1);
     assert_eq!(lone.kademlia.find(key(1)).await, Err(DirectoryError::NoPeers));
     assert_eq!(lone.kademlia.bootstrap(Vec::new()).await, Err(DirectoryError::NoPeers));
@@ -27,7 +27,7 @@ async fn nobody_known_is_an_error_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watch_set_before_joining_shows_what_is_announced_after() {
+async fn watch_created_before_joining_catches_up() {
     let mesh = Mesh::new(2, Faults::lan());
     let early = mesh.lone(1);
     let watch = early.kademlia.watch(key(1));
@@ -51,11 +51,11 @@ async fn a_watch_set_before_joining_shows_what_is_announced_after() {
     assert_eq!((announced.watchers_told, announced.watchers_lapsed), (1, 0));
     assert!(watch.current().by(&second.id).is_some());
     let spread = second.kademlia.find(key(2)).await.unwrap();
-    assert_eq!(spread.records.len(), 1, "what was announced alone has spread");
+    assert_eq!(spread.records.len(), 1, "the record announced in isolation should be replicated");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watcher_that_hangs_delays_an_announcement_by_half_a_second_at_most() {
+async fn hung_watcher_delays_announcement_only_briefly() {
     let mesh = Mesh::new(3, Faults::lan());
     let mut nodes = Vec::new();
     for n in 1..=5 {
@@ -66,7 +66,7 @@ async fn a_watcher_that_hangs_delays_an_announcement_by_half_a_second_at_most() 
     mesh.network.pause(nodes[4].id);
     let started = Instant::now();
     let announced = nodes[0].kademlia.announce(key(1), Bytes::from_static(b"v")).await.unwrap();
-    // The hung node is a holder as well: looking for it and storing there have limits of their own.
+    // The hung node is also a holder, so the lookup and the store add their own timeouts.
     assert!(started.elapsed() < Duration::from_secs(8), "{:?}", started.elapsed());
     assert_eq!((announced.watchers_told, announced.watchers_lapsed), (0, 1));
     mesh.network.resume(nodes[4].id);
@@ -79,7 +79,7 @@ async fn a_watcher_that_hangs_delays_an_announcement_by_half_a_second_at_most() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_table_brings_a_restarted_node_back_without_seeds() {
+async fn saved_table_allows_rejoin_without_seeds() {
     let mesh = Mesh::new(4, Faults::lan());
     for n in 1..=6 {
         mesh.node(n).await;
@@ -97,14 +97,14 @@ async fn a_table_brings_a_restarted_node_back_without_seeds() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
-    joined.await.expect("those it knew let it in");
+    joined.await.expect("the saved contacts should respond");
     again.kademlia.announce(key(1), Bytes::from_static(b"after")).await.unwrap();
     let found = again.kademlia.find(key(1)).await.unwrap();
-    assert_eq!(found.by(&again.id).unwrap().value, "after", "the new life's word is the newer");
+    assert_eq!(found.by(&again.id).unwrap().value, "after", "the record from after the restart should win");
 }
 
 #[tokio::test(start_paused = true)]
-async fn unreachable_is_not_the_same_as_nothing_there() {
+async fn partitioned_lookup_reports_unreachable() {
     let mesh = Mesh::new(5, Faults::lan());
     let mut nodes = Vec::new();
     for n in 1..=4 {
@@ -120,11 +120,11 @@ async fn unreachable_is_not_the_same_as_nothing_there() {
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
     });
-    healed.await.expect("a node that was cut off finds back");
+    healed.await.expect("the partitioned node should reconnect");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_trace_tells_who_was_asked_and_what_came_of_it() {
+async fn trace_lists_queries_and_outcomes() {
     let mesh = Mesh::new(6, Faults::lan());
     let mut nodes = Vec::new();
     for n in 1..=8 {
@@ -147,7 +147,7 @@ async fn a_trace_tells_who_was_asked_and_what_came_of_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn garbage_is_counted_and_does_no_harm() {
+async fn invalid_requests_are_counted_and_rejected() {
     let mesh = Mesh::new(7, Faults::lan());
     let victim = mesh.node(1).await;
     let attacker = mesh.node(2).await;
@@ -174,7 +174,7 @@ async fn garbage_is_counted_and_does_no_harm() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_directory_is_closed() {
+async fn stopped_directory_returns_closed() {
     let mesh = Mesh::new(8, Faults::lan());
     let node = mesh.node(1).await;
     let never_ready = node.kademlia.watch(key(1));
@@ -185,7 +185,7 @@ async fn a_stopped_directory_is_closed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_expire_with_their_announcer_and_dropped_watches_are_forgotten() {
+async fn records_and_dropped_watches_expire() {
     let config = KademliaConfig {
         record_ttl: Duration::from_secs(30),
         republish_interval: Duration::from_secs(10),

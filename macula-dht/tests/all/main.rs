@@ -1,4 +1,4 @@
-//! Both directories through their conformance suite, Kademlia over the in-memory network, and the crate alone in a program.
+//! Integration tests for both directory implementations and the example program.
 
 #![cfg(feature = "kademlia")]
 

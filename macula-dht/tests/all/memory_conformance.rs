@@ -1,4 +1,4 @@
-//! The conformance suite on the directory in memory.
+//! Runs the conformance suite against the in-memory directory.
 
 use macula_dht::conformance::{Harness, Member, Mortal};
 use macula_dht::{

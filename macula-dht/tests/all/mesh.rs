@@ -1,4 +1,4 @@
-//! Whole nodes' directories on one in-memory network.
+//! A test mesh of Kademlia nodes on the in-memory network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) struct Node {
     stop: CancellationToken,
 }
 
-/// Wires a transport to its directory, as a whole node does.
+/// Routes a transport's inbound traffic to its directory.
 struct Wiring(Kademlia<MemoryTransport>);
 
 impl Inbound<MemoryTransport> for Wiring {
@@ -63,7 +63,7 @@ impl Mesh {
         Self { network, config, clock, nodes: Mutex::default() }
     }
 
-    /// A node that knows nobody.
+    /// Starts a node with an empty routing table.
     pub(crate) fn lone(&self, n: u8) -> Node {
         let config = MemoryConfig::from(n);
         let id = config.key.node_id();
@@ -89,7 +89,7 @@ impl Mesh {
         node
     }
 
-    /// A node that joined through the first.
+    /// Starts a node and bootstraps it through the first one.
     pub(crate) async fn node(&self, n: u8) -> Node {
         let seed = self.nodes.lock().values().map(|node| node.transport.local()).find(is_first);
         let node = self.lone(n);
@@ -99,10 +99,10 @@ impl Mesh {
         node
     }
 
-    /// Ends a node without a farewell; the others learn it from what would be their membership.
+    /// Crashes a node and reports its death to the others, as membership would.
     pub(crate) async fn kill(&self, id: NodeId) {
         self.network.crash(id);
-        let node = self.nodes.lock().remove(&id).expect("the node lives");
+        let node = self.nodes.lock().remove(&id).expect("the node should be running");
         node.stop.cancel();
         let others: Vec<Node> = self.nodes.lock().values().cloned().collect();
         for other in others {

@@ -1,10 +1,10 @@
-//! The example in `examples/`, run as its users run it.
+//! Runs the example program and checks its output.
 
 use std::process::Command;
 
-/// Cargo puts examples beside the folder of this test.
+/// Cargo builds examples into a sibling of the test binary's directory.
 #[test]
-fn members_are_seen_to_come_to_leave_and_to_die() {
+fn example_reports_join_leave_and_death() {
     let test = std::env::current_exe().unwrap();
     let example = test.parent().and_then(std::path::Path::parent).unwrap().join("examples/alone");
     let output = Command::new(&example).output().unwrap_or_else(|error| {

@@ -1,4 +1,4 @@
-//! Whole nodes: the driver over the in-memory transport, under paused time.
+//! Tests of the driver on the in-memory transport with a paused clock.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use macula_transport::memory::Faults;
 use macula_transport::{Target, Transport};
 use tokio_util::sync::CancellationToken;
 
-use crate::cell::{Cell, Node};
+use crate::cluster::{Node, SwimCluster};
 
 #[derive(Default)]
 struct Static(StaticHub);
@@ -59,15 +59,15 @@ mod swim_conforms {
         membership_healing_conformance, membership_suspicion_conformance, membership_tags_conformance,
     };
 
-    membership_conformance! { #[tokio::test(start_paused = true)] Cell::new(1) }
-    membership_tags_conformance! { #[tokio::test(start_paused = true)] Cell::new(2) }
-    membership_goodbye_conformance! { #[tokio::test(start_paused = true)] Cell::new(3) }
-    membership_suspicion_conformance! { #[tokio::test(start_paused = true)] Cell::new(4) }
-    membership_alone_conformance! { #[tokio::test(start_paused = true)] Cell::new(5) }
-    membership_healing_conformance! { #[tokio::test(start_paused = true)] Cell::new(6) }
+    membership_conformance! { #[tokio::test(start_paused = true)] SwimCluster::new(1) }
+    membership_tags_conformance! { #[tokio::test(start_paused = true)] SwimCluster::new(2) }
+    membership_goodbye_conformance! { #[tokio::test(start_paused = true)] SwimCluster::new(3) }
+    membership_suspicion_conformance! { #[tokio::test(start_paused = true)] SwimCluster::new(4) }
+    membership_alone_conformance! { #[tokio::test(start_paused = true)] SwimCluster::new(5) }
+    membership_healing_conformance! { #[tokio::test(start_paused = true)] SwimCluster::new(6) }
 }
 
-mod the_static_one_conforms {
+mod static_membership_conforms {
     use super::*;
     use macula_membership::{
         membership_conformance, membership_goodbye_conformance, membership_suspicion_conformance,
@@ -81,62 +81,62 @@ mod the_static_one_conforms {
 }
 
 #[tokio::test(start_paused = true)]
-async fn twenty_nodes_over_a_bad_network_keep_together() {
-    let cell = Cell::new(3);
-    cell.network.set_faults(Faults { loss: 0.05, ..Faults::wan() });
-    let nodes: Vec<Node> = (1..=20).map(|n| cell.node(n)).collect();
+async fn twenty_nodes_stay_connected_on_lossy_network() {
+    let cluster = SwimCluster::new(3);
+    cluster.network.set_faults(Faults { loss: 0.05, ..Faults::wan() });
+    let nodes: Vec<Node> = (1..=20).map(|n| cluster.node(n)).collect();
     for node in &nodes[1..] {
-        node.join(vec![seed(&nodes[0])]).await.expect("the seed is there");
+        node.join(vec![seed(&nodes[0])]).await.expect("the seed should be reachable");
     }
     until("all twenty", &nodes, |members| members.len() == 20).await;
     let mut events = nodes[0].subscribe();
     tokio::time::sleep(Duration::from_secs(300)).await;
     while let Ok(Some(event)) = events.try_recv() {
-        assert!(!matches!(event, Event::Confirmed(_)), "nobody died: {event:?}");
+        assert!(!matches!(event, Event::Confirmed(_)), "no member should be declared dead: {event:?}");
     }
     assert!(nodes.iter().all(|node| node.members().len() == 20));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_partition_heals() {
-    let cell = Cell::new(4);
-    let nodes: Vec<Node> = (1..=10).map(|n| cell.node(n)).collect();
+async fn partition_heals() {
+    let cluster = SwimCluster::new(4);
+    let nodes: Vec<Node> = (1..=10).map(|n| cluster.node(n)).collect();
     for node in &nodes[1..] {
-        node.join(vec![seed(&nodes[0])]).await.expect("the seed is there");
+        node.join(vec![seed(&nodes[0])]).await.expect("the seed should be reachable");
     }
     until("all ten", &nodes, |members| members.len() == 10).await;
     let ids: Vec<NodeId> = nodes.iter().map(|node| node.local().id()).collect();
-    cell.network.partition_sides(&ids[..5], &ids[5..]);
+    cluster.network.partition_sides(&ids[..5], &ids[5..]);
     until("five on each side", &nodes, |members| members.len() == 5).await;
-    cell.network.heal_all();
+    cluster.network.heal_all();
     until("all ten again", &nodes, |members| members.len() == 10).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_driver_that_died_is_replaced_and_nothing_is_lost() {
-    let cell = Cell::new(6);
-    let nodes: Vec<Node> = (1..=3).map(|n| cell.node(n)).collect();
+async fn replacement_driver_resumes_with_same_state() {
+    let cluster = SwimCluster::new(6);
+    let nodes: Vec<Node> = (1..=3).map(|n| cluster.node(n)).collect();
     for node in &nodes[1..] {
-        node.join(vec![seed(&nodes[0])]).await.expect("the seed is there");
+        node.join(vec![seed(&nodes[0])]).await.expect("the seed should be reachable");
     }
     until("all three", &nodes, |members| members.len() == 3).await;
-    cell.running.lock()[&1].driver.abort();
+    cluster.running.lock()[&1].driver.abort();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let stop = CancellationToken::new();
     tokio::spawn(nodes[0].driver().run(stop.clone()));
     tokio::time::sleep(Duration::from_secs(120)).await;
     assert!(nodes.iter().all(|node| node.members().len() == 3));
-    cell.kill(3);
+    cluster.kill(3);
     until("three is found dead", &nodes[..2], |members| members.len() == 2).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn garbage_is_counted_and_dropped() {
-    let cell = Cell::new(7);
-    let one = cell.node(1);
-    let two = cell.node(2);
-    two.join(vec![seed(&one)]).await.expect("the seed is there");
-    let transport = cell.running.lock()[&2].transport.clone();
+    let cluster = SwimCluster::new(7);
+    let one = cluster.node(1);
+    let two = cluster.node(2);
+    two.join(vec![seed(&one)]).await.expect("the seed should be reachable");
+    let transport = cluster.running.lock()[&2].transport.clone();
     let header = wire::Hello::default();
     for kind in [FrameKind::SWIM_PING_REQ, FrameKind::SWIM_SYNC] {
         let frame = Frame::new(kind, &header, bytes::Bytes::new()).expect("small");
@@ -151,10 +151,10 @@ async fn garbage_is_counted_and_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_drops_and_counts() {
-    let mut cell = Cell::new(8);
-    cell.config.queue_max = 16;
-    let one = cell.node(1);
+async fn full_inbox_drops_and_counts_datagrams() {
+    let mut cluster = SwimCluster::new(8);
+    cluster.config.queue_max = 16;
+    let one = cluster.node(1);
     let frame = Frame::new(FrameKind::SWIM_GOSSIP, &wire::SwimPacket::default(), bytes::Bytes::new());
     let frame = frame.expect("small");
     for _ in 0..20 {

@@ -1,6 +1,6 @@
-//! Membership over the in-memory network and as a program. What meshes of machines do is tested in the simulator.
+//! Integration tests for membership. Large meshes are tested in the simulator.
 
 mod alone;
-mod cell;
+mod cluster;
 mod driver;
 mod with_foca;

@@ -1,12 +1,11 @@
-//! A second implementer of the trait, by other people's protocol code: the crate `foca` passes the core of the
-//! conformance suite, and both are compared on the same network.
+//! Runs the conformance suite against the third-party `foca` crate and compares it with this implementation.
 
 mod adapter;
+mod cluster;
 mod compared;
 mod peer;
-mod pond;
 
-use pond::Pond;
+use cluster::FocaCluster;
 
 mod conforms {
     use super::*;
@@ -14,7 +13,7 @@ mod conforms {
         membership_conformance, membership_healing_conformance, membership_suspicion_conformance,
     };
 
-    membership_conformance! { #[tokio::test(start_paused = true)] Pond::new(1) }
-    membership_suspicion_conformance! { #[tokio::test(start_paused = true)] Pond::new(2) }
-    membership_healing_conformance! { #[tokio::test(start_paused = true)] Pond::new(3) }
+    membership_conformance! { #[tokio::test(start_paused = true)] FocaCluster::new(1) }
+    membership_suspicion_conformance! { #[tokio::test(start_paused = true)] FocaCluster::new(2) }
+    membership_healing_conformance! { #[tokio::test(start_paused = true)] FocaCluster::new(3) }
 }

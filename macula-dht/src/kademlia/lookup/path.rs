@@ -1,4 +1,4 @@
-//! One path of a lookup: its candidates, and which of them is asked next.
+//! Candidate selection for one path of a lookup.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,38 +7,38 @@ use macula_proto::limits::CONTACT_ADDRS_MAX;
 use macula_proto::{Contact, Distance, NodeId, Timestamp};
 
 use super::super::config::SubnetLimits;
-use super::super::credit::Credit;
 use super::super::record::SignedRecord;
-use super::super::subnet::{Subnet, Tally};
+use super::super::reputation::ReferrerReputation;
+use super::super::subnet::{Subnet, SubnetCounts};
 use super::Answer;
 
-/// Most pages read from one holder.
+/// Maximum number of pages read from one holder.
 const PAGES_MAX: u32 = 16;
 
-/// Longest time that a lookup with other answers waits for slow peers. Without it, in a small mesh, a dead node would
-/// delay every lookup until its request times out.
+/// Maximum extra wait for a slow peer once other peers have responded. In a small mesh, a dead node would
+/// otherwise delay every lookup by the full request timeout.
 const SLOW_MAX: Duration = Duration::from_secs(1);
 
-/// The same, as a multiple of the time after which a peer is slow: if answers take a millisecond, a second is long.
+/// Limit on the same wait as a multiple of the hedge delay, so that it is shorter on fast networks.
 const SLOW_FACTOR: u32 = 10;
 
-/// Most candidates kept, as a multiple of the number wanted.
+/// Maximum number of candidates, as a multiple of the number of nodes wanted.
 const CANDIDATES_FACTOR: usize = 8;
 
-/// Most referrers remembered of one candidate.
+/// Maximum number of referrers remembered per candidate.
 const REFERRERS_MAX: usize = 20;
 
-/// The number of contacts asked in each subnet. Those that failed do not count, so that nobody can prevent a node from
-/// being asked by inventing neighbours for it.
+/// Number of contacts queried per subnet. Failed queries are not counted, so that an attacker cannot exclude
+/// a node by inventing contacts in its subnet.
 #[derive(Debug)]
 pub(super) struct AskedSubnets {
     pub(super) limits: SubnetLimits,
-    asked: Tally,
+    asked: SubnetCounts,
 }
 
 impl AskedSubnets {
     pub(super) fn new(limits: SubnetLimits) -> Self {
-        Self { limits, asked: Tally::default() }
+        Self { limits, asked: SubnetCounts::default() }
     }
 
     fn has_room(&self, candidate: &Candidate) -> bool {
@@ -49,7 +49,7 @@ impl AskedSubnets {
 #[derive(Debug)]
 pub(super) struct Path {
     pub(super) candidates: BTreeMap<Distance, Candidate>,
-    pub(super) credit: Credit,
+    pub(super) reputation: ReferrerReputation,
     pub(super) alpha: usize,
     pub(super) requests: usize,
 }
@@ -58,13 +58,13 @@ pub(super) struct Path {
 pub(super) struct Candidate {
     pub(super) contact: Contact,
     pub(super) state: State,
-    /// The nodes that referred to it; empty if it is from this node's own table.
+    /// Nodes that referred this candidate. Empty if it came from the local routing table.
     pub(super) referrers: Vec<NodeId>,
-    /// The length of the chain of referrals that led to it; 1 if it is from this node's own table.
+    /// Length of the referral chain to this candidate, or 1 if it came from the local routing table.
     pub(super) hops: u32,
     pub(super) after: Option<NodeId>,
     pub(super) pages: u32,
-    /// A hash of its records that does not depend on their order; `None` until all have arrived.
+    /// Order-independent hash of the candidate's records, set once all of them have arrived.
     pub(super) complete: Option<u64>,
     fingerprint: u64,
     pub(super) live: usize,
@@ -75,9 +75,9 @@ pub(super) struct Candidate {
 pub(super) enum State {
     Fresh,
     Asked(Timestamp),
-    /// It is slow. A lookup with other answers waits for it until then.
+    /// Slow to respond. A lookup that has other responses waits until the given time.
     Slow(Timestamp),
-    /// It is slow, and its last request failed. Only a lookup without other answers waits for it until then.
+    /// Failed its previous request. Only a lookup without other responses waits until the given time.
     Silent(Timestamp),
     Answered,
     Failed,
@@ -85,7 +85,12 @@ pub(super) enum State {
 
 impl Path {
     pub(super) fn new(alpha: usize) -> Self {
-        Self { candidates: BTreeMap::new(), credit: Credit::default(), alpha: alpha.max(1), requests: 0 }
+        Self {
+            candidates: BTreeMap::new(),
+            reputation: ReferrerReputation::default(),
+            alpha: alpha.max(1),
+            requests: 0,
+        }
     }
 
     /// Adds a candidate from a referral or from this node's own table.
@@ -100,7 +105,7 @@ impl Path {
         match self.candidates.get_mut(&distance) {
             Some(known) => {
                 known.merge_addrs(&contact, limits);
-                known.name(by);
+                known.add_referrer(by);
             }
             None => {
                 self.candidates.insert(distance, Candidate::new(contact, hops, by, limits));
@@ -108,7 +113,7 @@ impl Path {
         }
     }
 
-    /// Notes that the candidate is being asked.
+    /// Marks a candidate as queried and returns it.
     pub(super) fn ask(
         &mut self,
         distance: &Distance,
@@ -124,11 +129,11 @@ impl Path {
         candidate
     }
 
-    /// Notes that the candidate did not answer, or could not be reached.
+    /// Marks a candidate as failed.
     pub(super) fn fail(&mut self, distance: &Distance, subnets: &mut AskedSubnets) {
         if let Some(candidate) = self.candidates.get_mut(distance) {
             if !candidate.is_slow() {
-                self.credit.silent(&candidate.referrers);
+                self.reputation.silent(&candidate.referrers);
             }
             if candidate.pages == 0 {
                 subnets.asked.remove(&candidate.subnets);
@@ -142,13 +147,13 @@ impl Path {
         matches!(state, Some(State::Asked(_) | State::Slow(_) | State::Silent(_)))
     }
 
-    pub(super) fn under_way(&self) -> usize {
+    pub(super) fn in_flight(&self) -> usize {
         self.candidates.values().filter(|candidate| matches!(candidate.state, State::Asked(_))).count()
     }
 
-    /// The closest candidates that count: not failed or slow, with a referrer that has credit, and not of a subnet of
-    /// which enough were asked.
-    fn top<'a>(
+    /// Returns the `want` closest candidates, excluding those that are failed, slow, untrusted or over the
+    /// subnet limit.
+    fn best_candidates<'a>(
         &'a self,
         want: usize,
         subnets: &'a AskedSubnets,
@@ -156,27 +161,29 @@ impl Path {
         let counts = |(_, candidate): &(&Distance, &Candidate)| match candidate.state {
             State::Failed | State::Slow(_) | State::Silent(_) => false,
             State::Asked(_) | State::Answered => true,
-            State::Fresh => !self.is_doubtful(candidate) && candidate.is_allowed(subnets),
+            State::Fresh => !self.is_untrusted(candidate) && candidate.is_allowed(subnets),
         };
         self.candidates.iter().filter(counts).take(want)
     }
 
-    fn is_doubtful(&self, candidate: &Candidate) -> bool {
-        candidate.state == State::Fresh && candidate.pages == 0 && !self.credit.is_good(&candidate.referrers)
+    fn is_untrusted(&self, candidate: &Candidate) -> bool {
+        candidate.state == State::Fresh
+            && candidate.pages == 0
+            && !self.reputation.is_good(&candidate.referrers)
     }
 
     pub(super) fn next(&self, want: usize, subnets: &AskedSubnets) -> Option<Distance> {
         let mut count = 0;
-        for (distance, candidate) in self.top(want, subnets) {
+        for (distance, candidate) in self.best_candidates(want, subnets) {
             if candidate.state == State::Fresh {
                 return Some(*distance);
             }
             count += 1;
         }
-        // If there are too few others, candidates without credit are asked as well.
-        let is_next = |(_, it): &(&Distance, &Candidate)| self.is_doubtful(it) && it.is_allowed(subnets);
-        let mut doubtful = self.candidates.iter().filter(is_next);
-        (count < want).then(|| doubtful.next().map(|(distance, _)| *distance)).flatten()
+        // Fall back to untrusted candidates if there are too few others.
+        let is_next = |(_, it): &(&Distance, &Candidate)| self.is_untrusted(it) && it.is_allowed(subnets);
+        let mut untrusted = self.candidates.iter().filter(is_next);
+        (count < want).then(|| untrusted.next().map(|(distance, _)| *distance)).flatten()
     }
 
     pub(super) fn hedge(&mut self, now: Timestamp, hedge_after: Duration) -> usize {
@@ -184,33 +191,39 @@ impl Path {
         for candidate in self.candidates.values_mut() {
             if matches!(candidate.state, State::Asked(at) if at + hedge_after <= now) {
                 candidate.state = State::Slow(now + SLOW_MAX.min(hedge_after * SLOW_FACTOR));
-                self.credit.silent(&candidate.referrers);
+                self.reputation.silent(&candidate.referrers);
                 hedged += 1;
             }
         }
         hedged
     }
 
-    /// Notes that the last request to a candidate that was just asked had failed. Unless the lookup is for records, it
-    /// waits only briefly for it, even without other answers.
-    pub(super) fn doubt(&mut self, now: Timestamp, distance: &Distance, until: Option<Timestamp>) {
+    /// Marks a just-queried candidate as having failed its previous request. Without other responses, the
+    /// lookup waits for it until `until`, or only briefly if that is `None`.
+    pub(super) fn mark_unresponsive(
+        &mut self,
+        now: Timestamp,
+        distance: &Distance,
+        until: Option<Timestamp>,
+    ) {
         if let Some(candidate) = self.candidates.get_mut(distance)
             && matches!(candidate.state, State::Asked(_))
         {
             candidate.state = State::Silent(until.unwrap_or(now + SLOW_MAX));
-            self.credit.silent(&candidate.referrers);
+            self.reputation.silent(&candidate.referrers);
         }
     }
 
-    /// Once answers bring nothing closer, only the closest nodes remain to be asked: sends more requests at once.
+    /// Doubles the concurrency when a response yields no closer node, since only the closest nodes remain to
+    /// be queried.
     pub(super) fn adapt(&mut self, closest_before: Option<Distance>, alpha_max: usize) {
         if self.candidates.keys().next().copied() == closest_before {
             self.alpha = (self.alpha * 2).min(alpha_max.max(self.alpha));
         }
     }
 
-    /// Drops the farthest candidates that were not asked: first those of subnets of which enough were asked, then those
-    /// without credit.
+    /// Drops the farthest unqueried candidates, starting with those over the subnet limit and then the
+    /// untrusted ones.
     pub(super) fn trim(&mut self, want: usize, subnets: &AskedSubnets) {
         while self.candidates.len() > CANDIDATES_FACTOR * want.max(20) {
             let farthest = |is_next: &dyn Fn(&Candidate) -> bool| {
@@ -218,14 +231,15 @@ impl Path {
                 fresh.find(|(_, it)| is_next(it)).map(|(distance, _)| *distance)
             };
             let farthest = farthest(&|it| !it.is_allowed(subnets))
-                .or_else(|| farthest(&|it| self.is_doubtful(it)))
+                .or_else(|| farthest(&|it| self.is_untrusted(it)))
                 .or_else(|| farthest(&|_| true));
             let Some(farthest) = farthest else { break };
             self.candidates.remove(&farthest);
         }
     }
 
-    /// Whether the closest candidates have answered; `spent` means that the path must not send more requests.
+    /// Returns whether the closest candidates have responded. `spent` means that the request budget is
+    /// exhausted.
     pub(super) fn is_settled(
         &self,
         now: Timestamp,
@@ -234,7 +248,7 @@ impl Path {
         subnets: &AskedSubnets,
     ) -> bool {
         let mut answered = 0;
-        for (_, candidate) in self.top(want, subnets) {
+        for (_, candidate) in self.best_candidates(want, subnets) {
             match candidate.state {
                 State::Answered => answered += 1,
                 State::Fresh if spent => {}
@@ -243,10 +257,12 @@ impl Path {
                 }
             }
         }
-        // With too few answers, it is worth waiting a while for slow candidates that have credit, and asking those
-        // without. With none at all, a slow one is the only chance.
+        // With too few responses, wait briefly for trusted slow candidates and query the untrusted ones. With
+        // no responses at all, keep waiting for the slow candidates.
         let is_worth_it = |candidate: &Candidate| match candidate.state {
-            State::Slow(until) => self.credit.is_good(&candidate.referrers) && (answered == 0 || now < until),
+            State::Slow(until) => {
+                self.reputation.is_good(&candidate.referrers) && (answered == 0 || now < until)
+            }
             State::Silent(until) => answered == 0 && now < until,
             State::Fresh => !spent && candidate.is_allowed(subnets),
             State::Asked(_) | State::Answered | State::Failed => false,
@@ -271,17 +287,17 @@ impl Candidate {
         }
     }
 
-    /// Whether it is slow, so that others are asked as well.
     pub(super) fn is_slow(&self) -> bool {
         matches!(self.state, State::Slow(_) | State::Silent(_))
     }
 
-    /// Whether it may be asked: not enough contacts of its subnet were asked, or it is the next page of one that was.
+    /// Returns whether the subnet limit allows a query. Requests for further pages are always allowed.
     fn is_allowed(&self, subnets: &AskedSubnets) -> bool {
         self.pages > 0 || subnets.has_room(self)
     }
 
-    /// Takes an answer. A further page is asked for like the first.
+    /// Records a response. If more pages are available, the candidate becomes fresh so that it is queried
+    /// again.
     pub(super) fn take(&mut self, answer: &Answer) {
         self.pages += 1;
         for record in &answer.records {
@@ -298,8 +314,7 @@ impl Candidate {
         }
     }
 
-    /// Adds a referrer.
-    fn name(&mut self, by: Option<NodeId>) {
+    fn add_referrer(&mut self, by: Option<NodeId>) {
         // Contacts from this node's own table need no referrers.
         if let Some(by) = by
             && (1..REFERRERS_MAX).contains(&self.referrers.len())
@@ -309,7 +324,7 @@ impl Candidate {
         }
     }
 
-    /// Adds addresses. Two referrers may know different ones, and a wrong one must not hide the right one.
+    /// Merges the addresses from another referral, so that a wrong address cannot mask the correct one.
     fn merge_addrs(&mut self, other: &Contact, limits: &SubnetLimits) {
         if self.state != State::Fresh || self.pages > 0 {
             return;
@@ -323,7 +338,7 @@ impl Candidate {
     }
 }
 
-/// A hash (FNV-1a) that identifies a record's version.
+/// Returns an FNV-1a hash of a record's announcer and sequence number.
 pub(super) fn fingerprint(record: &SignedRecord) -> u64 {
     let body = record.body();
     let sequence = body.sequence.to_be_bytes();

@@ -1,4 +1,4 @@
-//! This node's own records: signs them, stores them at the closest nodes, and keeps them there.
+//! Signs this node's records, stores them at the closest nodes and republishes them.
 //!
 //! ```text
 //!   announce ─► sign ─► look up the closest ─► store at each ─► settled
@@ -7,8 +7,8 @@
 //!          republish interval over · half of the holders lost ─► store again
 //! ```
 //!
-//! A new node that belongs to the holders gets the records that it lacks in batches, together with those stored for
-//! others (`keeping.rs`).
+//! A new node that becomes a holder receives its missing records in batches, together with the records held
+//! for other nodes (see `replication.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Unbounded};
@@ -18,46 +18,47 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::{Contact, Distance, Key, NodeId, Timestamp, UnixMillis, wire};
 
-use super::super::lookup::{Goal, Outcome};
+use super::super::lookup::{LookupParams, Outcome};
 use super::super::message::{BATCH_RECORDS_MAX, Request, Stored};
 use super::super::record::{RecordBody, SignedRecord, TTL_MAX, WITHDRAWN_TTL};
 use super::super::store::Refusal;
 use super::finding::{LookupPurpose, PATHS_MAX, unreachable};
-use super::serving::Then;
-use super::{Done, Effect, Node, Now, Op, Purpose, StoringId, Timer};
+use super::serving::AfterPush;
+use super::{Done, Effect, Node, Now, Op, Purpose, StoreOpId, Timer};
 use crate::{Announced, DirectoryError, VALUE_BYTES_MAX};
 
-/// New nodes often arrive together: wait this long for the others before storing a record again.
+/// Delay before storing a record again after a new node appears, since nodes often join in groups.
 const SPREAD_DELAY: Duration = Duration::from_millis(250);
 
-/// Shortest time between storing the same record twice, however many new nodes arrive.
+/// Minimum interval between two stores of the same record.
 const SPREAD_INTERVAL_MIN: Duration = Duration::from_secs(2);
 
-/// The pause before retrying if no node stored a record. Nodes without room will not have any sooner.
+/// Retry delay when no node stored a record. Not used if the holders were full, since a quick retry would not
+/// help.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often a record is signed again because a holder has a newer one of this node (from an earlier run with another
-/// clock).
-const OVERTAKES_MAX: u32 = 3;
+/// Maximum number of times a record is re-signed to supersede one from an earlier run with a different clock.
+const SUPERSEDE_ATTEMPTS_MAX: u32 = 3;
 
 /// The kinds of record that this node signs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
-    Usual,
+    Regular,
     /// A record that outlives its announcer.
-    Lasting,
+    Persistent,
     Withdrawal,
-    /// The withdrawal of a lasting record, which is remembered longer, since copies may return late.
-    LastingWithdrawal,
+    /// The withdrawal of a persistent record. It is retained longer, because stale replicas may reappear
+    /// late.
+    PersistentWithdrawal,
 }
 
 impl Kind {
     const fn of(body: &RecordBody) -> Self {
         match (body.withdrawn, body.lasting) {
             (true, false) => Self::Withdrawal,
-            (true, true) => Self::LastingWithdrawal,
-            (false, true) => Self::Lasting,
-            (false, false) => Self::Usual,
+            (true, true) => Self::PersistentWithdrawal,
+            (false, true) => Self::Persistent,
+            (false, false) => Self::Regular,
         }
     }
 }
@@ -65,27 +66,27 @@ impl Kind {
 #[derive(Debug)]
 pub(super) struct OwnRecord {
     pub(super) record: Arc<SignedRecord>,
-    /// The nodes known to hold it.
+    /// Nodes known to hold the record.
     holders: BTreeMap<NodeId, Contact>,
-    /// The number of nodes that must hold it.
+    /// Target number of remote holders.
     wanted: usize,
     /// The distance of the farthest holder from the key; `None` while there are fewer holders than wanted.
     reach: Option<Distance>,
     stored_at: Timestamp,
-    /// Whether a node that may belong to the holders was too slow the last time.
+    /// Whether a potential holder was too slow during the last store.
     is_partial: bool,
 }
 
-/// A record that is being stored.
+/// An operation that stores one record at the closest nodes.
 #[derive(Debug)]
-pub(super) struct Storing {
+pub(super) struct StoreOp {
     record: Arc<SignedRecord>,
     op: Option<Op>,
     /// Whether the lookup of the closest nodes is still running.
     is_looking: bool,
     /// The number of holders that have not answered yet.
     waiting: usize,
-    /// Whether watchers that are registered at this node are being told.
+    /// Whether notifications to the watchers registered at this node are still pending.
     is_pushing: bool,
     asked: usize,
     holders: BTreeMap<NodeId, Contact>,
@@ -93,25 +94,26 @@ pub(super) struct Storing {
     told: BTreeSet<NodeId>,
     lapsed: BTreeSet<NodeId>,
     refusal: Option<Refusal>,
-    /// The number of nodes that refused it for lack of room.
+    /// Number of nodes that rejected the record because of a quota.
     without_room: usize,
     /// The sequence number of a holder's newer record, if one has it.
     newer: Option<u64>,
-    overtakes: u32,
+    supersede_attempts: u32,
     unreachable: Option<DirectoryError>,
-    /// Whether a node that may belong to the holders was too slow.
+    /// Whether a potential holder was too slow to respond.
     is_partial: bool,
 }
 
 impl Node {
-    /// Announces `value` at `key` as this node, and keeps it announced. Ends in [`Done::Announced`].
+    /// Announces `value` under `key` and keeps republishing it. Completes with [`Done::Announced`].
     pub fn announce(&mut self, now: Now, op: Op, key: Key, value: Bytes, out: &mut Vec<Effect>) {
-        self.announce_as(Kind::Usual, now, op, key, value, out);
+        self.announce_as(Kind::Regular, now, op, key, value, out);
     }
 
-    /// The same for a lasting record, which is shown even when this node is gone.
+    /// Like [`announce`](Self::announce), but for a persistent record, which stays visible after this node is
+    /// gone.
     pub fn announce_lasting(&mut self, now: Now, op: Op, key: Key, value: Bytes, out: &mut Vec<Effect>) {
-        self.announce_as(Kind::Lasting, now, op, key, value, out);
+        self.announce_as(Kind::Persistent, now, op, key, value, out);
     }
 
     fn announce_as(&mut self, kind: Kind, now: Now, op: Op, key: Key, value: Bytes, out: &mut Vec<Effect>) {
@@ -123,12 +125,12 @@ impl Node {
         self.put_own(now, key, value, kind, Some(op), out);
     }
 
-    /// Withdraws this node's record at `key`. Ends in [`Done::Withdrawn`].
+    /// Withdraws this node's record under `key`. Completes with [`Done::Withdrawn`].
     pub fn withdraw(&mut self, now: Now, op: Op, key: Key, out: &mut Vec<Effect>) {
         let kind = match self.own.get(&key).map(|own| Kind::of(own.record.body())) {
-            Some(Kind::Usual) => Kind::Withdrawal,
-            Some(Kind::Lasting) => Kind::LastingWithdrawal,
-            None | Some(Kind::Withdrawal | Kind::LastingWithdrawal) => {
+            Some(Kind::Regular) => Kind::Withdrawal,
+            Some(Kind::Persistent) => Kind::PersistentWithdrawal,
+            None | Some(Kind::Withdrawal | Kind::PersistentWithdrawal) => {
                 out.push(Effect::Done { op, outcome: Done::Withdrawn(Ok(())) });
                 return;
             }
@@ -136,7 +138,7 @@ impl Node {
         self.put_own(now, key, Bytes::new(), kind, Some(op), out);
     }
 
-    /// Announces an own record again: signs it again if it is old, and stores it at the nodes that are closest by now.
+    /// Stores one of this node's records at the currently closest nodes, re-signing it first if it is old.
     pub(super) fn republish(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
         let Some(own) = self.own.get(&key) else { return };
         let record = own.record.clone();
@@ -151,7 +153,8 @@ impl Node {
         }
         let moved = record.body().announcer != self.local;
         let is_old = record.body().ttl - left >= self.config.republish_interval * 3 / 4;
-        // It was signed while the clock was ahead. It would never look old here, though it expires at the holders.
+        // A record signed while the clock was ahead would never look old here, but still expires at the
+        // holders.
         let is_from_future = record.body().issued > now.unix;
         if is_from_future || !record.body().withdrawn && (is_old || moved) {
             self.put_own(now, key, record.body().value.clone(), Kind::of(record.body()), None, out);
@@ -160,15 +163,17 @@ impl Node {
         }
     }
 
-    /// Stores those records again soon that may not be at the closest nodes, since a new node is known.
-    pub(super) fn place_again(&mut self, now: Now) {
+    /// Schedules an early republish of the records that may not be at their closest nodes. Called when a
+    /// contact is added.
+    pub(super) fn republish_unplaced(&mut self, now: Now) {
         let is_small = self.is_small();
         for (key, own) in self.own.iter().filter(|(_, own)| !own.is_placed(is_small)) {
             self.timers.set_by(Timer::Republish(*key), own.again_at(now));
         }
     }
 
-    /// The next batch of this node's own records that belong at a new node and are not there, starting at a key.
+    /// Returns the next batch of this node's records that `newcomer` should hold but lacks, starting at
+    /// `from`.
     pub(super) fn own_for(&self, newcomer: &Contact, from: Bound<Key>) -> Vec<Arc<SignedRecord>> {
         let is_small = self.is_small();
         let is_missing = |(key, own): &(&Key, &OwnRecord)| {
@@ -178,9 +183,15 @@ impl Node {
         missing.take(BATCH_RECORDS_MAX).map(|(_, own)| own.record.clone()).collect()
     }
 
-    /// Notes that a new node has answered for one of this node's own records. If it is a holder now, the farthest one
-    /// may not be any more.
-    pub(super) fn own_taken(&mut self, now: Now, key: &Key, by: &Contact, refusal: Option<Refusal>) {
+    /// Handles a new node's response to one of this node's records. If it stored the record, it may displace
+    /// the farthest holder.
+    pub(super) fn on_own_record_stored(
+        &mut self,
+        now: Now,
+        key: &Key,
+        by: &Contact,
+        refusal: Option<Refusal>,
+    ) {
         let Some(own) = self.own.get_mut(key) else { return };
         match refusal {
             None => {
@@ -191,14 +202,14 @@ impl Node {
                 }
                 own.reach = reach(key, &own.holders, own.wanted);
             }
-            // It must be signed again: see `overtake`.
+            // The record must be re-signed with a higher sequence number. See `supersede`.
             Some(Refusal::Outdated) => self.timers.set_by(Timer::Republish(*key), now.at),
             Some(_) => {}
         }
     }
 
-    /// Replaces a lost node as a holder. Its records are stored elsewhere once fewer than half of their holders are
-    /// left, if there are other nodes; until then, the next republish is soon enough.
+    /// Removes a lost node from all holder sets. A record is republished early only if fewer than half of its
+    /// holders remain and other nodes are available.
     pub(super) fn replace_holder(&mut self, now: Now, id: &NodeId) {
         let enough = self.config.k.div_ceil(2);
         let known = self.table.len();
@@ -214,21 +225,21 @@ impl Node {
         self.rewatch_without(now, id);
     }
 
-    /// Notes that a restarted node has lost this node's lasting records. Others are found at the remaining holders
-    /// until they are due.
-    pub(super) fn forget_lasting_at(&mut self, id: &NodeId) {
+    /// Removes a restarted node from the holders of this node's persistent records. Regular records remain
+    /// available at their other holders until the next republish.
+    pub(super) fn forget_persistent_at(&mut self, id: &NodeId) {
         for own in self.own.values_mut().filter(|own| own.record.body().lasting) {
             own.holders.remove(id);
         }
     }
 
-    /// Whether the mesh is so small that all nodes should hold every record.
+    /// Returns whether the mesh is small enough that every node should hold every record.
     fn is_small(&self) -> bool {
         self.table.len() <= self.config.k
     }
 
     /// Stores a record at the closest nodes that a lookup has found.
-    pub(super) fn store_at(&mut self, now: Now, id: StoringId, outcome: Outcome, out: &mut Vec<Effect>) {
+    pub(super) fn store_at(&mut self, now: Now, id: StoreOpId, outcome: Outcome, out: &mut Vec<Effect>) {
         let Some(storing) = self.storing.get_mut(&id) else { return };
         let key = storing.record.body().key;
         storing.is_looking = false;
@@ -255,7 +266,7 @@ impl Node {
     pub(super) fn store_answered(
         &mut self,
         now: Now,
-        id: StoringId,
+        id: StoreOpId,
         from: Contact,
         stored: Stored,
         out: &mut Vec<Effect>,
@@ -274,7 +285,7 @@ impl Node {
             }
             Some(outcome) if outcome.refusal.is_some() => {
                 storing.refusal = outcome.refusal;
-                storing.without_room += usize::from(outcome.refusal.is_some_and(Refusal::is_for_room));
+                storing.without_room += usize::from(outcome.refusal.is_some_and(Refusal::is_capacity_limit));
             }
             Some(_) => {
                 storing.holders.insert(from.id, from);
@@ -284,18 +295,18 @@ impl Node {
         self.settle_storing(now, id, out);
     }
 
-    pub(super) fn store_failed(&mut self, now: Now, id: StoringId, out: &mut Vec<Effect>) {
+    pub(super) fn store_failed(&mut self, now: Now, id: StoreOpId, out: &mut Vec<Effect>) {
         if let Some(storing) = self.storing.get_mut(&id) {
             storing.waiting -= 1;
             self.settle_storing(now, id, out);
         }
     }
 
-    /// Notes that the watchers registered at this node were told.
+    /// Records the result of notifying the watchers registered at this node.
     pub(super) fn storing_pushed(
         &mut self,
         now: Now,
-        id: StoringId,
+        id: StoreOpId,
         told: Vec<NodeId>,
         lapsed: Vec<NodeId>,
         out: &mut Vec<Effect>,
@@ -308,10 +319,10 @@ impl Node {
         }
     }
 
-    /// Takes a peer's time. If this node's own clock turns out to be off, its records are announced again.
-    pub(super) fn heard_time(&mut self, now: Now, peer: NodeId, theirs: UnixMillis) {
+    /// Feeds a peer's time to the skew estimator, and republishes all records if the correction changes.
+    pub(super) fn observe_time(&mut self, now: Now, peer: NodeId, theirs: UnixMillis) {
         let own = self.skew.uncorrected(now.unix);
-        if self.skew.heard(peer, theirs, own) {
+        if self.skew.observe(peer, theirs, own) {
             self.metrics.clock_skew.set(self.skew.millis() / 1_000);
             for key in self.own.keys() {
                 self.timers.set_by(Timer::Republish(*key), now.at);
@@ -319,7 +330,7 @@ impl Node {
         }
     }
 
-    /// This node's time, corrected if its clock is off.
+    /// Returns `now` with the wall clock corrected for the estimated skew.
     pub fn correct(&self, now: Now) -> Now {
         Now { unix: self.skew.correct(now.unix), ..now }
     }
@@ -339,7 +350,7 @@ impl Node {
         self.last_sequence = self.last_sequence.max(earlier);
         let record = self.sign(now, key, value, kind);
         let before = self.own.get(&key).map(|own| own.record.clone());
-        let is_changed = before.is_none_or(|before| !before.says_the_same(&record));
+        let is_changed = before.is_none_or(|before| !before.has_same_content(&record));
         let fresh = || OwnRecord {
             record: record.clone(),
             holders: BTreeMap::new(),
@@ -353,20 +364,21 @@ impl Node {
         self.store_own(now, record, op, is_changed, 0, out);
     }
 
-    /// Looks up the holders of an own record. Meanwhile, watchers registered at this node are told already.
+    /// Starts the lookup of a record's holders, and notifies the watchers registered at this node in
+    /// parallel.
     fn store_own(
         &mut self,
         now: Now,
         record: Arc<SignedRecord>,
         op: Option<Op>,
         is_changed: bool,
-        overtakes: u32,
+        supersede_attempts: u32,
         out: &mut Vec<Effect>,
     ) {
         let key = record.body().key;
-        let id = StoringId(self.number());
+        let id = StoreOpId(self.number());
         let is_alone = self.table.is_empty();
-        let storing = Storing {
+        let storing = StoreOp {
             record: record.clone(),
             op,
             is_looking: !is_alone,
@@ -380,15 +392,15 @@ impl Node {
             refusal: None,
             without_room: 0,
             newer: None,
-            overtakes,
+            supersede_attempts,
             unreachable: None,
             is_partial: false,
         };
         self.storing.insert(id, storing);
-        // It is not due while it is being stored; the next time is set when that has ended.
+        // The next republish is scheduled when this operation completes.
         self.timers.cancel(Timer::Republish(key));
         if is_changed {
-            self.push(now, &[record], Vec::new(), Then::Storing(id), out);
+            self.push(now, &[record], Vec::new(), AfterPush::StoreOp(id), out);
         }
         if is_alone {
             self.settle_storing(now, id, out);
@@ -396,17 +408,26 @@ impl Node {
         }
         let hints = self.own.get(&key).map(|own| own.holders.values().cloned().collect()).unwrap_or_default();
         let paths = self.config.paths.clamp(1, PATHS_MAX);
-        let goal = Goal { paths, ..self.goal(now, key, self.config.k) };
-        self.start(now, goal, hints, LookupPurpose::Announce { storing: id, background: op.is_none() }, out);
+        let params = LookupParams { paths, ..self.params(now, key, self.config.k) };
+        self.start(
+            now,
+            params,
+            hints,
+            LookupPurpose::Announce { storing: id, background: op.is_none() },
+            out,
+        );
     }
 
     fn sign(&mut self, now: Now, key: Key, value: Bytes, kind: Kind) -> Arc<SignedRecord> {
-        // The wall clock's milliseconds grow across restarts, and within one run no number is used twice.
+        // Wall-clock milliseconds increase across restarts, and the counter keeps numbers unique within a
+        // run.
         self.last_sequence = now.unix.0.max(self.last_sequence.saturating_add(1));
         let ttl = match kind {
-            Kind::Usual | Kind::Withdrawal => self.config.record_ttl.clamp(Duration::from_millis(1), TTL_MAX),
-            Kind::Lasting => TTL_MAX,
-            Kind::LastingWithdrawal => WITHDRAWN_TTL,
+            Kind::Regular | Kind::Withdrawal => {
+                self.config.record_ttl.clamp(Duration::from_millis(1), TTL_MAX)
+            }
+            Kind::Persistent => TTL_MAX,
+            Kind::PersistentWithdrawal => WITHDRAWN_TTL,
         };
         let body = RecordBody {
             key,
@@ -415,23 +436,23 @@ impl Node {
             sequence: self.last_sequence,
             issued: now.unix,
             ttl,
-            withdrawn: matches!(kind, Kind::Withdrawal | Kind::LastingWithdrawal),
-            lasting: matches!(kind, Kind::Lasting | Kind::LastingWithdrawal),
+            withdrawn: matches!(kind, Kind::Withdrawal | Kind::PersistentWithdrawal),
+            lasting: matches!(kind, Kind::Persistent | Kind::PersistentWithdrawal),
             life: self.config.life,
         };
         Arc::new(SignedRecord::sign(&*self.signer, body))
     }
 
-    /// The sequence number of this node's record that a holder has, if it is newer than the one sent there. This node's
-    /// own signature proves it.
-    fn own_newer(&self, id: StoringId, newer: wire::Signed) -> Option<u64> {
+    /// Returns the sequence number of `newer` if it is a validly signed record of this node that is newer
+    /// than the one being stored.
+    fn own_newer(&self, id: StoreOpId, newer: wire::Signed) -> Option<u64> {
         let given = self.storing.get(&id)?.record.body().sequence;
         let newer = SignedRecord::open(&*self.verifier, newer).ok()?;
         let body = newer.body();
         (body.announcer.id == self.local.id && body.sequence > given).then_some(body.sequence)
     }
 
-    fn settle_storing(&mut self, now: Now, id: StoringId, out: &mut Vec<Effect>) {
+    fn settle_storing(&mut self, now: Now, id: StoreOpId, out: &mut Vec<Effect>) {
         let Some(storing) = self.storing.get(&id) else { return };
         if storing.is_looking || storing.waiting > 0 || storing.is_pushing {
             return;
@@ -444,10 +465,10 @@ impl Node {
         if let Some(newer) = storing.newer
             && is_current
             && newer > body.sequence
-            && storing.overtakes < OVERTAKES_MAX
+            && storing.supersede_attempts < SUPERSEDE_ATTEMPTS_MAX
         {
             self.last_sequence = self.last_sequence.max(newer);
-            self.overtake(now, storing, out);
+            self.supersede(now, storing, out);
             return;
         }
         if is_current {
@@ -460,20 +481,20 @@ impl Node {
     }
 
     /// Signs a record again, with a higher sequence number than the holder's.
-    fn overtake(&mut self, now: Now, storing: Storing, out: &mut Vec<Effect>) {
+    fn supersede(&mut self, now: Now, storing: StoreOp, out: &mut Vec<Effect>) {
         let body = storing.record.body();
         let record = self.sign(now, body.key, body.value.clone(), Kind::of(body));
         if let Some(own) = self.own.get_mut(&body.key) {
             own.record = record.clone();
         }
         self.apply_to_watch(now, &record, out);
-        self.store_own(now, record, storing.op, true, storing.overtakes + 1, out);
+        self.store_own(now, record, storing.op, true, storing.supersede_attempts + 1, out);
     }
 
-    fn note_holders(&mut self, now: Now, key: &Key, storing: &Storing) {
+    fn note_holders(&mut self, now: Now, key: &Key, storing: &StoreOp) {
         let was_partial = self.own.get(key).is_some_and(|own| own.is_partial);
         let pause = if storing.record.body().withdrawn {
-            // It is removed then.
+            // The withdrawal is removed when this timer fires.
             storing.record.remaining(now.unix) + Duration::from_millis(1)
         } else if storing.holders.is_empty() && !self.table.is_empty() && !storing.lacks_room() {
             RETRY_INTERVAL
@@ -493,35 +514,36 @@ impl Node {
 }
 
 impl OwnRecord {
-    /// Whether it is at the closest nodes, so that only a new node may lack it. If it was announced while this node was
-    /// alone, that is not known: this node may just be joining a large mesh.
+    /// Returns whether the record is known to be at its closest nodes. This is false if it was announced
+    /// without peers, since this node may be joining a large mesh.
     fn is_placed(&self, is_small: bool) -> bool {
         self.reach.is_some() || (is_small && !self.holders.is_empty())
     }
 
-    /// The earliest time at which it may be stored again.
+    /// Returns the earliest time at which the record may be stored again.
     fn again_at(&self, now: Now) -> Timestamp {
         (now.at + SPREAD_DELAY).max(self.stored_at + SPREAD_INTERVAL_MIN)
     }
 }
 
-impl Storing {
-    /// Whether more nodes refused it for lack of room than stored it.
+impl StoreOp {
+    /// Returns whether more nodes rejected the record for quota reasons than stored it.
     fn lacks_room(&self) -> bool {
         self.without_room > self.holders.len()
     }
 
-    /// The result for the caller. It is no failure if this node has announced a newer record since.
+    /// Returns the result for the caller. A record that this node has since superseded is not reported as
+    /// failed.
     fn outcome(&self, is_superseded: bool) -> Done {
         let holders = self.holders.len() + usize::from(self.is_holder);
-        // A record that only this node has room for would be found by no other.
+        // If only this node had space for the record, other nodes would not find it.
         let refused = self.asked > 0 && (holders == 0 || self.lacks_room()) && !is_superseded;
         if self.record.body().withdrawn {
-            let nobody = self.holders.is_empty() && !is_superseded;
+            let no_holders = self.holders.is_empty() && !is_superseded;
             return Done::Withdrawn(match (&self.unreachable, self.refusal) {
-                (Some(error), _) if nobody => Err(error.clone()),
-                // Where there was no room for the record, there is nothing to take back.
-                (None, Some(refusal)) if refused && !refusal.is_for_room() => {
+                (Some(error), _) if no_holders => Err(error.clone()),
+                // A holder that had no space for the record has nothing to withdraw.
+                (None, Some(refusal)) if refused && !refusal.is_capacity_limit() => {
                     Err(DirectoryError::Refused(refusal.to_string()))
                 }
                 _ => Ok(()),
@@ -539,7 +561,7 @@ impl Storing {
     }
 }
 
-/// Whether a record or watch at `key` belongs at a new node.
+/// Returns whether `contact` should become a holder of the record or watch under `key`.
 pub(super) fn is_wanted(
     key: &Key,
     contact: &Contact,
@@ -550,7 +572,7 @@ pub(super) fn is_wanted(
     closer && !holders.contains_key(&contact.id)
 }
 
-/// The distance of the farthest holder; `None` if there are fewer than `wanted`.
+/// Returns the distance of the farthest holder, or `None` if there are fewer than `wanted`.
 pub(super) fn reach(key: &Key, holders: &BTreeMap<NodeId, Contact>, wanted: usize) -> Option<Distance> {
     if holders.len() < wanted {
         return None;

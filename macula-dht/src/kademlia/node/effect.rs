@@ -1,4 +1,4 @@
-//! The inputs and outputs of a [`Node`](super::Node): time, numbers of commands and requests, effects.
+//! Input and output types of a [`Node`](super::Node).
 
 use std::time::Duration;
 
@@ -8,63 +8,63 @@ use super::super::lookup::LookupTrace;
 use super::super::message::{Request, Response};
 use crate::{Announced, DirectoryError, Found};
 
-/// The current time, by both clocks.
+/// The current monotonic and wall-clock time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// The monotonic clock, for everything within this node.
+    /// Monotonic time, used for local timers.
     pub at: Timestamp,
-    /// The wall clock, for what other nodes read, such as when a record was issued.
+    /// Wall-clock time, used for timestamps that other nodes read.
     pub unix: UnixMillis,
 }
 
-/// Identifies a command. The caller chooses it, and finds it in the result.
+/// Caller-chosen identifier of a command, echoed in its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Op(pub u64);
 
-/// Identifies an incoming request. The caller chooses it, and finds it in the reply.
+/// Caller-chosen identifier of an inbound request, echoed in the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplyTo(pub u64);
 
-/// Identifies an outgoing request. The state machine chooses it and never uses one twice, so late answers do no harm.
+/// Identifier of an outbound request. Ids are never reused, so late responses are ignored safely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub(super) u64);
 
-/// What the caller must do.
+/// An action for the caller to perform.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Effect {
-    /// Send a request to `to`. Pass the answer to [`Node::on_response`](super::Node::on_response), or call
-    /// [`Node::on_failure`](super::Node::on_failure) if there will be none. The state machine itself gives up after
+    /// Send a request to `to`. Pass the response to [`Node::on_response`](super::Node::on_response), or call
+    /// [`Node::on_failure`](super::Node::on_failure) on failure. The state machine gives up on its own after
     /// `timeout`.
     Send {
-        /// Identifies the request.
+        /// Identifier to pass back with the response or failure.
         id: RequestId,
-        /// The receiver.
+        /// The destination node.
         to: Contact,
-        /// The request.
+        /// The request to send.
         request: Request,
-        /// How long the answer is useful.
+        /// Time after which a response is ignored.
         timeout: Duration,
     },
     /// Answer an incoming request.
     Reply {
-        /// Identifies the request.
+        /// The request being answered.
         to: ReplyTo,
-        /// The response.
+        /// The response to send.
         response: Response,
     },
-    /// Update a watch, or tell it why its lookup failed.
+    /// Publish a new result or error to the watches of a key.
     Watched {
         /// The watched key.
         key: Key,
-        /// The new answer, or the error.
+        /// The new result or error.
         found: Result<Found, DirectoryError>,
     },
     /// Return the result of a command.
     Done {
-        /// Identifies the command.
+        /// The command that completed.
         op: Op,
-        /// The result.
+        /// The result of the command.
         outcome: Done,
     },
 }
@@ -73,24 +73,25 @@ pub enum Effect {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Done {
-    /// Of [`Node::announce`](super::Node::announce).
+    /// Result of [`Node::announce`](super::Node::announce).
     Announced(Result<Announced, DirectoryError>),
-    /// Of [`Node::withdraw`](super::Node::withdraw).
+    /// Result of [`Node::withdraw`](super::Node::withdraw).
     Withdrawn(Result<(), DirectoryError>),
-    /// Of [`Node::find`](super::Node::find).
+    /// Result of [`Node::find`](super::Node::find).
     Found(Result<Found, DirectoryError>),
-    /// Of [`Node::find_node`](super::Node::find_node).
+    /// Result of [`Node::find_node`](super::Node::find_node).
     Nodes(Result<LookupTrace, DirectoryError>),
-    /// Of [`Node::trace`](super::Node::trace).
+    /// Result of [`Node::trace`](super::Node::trace).
     Traced(Result<(LookupTrace, Found), DirectoryError>),
-    /// Of [`Node::bootstrap`](super::Node::bootstrap): how many contacts the table has.
+    /// Result of [`Node::bootstrap`](super::Node::bootstrap), with the number of contacts in the routing
+    /// table.
     Bootstrapped(Result<usize, DirectoryError>),
 }
 
-/// Why a request will not be answered.
+/// The reason that an outbound request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The peer cannot be reached, did not answer in time, or sent an invalid answer.
+    /// The peer cannot be reached, did not answer in time, or sent an invalid response.
     Peer,
     /// This node was too busy to send the request, so the peer is not at fault.
     Local,

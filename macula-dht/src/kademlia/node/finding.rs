@@ -1,4 +1,4 @@
-//! Starts, drives and ends lookups, and the bootstrap and refresh that consist of them.
+//! Runs lookups, including those for bootstrapping and bucket refresh.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use macula_proto::{Contact, Key, NodeId, Timestamp, UnixMillis, report};
 
-use super::super::lookup::{Answer, Goal, Lookup, Outcome};
+use super::super::lookup::{Answer, Lookup, LookupParams, Outcome};
 use super::super::message::{Findings, Request};
 use super::super::record::SignedRecord;
 use super::{
-    BUSY_PAUSE, Done, Effect, LOOK_AROUND_GROWTH, LOOK_AROUNDS_PER_REFRESH, LookupId, Node, Now, Op, Purpose,
-    StoringId, Timer,
+    BUSY_PAUSE, Done, Effect, LookupId, Node, Now, Op, Purpose, SELF_LOOKUP_BACKOFF,
+    SELF_LOOKUPS_PER_REFRESH, StoreOpId, Timer,
 };
 use crate::{DirectoryError, Found};
 
-/// Most records accepted in one answer, which is more than fit into one.
+/// Maximum number of records accepted per response. A valid response cannot hold this many.
 const ANSWER_RECORDS_MAX: usize = 1_024;
 
-/// Most buckets filled during a bootstrap. In a mesh of 2^32 nodes, all deeper ones hold this node's neighbours only.
+/// Maximum number of buckets filled during a bootstrap, which is enough for a mesh of 2^32 nodes.
 const BOOTSTRAP_BUCKETS_MAX: usize = 32;
 
-/// Most disjoint paths of a lookup.
+/// Maximum number of disjoint paths per lookup.
 pub(in super::super) const PATHS_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -30,20 +30,20 @@ pub(super) struct RunningLookup {
     purpose: LookupPurpose,
 }
 
-/// What a lookup is for.
+/// The operation that a lookup belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LookupPurpose {
     Find(Op),
     Nodes(Op),
     Trace(Op),
-    Announce { storing: StoringId, background: bool },
+    Announce { storing: StoreOpId, background: bool },
     Watch { key: Key, background: bool },
     Refresh,
     Bootstrap,
 }
 
 impl LookupPurpose {
-    /// Whether it is for maintenance, so that no caller waits for it.
+    /// Returns whether this is a maintenance lookup that no caller is waiting for.
     const fn is_background(self) -> bool {
         match self {
             Self::Refresh | Self::Bootstrap => true,
@@ -52,7 +52,7 @@ impl LookupPurpose {
         }
     }
 
-    /// For people.
+    /// Returns the name used in logs and events.
     const fn name(self) -> &'static str {
         match self {
             Self::Find(_) => "find",
@@ -70,16 +70,17 @@ impl LookupPurpose {
 pub(super) struct Bootstrap {
     ops: Vec<Op>,
     pending: usize,
-    /// The number of far buckets still to be filled, nearest first; `None` until the neighbourhood is known.
+    /// Number of far buckets left to fill, nearest first. `None` until the self-lookup has completed.
     left: Option<usize>,
 }
 
-/// Most far buckets that a bootstrap fills at the same time. One lookup may bring contacts that spare the next.
+/// Maximum number of buckets filled concurrently. It is low because one lookup's contacts may make the next
+/// unnecessary.
 const FILLS_AT_A_TIME: usize = 3;
 
 impl Node {
-    /// Looks up the records at `key` over `paths` disjoint paths; `None`: as many as
-    /// [configured](super::super::KademliaConfig::paths). Ends in [`Done::Found`].
+    /// Looks up the records under `key` over `paths` disjoint paths, or the
+    /// [configured](super::super::KademliaConfig::paths) number if `None`. Completes with [`Done::Found`].
     pub fn find(&mut self, now: Now, op: Op, key: Key, paths: Option<usize>, out: &mut Vec<Effect>) {
         if self.table.is_empty() {
             let found = to_found(self.local_records(&key).values(), now.unix, 0);
@@ -88,23 +89,23 @@ impl Node {
             return;
         }
         let paths = paths.unwrap_or(self.config.paths).clamp(1, PATHS_MAX);
-        // If some holders may be hostile, it proves nothing that several agree.
+        // Multiple paths imply untrusted holders, whose agreement proves nothing.
         let agree = (paths == 1).then_some(self.config.agree.max(1));
-        let goal = Goal { records: true, agree, paths, ..self.goal(now, key, self.config.k) };
-        self.start(now, goal, Vec::new(), LookupPurpose::Find(op), out);
+        let params = LookupParams { records: true, agree, paths, ..self.params(now, key, self.config.k) };
+        self.start(now, params, Vec::new(), LookupPurpose::Find(op), out);
     }
 
-    /// Looks up the k nodes closest to `key`. Ends in [`Done::Nodes`].
+    /// Looks up the k nodes closest to `key`. Completes with [`Done::Nodes`].
     pub fn find_node(&mut self, now: Now, op: Op, key: Key, out: &mut Vec<Effect>) {
         if self.table.is_empty() {
             out.push(Effect::Done { op, outcome: Done::Nodes(Err(DirectoryError::NoPeers)) });
             return;
         }
-        let goal = self.goal(now, key, self.config.k);
-        self.start(now, goal, Vec::new(), LookupPurpose::Nodes(op), out);
+        let params = self.params(now, key, self.config.k);
+        self.start(now, params, Vec::new(), LookupPurpose::Nodes(op), out);
     }
 
-    /// Looks up the records at `key`, asks all of the closest nodes, and returns how the lookup went. Ends in
+    /// Looks up the records under `key` at all of the closest nodes and traces the requests. Completes with
     /// [`Done::Traced`].
     pub fn trace(&mut self, now: Now, op: Op, key: Key, out: &mut Vec<Effect>) {
         if self.table.is_empty() {
@@ -112,32 +113,32 @@ impl Node {
             return;
         }
         let paths = self.config.paths.clamp(1, PATHS_MAX);
-        let goal = Goal { records: true, paths, ..self.goal(now, key, self.config.k) };
-        self.start(now, goal, Vec::new(), LookupPurpose::Trace(op), out);
+        let params = LookupParams { records: true, paths, ..self.params(now, key, self.config.k) };
+        self.start(now, params, Vec::new(), LookupPurpose::Trace(op), out);
     }
 
-    /// Fills the routing table: looks up this node's own id, then an id in each farther bucket until that is half full.
-    /// Others that belong there will ask this node some time, or are found by the next refresh. Needs at least one
-    /// contact. Ends in [`Done::Bootstrapped`].
+    /// Fills the routing table by looking up this node's id, then a random id in each farther bucket that is
+    /// less than half full. Inbound requests and refreshes fill the rest later. Requires at least one
+    /// contact. Completes with [`Done::Bootstrapped`].
     pub fn bootstrap(&mut self, now: Now, op: Op, out: &mut Vec<Effect>) {
         if self.table.is_empty() {
             out.push(Effect::Done { op, outcome: Done::Bootstrapped(Err(DirectoryError::NoPeers)) });
             return;
         }
-        self.bootstrap_alone(now, out);
+        self.start_bootstrap(now, out);
         if let Some(bootstrap) = &mut self.bootstrap {
             bootstrap.ops.push(op);
         }
     }
 
-    /// The same without a caller that waits for it.
-    pub(super) fn bootstrap_alone(&mut self, now: Now, out: &mut Vec<Effect>) {
+    /// Starts a bootstrap unless one is already running.
+    pub(super) fn start_bootstrap(&mut self, now: Now, out: &mut Vec<Effect>) {
         if self.bootstrap.is_some() {
             return;
         }
         self.bootstrap = Some(Bootstrap { pending: 1, ..Bootstrap::default() });
-        let goal = self.goal(now, self.local.id.into(), self.config.k);
-        self.start(now, goal, Vec::new(), LookupPurpose::Bootstrap, out);
+        let params = self.params(now, self.local.id.into(), self.config.k);
+        self.start(now, params, Vec::new(), LookupPurpose::Bootstrap, out);
     }
 
     /// Looks up a random id in each bucket without recent lookups.
@@ -149,33 +150,35 @@ impl Node {
         let Some(since) = age.checked_sub(self.config.refresh_interval) else { return };
         for at in self.table.stale(Timestamp::from_start(since)) {
             if self.is_busy() {
-                self.timers.set_by(Timer::Upkeep, now.at + BUSY_PAUSE);
+                self.timers.set_by(Timer::Maintenance, now.at + BUSY_PAUSE);
                 return;
             }
             self.metrics.buckets_refreshed.inc();
             report!(self.events, Debug, "bucket_refreshed", "refreshing a bucket", bucket = at);
-            self.look_into_bucket(now, at, self.config.k, LookupPurpose::Refresh, out);
+            self.lookup_in_bucket(now, at, self.config.k, LookupPurpose::Refresh, out);
         }
     }
 
-    /// Looks up this node's own neighbourhood again. Soon after a bootstrap, because nodes that joined at the same time
-    /// were not known yet, and nodes that named the neighbours then may have been hostile; later with each refresh.
-    /// Always over a second path, which starts at the contacts known longest.
-    pub(super) fn look_around(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.look_around_after =
-            (self.look_around_after * LOOK_AROUND_GROWTH).min(self.config.refresh_interval);
-        let pause = self.jitter(self.look_around_after);
+    /// Looks up this node's own id again, with a second path that starts from the oldest contacts.
+    ///
+    /// This runs soon after a bootstrap, which may have missed nodes that joined concurrently or relied on
+    /// malicious referrals. It then backs off to the refresh interval.
+    pub(super) fn self_lookup(&mut self, now: Now, out: &mut Vec<Effect>) {
+        self.self_lookup_interval =
+            (self.self_lookup_interval * SELF_LOOKUP_BACKOFF).min(self.config.refresh_interval);
+        let pause = self.jitter(self.self_lookup_interval);
         self.timers.set(Timer::Neighbours, now.at + pause);
         if !self.table.is_empty() {
             let paths = self.config.paths.clamp(2, PATHS_MAX);
-            // Both paths together return twice as many as wanted.
-            let goal = Goal { paths, ..self.goal(now, self.local.id.into(), self.config.k.div_ceil(2)) };
-            self.start(now, goal, Vec::new(), LookupPurpose::Refresh, out);
+            // Each path returns `want` nodes, so ask for half of k.
+            let params =
+                LookupParams { paths, ..self.params(now, self.local.id.into(), self.config.k.div_ceil(2)) };
+            self.start(now, params, Vec::new(), LookupPurpose::Refresh, out);
         }
     }
 
-    pub(super) fn goal(&self, now: Now, target: Key, want: usize) -> Goal {
-        Goal {
+    pub(super) fn params(&self, now: Now, target: Key, want: usize) -> LookupParams {
+        LookupParams {
             target,
             want,
             records: false,
@@ -195,40 +198,44 @@ impl Node {
     pub(super) fn start(
         &mut self,
         now: Now,
-        goal: Goal,
+        params: LookupParams,
         hints: Vec<Contact>,
         purpose: LookupPurpose,
         out: &mut Vec<Effect>,
     ) {
         self.metrics.lookups_started.inc();
-        tracing::debug!(key = %goal.target, purpose = purpose.name(), "lookup started");
-        self.table.looked_up(now.at, &goal.target);
-        let starts = self.starts(&goal, hints);
+        tracing::debug!(key = %params.target, purpose = purpose.name(), "lookup started");
+        self.table.looked_up(now.at, &params.target);
+        let starts = self.starts(&params, hints);
         let id = LookupId(self.number());
-        self.timers.set(Timer::Lookup(id), goal.deadline);
+        self.timers.set(Timer::Lookup(id), params.deadline);
         self.background += usize::from(purpose.is_background());
-        self.running
-            .insert(id, RunningLookup { lookup: Lookup::new(now.at, self.local.id, goal, starts), purpose });
+        self.running.insert(
+            id,
+            RunningLookup { lookup: Lookup::new(now.at, self.local.id, params, starts), purpose },
+        );
         self.drive(now, id, out);
     }
 
-    /// The contacts at which each path starts. The first path starts at the closest contacts and `hints`. An attacker
-    /// that surrounds a key, or this node, controls all of those. So the second path starts at the contacts known
-    /// longest, which include this node's seeds, and the others at random contacts.
-    fn starts(&mut self, goal: &Goal, hints: Vec<Contact>) -> Vec<Vec<Contact>> {
-        let count = goal.want.max(self.config.k);
-        let mut closest = self.table.closest(&goal.target, count, false);
+    /// Returns the initial contacts of each path.
+    ///
+    /// The first path starts from the closest contacts and `hints`, all of which an eclipse attacker may
+    /// control. The second therefore starts from the oldest contacts, which include the seeds, and the rest
+    /// from random contacts.
+    fn starts(&mut self, params: &LookupParams, hints: Vec<Contact>) -> Vec<Vec<Contact>> {
+        let count = params.want.max(self.config.k);
+        let mut closest = self.table.closest(&params.target, count, false);
         if closest.len() < self.config.alpha {
-            // Contacts whose last request failed are better than none: the cause may have been this node.
-            closest = self.table.closest(&goal.target, count, true);
+            // Include failed contacts, since the failures may have had a local cause.
+            closest = self.table.closest(&params.target, count, true);
         }
         closest.extend(hints);
         let mut starts = vec![closest];
-        for path in 1..goal.paths {
+        for path in 1..params.paths {
             let start = if path == 1 {
-                self.table.eldest(goal.alpha)
+                self.table.oldest(params.alpha)
             } else {
-                self.table.drawn(count, &mut self.rng)
+                self.table.random_contacts(count, &mut self.rng)
             };
             starts.push(start);
         }
@@ -237,7 +244,7 @@ impl Node {
 
     /// Sends the next requests, or ends the lookup.
     pub(super) fn drive(&mut self, now: Now, id: LookupId, out: &mut Vec<Effect>) {
-        let hedge_after = self.pace.hedge_after();
+        let hedge_after = self.hedge_timer.hedge_after();
         let Some(running) = self.running.get_mut(&id) else { return };
         let mut asks = Vec::new();
         let mut known = 0;
@@ -249,10 +256,10 @@ impl Node {
                 break;
             }
             known = asks.len();
-            // Others are asked as well.
-            silent.iter().for_each(|id| running.lookup.doubt(now.at, id));
+            // Stop counting them as in flight, so that the next poll queries other peers too.
+            silent.iter().for_each(|id| running.lookup.mark_unresponsive(now.at, id));
         }
-        let deadline = running.lookup.goal().deadline;
+        let deadline = running.lookup.params().deadline;
         let next =
             running.lookup.next_hedge(now.at, hedge_after).map_or(deadline, |hedge| hedge.min(deadline));
         let is_done = running.lookup.is_done(now.at) || now.at >= deadline;
@@ -274,7 +281,7 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         let Some(running) = self.running.get(&id) else { return };
-        let key = running.lookup.goal().target;
+        let key = running.lookup.params().target;
         let records = self.checked(now, id, &key, &found);
         let Findings { contacts, estimate, more, watching, .. } = found;
         let answer = Answer { contacts, records, estimate, more, watching };
@@ -291,12 +298,12 @@ impl Node {
         }
     }
 
-    /// Whether enough maintenance is under way.
+    /// Returns whether background lookups are at their concurrency limit.
     pub(super) fn is_busy(&self) -> bool {
         self.background >= self.config.background_max
     }
 
-    /// Ends the lookup if the last answer was enough, even if others could still be asked.
+    /// Finishes the lookup if it is done, and otherwise sends its next requests.
     fn settle_lookup(&mut self, now: Now, id: LookupId, out: &mut Vec<Effect>) {
         match self.running.get(&id) {
             Some(running) if running.lookup.is_done(now.at) => self.finish(now, id, out),
@@ -305,7 +312,8 @@ impl Node {
         }
     }
 
-    /// The valid records of an answer. An envelope is checked only once.
+    /// Returns the valid records of a response, skipping signature checks for envelopes that are already
+    /// known.
     fn checked(&self, now: Now, id: LookupId, key: &Key, found: &Findings) -> Vec<Arc<SignedRecord>> {
         let mut records = Vec::new();
         for envelope in found.records.iter().take(ANSWER_RECORDS_MAX) {
@@ -391,19 +399,20 @@ impl Node {
     fn bootstrap_step(&mut self, now: Now, out: &mut Vec<Effect>) {
         let Some(bootstrap) = &mut self.bootstrap else { return };
         bootstrap.pending -= 1;
-        if self.fill_on(now, out) {
+        if self.fill_next_buckets(now, out) {
             return;
         }
-        self.look_around_after = self.config.refresh_interval / LOOK_AROUNDS_PER_REFRESH;
-        self.timers.set_by(Timer::Neighbours, now.at + self.look_around_after);
+        self.self_lookup_interval = self.config.refresh_interval / SELF_LOOKUPS_PER_REFRESH;
+        self.timers.set_by(Timer::Neighbours, now.at + self.self_lookup_interval);
         let ops = self.bootstrap.take().map(|bootstrap| bootstrap.ops).unwrap_or_default();
         let contacts = self.table.len();
         out.extend(ops.into_iter().map(|op| Effect::Done { op, outcome: Done::Bootstrapped(Ok(contacts)) }));
     }
 
-    /// Looks up ids in the next far buckets that are not half full. Returns `false` if the bootstrap has ended.
-    fn fill_on(&mut self, now: Now, out: &mut Vec<Effect>) -> bool {
-        // The last bucket is this node's own neighbourhood, for which the first lookup was.
+    /// Starts lookups for the next far buckets that are less than half full. Returns `false` if the bootstrap
+    /// is complete.
+    fn fill_next_buckets(&mut self, now: Now, out: &mut Vec<Effect>) -> bool {
+        // The last bucket covers this node's own id and was filled by the first lookup.
         let far_buckets = (self.table.bucket_count() - 1).min(BOOTSTRAP_BUCKETS_MAX);
         let half = self.config.k.div_ceil(2);
         loop {
@@ -417,12 +426,12 @@ impl Node {
             let missing = half.saturating_sub(self.table.bucket_len(at));
             if missing > 0 {
                 bootstrap.pending += 1;
-                self.look_into_bucket(now, at, missing, LookupPurpose::Bootstrap, out);
+                self.lookup_in_bucket(now, at, missing, LookupPurpose::Bootstrap, out);
             }
         }
     }
 
-    fn look_into_bucket(
+    fn lookup_in_bucket(
         &mut self,
         now: Now,
         at: usize,
@@ -432,14 +441,14 @@ impl Node {
     ) {
         let random = self.random_bytes();
         let target = self.table.target_in(at, random);
-        let goal = self.goal(now, target, want);
-        self.start(now, goal, Vec::new(), purpose, out);
+        let params = self.params(now, target, want);
+        self.start(now, params, Vec::new(), purpose, out);
     }
 }
 
-/// The error if nodes were known, but none answered.
+/// Returns the error for a lookup in which no peer responded.
 pub(super) fn unreachable(outcome: &Outcome) -> DirectoryError {
-    // Users read it, so it is rounded to milliseconds.
+    // Round to milliseconds for a readable error message.
     let waited = u64::try_from(outcome.trace.took.as_millis()).unwrap_or(u64::MAX).max(1);
     DirectoryError::Unreachable { asked: outcome.asked, waited: Duration::from_millis(waited) }
 }
@@ -450,20 +459,20 @@ pub(super) fn merge(
     from: BTreeMap<NodeId, Arc<SignedRecord>>,
 ) {
     for (announcer, record) in from {
-        let is_news = |held: &Arc<SignedRecord>| held.body().sequence < record.body().sequence;
-        if into.get(&announcer).is_none_or(is_news) {
+        let is_newer = |held: &Arc<SignedRecord>| held.body().sequence < record.body().sequence;
+        if into.get(&announcer).is_none_or(is_newer) {
             into.insert(announcer, record);
         }
     }
 }
 
-/// The records as users see them; `unseen` more are estimated to exist.
+/// Converts the live records to a lookup result. `unseen` is the estimated number of additional records.
 pub(super) fn to_found<'a>(
     records: impl Iterator<Item = &'a Arc<SignedRecord>>,
     unix: UnixMillis,
     unseen: usize,
 ) -> Found {
-    let live = records.filter(|record| !record.is_over(unix));
+    let live = records.filter(|record| !record.is_expired(unix));
     let records: Vec<_> = live.filter_map(|record| record.to_record()).collect();
     Found { estimate: records.len() + unseen, records }
 }

@@ -1,4 +1,4 @@
-//! Serves other nodes: answers lookups, stores records, and pushes changes to watchers.
+//! Handles inbound find, store and notify requests, and pushes changes to watchers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use super::super::message::{
 };
 use super::super::record::{RecordBody, SignedRecord};
 use super::super::store::{Page, Put, Refusal};
-use super::super::table::Known;
-use super::{Effect, Node, Now, Purpose, PushId, ReplyTo, RequestId, StoringId, Timer};
+use super::super::table::TableEntry;
+use super::{Effect, Node, Now, Purpose, PushId, ReplyTo, RequestId, StoreOpId, Timer};
 
-/// Most bytes of newer records in the answer to a store.
+/// Maximum size of the newer records returned in a store response.
 const NEWER_BYTES_MAX: usize = 8 * 1024;
 
-/// Whether an announcer may have a record in the directory.
+/// Returns whether the gate allows the announcer to hold this record in the directory.
 pub(super) fn may_announce(gate: &dyn Gate, body: &RecordBody) -> bool {
     let action = Action::Announce(body.key);
     gate.check_further(Access { peer: body.announcer.id, realm: &Realm::default(), action }).is_ok()
@@ -29,14 +29,14 @@ pub(super) struct Push {
     waiting: BTreeMap<RequestId, NodeId>,
     told: Vec<NodeId>,
     lapsed: Vec<NodeId>,
-    then: Then,
+    then: AfterPush,
 }
 
-/// What to do once the watchers have answered.
+/// The action to take once a push has completed.
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum AfterPush {
     Reply(ReplyTo, Vec<StoreOutcome>),
-    Storing(StoringId),
+    StoreOp(StoreOpId),
     Nothing,
 }
 
@@ -50,7 +50,7 @@ impl Node {
         to: ReplyTo,
         out: &mut Vec<Effect>,
     ) {
-        let wanted = |known: &Known| known.failures == 0 && known.contact.id != from;
+        let wanted = |known: &TableEntry| known.failures == 0 && known.contact.id != from;
         let contacts = self.table.closest_where(&find.key, self.config.k, wanted);
         let mut findings = Findings { contacts, unix: now.unix, ..Findings::default() };
         if let (Some(lapse), Some(sender)) = (find.watch, sender) {
@@ -61,7 +61,7 @@ impl Node {
             let page = Page::cut(records, find.after, self.config.quotas.answer_records, &mut self.rng);
             findings.records = page.records.iter().map(|record| record.envelope().clone()).collect();
             findings.estimate = page.estimate;
-            // Only who watches hears everybody out anyway.
+            // Only watches get this adjustment, since they wait for all holders anyway.
             if find.watch.is_some() {
                 findings.estimate += self.store.refused_at(now.at, &find.key);
             }
@@ -97,20 +97,20 @@ impl Node {
         if let Some(next) = self.store.next_expiry() {
             self.timers.set(Timer::Expire, next);
         }
-        self.tell_watchers(now, &changed, Then::Reply(to, outcomes), out);
+        self.notify_watchers(now, &changed, AfterPush::Reply(to, outcomes), out);
     }
 
-    /// Tells the watchers of changed records: first this node's own watches, then other nodes.
-    pub(super) fn tell_watchers(
+    /// Applies changed records to local watches, then pushes them to remote watchers.
+    pub(super) fn notify_watchers(
         &mut self,
         now: Now,
         changed: &[Arc<SignedRecord>],
-        then: Then,
+        then: AfterPush,
         out: &mut Vec<Effect>,
     ) {
         let mut told = Vec::new();
         for record in changed {
-            // If this node watches the key itself, it counts as a watcher that was told.
+            // A local watch counts as one notified watcher.
             if self.apply_to_watch(now, record, out) && told.is_empty() {
                 told.push(self.local.id);
             }
@@ -138,7 +138,7 @@ impl Node {
             }
             let held = self.record_watched(&body.key, &body.announcer.id);
             if held.is_some_and(|held| held.body().sequence >= body.sequence) {
-                // It is the same change from another holder, or an older one that arrived late.
+                // Skip duplicates from other holders and changes that arrive out of order.
                 continue;
             }
             match SignedRecord::open(&*self.verifier, envelope) {
@@ -154,18 +154,19 @@ impl Node {
         out.push(Effect::Reply { to, response: Response::Notified(unwatched) });
     }
 
-    /// Whether a record counts: it has not expired, is not from an earlier run of its announcer, and that may announce it.
+    /// Returns whether a record is unexpired, is not from an earlier instance of its announcer, and is
+    /// allowed by the gate.
     pub(super) fn counts(&self, now: Now, record: &SignedRecord) -> bool {
-        !record.is_over(now.unix)
-            && !self.lives.is_past(record.body())
+        !record.is_expired(now.unix)
+            && !self.instances.is_past(record.body())
             && may_announce(&*self.gate, record.body())
     }
 
-    /// Once the gate may answer differently, forgets the records of those that may not announce them any more, and has users and watchers
-    /// forget them. Call it now and then.
-    pub fn heed_gate(&mut self, now: Now, out: &mut Vec<Effect>) {
+    /// Removes stored and watched records that the gate no longer allows. Does nothing unless the gate's
+    /// generation has changed. Call this periodically.
+    pub fn apply_gate_changes(&mut self, now: Now, out: &mut Vec<Effect>) {
         let generation = self.gate.generation();
-        if std::mem::replace(&mut self.heeded, generation) == generation {
+        if std::mem::replace(&mut self.gate_generation, generation) == generation {
             return;
         }
         let gate = self.gate.clone();
@@ -175,13 +176,13 @@ impl Node {
         self.gauge();
     }
 
-    /// Pushes changed records to the watchers except those in `told`, and continues with `then`.
+    /// Pushes changed records to remote watchers, then runs `then`. `told` lists watchers already notified.
     pub(super) fn push(
         &mut self,
         now: Now,
         changed: &[Arc<SignedRecord>],
         told: Vec<NodeId>,
-        then: Then,
+        then: AfterPush,
         out: &mut Vec<Effect>,
     ) {
         let id = PushId(self.number());
@@ -189,7 +190,7 @@ impl Node {
         for record in changed {
             let key = record.body().key;
             for watcher in self.watchers.of(now.at, &key) {
-                // The announcer knows its own record.
+                // The announcer does not need to be notified of its own record.
                 if watcher.id == record.body().announcer.id {
                     continue;
                 }
@@ -209,32 +210,32 @@ impl Node {
         let is_over = push.waiting.is_empty();
         self.pushes.insert(id, push);
         if is_over {
-            self.push_over(now, id, out);
+            self.finish_push(now, id, out);
         } else {
             self.timers.set(Timer::Push(id), now.at + self.config.notify_timeout);
         }
     }
 
-    /// Notes that a watcher has acknowledged, or will not.
+    /// Records a watcher's acknowledgement or failure.
     pub(super) fn push_settled(
         &mut self,
         now: Now,
         id: PushId,
         request: RequestId,
-        is_told: bool,
+        is_acked: bool,
         out: &mut Vec<Effect>,
     ) {
         let Some(push) = self.pushes.get_mut(&id) else { return };
         let Some(watcher) = push.waiting.remove(&request) else { return };
-        let settled = if is_told { &mut push.told } else { &mut push.lapsed };
+        let settled = if is_acked { &mut push.told } else { &mut push.lapsed };
         settled.push(watcher);
         if push.waiting.is_empty() {
-            self.push_over(now, id, out);
+            self.finish_push(now, id, out);
         }
     }
 
-    /// Ends a push, because all have acknowledged or it has timed out.
-    pub(super) fn push_over(&mut self, now: Now, id: PushId, out: &mut Vec<Effect>) {
+    /// Completes a push once all watchers have responded or it has timed out.
+    pub(super) fn finish_push(&mut self, now: Now, id: PushId, out: &mut Vec<Effect>) {
         self.timers.cancel(Timer::Push(id));
         let Some(mut push) = self.pushes.remove(&id) else { return };
         for watcher in push.waiting.into_values() {
@@ -243,14 +244,14 @@ impl Node {
         }
         self.metrics.notifies_lapsed.inc_by(push.lapsed.len() as u64);
         match push.then {
-            Then::Reply(to, outcomes) => {
+            AfterPush::Reply(to, outcomes) => {
                 push.told.truncate(WATCHER_IDS_MAX);
                 push.lapsed.truncate(WATCHER_IDS_MAX - push.told.len());
                 let stored = Stored { outcomes, told: push.told, lapsed: push.lapsed };
                 out.push(Effect::Reply { to, response: Response::Stored(stored) });
             }
-            Then::Nothing => {}
-            Then::Storing(storing) => self.storing_pushed(now, storing, push.told, push.lapsed, out),
+            AfterPush::Nothing => {}
+            AfterPush::StoreOp(storing) => self.storing_pushed(now, storing, push.told, push.lapsed, out),
         }
     }
 
@@ -288,8 +289,8 @@ impl Node {
         }
     }
 
-    /// If the record is this node's own, returns the current one in its place: this node does not store its own records
-    /// for itself.
+    /// If this node announced `record`, returns its current version. A node's own records are not placed in
+    /// its store.
     fn own_instead(&self, record: &SignedRecord) -> Option<wire::Signed> {
         let is_own = record.body().announcer.id == self.local.id;
         let own = self.own.get(&record.body().key).filter(|_| is_own)?;
@@ -301,7 +302,7 @@ impl Node {
         let realm = Realm::default();
         let access = Access { peer: body.announcer.id, realm: &realm, action: Action::Announce(body.key) };
         self.gate.admit(access).map_err(|_| Refusal::Forbidden)?;
-        if self.lives.is_past(body) {
+        if self.instances.is_past(body) {
             return Err(Refusal::Outdated);
         }
         if self.is_far(&body.key) {
@@ -309,14 +310,14 @@ impl Node {
         }
         let put = self.store.put(now.at, now.unix, record.clone())?;
         if body.lasting {
-            self.will_tend(now, body.key);
+            self.schedule_replication(now, body.key);
         }
         Ok(put)
     }
 
-    /// Whether `key` is too far for this node to store it. While there is room, twice as many nodes as hold a record
-    /// may be closer, since the announcer may know the neighbourhood less well than this node. Once the store is half
-    /// full, k closer nodes are enough to refuse.
+    /// Returns whether `key` is too distant for this node to store. Normally that takes 2k closer nodes,
+    /// since the announcer may know the neighbourhood less well. Once the store is half full, k closer nodes
+    /// are enough.
     fn is_far(&self, key: &Key) -> bool {
         let own = key.distance(&self.local.id.into());
         let enough = if self.store.is_half_full() { self.config.k } else { 2 * self.config.k };

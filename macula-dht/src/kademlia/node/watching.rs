@@ -1,4 +1,5 @@
-//! This node's own watches: looked up once, updated by the holders' pushes, and looked up again regularly.
+//! This node's watches. Each starts with a lookup, receives pushes from the holders, and is renewed
+//! periodically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use macula_proto::{Contact, Distance, Key, NodeId, Timestamp};
 
-use super::super::lookup::{Goal, Outcome};
+use super::super::lookup::{LookupParams, Outcome};
 use super::super::record::SignedRecord;
 use super::announcing::{is_wanted, reach};
 use super::finding::{LookupPurpose, PATHS_MAX, merge, to_found, unreachable};
@@ -14,33 +15,33 @@ use super::serving::may_announce;
 use super::{Effect, Node, Now, Timer};
 use crate::Found;
 
-/// New nodes often arrive together: the delay before watches are registered at them.
+/// Delay before registering watches with a new node, since nodes often join in groups.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
 
-/// Shortest time between two lookups of a key, however many new nodes arrive.
+/// Minimum interval between lookups of a key that are triggered by churn.
 const REWATCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Most watches looked up again each second. With more watches, each is looked up less often.
+/// Target limit on watch renewals per second. With more watches, each is renewed less often.
 const RENEWALS_PER_SECOND: u64 = 100;
 
-/// The pause between two such lookups when many are needed because a node came or went.
-const RENEWAL_PACE: Duration = Duration::from_millis(1_000 / RENEWALS_PER_SECOND);
+/// Spacing between renewals when a joining or departing node affects many watches.
+const RENEWAL_SPACING: Duration = Duration::from_millis(1_000 / RENEWALS_PER_SECOND);
 
-/// The longest factor by which the interval grows. Holders keep a watch for ten minutes, which is ten times the usual
-/// interval.
-const STRETCH_MAX: u32 = 10;
+/// Maximum multiplier of the renewal interval. Holders keep a watch for at most ten minutes, ten times the
+/// default.
+const INTERVAL_SCALE_MAX: u32 = 10;
 
-/// The pause before the first retry of a failed lookup; it doubles with each failure.
+/// Base delay for retrying a failed lookup. It doubles with each failure.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct WatchedKey {
     /// The newest record of each announcer, including withdrawals.
     records: BTreeMap<NodeId, Arc<SignedRecord>>,
-    /// Announcers of these that are gone, with the sequence number at that time: holders that do not know it yet still
-    /// send these records.
+    /// Lost announcers and their sequence numbers at that time. Holders that are unaware of the loss still
+    /// return these records.
     lost: BTreeMap<NodeId, u64>,
-    /// Announcers whose records were pushed since the current lookup began: its answers may be older.
+    /// Announcers whose records were pushed during the current lookup, whose responses may be older.
     pushed: BTreeSet<NodeId>,
     /// The estimated number of records that the last lookup did not return.
     unseen: usize,
@@ -48,19 +49,20 @@ pub(super) struct WatchedKey {
     /// The distance of the farthest holder from the key; `None` while there are fewer holders than wanted.
     reach: Option<Distance>,
     is_looking: bool,
-    /// Whether holders came or went during the current lookup.
+    /// Whether the holders changed during the current lookup.
     is_due_again: bool,
     /// Whether a node was too slow for the last lookup.
     is_partial: bool,
     is_ready: bool,
     failures: u32,
-    /// When the last lookup ended.
+    /// Completion time of the last lookup.
     looked_up: Option<Timestamp>,
 }
 
 impl Node {
-    /// Watches `key`: looks it up and reports changes in [`Effect::Watched`], until [`unwatch`](Self::unwatch). If it
-    /// is watched already, reports the last answer again, unless that is from a time when this node knew no others.
+    /// Watches `key` and reports changes through [`Effect::Watched`] until [`unwatch`](Self::unwatch) is
+    /// called. If the key is already watched, the last result is reported again, unless it was produced
+    /// without any peers.
     pub fn watch(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
         let watched = self.watched.entry(key).or_default();
         if watched.is_ready && watched.looked_up.is_some() {
@@ -70,29 +72,29 @@ impl Node {
         }
     }
 
-    /// Ends the watch of `key`. The holders learn of it with their next push, or when the watch expires.
+    /// Stops watching `key`. Holders find out on their next push or when the registration expires.
     pub fn unwatch(&mut self, key: &Key) {
         self.watched.remove(key);
         self.timers.cancel(Timer::Renew(*key));
     }
 
-    /// The number of watched keys.
+    /// Returns the number of watched keys.
     pub fn watch_count(&self) -> usize {
         self.watched.len()
     }
 
-    /// Forgets nodes that are gone and whose records no watch hides any more.
-    pub(super) fn tidy_hidden(&mut self) {
+    /// Removes the nodes from `hidden` whose records no watch is hiding any more.
+    pub(super) fn prune_hidden(&mut self) {
         if !self.hidden.is_empty() {
             self.hidden = self.watched.values().flat_map(|watched| watched.lost.keys().copied()).collect();
         }
     }
 
-    /// The factor by which the lookup interval grows because there are many watches. Holders are asked to keep a watch
-    /// for as much longer. Changes that holders fail to push are noticed later.
-    fn stretch(&self) -> u32 {
+    /// Returns the multiplier of the renewal interval and the registration time, which grows with the number
+    /// of watches. A larger value delays the detection of changes that holders fail to push.
+    fn interval_scale(&self) -> u32 {
         let usual = RENEWALS_PER_SECOND * self.config.cache_ttl.as_secs().max(1);
-        u32::try_from(self.watched.len() as u64 / usual).unwrap_or(u32::MAX).clamp(1, STRETCH_MAX)
+        u32::try_from(self.watched.len() as u64 / usual).unwrap_or(u32::MAX).clamp(1, INTERVAL_SCALE_MAX)
     }
 
     pub(super) fn renew(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
@@ -103,7 +105,7 @@ impl Node {
         self.look_up_watched(now, key, out);
     }
 
-    /// Schedules that watches which belong at a new node are registered there.
+    /// Schedules renewals of the watches for which a new contact should be a holder.
     pub(super) fn rewatch_at(&mut self, now: Now, contact: &Contact) {
         self.rewatch(now, |key, watched| is_wanted(key, contact, &watched.holders, watched.reach));
     }
@@ -112,24 +114,25 @@ impl Node {
         self.rewatch(now, |_, watched| {
             let had = watched.holders.remove(id).is_some();
             watched.reach = watched.reach.filter(|_| !had);
-            // A lookup that nobody answered may have waited for this node.
+            // A failed lookup may have been waiting for this node.
             had || watched.failures > 0
         });
     }
 
-    /// Schedules lookups of the watches that this concerns, one after the other.
+    /// Schedules staggered renewals of the watches that match `concerns`.
     fn rewatch(&mut self, now: Now, mut concerns: impl FnMut(&Key, &mut WatchedKey) -> bool) {
         let mut wait = Duration::ZERO;
         for (key, watched) in &mut self.watched {
             if concerns(key, watched) {
                 watched.is_due_again = watched.is_looking;
                 self.timers.set_by(Timer::Renew(*key), watched.next_lookup(now) + wait);
-                wait += RENEWAL_PACE;
+                wait += RENEWAL_SPACING;
             }
         }
     }
 
-    /// Hides the records of a node that is gone, whatever holders send, until it announces them again.
+    /// Hides a lost node's records from the watches until it announces them again, even if holders still
+    /// return them.
     pub(super) fn hide_watched(&mut self, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
         let hidden = &mut self.hidden;
         let changed = change(&mut self.watched, |watched| {
@@ -141,16 +144,16 @@ impl Node {
         changed.iter().for_each(|key| self.show(now, key, out));
     }
 
-    /// Hides the records from earlier runs of a node.
+    /// Removes the records of a node's earlier instances from the watches.
     pub(super) fn forget_watched(&mut self, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
         let changed = change(&mut self.watched, |watched| {
-            let is_past = |record: &Arc<SignedRecord>| self.lives.is_past(record.body());
+            let is_past = |record: &Arc<SignedRecord>| self.instances.is_past(record.body());
             watched.records.get(announcer).is_some_and(is_past) && watched.records.remove(announcer).is_some()
         });
         changed.iter().for_each(|key| self.show(now, key, out));
     }
 
-    /// Hides the records of nodes that may not announce them any more.
+    /// Removes the records that the gate no longer allows from the watches.
     pub(super) fn forget_forbidden(&mut self, now: Now, out: &mut Vec<Effect>) {
         let gate = &*self.gate;
         let changed = change(&mut self.watched, |watched| {
@@ -161,8 +164,8 @@ impl Node {
         changed.iter().for_each(|key| self.show(now, key, out));
     }
 
-    /// Shows the records of a node that has returned. This is called for every contact that is heard from, and mostly
-    /// finds nothing to do.
+    /// Restores the records of a node that has returned. This runs for every contact seen, so the common case
+    /// must be cheap.
     pub(super) fn show_watched(&mut self, announcer: &NodeId, now: Now, out: &mut Vec<Effect>) {
         if !self.hidden.remove(announcer) {
             return;
@@ -171,8 +174,8 @@ impl Node {
         changed.iter().for_each(|key| self.show(now, key, out));
     }
 
-    /// Applies a changed record to this node's watch of its key. Users see it when this has returned and the effects
-    /// are performed. Returns whether the key is watched.
+    /// Applies a changed record to the local watch of its key, and returns whether there is one. Users see
+    /// the change once the effects have been performed.
     pub(super) fn apply_to_watch(
         &mut self,
         now: Now,
@@ -184,9 +187,9 @@ impl Node {
         let records_max = 2 * self.config.quotas.per_key;
         let Some(watched) = self.watched.get_mut(&key) else { return false };
         let held = watched.records.get(&announcer);
-        let is_news = held.is_none_or(|held| held.body().sequence < record.body().sequence);
+        let is_newer = held.is_none_or(|held| held.body().sequence < record.body().sequence);
         let has_room = held.is_some() || watched.records.len() < records_max;
-        if is_news && has_room {
+        if is_newer && has_room {
             watched.records.insert(announcer, record.clone());
             watched.pushed.insert(announcer);
             if watched.is_ready {
@@ -196,7 +199,7 @@ impl Node {
         true
     }
 
-    /// The record that a watch shows, or its withdrawal.
+    /// Returns the watched record or withdrawal of `announcer` under `key`.
     pub(super) fn record_watched(&self, key: &Key, announcer: &NodeId) -> Option<&Arc<SignedRecord>> {
         self.watched.get(key)?.records.get(announcer)
     }
@@ -205,14 +208,13 @@ impl Node {
         let wanted = self.config.watch_holders;
         let local = self.local_records(&key);
         let cache_ttl = self.config.cache_ttl;
-        // If no holder pushes changes, they must be looked up at the usual interval.
-        let stretch = if outcome.watching > 0 { self.stretch() } else { 1 };
-        let pause = self.jitter(cache_ttl * stretch);
+        // Without pushes from any holder, poll at the base interval.
+        let interval_scale = if outcome.watching > 0 { self.interval_scale() } else { 1 };
+        let pause = self.jitter(cache_ttl * interval_scale);
         let Some(watched) = self.watched.get_mut(&key) else { return };
         watched.is_looking = false;
         watched.looked_up = Some(now.at);
-        // A node that was too slow may know more records, so the key is looked up again. If it is too slow again, that
-        // is ignored.
+        // A slow node may have had more records, so repeat the lookup once.
         let is_partial = !outcome.silent.is_empty();
         let was_partial = std::mem::replace(&mut watched.is_partial, is_partial);
         let again = std::mem::take(&mut watched.is_due_again) || (is_partial && !was_partial);
@@ -226,7 +228,7 @@ impl Node {
         watched.failures = 0;
         watched.is_ready = true;
         watched.unseen = outcome.unseen;
-        // Records that the holders did not return are gone, except those pushed during the lookup.
+        // Drop the records that the holders no longer return, except those pushed during the lookup.
         let pushed = std::mem::take(&mut watched.pushed);
         watched.records.retain(|announcer, _| pushed.contains(announcer));
         merge(&mut watched.records, outcome.records);
@@ -247,7 +249,7 @@ impl Node {
             return;
         }
         if is_alone {
-            // The lookup follows once there is a contact. Until then, this node's own records are all there is.
+            // Without contacts, serve the local records. The lookup runs once a contact is added.
             merge(&mut watched.records, local);
             watched.is_ready = true;
             self.show(now, &key, out);
@@ -256,14 +258,14 @@ impl Node {
         watched.is_looking = true;
         watched.pushed.clear();
         let hints = watched.holders.values().cloned().collect();
-        let goal = Goal {
+        let params = LookupParams {
             records: true,
-            watch: Some(self.config.watch_lapse * self.stretch()),
+            watch: Some(self.config.watch_lapse * self.interval_scale()),
             paths: self.config.paths.clamp(1, PATHS_MAX),
-            ..self.goal(now, key, self.config.watch_holders.max(1))
+            ..self.params(now, key, self.config.watch_holders.max(1))
         };
         let background = self.watched.get(&key).is_some_and(|watched| watched.is_ready);
-        self.start(now, goal, hints, LookupPurpose::Watch { key, background }, out);
+        self.start(now, params, hints, LookupPurpose::Watch { key, background }, out);
     }
 
     fn show(&mut self, now: Now, key: &Key, out: &mut Vec<Effect>) {
@@ -273,8 +275,8 @@ impl Node {
         }
     }
 
-    /// Keeps the last answer, without expired records. If there is none, this node's own records are better than
-    /// nothing.
+    /// Handles a failed lookup by serving the previous result or the local records. Reports an error only if
+    /// there are neither.
     fn show_failure(&mut self, now: Now, key: Key, outcome: &Outcome, out: &mut Vec<Effect>) {
         let local = self.local_records(&key);
         let Some(watched) = self.watched.get_mut(&key) else { return };
@@ -290,24 +292,24 @@ impl Node {
 
 #[cfg(test)]
 std::thread_local! {
-    /// The number of watches checked because a node came or went.
-    pub(in super::super) static LOOKED_THROUGH: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    /// Number of watches scanned in response to membership changes.
+    pub(in super::super) static WATCHES_SCANNED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
-/// Calls `change` for watches; returns the keys of those that changed and must be shown again.
+/// Applies `change` to every watch and returns the keys whose results must be published again.
 fn change(
     watches: &mut BTreeMap<Key, WatchedKey>,
     mut change: impl FnMut(&mut WatchedKey) -> bool,
 ) -> Vec<Key> {
     #[cfg(test)]
-    LOOKED_THROUGH.set(LOOKED_THROUGH.get() + watches.len());
+    WATCHES_SCANNED.set(WATCHES_SCANNED.get() + watches.len());
     let changed =
         watches.iter_mut().filter_map(|(key, watched)| (change(watched) && watched.is_ready).then_some(*key));
     changed.collect()
 }
 
 impl WatchedKey {
-    /// The answer as users see it.
+    /// Returns the records that are visible to users.
     fn found(&self, now: Now) -> Found {
         let is_there = |record: &&Arc<SignedRecord>| {
             let body = record.body();
@@ -317,7 +319,7 @@ impl WatchedKey {
         to_found(self.records.values().filter(is_there), now.unix, self.unseen)
     }
 
-    /// The earliest time for a lookup because nodes came or went.
+    /// Returns the earliest time for a lookup triggered by churn.
     fn next_lookup(&self, now: Now) -> Timestamp {
         let soon = now.at + REWATCH_DELAY;
         self.looked_up.map_or(soon, |at| soon.max(at + REWATCH_INTERVAL_MIN))

@@ -1,7 +1,7 @@
-//! [`Membership`] by the crate `foca`, over any [`Transport`].
+//! A [`Membership`] backed by the `foca` crate, over any [`Transport`].
 //!
-//! Foca picks whom it talks to among all members; so a message to a node without a connection dials first. It tells no
-//! goodbye from a death and has no tags: those capabilities of the trait are missing here.
+//! Foca sends to arbitrary members, so the adapter dials on demand. Foca has no tags and does not distinguish
+//! leaving from failure, so those capabilities are missing.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU8, NonZeroUsize};
@@ -26,22 +26,23 @@ use tokio_util::sync::CancellationToken;
 
 use super::peer::{Peer, PeerCodec};
 
-/// What fits a datagram of the in-memory network, beside the frame's head.
+/// Largest payload that fits in an in-memory datagram after framing.
 const PACKET_BYTES_MAX: NonZeroUsize = NonZeroUsize::new(1_150).expect("not zero");
 
-/// Messages that wait for one dial; further ones are lost, as any datagram may be.
+/// Maximum number of messages queued behind a dial. Further messages are dropped.
 const WAITING_MAX: usize = 16;
 
-/// Events that a subscriber may lag behind.
+/// Capacity of a subscriber's event queue.
 const EVENTS_MAX: usize = 4_096;
 
-/// How long joining goes on asking a seed that does not answer.
-const JOIN_PATIENCE: Duration = Duration::from_secs(10);
+/// How long `join` retries an unresponsive seed.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time between two announcements to a seed.
-const JOIN_AGAIN: Duration = Duration::from_millis(500);
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// As the other's defaults, where both have the setting; the rest as foca's for a LAN.
+/// Returns a configuration that matches this crate's defaults where possible, and foca's LAN defaults
+/// otherwise.
 pub(crate) fn config(suspect_timeout: Duration) -> Config {
     let every = |frequency, num_members| {
         let num_members = NonZeroUsize::new(num_members).expect("not zero");
@@ -62,7 +63,7 @@ pub(crate) fn config(suspect_timeout: Duration) -> Config {
     }
 }
 
-/// Foca over a transport. All clones are the same node.
+/// A foca instance bound to a transport. Clones refer to the same node.
 pub(crate) struct FocaMembership<T: Transport> {
     shared: Arc<Shared<T>>,
 }
@@ -78,9 +79,9 @@ struct Shared<T> {
     clock: TokioClock,
     core: Mutex<Core>,
     events: broadcast::Sender<Event>,
-    /// Rung when a timer was set.
+    /// Notified when a timer is set.
     wake: Notify,
-    /// Rung when a list of members came.
+    /// Notified when a member list arrives.
     fed: Notify,
 }
 
@@ -90,19 +91,19 @@ struct Core {
     timers: BTreeMap<(Instant, u64), Timer<Peer>>,
     timers_set: u64,
     seen: Arc<[Member]>,
-    /// What `seen` was made of.
+    /// The foca state from which `seen` was built.
     seen_of: (Option<Peer>, Vec<foca::Member<Peer>>),
     left: bool,
-    /// What waits for a dial.
+    /// Frames waiting for a dial to complete.
     dialling: BTreeMap<NodeId, Vec<Frame>>,
-    /// Who has sent its list of members.
+    /// Sender of the most recent member list.
     fed_by: Option<NodeId>,
 }
 
 impl<T: Transport> FocaMembership<T> {
     pub(crate) fn new(transport: T, config: Config, clock: TokioClock, seed: u64) -> Self {
-        let life = clock.unix().0;
-        let me = Peer::new(&transport.local(), life).expect("a node has an address");
+        let generation = clock.unix().0;
+        let me = Peer::new(&transport.local(), generation).expect("a node has an address");
         let core = Core {
             foca: Foca::new(me, config, StdRng::seed_from_u64(seed), PeerCodec),
             runtime: AccumulatingRuntime::new(),
@@ -119,7 +120,7 @@ impl<T: Transport> FocaMembership<T> {
         let fed = Notify::new();
         let shared = Shared { transport, clock, core: Mutex::new(core), events, wake, fed };
         let node = Self { shared: Arc::new(shared) };
-        node.turn(|_, _| ());
+        node.with_foca(|_, _| ());
         node
     }
 
@@ -142,12 +143,12 @@ impl<T: Transport> FocaMembership<T> {
         }
     }
 
-    /// A datagram arrived. What is no message of foca's is dropped.
+    /// Handles an inbound datagram, dropping it if foca cannot decode it.
     pub(crate) fn on_datagram(&self, from: NodeId, frame: &Frame) {
         let payload = frame.payload();
         let header = PeerCodec.decode_header(payload.as_ref());
-        self.turn(|foca, runtime| {
-            // Its errors are about what others sent; there is nobody here to report them to.
+        self.with_foca(|foca, runtime| {
+            // Errors here are caused by peers, and there is no caller to report them to.
             let _ = foca.handle_data(payload, runtime);
         });
         if header.is_ok_and(|header| header.message == Message::Feed) {
@@ -165,15 +166,15 @@ impl<T: Transport> FocaMembership<T> {
                     _ => return,
                 }
             };
-            self.turn(|foca, runtime| {
-                // A probe cycle that came out of step starts anew by itself.
+            self.with_foca(|foca, runtime| {
+                // Foca restarts an out-of-sync probe cycle automatically.
                 let _ = foca.handle_timer(timer, runtime);
             });
         }
     }
 
-    /// Lets foca do something, and does what it wants done.
-    fn turn<R>(
+    /// Calls foca, then processes its timers, events and outgoing packets.
+    fn with_foca<R>(
         &self,
         act: impl FnOnce(
             &mut Foca<Peer, PeerCodec, StdRng, NoCustomBroadcast>,
@@ -189,10 +190,10 @@ impl<T: Transport> FocaMembership<T> {
             core.timers.insert(key, timer);
             self.shared.wake.notify_one();
         }
-        // Changes are read from the list of members: foca tells nobody that it suspects somebody.
+        // Foca has no notification for suspicions, so events are derived from the member list instead.
         while core.runtime.to_notify().is_some() {}
-        for event in core.look(self.shared.clock.now()) {
-            // Nobody listening is fine.
+        for event in core.refresh_snapshot(self.shared.clock.now()) {
+            // Sending fails only if there are no subscribers.
             let _ = self.shared.events.send(event);
         }
         while let Some((to, packet)) = core.runtime.to_send() {
@@ -221,7 +222,7 @@ impl<T: Transport> FocaMembership<T> {
         let waiting = self.shared.core.lock().dialling.remove(&to.id).unwrap_or_default();
         if dialled.is_ok() {
             for frame in waiting {
-                // Lost again, as any datagram may be.
+                // Treat a send error as packet loss.
                 let _ = self.shared.transport.datagram(to.id, frame);
             }
         }
@@ -231,7 +232,7 @@ impl<T: Transport> FocaMembership<T> {
         let peer = self.shared.transport.connect(seed).await?;
         let contact = peer.contact;
         let no_address = || SyncError::Transport(TransportError::NoAddress(contact.id));
-        // Life 0: whichever it is in now.
+        // The seed's generation is unknown, so use 0.
         let peer = Peer::new(&contact, 0).ok_or_else(no_address)?;
         self.shared.core.lock().fed_by = None;
         let ask = async {
@@ -242,27 +243,26 @@ impl<T: Transport> FocaMembership<T> {
                 if self.shared.core.lock().fed_by == Some(peer.id) {
                     return;
                 }
-                self.turn(|foca, runtime| {
+                self.with_foca(|foca, runtime| {
                     foca.announce(peer, runtime).expect("an announcement fits a packet");
                 });
-                // Either was lost: ask again.
-                let _ = tokio::time::timeout(JOIN_AGAIN, fed).await;
+                // Retry if the announcement or its reply was lost.
+                let _ = tokio::time::timeout(JOIN_RETRY_INTERVAL, fed).await;
             }
         };
-        tokio::time::timeout(JOIN_PATIENCE, ask).await.map_err(|_| SyncError::TimedOut(JOIN_PATIENCE))
+        tokio::time::timeout(JOIN_TIMEOUT, ask).await.map_err(|_| SyncError::TimedOut(JOIN_TIMEOUT))
     }
 }
 
 impl Core {
-    /// This node, as a member.
     fn local(&self, now: Timestamp) -> Member {
         let state = if self.left { MemberState::Left } else { MemberState::Alive };
-        // Foca does not show its own incarnation; the life is what grows here.
+        // Foca does not expose its own incarnation, so only the generation increases here.
         member(self.foca.identity(), 0, state, now)
     }
 
-    /// Takes a new snapshot if there is something new, and says what is different.
-    fn look(&mut self, now: Timestamp) -> Vec<Event> {
+    /// Rebuilds the snapshot if foca's state changed, and returns the differences as events.
+    fn refresh_snapshot(&mut self, now: Timestamp) -> Vec<Event> {
         let me = (!self.left).then(|| *self.foca.identity());
         if me == self.seen_of.0 && self.foca.iter_members().eq(&self.seen_of.1) {
             return Vec::new();
@@ -318,9 +318,9 @@ fn member(peer: &Peer, incarnation: foca::Incarnation, state: MemberState, since
     Member {
         contact: Arc::new(peer.contact()),
         state,
-        incarnation: Incarnation((peer.life << 16) | u64::from(incarnation)),
+        incarnation: Incarnation((peer.generation << 16) | u64::from(incarnation)),
         tags: Arc::default(),
-        instance: peer.life,
+        instance: peer.generation,
         since,
     }
 }
@@ -338,13 +338,13 @@ impl<T: Transport> Membership for FocaMembership<T> {
         self.shared.events.subscribe().into()
     }
 
-    /// The seeds are asked one after the other, and forgotten afterwards.
+    /// Tries the seeds in order and does not remember them.
     async fn join(&self, seeds: Vec<Target>) -> Result<Joined, MembershipError> {
         let had_left = std::mem::take(&mut self.shared.core.lock().left);
         if had_left {
-            self.turn(|foca, runtime| {
-                let next = foca.identity().next_life();
-                foca.change_identity(next, runtime).expect("a new life is another identity");
+            self.with_foca(|foca, runtime| {
+                let next = foca.identity().next_generation();
+                foca.change_identity(next, runtime).expect("the next generation is a distinct identity");
             });
         }
         let mut failures = Vec::new();
@@ -352,7 +352,8 @@ impl<T: Transport> Membership for FocaMembership<T> {
         for target in seeds {
             match self.join_through(target.clone()).await {
                 Ok(()) => {
-                    (joined.seeds, joined.members) = (1, self.members().len());
+                    joined.seeds = 1;
+                    joined.members = self.members().len();
                     return Ok(joined);
                 }
                 Err(SyncError::Transport(TransportError::Myself)) => {}
@@ -363,10 +364,12 @@ impl<T: Transport> Membership for FocaMembership<T> {
         if failures.is_empty() { Ok(joined) } else { Err(MembershipError::Unreachable(failures)) }
     }
 
-    /// Foca's goodbye goes out once, to a few; nobody acknowledges it, so nothing is waited for.
-    async fn leave(&self, _patience: Duration) -> Result<(), MembershipError> {
+    /// Returns immediately, because foca sends its leave once to a few members without acknowledgement.
+    async fn leave(&self, _timeout: Duration) -> Result<(), MembershipError> {
         self.shared.core.lock().left = true;
-        self.turn(|foca, runtime| foca.leave_cluster(runtime).expect("a goodbye fits a packet"));
+        self.with_foca(|foca, runtime| {
+            foca.leave_cluster(runtime).expect("a leave message fits in a packet");
+        });
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! The two implementations on the same network, in figures: 32 nodes, 5 % of all packets lost.
+//! Compares this implementation with foca on 32 nodes with 5 % packet loss.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,33 +11,33 @@ use macula_transport::{Target, TransportMetrics};
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
-use super::pond::Pond;
-use crate::cell::Cell;
+use super::cluster::FocaCluster;
+use crate::cluster::SwimCluster;
 
 const NODES: u8 = 32;
 const KILLED: u8 = 5;
 const PERIOD: Duration = Duration::from_secs(1);
-/// Steady state is measured over so many periods.
+/// Number of protocol periods over which the steady state is measured.
 const STEADY_PERIODS: u32 = 120;
-/// How exactly times are measured.
+/// Resolution of time measurements.
 const STEP: Duration = Duration::from_millis(20);
-/// How long anything may take.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Timeout for every wait.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Prints the table; nothing is asserted about foca.
+/// Prints a comparison table. Only this crate's results are asserted.
 #[tokio::test(start_paused = true)]
-async fn both_are_measured_on_the_same_network() {
-    let ours = measure(&Cell::new(7)).await;
-    // As long as ours suspects at least, with 32 members: 4 s times their decimal logarithm.
-    let mut pond = Pond::new(7);
-    pond.suspect_timeout = Duration::from_millis(6_020);
-    let theirs = measure(&pond).await;
+async fn compare_with_foca_on_same_network() {
+    let ours = measure(&SwimCluster::new(7)).await;
+    // Match our minimum suspicion timeout for 32 members, 4 s × log10(32).
+    let mut foca = FocaCluster::new(7);
+    foca.suspect_timeout = Duration::from_millis(6_020);
+    let theirs = measure(&foca).await;
     println!("{}", table(&[("macula", &ours), ("foca", &theirs)]));
     assert_eq!(ours.wrongly_confirmed, 0);
     for [first, _, last] in &ours.confirmed_after {
         assert!(
             *first >= Duration::from_secs(4),
-            "nobody is confirmed sooner than he could refute: {first:?}"
+            "a member was declared dead before it could refute: {first:?}"
         );
         assert!(*last < Duration::from_secs(30), "{last:?}");
     }
@@ -47,11 +47,11 @@ async fn both_are_measured_on_the_same_network() {
 /// A mesh that can be measured.
 trait Mesh: Harness {
     fn network(&self) -> &MemoryNetwork;
-    /// The counters of all running nodes.
+    /// Returns the transport metrics of all running nodes.
     fn metrics(&self) -> Vec<TransportMetrics>;
 }
 
-impl Mesh for Cell {
+impl Mesh for SwimCluster {
     fn network(&self) -> &MemoryNetwork {
         &self.network
     }
@@ -61,7 +61,7 @@ impl Mesh for Cell {
     }
 }
 
-impl Mesh for Pond {
+impl Mesh for FocaCluster {
     fn network(&self) -> &MemoryNetwork {
         &self.network
     }
@@ -71,22 +71,22 @@ impl Mesh for Pond {
     }
 }
 
-/// What was measured.
+/// Results for one implementation.
 #[derive(Debug)]
 struct Figures {
-    /// From the moment at which all begin to join through one, until all see all.
+    /// Time for all nodes to see each other after joining through one seed.
     joined_after: Duration,
-    /// For each kill: until the first, the median and the last survivor has confirmed it.
+    /// For each crash, the time until the first, median and last survivor detected it.
     confirmed_after: Vec<[Duration; 3]>,
     messages_per_node_and_period: f64,
     bytes_per_node_and_period: f64,
     dials_per_node_and_minute: f64,
     connections_per_node: f64,
-    /// How often a living node was confirmed dead by another.
+    /// Number of times a live node was declared dead.
     wrongly_confirmed: usize,
 }
 
-/// What all nodes have counted.
+/// Transport counters summed over all nodes.
 #[derive(Clone, Copy, Default)]
 struct Counted {
     frames: f64,
@@ -137,22 +137,22 @@ async fn join_all<N: Membership>(nodes: &[N]) -> Duration {
     for node in &nodes[1..] {
         let node = node.clone();
         let seed = seed.clone();
-        tokio::spawn(async move { node.join(vec![seed]).await.expect("the seed is there") });
+        tokio::spawn(async move { node.join(vec![seed]).await.expect("the seed should be reachable") });
     }
     while nodes.iter().any(|node| node.members().len() < usize::from(NODES)) {
-        assert!(begun.elapsed() < PATIENCE, "they do not all see each other");
+        assert!(begun.elapsed() < TIMEOUT, "the member lists did not converge");
         tokio::time::sleep(STEP).await;
     }
     begun.elapsed()
 }
 
-/// Kills one and waits until all `others` have noticed.
+/// Crashes one node and waits until all `others` have detected it.
 async fn kill<M: Mesh>(mesh: &M, id: NodeId, n: u8, others: &[M::Membership]) -> [Duration; 3] {
     let begun = Instant::now();
     mesh.crash(n).await;
     let mut noticed = vec![None; others.len()];
     while noticed.contains(&None) {
-        assert!(begun.elapsed() < PATIENCE, "not everybody notices");
+        assert!(begun.elapsed() < TIMEOUT, "not all members detected the crash");
         tokio::time::sleep(STEP).await;
         for (other, at) in others.iter().zip(&mut noticed).filter(|(_, at)| at.is_none()) {
             if other.members().iter().all(|member| member.id() != id) {
@@ -171,7 +171,7 @@ fn wrongly_confirmed(events: &mut EventReceiver, killed: &BTreeSet<NodeId>) -> u
         match events.try_recv() {
             Ok(Some(Event::Confirmed(member))) if !killed.contains(&member.id()) => count += 1,
             Ok(Some(_)) => {}
-            // Closed: the queue of one that was killed.
+            // The queue of a crashed node is closed.
             Ok(None) | Err(EventError::Closed) => return count,
             Err(error) => panic!("the queue was too short: {error}"),
         }
@@ -184,7 +184,8 @@ fn counted(mesh: &impl Mesh) -> Counted {
         let mut registry = Registry::default();
         metrics.register(&mut registry);
         let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &registry).expect("text takes anything");
+        prometheus_client::encoding::text::encode(&mut text, &registry)
+            .expect("writing to a string cannot fail");
         for line in text.lines() {
             let Some(value) = line.rsplit(' ').next().and_then(|value| value.parse::<f64>().ok()) else {
                 continue;
@@ -201,10 +202,10 @@ fn counted(mesh: &impl Mesh) -> Counted {
     sum
 }
 
-/// How a figure is written.
+/// Formats one table cell.
 type Row = Box<dyn Fn(&Figures) -> String>;
 
-/// The table of several implementations.
+/// Formats the results as a table with one column per implementation.
 fn table(columns: &[(&str, &Figures)]) -> String {
     let seconds = |time: Duration| format!("{:.2} s", time.as_secs_f64());
     let over_kills = |which: usize| {

@@ -1,4 +1,4 @@
-//! Who a node is to foca, and how foca's messages look on the wire.
+//! Node identity and wire encoding for foca.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -9,27 +9,27 @@ use macula_proto::{Contact, NodeId};
 /// Bytes of an encoded [`Peer`].
 const PEER_BYTES: usize = 32 + 16 + 2 + 8;
 
-/// A node in one of its lives. A later life replaces an earlier one.
+/// A node identity. A higher generation supersedes a lower one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
     addr: SocketAddr,
-    /// Grows with each start and each return from the dead.
-    pub(crate) life: u64,
+    /// Increases with every restart and every return after being declared dead.
+    pub(crate) generation: u64,
 }
 
 impl Peer {
-    /// `None` for a contact without an address.
-    pub(crate) fn new(contact: &Contact, life: u64) -> Option<Self> {
-        Some(Self { id: contact.id, addr: *contact.addrs.first()?, life })
+    /// Returns `None` if the contact has no address.
+    pub(crate) fn new(contact: &Contact, generation: u64) -> Option<Self> {
+        Some(Self { id: contact.id, addr: *contact.addrs.first()?, generation })
     }
 
     pub(crate) fn contact(&self) -> Contact {
         Contact::new(self.id, self.addr)
     }
 
-    pub(crate) const fn next_life(self) -> Self {
-        Self { life: self.life + 1, ..self }
+    pub(crate) const fn next_generation(self) -> Self {
+        Self { generation: self.generation + 1, ..self }
     }
 
     fn put(&self, mut to: impl BufMut) {
@@ -40,15 +40,15 @@ impl Peer {
         };
         to.put_slice(&ip.octets());
         to.put_u16(self.addr.port());
-        to.put_u64(self.life);
+        to.put_u64(self.generation);
     }
 
-    fn get(mut from: impl Buf) -> Result<Self, CutShort> {
+    fn get(mut from: impl Buf) -> Result<Self, InvalidMessage> {
         let id = take(&mut from).map(NodeId::from_bytes)?;
         let ip = take(&mut from).map(Ipv6Addr::from)?.to_canonical();
         let port = take(&mut from).map(u16::from_be_bytes)?;
-        let life = take(&mut from).map(u64::from_be_bytes)?;
-        Ok(Self { id, addr: SocketAddr::new(ip, port), life })
+        let generation = take(&mut from).map(u64::from_be_bytes)?;
+        Ok(Self { id, addr: SocketAddr::new(ip, port), generation })
     }
 }
 
@@ -56,7 +56,7 @@ impl Identity for Peer {
     type Addr = NodeId;
 
     fn renew(&self) -> Option<Self> {
-        Some(self.next_life())
+        Some(self.next_generation())
     }
 
     fn addr(&self) -> NodeId {
@@ -64,25 +64,25 @@ impl Identity for Peer {
     }
 
     fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        self.life > adversary.life
+        self.generation > adversary.generation
     }
 }
 
-/// Bytes that end too early, or a buffer that is too small, or a number that stands for nothing.
+/// An error for truncated input, a full output buffer or an unknown tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a message")]
-pub(crate) struct CutShort;
+#[error("invalid message")]
+pub(crate) struct InvalidMessage;
 
-/// Fixed lengths, big-endian.
+/// A fixed-width, big-endian codec.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerCodec;
 
 impl Codec<Peer> for PeerCodec {
-    type Error = CutShort;
+    type Error = InvalidMessage;
 
-    fn encode_header(&mut self, header: &Header<Peer>, mut buf: impl BufMut) -> Result<(), CutShort> {
+    fn encode_header(&mut self, header: &Header<Peer>, mut buf: impl BufMut) -> Result<(), InvalidMessage> {
         if buf.remaining_mut() < 3 * PEER_BYTES + 4 {
-            return Err(CutShort);
+            return Err(InvalidMessage);
         }
         header.src.put(&mut buf);
         buf.put_u16(header.src_incarnation);
@@ -98,7 +98,7 @@ impl Codec<Peer> for PeerCodec {
         Ok(())
     }
 
-    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Peer>, CutShort> {
+    fn decode_header(&mut self, mut buf: impl Buf) -> Result<Header<Peer>, InvalidMessage> {
         let src = Peer::get(&mut buf)?;
         let src_incarnation = take(&mut buf).map(u16::from_be_bytes)?;
         let dst = Peer::get(&mut buf)?;
@@ -106,9 +106,9 @@ impl Codec<Peer> for PeerCodec {
         Ok(Header { src, src_incarnation, dst, message })
     }
 
-    fn encode_member(&mut self, member: &Member<Peer>, mut buf: impl BufMut) -> Result<(), CutShort> {
+    fn encode_member(&mut self, member: &Member<Peer>, mut buf: impl BufMut) -> Result<(), InvalidMessage> {
         if buf.remaining_mut() < PEER_BYTES + 3 {
-            return Err(CutShort);
+            return Err(InvalidMessage);
         }
         member.id().put(&mut buf);
         buf.put_u16(member.incarnation());
@@ -120,20 +120,20 @@ impl Codec<Peer> for PeerCodec {
         Ok(())
     }
 
-    fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<Peer>, CutShort> {
+    fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<Peer>, InvalidMessage> {
         let id = Peer::get(&mut buf)?;
         let incarnation = take(&mut buf).map(u16::from_be_bytes)?;
         let state = match take(&mut buf)? {
             [0] => State::Alive,
             [1] => State::Suspect,
             [2] => State::Down,
-            _ => return Err(CutShort),
+            _ => return Err(InvalidMessage),
         };
         Ok(Member::new(id, incarnation, state))
     }
 }
 
-/// A message's number, and what follows it.
+/// Returns the tag, probe number and peer of a message.
 const fn flat(message: &Message<Peer>) -> (u8, Option<u8>, Option<&Peer>) {
     match message {
         Message::Ping(probe) => (0, Some(*probe), None),
@@ -150,7 +150,7 @@ const fn flat(message: &Message<Peer>) -> (u8, Option<u8>, Option<&Peer>) {
     }
 }
 
-fn message(mut buf: impl Buf) -> Result<Message<Peer>, CutShort> {
+fn message(mut buf: impl Buf) -> Result<Message<Peer>, InvalidMessage> {
     let [tag] = take(&mut buf)?;
     let probe_number = if tag < 6 { take::<1>(&mut buf)?[0] } else { 0 };
     Ok(match tag {
@@ -165,12 +165,12 @@ fn message(mut buf: impl Buf) -> Result<Message<Peer>, CutShort> {
         8 => Message::Gossip,
         9 => Message::Broadcast,
         10 => Message::TurnUndead,
-        _ => return Err(CutShort),
+        _ => return Err(InvalidMessage),
     })
 }
 
-fn take<const N: usize>(buf: &mut impl Buf) -> Result<[u8; N], CutShort> {
+fn take<const N: usize>(buf: &mut impl Buf) -> Result<[u8; N], InvalidMessage> {
     let mut bytes = [0; N];
-    buf.try_copy_to_slice(&mut bytes).map_err(|_| CutShort)?;
+    buf.try_copy_to_slice(&mut bytes).map_err(|_| InvalidMessage)?;
     Ok(bytes)
 }

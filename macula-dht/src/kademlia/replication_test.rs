@@ -1,4 +1,5 @@
-//! What lasts: copies outlive announcers and holders, and come back neither after a withdrawal nor in place of newer ones.
+//! Tests that persistent records outlive their announcers and holders, and that stale replicas do not
+//! resurface.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,32 +12,33 @@ use super::{Effect, KademliaConfig, Node, Request, Response, StoreOutcome, Store
 
 const HOUR: Duration = Duration::from_hours(1);
 
-/// A mesh without much upkeep, so that days pass quickly, in which everybody knows which run of its process a node is in.
-struct Days {
+/// A mesh with infrequent maintenance, so that days can be simulated quickly. Every node knows each peer's
+/// instance.
+struct LongRunningMesh {
     mesh: Mesh,
-    lives: BTreeMap<NodeId, u64>,
+    instances: BTreeMap<NodeId, u64>,
 }
 
-impl Days {
+impl LongRunningMesh {
     fn new(seed: u64, count: usize) -> Self {
         let config = KademliaConfig { refresh_interval: 12 * HOUR, ..KademliaConfig::default() };
         let mut mesh = Mesh::new(seed, Faults { loss: 0, latency_ms: (1, 5) }, config);
         mesh.grow(count);
-        let lives = mesh.ids.iter().map(|id| (*id, 0)).collect();
-        let mut days = Self { mesh, lives };
+        let instances = mesh.ids.iter().map(|id| (*id, 0)).collect();
+        let mut days = Self { mesh, instances };
         days.introduce();
         days
     }
 
     fn introduce(&mut self) {
         for to in self.mesh.ids.clone() {
-            for (id, life) in self.lives.clone().into_iter().filter(|(id, _)| *id != to) {
-                self.mesh.with(to, |node, now, out| node.peer_is(now, &id, life, out));
+            for (id, life) in self.instances.clone().into_iter().filter(|(id, _)| *id != to) {
+                self.mesh.with(to, |node, now, out| node.set_peer_instance(now, &id, life, out));
             }
         }
     }
 
-    /// A node is gone for good, and the others know it.
+    /// Stops a node permanently and notifies the others.
     fn dies(&mut self, id: NodeId) {
         self.mesh.dead.insert(id);
         for other in self.mesh.ids.clone().into_iter().filter(|other| *other != id) {
@@ -44,10 +46,10 @@ impl Days {
         }
     }
 
-    /// A node is killed and started again before anybody takes it for dead.
+    /// Restarts a node before any peer declares it dead.
     fn crashes(&mut self, id: NodeId) {
-        let life = self.lives[&id] + 1;
-        self.lives.insert(id, life);
+        let life = self.instances[&id] + 1;
+        self.instances.insert(id, life);
         self.mesh.restart(id, 0);
         self.mesh.live(id, life);
         let other = *self.mesh.ids.iter().find(|other| **other != id).unwrap();
@@ -68,8 +70,8 @@ impl Days {
 }
 
 #[test]
-fn what_lasts_is_found_for_days_after_its_announcer_and_its_first_holders_are_gone() {
-    let mut days = Days::new(1, 6);
+fn persistent_record_outlives_announcer_and_original_holders() {
+    let mut days = LongRunningMesh::new(1, 6);
     let announcer = days.mesh.ids[5];
     days.mesh.announce_lasting(announcer, key(1), "lasting");
     days.mesh.announce(announcer, key(2), "usual").unwrap();
@@ -79,7 +81,7 @@ fn what_lasts_is_found_for_days_after_its_announcer_and_its_first_holders_are_go
         assert_eq!(days.found(0), ["lasting"]);
     }
     assert!(days.mesh.find(days.mesh.ids[0], key(2), 1).unwrap().records.is_empty());
-    // All who held it go one after the other, and newcomers take their place.
+    // Replace the original holders with new nodes, one at a time.
     let holders: [_; 5] = days.mesh.ids[..5].try_into().unwrap();
     for oldest in holders {
         let newcomer = days.mesh.add();
@@ -91,8 +93,8 @@ fn what_lasts_is_found_for_days_after_its_announcer_and_its_first_holders_are_go
 }
 
 #[test]
-fn records_that_nobody_renews_or_relies_on_end_after_some_days() {
-    let mut days = Days::new(3, 6);
+fn abandoned_records_expire_when_retention_is_off() {
+    let mut days = LongRunningMesh::new(3, 6);
     let [gone, there] = [days.mesh.ids[5], days.mesh.ids[4]];
     days.mesh.announce_lasting(gone, key(1), "abandoned");
     days.mesh.announce_lasting(there, key(1), "renewed");
@@ -107,9 +109,9 @@ fn records_that_nobody_renews_or_relies_on_end_after_some_days() {
 }
 
 #[test]
-fn single_crashes_one_after_the_other_lose_no_copy() {
+fn sequential_crashes_lose_no_records() {
     for count in [2, 3] {
-        let mut days = Days::new(2, count);
+        let mut days = LongRunningMesh::new(2, count);
         days.mesh.announce_lasting(days.mesh.ids[0], key(1), "lasting");
         for id in days.mesh.ids.clone() {
             days.crashes(id);
@@ -120,10 +122,10 @@ fn single_crashes_one_after_the_other_lose_no_copy() {
 }
 
 #[test]
-fn a_copy_that_missed_the_withdrawal_does_not_bring_the_value_back() {
-    // Sooner than the withdrawal is forgotten, and later.
+fn stale_replica_does_not_resurrect_withdrawn_record() {
+    // Test both before and after the withdrawal expires.
     for hours in [20, 30] {
-        let mut days = Days::new(3, 5);
+        let mut days = LongRunningMesh::new(3, 5);
         let announcer = days.mesh.ids[1];
         let sleeper = days.mesh.ids[3];
         days.mesh.announce_lasting(announcer, key(1), "cleared");
@@ -140,8 +142,8 @@ fn a_copy_that_missed_the_withdrawal_does_not_bring_the_value_back() {
 }
 
 #[test]
-fn an_old_copy_gives_way_to_a_newer_one_wherever_it_is() {
-    let mut days = Days::new(4, 5);
+fn stale_replica_is_replaced_by_newer_record() {
+    let mut days = LongRunningMesh::new(4, 5);
     let announcer = days.mesh.ids[1];
     let sleeper = days.mesh.ids[3];
     days.mesh.announce_lasting(announcer, key(1), "old");
@@ -155,8 +157,8 @@ fn an_old_copy_gives_way_to_a_newer_one_wherever_it_is() {
 }
 
 #[test]
-fn a_restarted_announcer_replaces_and_withdraws_what_it_said_before() {
-    let mut days = Days::new(5, 3);
+fn restarted_announcer_replaces_and_withdraws_old_record() {
+    let mut days = LongRunningMesh::new(5, 3);
     let announcer = days.mesh.ids[1];
     days.mesh.announce_lasting(announcer, key(1), "before");
     days.crashes(announcer);
@@ -170,7 +172,7 @@ fn a_restarted_announcer_replaces_and_withdraws_what_it_said_before() {
 }
 
 #[test]
-fn everybody_of_many_who_come_at_once_is_given_what_belongs_there() {
+fn burst_of_new_nodes_all_receive_their_records() {
     let mut mesh = Mesh::joined(6, 25);
     let announcer = mesh.ids[0];
     let key = Key::from(announcer);
@@ -185,7 +187,7 @@ fn everybody_of_many_who_come_at_once_is_given_what_belongs_there() {
         mesh.now += Duration::from_millis(10);
         mesh.with(announcer, |node, now, out| {
             node.on_timeout(now, out);
-            // The others take what they are given, and tell nobody.
+            // Acknowledge each store without delivering it, so that the receivers do not replicate further.
             while let Some(effect) = out.pop() {
                 if let Effect::Send { id, to, request: Request::Store(records), .. } = effect {
                     given.insert(to.id);

@@ -1,4 +1,4 @@
-//! Leaving the mesh, and joining it again.
+//! Leaving and rejoining the mesh.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,28 +12,28 @@ use crate::message::{PacketKind, Update};
 use crate::overlay::{Overlay, positions};
 use crate::roster::Entry;
 use crate::suspicion::Suspicions;
-use crate::sync::Pace;
+use crate::sync::SyncBackoff;
 use crate::{Incarnation, MemberState, Statement};
 
-/// How often a goodbye is sent to those who do not acknowledge it, once others have: these pass it on, and whoever says nothing may have just
-/// died.
-const REPEATS_MAX: u32 = 4;
+/// Maximum number of times a leave is sent once any neighbour has acknowledged it. That neighbour gossips it
+/// further, and the unresponsive ones may have just crashed.
+const LEAVE_SENDS_MAX: u32 = 4;
 
-/// The state of a node that leaves or has left.
+/// State of a node that is leaving or has left.
 #[derive(Debug)]
 pub(crate) struct Leaving {
     sequence: u64,
     waiting: BTreeSet<NodeId>,
-    /// Somebody has acknowledged it.
-    is_heard: bool,
+    /// Whether at least one neighbour has acknowledged the leave.
+    is_acked: bool,
     sent: u32,
     pub(crate) resend: Timestamp,
     statement: Arc<Statement>,
 }
 
 impl Machine {
-    /// Tells the neighbours that this node leaves, repeatedly until all have acknowledged it that are not silent; then
-    /// comes [`Effect::Departed`]. From now on this node only answers.
+    /// Announces that this node is leaving, and retries until the responsive neighbours have acknowledged it.
+    /// [`Effect::Departed`] signals completion. After this call the node only responds to messages.
     pub fn leave(&mut self, now: Timestamp, out: &mut Effects) {
         if self.leaving.is_some() {
             return;
@@ -46,22 +46,22 @@ impl Machine {
         self.relays.clear();
         let sequence = self.next_sequence();
         let waiting = self.gossip_partners(2 * self.config.rings).into_iter().collect();
-        self.leaving = Some(Leaving { sequence, waiting, is_heard: false, sent: 0, resend: now, statement });
-        self.resend_goodbye(now, out);
+        self.leaving = Some(Leaving { sequence, waiting, is_acked: false, sent: 0, resend: now, statement });
+        self.resend_leave(now, out);
     }
 
-    /// Becomes a member again, if this node has left. It learns from others who the members are, as a new node does.
+    /// Rejoins the mesh if this node has left. The member list is then learned from scratch.
     pub fn rejoin(&mut self, now: Timestamp) {
         if self.leaving.take().is_some() {
             self.forget_others();
             self.timers = first_timers(&self.config, now, &mut self.rng);
-            self.pace = Pace::new(self.config.protocol_period);
+            self.sync_backoff = SyncBackoff::new(self.config.protocol_period);
             self.raise_incarnation(now, Incarnation::default());
         }
     }
 
-    /// Forgets the members from before it left. Some may have died since, and have been forgotten by the others: this
-    /// node would bring them back to the whole mesh.
+    /// Removes the live members known from before the leave. Some may have died and been forgotten since, and
+    /// this node would otherwise reintroduce them to the mesh.
     fn forget_others(&mut self) {
         let present = self.roster.iter().filter(|entry| entry.state().is_present());
         let others: Vec<NodeId> = present.map(Entry::id).filter(|id| *id != self.me).collect();
@@ -72,18 +72,18 @@ impl Machine {
         self.rtts.clear();
     }
 
-    pub(crate) fn resend_goodbye(&mut self, now: Timestamp, out: &mut Effects) {
+    pub(crate) fn resend_leave(&mut self, now: Timestamp, out: &mut Effects) {
         let Some(mut leaving) = self.leaving.take() else { return };
         if now >= leaving.resend {
             leaving.resend = now + self.config.gossip_interval;
             leaving.waiting.retain(|id| self.links.contains(id));
-            if leaving.is_heard && leaving.sent >= REPEATS_MAX {
+            if leaving.is_acked && leaving.sent >= LEAVE_SENDS_MAX {
                 leaving.waiting.clear();
             }
             leaving.sent += 1;
             for id in &leaving.waiting {
-                let goodbye = vec![Update::Statement(leaving.statement.clone())];
-                self.send(*id, PacketKind::Ping, leaving.sequence, None, goodbye, out);
+                let updates = vec![Update::Statement(leaving.statement.clone())];
+                self.send(*id, PacketKind::Ping, leaving.sequence, None, updates, out);
             }
             if leaving.waiting.is_empty() {
                 leaving.resend = never();
@@ -93,12 +93,12 @@ impl Machine {
         self.leaving = Some(leaving);
     }
 
-    pub(crate) fn on_goodbye_acked(&mut self, from: NodeId, sequence: u64, out: &mut Effects) {
+    pub(crate) fn on_leave_acked(&mut self, from: NodeId, sequence: u64, out: &mut Effects) {
         let Some(leaving) = &mut self.leaving else { return };
         if leaving.sequence != sequence || !leaving.waiting.remove(&from) {
             return;
         }
-        leaving.is_heard = true;
+        leaving.is_acked = true;
         if leaving.waiting.is_empty() {
             leaving.resend = never();
             out.push(Effect::Departed);
@@ -113,23 +113,23 @@ const fn never() -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::tests::{alive, at, events, hear, id, sends, tick, with_peer};
+    use crate::machine::tests::{alive, at, events, id, receive, sends, tick, with_peer};
     use crate::{Event, Tags};
 
     #[test]
-    fn whoever_comes_back_takes_nobody_for_alive_until_it_is_told() {
+    fn rejoin_starts_with_empty_member_list() {
         let (mut machine, now) = with_peer(&[2, 3]);
         machine.leave(now, &mut Effects::new());
         machine.rejoin(at(7_000));
         assert_eq!((machine.members_len(), machine.state_of(&id(2))), (1, None));
         assert!(machine.neighbours().is_empty());
-        let out = hear(&mut machine, at(7_001), vec![alive(2, 5)]);
+        let out = receive(&mut machine, at(7_001), vec![alive(2, 5)]);
         assert!(matches!(events(&out)[..], [Event::Joined(member)] if member.id() == id(2)), "{out:?}");
         assert_eq!((machine.members_len(), machine.neighbours()), (2, vec![id(2)]));
     }
 
     #[test]
-    fn tags_that_change_after_a_goodbye_are_told_with_the_return() {
+    fn tags_set_after_leaving_are_announced_on_rejoin() {
         let (mut machine, _) = with_peer(&[2]);
         machine.leave(at(5_000), &mut Effects::new());
         assert_eq!((machine.local().state, machine.local().since), (MemberState::Left, at(5_000)));
@@ -142,12 +142,12 @@ mod tests {
         assert_eq!((*machine.local().tags).clone(), tags);
         machine.rejoin(at(7_000));
         assert_eq!((machine.local().state, machine.local().since), (MemberState::Alive, at(7_000)));
-        let told = machine.own().statement().presence().unwrap().tags.clone();
-        assert_eq!(*told, tags);
+        let announced = machine.own().statement().presence().unwrap().tags.clone();
+        assert_eq!(*announced, tags);
     }
 
     #[test]
-    fn a_goodbye_is_repeated_until_acknowledged() {
+    fn leave_is_resent_until_acknowledged() {
         let (mut machine, now) = with_peer(&[2]);
         let mut out = Effects::new();
         machine.leave(now, &mut out);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goodbye_does_not_wait_long_for_one_who_is_silent_if_another_one_has_heard_it() {
+    fn leave_stops_retrying_once_another_neighbour_acknowledges() {
         let (mut machine, now) = with_peer(&[2, 3]);
         let mut out = Effects::new();
         machine.leave(now, &mut out);
@@ -170,6 +170,6 @@ mod tests {
         machine.on_ack(now, id(2), sequence, &mut out);
         let mut later = now;
         let repeats = (0..10).take_while(|_| tick(&mut machine, &mut later) != [Effect::Departed]).count();
-        assert_eq!(repeats as u32, REPEATS_MAX - 1);
+        assert_eq!(repeats as u32, LEAVE_SENDS_MAX - 1);
     }
 }

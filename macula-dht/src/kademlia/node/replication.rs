@@ -1,14 +1,11 @@
-//! Keeps copies of records where they belong: gives them to new nodes, and renews lasting ones whose announcer is gone.
+//! Hands records over to new nodes, and re-replicates persistent records whose announcer is gone.
 //!
-//! ```text
-//!   a new node, or a holder that restarted ─┐ first what this node announces itself, then what it holds for others
-//!   a lasting record that nobody has sent   ├─▶ Handover: batch after batch, each once the one before is answered
-//!   again for longer than its announcer does┘
-//! ```
+//! A handover starts when a node is added, a holder restarts, or a persistent record has not been republished
+//! in time. It sends this node's own records first and then those held for others, one batch at a time.
 //!
-//! An announcer sends its records again regularly. For a lasting record whose announcer is gone, the first holder that
-//! notices sends the same record in its place. That tells the other holders, so that only one of them does it each
-//! time.
+//! Announcers republish their records regularly. If the announcer of a persistent record is gone, the first
+//! holder to notice republishes it instead. That resets the timestamp at the other holders, so only one of
+//! them does it per interval.
 
 use std::collections::VecDeque;
 use std::ops::Bound::{self, Excluded, Unbounded};
@@ -18,52 +15,52 @@ use macula_proto::{Contact, Distance, Key, NodeId, Timestamp, UnixMillis, wire};
 
 use super::super::message::{BATCH_RECORDS_MAX, RECORDS_BYTES_MAX, Request, StoreOutcome};
 use super::super::record::WITHDRAWN_TTL;
-use super::serving::Then;
+use super::serving::AfterPush;
 use super::{Effect, Node, Now, Purpose, Timer};
 
-/// A holder gives a new node a record only if fewer than this many known nodes are closer to the key. The closest nodes
-/// know best, and three of them are enough.
+/// A holder hands over a record only if fewer than this many known nodes are closer to the key. The closest
+/// nodes know the neighbourhood best, and three are enough.
 const RANK_MAX: usize = 3;
 
-/// Most keys checked for a new node at a time.
+/// Maximum number of keys scanned per handover step.
 const KEYS_AT_A_TIME: usize = 1_024;
 
-/// The pause before the next ones.
+/// Delay between handover steps that found nothing to send.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// New nodes often arrive together, and once all are known it is clearer which records belong where. So a new node gets
-/// its records after this delay, and later if too many others are waiting.
+/// Delay before a handover starts. Nodes often join in groups, and waiting gives a better view of which
+/// records belong where. The delay repeats while too many handovers are running.
 const NEWCOMER_DELAY: Duration = Duration::from_millis(250);
 
-/// Most nodes that are given records at the same time.
+/// Maximum number of concurrent handovers.
 const HANDOVERS_MAX: usize = 64;
 
-/// How often a handover is tried again if its node did not answer, and the delay before that.
+/// Number of retries of a failed handover, and the delay before each.
 const RETRIES_MAX: u32 = 3;
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
-/// The records that one node must still get.
+/// Progress of transferring records to one node.
 #[derive(Debug)]
 pub(super) struct Handover {
     to: Contact,
-    /// Distinguishes answers to this handover from those to earlier ones.
+    /// Distinguishes responses to this handover from responses to earlier ones.
     number: u64,
-    /// Where to continue the search for this node's own records that belong there; `None` if it has ended.
+    /// Cursor into this node's own records. `None` once the scan is complete.
     own: Option<Bound<Key>>,
     /// The keys of the last batch.
     sent: Vec<Key>,
-    /// Whether the last batch is not answered yet.
-    is_under_way: bool,
-    /// Keys whose records it gets; for the first key, only records of announcers after the given one.
+    /// Whether the last batch is awaiting its response.
+    is_in_flight: bool,
+    /// Keys left to send, each with the last announcer already sent.
     keys: VecDeque<(Key, Option<NodeId>)>,
-    /// Where to continue the search for further keys that belong there; `None` if it has ended.
+    /// Cursor into the store's keys. `None` once the scan is complete.
     rest: Option<Bound<Distance>>,
     failures: u32,
 }
 
 impl Node {
-    /// Schedules that a new node gets the records that belong there: this node's own ones, and those of others for
-    /// whose keys this node is among the closest.
+    /// Schedules a handover to a new node. It covers this node's own records and those of keys for which this
+    /// node is among the closest.
     pub(super) fn hand_over_to(&mut self, now: Now, contact: &Contact) {
         if self.own.is_empty() && self.store.is_empty() {
             return;
@@ -75,7 +72,7 @@ impl Node {
         self.timers.set_by(Timer::HandOver(contact.id), now.at + NEWCOMER_DELAY);
     }
 
-    /// Sends the next batch to a node; or starts with a new node for which there was no room before.
+    /// Sends the next batch, or retries a handover that was deferred by the concurrency limit.
     pub(super) fn hand_over_due(&mut self, now: Now, to: &NodeId, out: &mut Vec<Effect>) {
         if self.handovers.contains_key(to) {
             self.hand_over_next(now, to, out);
@@ -89,7 +86,7 @@ impl Node {
         self.timers.cancel(Timer::HandOver(*to));
     }
 
-    /// Starts from the beginning for a node that was restarted or had to wait for its turn.
+    /// Starts a handover from the beginning, for a node that restarted or whose handover was deferred.
     pub(super) fn hand_over_again(&mut self, now: Now, id: &NodeId) {
         self.handovers.remove(id);
         if let Some(contact) = self.table.get(id).map(|known| known.contact.clone()) {
@@ -97,19 +94,19 @@ impl Node {
         }
     }
 
-    /// Gives a node the records at one key.
+    /// Queues the records under `key` for transfer to a node.
     fn hand_over(&mut self, now: Now, to: &Contact, key: Key, out: &mut Vec<Effect>) {
         let is_new = !self.handovers.contains_key(&to.id);
         if let Some(handover) = self.handover(to) {
             handover.keys.push_back((key, None));
-            // A handover that exists already continues by itself.
+            // An existing handover picks up the key with its next batch.
             if is_new {
                 self.hand_over_next(now, &to.id, out);
             }
         }
     }
 
-    /// The handover of a node, created if there is room for one more.
+    /// Returns the handover for a node, creating one unless the concurrency limit has been reached.
     fn handover(&mut self, to: &Contact) -> Option<&mut Handover> {
         if !self.handovers.contains_key(&to.id) {
             if self.handovers.len() >= HANDOVERS_MAX {
@@ -117,14 +114,22 @@ impl Node {
             }
             let to = to.clone();
             let number = self.number();
-            let (own, sent, is_under_way, keys, rest, failures) = Default::default();
-            let handover = Handover { to, number, own, sent, is_under_way, keys, rest, failures };
+            let handover = Handover {
+                to,
+                number,
+                own: None,
+                sent: Vec::new(),
+                is_in_flight: false,
+                keys: VecDeque::new(),
+                rest: None,
+                failures: 0,
+            };
             self.handovers.insert(handover.to.id, handover);
         }
         self.handovers.get_mut(&to.id)
     }
 
-    /// Handles the answer to the last batch.
+    /// Handles the response to the last batch.
     pub(super) fn handed_over(
         &mut self,
         now: Now,
@@ -136,27 +141,27 @@ impl Node {
         let handover = self.handovers.get_mut(to).filter(|handover| handover.number == number);
         let is_current = handover.is_some();
         if let Some(handover) = handover {
-            handover.is_under_way = false;
+            handover.is_in_flight = false;
             let by = handover.to.clone();
             let sent = std::mem::take(&mut handover.sent);
             for (key, outcome) in sent.iter().zip(&outcomes) {
-                self.own_taken(now, key, &by, outcome.refusal);
+                self.on_own_record_stored(now, key, &by, outcome.refusal);
             }
         }
-        // Newer records of the other node replace those stored here.
+        // Store any newer records that the peer returned.
         let mut changed = Vec::new();
         for newer in outcomes.into_iter().filter_map(|outcome| outcome.newer) {
             self.store_one(now, newer, &mut changed);
         }
         if !changed.is_empty() {
-            self.tell_watchers(now, &changed, Then::Nothing, out);
+            self.notify_watchers(now, &changed, AfterPush::Nothing, out);
         }
         if is_current {
             self.hand_over_next(now, to, out);
         }
     }
 
-    /// Schedules another attempt, since the last batch was not answered.
+    /// Schedules a retry after a batch failed, or gives up after [`RETRIES_MAX`] retries.
     pub(super) fn handover_failed(&mut self, now: Now, to: &NodeId, number: u64) {
         let Some(handover) = self.handovers.get_mut(to).filter(|handover| handover.number == number) else {
             return;
@@ -166,15 +171,16 @@ impl Node {
             self.end_handover(to);
             return;
         }
-        handover.is_under_way = false;
+        handover.is_in_flight = false;
         handover.keys.clear();
-        (handover.own, handover.rest) = (Some(Unbounded), Some(Unbounded));
+        handover.own = Some(Unbounded);
+        handover.rest = Some(Unbounded);
         self.timers.set(Timer::HandOver(*to), now.at + RETRY_AFTER);
     }
 
-    /// Sends the next batch, unless the last one is not answered yet.
+    /// Sends the next batch unless one is in flight.
     pub(super) fn hand_over_next(&mut self, now: Now, to: &NodeId, out: &mut Vec<Effect>) {
-        if self.handovers.get(to).is_none_or(|handover| handover.is_under_way) {
+        if self.handovers.get(to).is_none_or(|handover| handover.is_in_flight) {
             return;
         }
         let mut batch = self.next_own(to);
@@ -184,7 +190,7 @@ impl Node {
         }
         let Some(handover) = self.handovers.get_mut(to) else { return };
         if !batch.is_empty() {
-            handover.is_under_way = true;
+            handover.is_in_flight = true;
             let to = handover.to.clone();
             let purpose = Purpose::Handover(handover.number);
             self.send(now, to, Request::Store(batch), purpose, self.config.request_timeout, out);
@@ -195,7 +201,7 @@ impl Node {
         }
     }
 
-    /// The next of this node's own records that a new node lacks.
+    /// Returns the next batch of this node's own records that the new node lacks.
     fn next_own(&mut self, to: &NodeId) -> Vec<wire::Signed> {
         let Some(handover) = self.handovers.get(to) else { return Vec::new() };
         let records = handover.own.map(|from| self.own_for(&handover.to, from)).unwrap_or_default();
@@ -207,13 +213,13 @@ impl Node {
         records.iter().map(|record| record.envelope().clone()).collect()
     }
 
-    /// The next records stored for others, at the keys found.
+    /// Returns the next batch of records held for other nodes.
     fn next_held(&mut self, to: &NodeId) -> Vec<wire::Signed> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         let Some(handover) = self.handovers.get_mut(to) else { return batch };
         'keys: while let Some((key, after)) = handover.keys.front_mut() {
-            // The new node does not know which nodes died before it came, and would show their records.
+            // Skip hidden records, because the new node does not know that their announcers died.
             for record in self.store.shown_at(key) {
                 let announcer = record.body().announcer.id;
                 let has_it = announcer == *to && !record.body().lasting;
@@ -232,7 +238,7 @@ impl Node {
         batch
     }
 
-    /// Searches further keys, closest to this node first, once the records of all found ones were sent.
+    /// Scans for more keys to send, closest first, once the queue is empty.
     fn look_for_more(&mut self, to: &NodeId) {
         let Some(handover) = self.handovers.get(to).filter(|handover| handover.keys.is_empty()) else {
             return;
@@ -243,34 +249,37 @@ impl Node {
         let belongs = |(_, key): &(Distance, Key)| self.hands_over(key, &handover.to);
         let keys = next.into_iter().filter(belongs).map(|(_, key)| (key, None)).collect();
         if let Some(handover) = self.handovers.get_mut(to) {
-            (handover.keys, handover.rest) = (keys, rest);
+            handover.keys = keys;
+            handover.rest = rest;
         }
     }
 
-    /// Whether the new node is among the k closest to `key`, and this node among the few that give it the records.
+    /// Returns whether `contact` is among the k nodes closest to `key` and this node is one of those
+    /// responsible for the handover.
     fn hands_over(&self, key: &Key, contact: &Contact) -> bool {
         let newcomer = key.distance(&contact.id.into());
         let own = key.distance(&self.local.id.into());
-        // The table does not count the new node if its last request failed.
+        // Saturate, because `closer_than` omits the new node if its last request failed.
         let closer = self.table.closer_than(key, &own).saturating_sub(usize::from(newcomer < own));
         self.table.closer_than(key, &newcomer) + usize::from(own < newcomer) < self.config.k
             && closer < RANK_MAX
     }
 
-    /// Schedules the care for a lasting record that was just stored.
-    pub(super) fn will_tend(&mut self, now: Now, key: Key) {
+    /// Schedules the next replication check for the persistent records under `key`.
+    pub(super) fn schedule_replication(&mut self, now: Now, key: Key) {
         let pause = self.jitter(self.config.republish_interval * 2);
-        self.timers.set_by(Timer::Tend(key), now.at + pause);
+        self.timers.set_by(Timer::Replicate(key), now.at + pause);
     }
 
-    /// Sends lasting records to the other holders again if no other node has done so recently.
-    pub(super) fn tend(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
-        // If there is little room, or nobody relies on them, records that their announcer has not renewed for days are dropped.
+    /// Sends the records under `key` to the other holders if a persistent one has not been republished
+    /// recently.
+    pub(super) fn replicate(&mut self, now: Now, key: Key, out: &mut Vec<Effect>) {
+        // Drop persistent records past their TTL if space is short or retention is disabled.
         self.store.drop_abandoned(&key, now.unix, self.keeps_abandoned);
-        let patience = self.config.republish_interval * 5 / 4;
-        let since = Timestamp::from_start(now.at.since_start().saturating_sub(patience));
-        let Some(is_neglected) = self.store.tend(&key, since, now.at) else { return };
-        self.will_tend(now, key);
+        let stale_after = self.config.republish_interval * 5 / 4;
+        let since = Timestamp::from_start(now.at.since_start().saturating_sub(stale_after));
+        let Some(is_neglected) = self.store.replicate(&key, since, now.at) else { return };
+        self.schedule_replication(now, key);
         if is_neglected {
             for contact in self.table.closest(&key, self.config.k, false) {
                 self.hand_over(now, &contact, key, out);
@@ -278,13 +287,13 @@ impl Node {
         }
     }
 
-    /// Notes the current time. If this node was suspended for longer than others remember withdrawals, it cannot know
-    /// whether the records that it keeps for nodes that are gone are still valid, and drops them.
+    /// Records the current time. If this node was suspended for longer than withdrawals are retained, the
+    /// persistent records that it holds may have been withdrawn, so it drops them.
     pub(super) fn note_time(&mut self, unix: UnixMillis) {
         let slept = Duration::from_millis(unix.0.saturating_sub(self.last_active.0));
         self.last_active = unix;
         if slept >= WITHDRAWN_TTL {
-            self.store.drop_kept();
+            self.store.drop_persistent();
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Members that nobody vouches for: where each node has a certificate, one node cannot fill the member list with made-up ones.
+//! Limits the number of unvouched members, so that in a mesh with certificates one node cannot fill the
+//! member list with fake ones.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,42 +9,44 @@ use macula_proto::NodeId;
 
 use crate::machine::Machine;
 
-/// Most members that nobody vouches for. They may be new, and their certificates still on the way.
-const STRANGERS_MAX: usize = 256;
+/// Maximum number of unvouched members. Some are allowed because a new member's certificate may not have
+/// arrived yet.
+const UNVOUCHED_MAX: usize = 256;
 
-/// Says whether a node is known to belong to the mesh. Called with the state machine locked: it must not block for long.
+/// Callback that returns whether a node is known to belong to the mesh. It runs with the state machine locked
+/// and must return quickly.
 pub type Voucher = Arc<dyn Fn(&NodeId) -> bool + Send + Sync>;
 
-/// Those that are in the member list.
+/// The admitted members that the [`Voucher`] did not vouch for.
 #[derive(Default)]
-pub(crate) struct Strangers {
-    /// `None`: everybody belongs to it.
+pub(crate) struct UnvouchedMembers {
+    /// If `None`, every member is admitted.
     voucher: Option<Voucher>,
     ids: BTreeSet<NodeId>,
 }
 
-impl fmt::Debug for Strangers {
+impl fmt::Debug for UnvouchedMembers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Strangers({})", self.ids.len())
+        write!(f, "UnvouchedMembers({})", self.ids.len())
     }
 }
 
 impl Machine {
-    /// From now on, at most 256 members may be there for whom `voucher` does not vouch.
+    /// Limits the members that `voucher` does not vouch for to 256, counting from this call.
     pub fn set_voucher(&mut self, voucher: Voucher) {
-        self.strangers = Strangers { voucher: Some(voucher), ids: BTreeSet::new() };
+        self.unvouched = UnvouchedMembers { voucher: Some(voucher), ids: BTreeSet::new() };
     }
 
-    /// Whether there is room for a new member.
+    /// Returns whether a new member may be added, and tracks it if it is unvouched.
     pub(crate) fn admits(&mut self, id: &NodeId) -> bool {
-        let Strangers { voucher: Some(voucher), ids } = &mut self.strangers else { return true };
+        let UnvouchedMembers { voucher: Some(voucher), ids } = &mut self.unvouched else { return true };
         if voucher(id) {
             return true;
         }
-        if ids.len() >= STRANGERS_MAX {
+        if ids.len() >= UNVOUCHED_MAX {
             ids.retain(|id| self.roster.get(id).is_some() && !voucher(id));
         }
-        ids.len() < STRANGERS_MAX && ids.insert(*id)
+        ids.len() < UNVOUCHED_MAX && ids.insert(*id)
     }
 }
 
@@ -52,7 +55,7 @@ mod tests {
     use macula_proto::{Contact, SecretKey, UnixMillis};
 
     use super::*;
-    use crate::machine::tests::{at, hear, with_peer};
+    use crate::machine::tests::{at, receive, with_peer};
     use crate::statement::Presence;
     use crate::{Incarnation, Statement, Update};
 
@@ -70,18 +73,18 @@ mod tests {
     }
 
     #[test]
-    fn made_up_members_do_not_take_the_places_of_others() {
+    fn unvouched_members_do_not_crowd_out_vouched_ones() {
         let (mut machine, _) = with_peer(&[2]);
         let before = machine.members_len();
         let known = key(999).node_id();
         machine.set_voucher(Arc::new(move |id: &NodeId| *id == known));
-        hear(&mut machine, at(2), (0..300).map(member).collect());
-        assert_eq!(machine.members_len(), before + STRANGERS_MAX);
-        hear(&mut machine, at(3), vec![member(999)]);
-        assert_eq!(machine.members_len(), before + STRANGERS_MAX + 1);
-        // Now they have certificates.
+        receive(&mut machine, at(2), (0..300).map(member).collect());
+        assert_eq!(machine.members_len(), before + UNVOUCHED_MAX);
+        receive(&mut machine, at(3), vec![member(999)]);
+        assert_eq!(machine.members_len(), before + UNVOUCHED_MAX + 1);
+        // Simulate the arrival of their certificates.
         machine.set_voucher(Arc::new(|_: &NodeId| true));
-        hear(&mut machine, at(4), (0..300).map(member).collect());
+        receive(&mut machine, at(4), (0..300).map(member).collect());
         assert_eq!(machine.members_len(), before + 301);
     }
 }

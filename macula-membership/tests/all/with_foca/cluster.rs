@@ -1,4 +1,4 @@
-//! Whole nodes of foca over the in-memory network.
+//! A test cluster of foca nodes on the in-memory network.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ impl Inbound<MemoryTransport> for Route {
     async fn on_stream(&self, _: NodeId, _: Frame, _: MemoryTx, _: MemoryRx) {}
 }
 
-pub(crate) struct Pond {
+pub(crate) struct FocaCluster {
     pub(crate) network: MemoryNetwork,
     clock: TokioClock,
     pub(crate) suspect_timeout: Duration,
@@ -43,7 +43,7 @@ pub(crate) struct Running {
     driver: JoinHandle<()>,
 }
 
-impl Pond {
+impl FocaCluster {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             network: MemoryNetwork::new(seed),
@@ -54,7 +54,7 @@ impl Pond {
     }
 }
 
-impl Harness for Pond {
+impl Harness for FocaCluster {
     type Membership = Node;
 
     async fn start(&self, n: u8) -> Node {
@@ -73,11 +73,11 @@ impl Harness for Pond {
     }
 
     async fn crash(&self, n: u8) {
-        let running = self.running.lock().remove(&n).expect("the node runs");
+        let running = self.running.lock().remove(&n).expect("the node should be running");
         self.network.crash(running.transport.local().id);
         running.driver.abort();
         running.stop.cancel();
-        // tidy: allow(sleep): time is paused; the next life begins at a later time on the wall clock
+        // tidy: allow(sleep): time is paused; a restart must see a later wall clock
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
@@ -86,7 +86,7 @@ impl Harness for Pond {
     }
 }
 
-impl Faulty for Pond {
+impl Faulty for FocaCluster {
     fn partition(&self, one: &[NodeId], other: &[NodeId]) {
         self.network.partition_sides(one, other);
     }

@@ -1,4 +1,5 @@
-//! The in-memory implementation, without protocol or time: a test decides who is a member.
+//! An in-memory [`Membership`] for tests. It has no protocol or timers, and the test controls the member
+//! list.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,13 +19,13 @@ use crate::{
 /// Size of a subscriber's event queue.
 const EVENTS_MAX: usize = 1_024;
 
-/// All nodes of one in-memory mesh. Cheap to clone.
+/// The shared state of an in-memory mesh. Cheap to clone.
 #[derive(Clone, Default, Debug)]
 pub struct StaticHub {
     nodes: Arc<Mutex<BTreeMap<NodeId, Slot>>>,
 }
 
-/// One node's view of a [`StaticHub`]. The other nodes see each change before the call that makes it returns.
+/// One node's handle to a [`StaticHub`]. Changes are visible to the other nodes by the time a call returns.
 #[derive(Clone, Debug)]
 pub struct StaticMembership {
     hub: StaticHub,
@@ -34,13 +35,14 @@ pub struct StaticMembership {
 #[derive(Debug)]
 struct Slot {
     member: Member,
-    /// Nodes that joined each other have the same.
-    cell: NodeId,
+    /// Identifier shared by all nodes that have joined each other.
+    group: NodeId,
     events: broadcast::Sender<Event>,
 }
 
 impl StaticHub {
-    /// Adds a node that has joined nobody yet. Adding an id again restarts it with a higher incarnation.
+    /// Adds a node that has not joined a mesh yet. Adding an existing id restarts it with a higher
+    /// incarnation.
     pub fn node(&self, contact: Contact) -> StaticMembership {
         let id = contact.id;
         let mut nodes = self.nodes.lock();
@@ -53,54 +55,55 @@ impl StaticHub {
             instance: before.next().0,
             since: Timestamp::ZERO,
         };
-        nodes.insert(id, Slot { member, cell: id, events: broadcast::channel(EVENTS_MAX).0 });
+        nodes.insert(id, Slot { member, group: id, events: broadcast::channel(EVENTS_MAX).0 });
         StaticMembership { hub: self.clone(), id }
     }
 
-    /// The others see `id` suspected, or alive again.
+    /// Marks `id` as suspected, or as alive again if `suspect` is `false`.
     pub fn suspect(&self, id: NodeId, suspect: bool) {
         let state = if suspect { MemberState::Suspect } else { MemberState::Alive };
         let event = if suspect { Event::Suspected } else { Event::Refuted };
         self.change(id, |member| member.state = state, event);
     }
 
-    /// `id` dies: the others see it suspected, then confirmed.
+    /// Simulates a crash of `id`. The other nodes see it suspected and then confirmed dead.
     pub fn crash(&self, id: NodeId) {
         self.suspect(id, true);
         self.change(id, |member| member.state = MemberState::Dead, Event::Confirmed);
     }
 
-    /// Changes a member, and sends the event to the other nodes in its cell; to the member itself only if it is an update.
+    /// Modifies a member and sends the event to the rest of its group. The member itself only receives
+    /// `Updated`.
     fn change(&self, id: NodeId, change: impl FnOnce(&mut Member), event: fn(Member) -> Event) {
         let mut nodes = self.nodes.lock();
         let Some(slot) = nodes.get_mut(&id) else { return };
         change(&mut slot.member);
-        let cell = slot.cell;
+        let group = slot.group;
         let event = event(slot.member.clone());
         let own = matches!(event, Event::Updated(_));
-        for (other, slot) in nodes.iter().filter(|(_, slot)| slot.cell == cell) {
+        for (other, slot) in nodes.iter().filter(|(_, slot)| slot.group == group) {
             if *other != id || own {
                 let _ = slot.events.send(event.clone());
             }
         }
     }
 
-    /// Merges two cells.
+    /// Merges the groups of two nodes.
     fn merge(&self, one: NodeId, other: NodeId) {
         let mut nodes = self.nodes.lock();
         let (Some(into), Some(from)) = (nodes.get(&one), nodes.get(&other)) else { return };
-        let into = into.cell;
-        let from = from.cell;
+        let into = into.group;
+        let from = from.group;
         if into == from {
             return;
         }
         let present = |slot: &&Slot| slot.member.state.is_present();
-        let of = |cell| nodes.values().filter(present).filter(move |slot| slot.cell == cell);
+        let of = |group| nodes.values().filter(present).filter(move |slot| slot.group == group);
         for (a, b) in of(into).flat_map(|a| of(from).map(move |b| (a, b))) {
             let _ = a.events.send(Event::Joined(b.member.clone()));
             let _ = b.events.send(Event::Joined(a.member.clone()));
         }
-        nodes.values_mut().filter(|slot| slot.cell == from).for_each(|slot| slot.cell = into);
+        nodes.values_mut().filter(|slot| slot.group == from).for_each(|slot| slot.group = into);
     }
 
     fn find(&self, target: &Target) -> Option<NodeId> {
@@ -126,8 +129,8 @@ impl Membership for StaticMembership {
 
     fn members(&self) -> Arc<[Member]> {
         let nodes = self.hub.nodes.lock();
-        let cell = nodes.get(&self.id).map(|slot| slot.cell);
-        let here = |slot: &&Slot| Some(slot.cell) == cell && slot.member.state.is_present();
+        let group = nodes.get(&self.id).map(|slot| slot.group);
+        let here = |slot: &&Slot| Some(slot.group) == group && slot.member.state.is_present();
         nodes.values().filter(here).map(|slot| slot.member.clone()).collect()
     }
 
@@ -138,7 +141,8 @@ impl Membership for StaticMembership {
     async fn join(&self, seeds: Vec<Target>) -> Result<Joined, MembershipError> {
         if self.local().state == MemberState::Left {
             let back = |member: &mut Member| {
-                (member.state, member.incarnation) = (MemberState::Alive, member.incarnation.next());
+                member.state = MemberState::Alive;
+                member.incarnation = member.incarnation.next();
             };
             self.hub.change(self.id, back, Event::Joined);
         }
@@ -162,7 +166,7 @@ impl Membership for StaticMembership {
         Err(MembershipError::Unreachable(failures))
     }
 
-    async fn leave(&self, _patience: Duration) -> Result<(), MembershipError> {
+    async fn leave(&self, _timeout: Duration) -> Result<(), MembershipError> {
         self.hub.change(self.id, |member| member.state = MemberState::Left, Event::Left);
         Ok(())
     }
@@ -170,7 +174,8 @@ impl Membership for StaticMembership {
     fn set_tags(&self, tags: Tags) -> Result<(), MembershipError> {
         check_tags(&tags)?;
         let set = |member: &mut Member| {
-            (member.tags, member.incarnation) = (Arc::new(tags), member.incarnation.next());
+            member.tags = Arc::new(tags);
+            member.incarnation = member.incarnation.next();
         };
         self.hub.change(self.id, set, Event::Updated);
         Ok(())

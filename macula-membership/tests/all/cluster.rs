@@ -1,4 +1,4 @@
-//! Whole nodes of [`Swim`] over the in-memory network, for the tests that need some.
+//! A test cluster of [`Swim`] nodes on the in-memory network.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,7 +34,7 @@ impl Inbound<MemoryTransport> for Route {
     }
 }
 
-pub(crate) struct Cell {
+pub(crate) struct SwimCluster {
     pub(crate) network: MemoryNetwork,
     pub(crate) clock: TokioClock,
     pub(crate) config: SwimConfig,
@@ -48,7 +48,7 @@ pub(crate) struct Running {
     pub(crate) driver: JoinHandle<()>,
 }
 
-impl Cell {
+impl SwimCluster {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             network: MemoryNetwork::new(seed),
@@ -80,14 +80,14 @@ impl Cell {
     }
 
     pub(crate) fn kill(&self, n: u8) {
-        let running = self.running.lock().remove(&n).expect("the node runs");
+        let running = self.running.lock().remove(&n).expect("the node should be running");
         self.network.crash(running.id);
         running.driver.abort();
         running.stop.cancel();
     }
 }
 
-impl Harness for Cell {
+impl Harness for SwimCluster {
     type Membership = Node;
 
     async fn start(&self, n: u8) -> Node {
@@ -96,7 +96,7 @@ impl Harness for Cell {
 
     async fn crash(&self, n: u8) {
         self.kill(n);
-        // tidy: allow(sleep): time is paused; the next life begins at a later time on the wall clock
+        // tidy: allow(sleep): time is paused; a restart must see a later wall clock
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
@@ -105,7 +105,7 @@ impl Harness for Cell {
     }
 }
 
-impl Faulty for Cell {
+impl Faulty for SwimCluster {
     fn partition(&self, one: &[NodeId], other: &[NodeId]) {
         self.network.partition_sides(one, other);
     }

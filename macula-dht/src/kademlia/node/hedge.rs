@@ -1,18 +1,18 @@
-//! How long to wait for a peer before asking the next one as well.
+//! Estimates how long to wait for a peer before also querying the next one.
 
 use std::time::Duration;
 
-/// The usual response time of peers (RFC 6298, §2). If a peer takes longer, another one is asked as well.
+/// Smoothed response time and its variation (RFC 6298 §2), from which the hedge delay is derived.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct HedgeTimer {
     smoothed: Option<(Duration, Duration)>,
     max: Duration,
 }
 
-/// Shortest such time: below it, scheduling delays would make every peer slow.
+/// Minimum hedge delay. Below this, scheduling jitter would make every peer look slow.
 const HEDGE_MIN: Duration = Duration::from_millis(20);
 
-impl Pace {
+impl HedgeTimer {
     pub(super) fn new(max: Duration) -> Self {
         Self { smoothed: None, max }
     }

@@ -1,4 +1,4 @@
-//! Periodic maintenance, and the part of it that waits because too much is under way.
+//! Timer dispatch, periodic maintenance and the backlog of deferred background work.
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
@@ -8,25 +8,25 @@ use rand::RngExt;
 use super::{Effect, Failure, Node, Now, Timer};
 
 /// Number of maintenance runs within one refresh interval.
-const UPKEEPS_PER_REFRESH: u32 = 8;
+const MAINTENANCE_RUNS_PER_REFRESH: u32 = 8;
 
 impl Node {
     pub(super) fn fire(&mut self, now: Now, timer: Timer, out: &mut Vec<Effect>) {
         match timer {
             Timer::Request(id) => self.on_failure(now, id, Failure::Peer, out),
             Timer::Lookup(id) => self.drive(now, id, out),
-            Timer::Push(id) => self.push_over(now, id, out),
+            Timer::Push(id) => self.finish_push(now, id, out),
             Timer::Republish(key) => self.republish(now, key, out),
             Timer::Renew(key) => self.renew(now, key, out),
             Timer::Expire => self.expire(now),
-            Timer::Tend(key) => self.tend(now, key, out),
+            Timer::Replicate(key) => self.replicate(now, key, out),
             Timer::HandOver(to) => self.hand_over_due(now, &to, out),
-            Timer::Neighbours => self.look_around(now, out),
-            Timer::Upkeep => self.upkeep(now, out),
+            Timer::Neighbours => self.self_lookup(now, out),
+            Timer::Maintenance => self.run_maintenance(now, out),
         }
     }
 
-    /// Continues maintenance that was waiting, since a lookup has ended.
+    /// Runs deferred background tasks until the concurrency limit is reached.
     pub(super) fn catch_up(&mut self, now: Now, out: &mut Vec<Effect>) {
         while !self.is_busy()
             && let Some(next) = self.next_in_backlog()
@@ -50,21 +50,21 @@ impl Node {
         }
     }
 
-    fn upkeep(&mut self, now: Now, out: &mut Vec<Effect>) {
+    fn run_maintenance(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.watchers.expire(now.at);
-        self.tidy_hidden();
+        self.prune_hidden();
         self.silent.retain(|id| self.table.get(id).is_some());
         self.refresh_stale(now, out);
-        self.set_upkeep(now);
+        self.schedule_maintenance(now);
     }
 
-    /// Schedules the next maintenance, at a random time so that nodes do not all refresh at once.
-    pub(super) fn set_upkeep(&mut self, now: Now) {
-        let pause = self.jitter(self.config.refresh_interval / UPKEEPS_PER_REFRESH);
-        self.timers.set_by(Timer::Upkeep, now.at + pause);
+    /// Schedules the next maintenance run, with jitter so that nodes do not refresh simultaneously.
+    pub(super) fn schedule_maintenance(&mut self, now: Now) {
+        let pause = self.jitter(self.config.refresh_interval / MAINTENANCE_RUNS_PER_REFRESH);
+        self.timers.set_by(Timer::Maintenance, now.at + pause);
     }
 
-    /// Between 80 % and 100 % of `interval`.
+    /// Returns a random duration between 80 % and 100 % of `interval`.
     pub(super) fn jitter(&mut self, interval: Duration) -> Duration {
         interval * self.rng.random_range(800..=1000) / 1000
     }

@@ -1,4 +1,4 @@
-//! The watches that this node's users hold, by key. The driver updates them with what the node finds.
+//! The watches held by local users, indexed by key. The driver publishes lookup results to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -11,9 +11,9 @@ use tokio::sync::Notify;
 
 use crate::{DirectoryError, Found, Watch, WatchSource};
 
-/// It grows only with the watches of this node's own users; the driver removes dropped ones.
+/// Local watches by key. Only local users add entries, and the driver removes the dropped ones.
 #[derive(Debug, Default)]
-pub(super) struct Board {
+pub(super) struct WatchRegistry {
     state: Mutex<State>,
     wanted: Notify,
     silent: ArcSwap<BTreeSet<NodeId>>,
@@ -22,14 +22,14 @@ pub(super) struct Board {
 #[derive(Debug, Default)]
 struct State {
     sources: BTreeMap<Key, Vec<WatchSource>>,
-    /// Keys that users began to watch since the driver last took them.
+    /// Newly watched keys that the driver has not taken yet.
     wanted: Vec<Key>,
-    /// The key at which the last sweep ended; `None` after the last key.
+    /// Key at which the previous sweep stopped. `None` restarts from the first key.
     swept: Option<Key>,
     is_closed: bool,
 }
 
-impl Board {
+impl WatchRegistry {
     pub(super) fn watch(&self, key: Key) -> Watch {
         let (source, watch) = Watch::new();
         let mut state = self.state.lock();
@@ -44,7 +44,7 @@ impl Board {
         watch
     }
 
-    /// Waits until users begin to watch keys, and takes these keys.
+    /// Waits for new watches and returns their keys.
     pub(super) async fn wanted(&self) -> Vec<Key> {
         loop {
             let wanted = self.take_wanted();
@@ -58,7 +58,7 @@ impl Board {
     fn take_wanted(&self) -> Vec<Key> {
         let mut state = self.state.lock();
         let mut wanted = std::mem::take(&mut state.wanted);
-        // Nothing would end the watch of a key that a sweep has removed already.
+        // Skip keys that a sweep already removed, since their watch would never be cancelled.
         wanted.retain(|key| state.sources.contains_key(key));
         wanted
     }
@@ -72,7 +72,7 @@ impl Board {
         }
     }
 
-    /// Removes dropped watches of the next `keys_max` keys; returns the keys that no user watches any more.
+    /// Removes dropped watches from the next `keys_max` keys. Returns the keys that are no longer watched.
     pub(super) fn sweep(&self, keys_max: usize) -> Vec<Key> {
         let mut state = self.state.lock();
         let State { sources, swept, .. } = &mut *state;
@@ -96,7 +96,7 @@ impl Board {
         unwatched
     }
 
-    /// Updates the set of contacts that currently do not answer.
+    /// Publishes the set of currently unresponsive contacts.
     pub(super) fn show_silent(&self, silent: &BTreeSet<NodeId>) {
         if **self.silent.load() != *silent {
             self.silent.store(Arc::new(silent.clone()));
@@ -107,7 +107,7 @@ impl Board {
         self.silent.load().contains(id)
     }
 
-    /// Closes all watches, since no more answers will come.
+    /// Closes all watches and rejects new ones.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -121,11 +121,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watch_that_ended_before_the_driver_saw_it_is_not_started() {
-        let board = Board::default();
-        let _held = board.watch(Key::from_bytes([1; 32]));
-        drop(board.watch(Key::from_bytes([2; 32])));
-        assert_eq!(board.sweep(10), [Key::from_bytes([2; 32])]);
-        assert_eq!(board.take_wanted(), [Key::from_bytes([1; 32])]);
+    fn watch_dropped_before_driver_sees_it_is_not_started() {
+        let registry = WatchRegistry::default();
+        let _held = registry.watch(Key::from_bytes([1; 32]));
+        drop(registry.watch(Key::from_bytes([2; 32])));
+        assert_eq!(registry.sweep(10), [Key::from_bytes([2; 32])]);
+        assert_eq!(registry.take_wanted(), [Key::from_bytes([1; 32])]);
     }
 }

@@ -1,7 +1,7 @@
-//! Remembers earlier runs of each node's process: records from them do not count, except lasting ones.
+//! Tracks each peer's process instances, so that regular records from earlier instances can be discarded.
 //!
-//! A killed node cannot withdraw its records, and after a restart it does not know them. Membership identifies each run
-//! by a random number.
+//! A crashed node cannot withdraw its records and does not remember them after a restart. Membership
+//! identifies each instance by a random number.
 
 use std::collections::BTreeMap;
 
@@ -9,26 +9,26 @@ use macula_proto::NodeId;
 
 use super::record::RecordBody;
 
-/// Most nodes whose runs are remembered.
+/// Maximum number of peers tracked.
 const NODES_MAX: usize = 65_536;
 
-/// Most earlier runs remembered of one node.
+/// Maximum number of earlier instances remembered per peer.
 const PAST_MAX: usize = 4;
 
 #[derive(Debug, Default)]
-pub(super) struct Lives {
-    nodes: BTreeMap<NodeId, Life>,
+pub(super) struct PeerInstances {
+    nodes: BTreeMap<NodeId, InstanceHistory>,
 }
 
 #[derive(Debug)]
-struct Life {
+struct InstanceHistory {
     current: u64,
-    /// Its earlier runs, the oldest first.
+    /// Earlier instances, oldest first.
     past: Vec<u64>,
 }
 
-impl Lives {
-    /// Sets a node's current run. Returns whether that ended another one.
+impl PeerInstances {
+    /// Sets a peer's current instance. Returns whether it replaced a different one.
     pub(super) fn set(&mut self, id: NodeId, life: u64) -> bool {
         let known = self.nodes.len();
         match self.nodes.get_mut(&id) {
@@ -43,14 +43,14 @@ impl Lives {
             }
             None => {
                 if known < NODES_MAX {
-                    self.nodes.insert(id, Life { current: life, past: Vec::new() });
+                    self.nodes.insert(id, InstanceHistory { current: life, past: Vec::new() });
                 }
                 false
             }
         }
     }
 
-    /// Whether a record is from an earlier run.
+    /// Returns whether a record comes from an earlier instance and is not persistent.
     pub(super) fn is_past(&self, body: &RecordBody) -> bool {
         !body.lasting && self.nodes.get(&body.announcer.id).is_some_and(|node| node.past.contains(&body.life))
     }
@@ -80,24 +80,27 @@ mod tests {
     }
 
     #[test]
-    fn what_was_said_in_a_run_that_is_over_does_not_count_unless_it_lasts() {
-        let mut lives = Lives::default();
+    fn only_persistent_records_survive_restart() {
+        let mut instances = PeerInstances::default();
         let id = NodeId::from_bytes([1; 32]);
-        assert!(!lives.is_past(&record(7)));
-        assert!(!lives.set(id, 7) && !lives.set(id, 7));
-        assert!(!lives.is_past(&record(7)) && !lives.is_past(&record(8)), "8 may be a run not heard of yet");
-        assert!(lives.set(id, 8));
-        assert!(lives.is_past(&record(7)) && !lives.is_past(&record(8)));
-        assert!(!lives.is_past(&RecordBody { lasting: true, ..record(7) }));
+        assert!(!instances.is_past(&record(7)));
+        assert!(!instances.set(id, 7) && !instances.set(id, 7));
+        assert!(
+            !instances.is_past(&record(7)) && !instances.is_past(&record(8)),
+            "8 may be a newer, unreported instance"
+        );
+        assert!(instances.set(id, 8));
+        assert!(instances.is_past(&record(7)) && !instances.is_past(&record(8)));
+        assert!(!instances.is_past(&RecordBody { lasting: true, ..record(7) }));
     }
 
     #[test]
-    fn only_the_last_runs_are_remembered() {
-        let mut lives = Lives::default();
+    fn only_recent_instances_are_remembered() {
+        let mut instances = PeerInstances::default();
         let id = NodeId::from_bytes([1; 32]);
         for life in 1..=PAST_MAX as u64 + 2 {
-            lives.set(id, life);
+            instances.set(id, life);
         }
-        assert_eq!((1..=2).map(|life| lives.is_past(&record(life))).collect::<Vec<_>>(), [false, true]);
+        assert_eq!((1..=2).map(|life| instances.is_past(&record(life))).collect::<Vec<_>>(), [false, true]);
     }
 }

@@ -1,4 +1,4 @@
-//! [`look`]: reads a node's member list without becoming a member.
+//! Reading a node's member list without joining the mesh.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use crate::exchange::{read_step, send_all};
 use crate::message::{BUCKETS, Update};
 use crate::{Member, MemberState, SyncError, SyncMessage, sync};
 
-/// The members that `peer` believes alive or suspects, including itself, in order of id.
+/// Returns the members that `peer` considers alive or suspect, including `peer` itself, sorted by id.
 ///
-/// The caller exchanges member lists with `peer` as if its own were empty. It says nothing about itself, so it does not
-/// become a member. The answer does not say how long members have been in their state: [`Member::since`] is zero.
+/// This runs an anti-entropy sync with an empty local list. The caller sends no statement, so it does not
+/// become a member. [`Member::since`] is not transmitted and is always zero.
 ///
 /// # Errors
-/// [`SyncError`]. There is no timeout: drop the future to end the exchange.
-pub async fn look<T: Transport>(
+/// [`SyncError`] if the sync fails. There is no timeout. Drop the future to cancel.
+pub async fn fetch_members<T: Transport>(
     transport: &T,
     peer: NodeId,
     verifier: &dyn Verifier,
@@ -48,7 +48,7 @@ pub async fn look<T: Transport>(
     Ok(members.into_values().collect())
 }
 
-/// The member that a statement describes, if it was asked for and its signature is good.
+/// Converts a statement to a member, if it was requested and its signature is valid.
 fn member(
     update: &Update,
     states: &BTreeMap<NodeId, MemberState>,
