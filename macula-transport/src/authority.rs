@@ -1,4 +1,4 @@
-//! The authority of a closed mesh: a key that certifies nodes.
+//! The certificate authority of a closed mesh.
 
 use macula_proto::{NodeId, PublicKey, Realm, SecretKey, Signer as _, UnixMillis};
 use rcgen::{
@@ -16,10 +16,10 @@ use crate::identity::{CertificateKey, certificate_params};
 use crate::quic::certificate::{key_and_subject, key_identifier, may_certify};
 use crate::{ChainChecker, RealmKey, Trust};
 
-/// Latest end of a certificate, in seconds since 1970: the year 4096, as of self-signed ones.
+/// Latest expiry date, in Unix seconds: the year 4096, as for self-signed certificates.
 const SECONDS_MAX: u64 = 67_090_118_400;
 
-/// A key with which nodes are certified, and the certificate that all nodes of its mesh know it by.
+/// A certificate authority: the key that signs node certificates, and the CA certificate that nodes trust.
 ///
 /// ```
 /// use macula_proto::{SecretKey, Signer as _, UnixMillis};
@@ -39,38 +39,38 @@ const SECONDS_MAX: u64 = 67_090_118_400;
 pub struct Authority {
     secret: SecretKey,
     certificate: CertificateDer<'static>,
-    /// Its name and key identifier, which stand in what it certifies.
+    /// The issuer name and key identifier that are written into issued certificates.
     params: CertificateParams,
 }
 
-/// Why there is no authority, or no certificate of it.
+/// Errors from loading an authority or issuing a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AuthorityError {
-    /// The file of the certificate or of the key holds something else.
+    /// The certificate or key file has unusable content.
     #[error("{0}")]
     Content(#[from] CredentialError),
-    /// The certificate is for another key.
-    #[error("the authority's certificate and its key do not belong together")]
+    /// The certificate does not match the key.
+    #[error("the authority's certificate does not match its private key")]
     OtherKey,
-    /// A node's certificate, for instance.
-    #[error("the certificate is no authority's: `basicConstraints` must be `CA:TRUE`")]
+    /// The certificate is not a CA certificate.
+    #[error("not a CA certificate: `basicConstraints` must be `CA:TRUE`")]
     NoAuthority,
-    /// A name that cannot be repeated byte for byte in certificates.
+    /// The subject cannot be reproduced byte for byte as the issuer of new certificates.
     #[error(
-        "the authority's name cannot be written into certificates: make an authority whose subject is a common name alone"
+        "the authority's name cannot be written into certificates: create an authority whose subject has only a common name"
     )]
     Name,
-    /// What should be certified cannot be.
+    /// The claims are invalid.
     #[error("{0}")]
     Claims(#[from] ClaimsError),
-    /// A certificate that would never be valid.
-    #[error("a certificate must end after it begins")]
+    /// The validity period is empty.
+    #[error("a certificate must expire after it becomes valid")]
     Dates,
 }
 
 impl Authority {
-    /// A new key, and a certificate for it that names the authority and lasts until 4096.
+    /// Generates a key and a self-signed CA certificate with the common name `name`, valid until 4096.
     pub fn generate(name: &str) -> Self {
         let secret = SecretKey::generate(&mut rand::rng());
         let mut params = certificate_params(&secret.node_id());
@@ -85,18 +85,20 @@ impl Authority {
         Self { secret, certificate, params }
     }
 
-    /// An authority from its certificate and its Ed25519 key (PEM or DER; the key in PKCS#8), made by this crate, by openssl or by others.
+    /// Loads an authority from its certificate and Ed25519 PKCS#8 key, each in PEM or DER.
+    ///
+    /// The files may come from this crate or from other tools such as OpenSSL.
     ///
     /// # Errors
-    /// What is wrong with one of the two, or that they do not belong together.
+    /// Fails if either input is unusable, or if the key does not match the certificate.
     pub fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, AuthorityError> {
         Self::from_parts(certificate, credential::private_key(key)?)
     }
 
-    /// The same, where the key may need a passphrase.
+    /// Like [`from_pem`](Self::from_pem), but decrypts the key with `passphrase` if it is encrypted.
     ///
     /// # Errors
-    /// The same, and [`CredentialError::Passphrase`] if it is the wrong one.
+    /// As for `from_pem`, and [`CredentialError::Passphrase`] if the passphrase is wrong.
     #[cfg(feature = "aws-lc-rs")]
     pub fn from_pem_with(certificate: &[u8], key: &[u8], passphrase: &str) -> Result<Self, AuthorityError> {
         let decrypt = |encrypted: &[u8]| credential::encrypted::decrypt(encrypted, passphrase);
@@ -104,12 +106,12 @@ impl Authority {
     }
 
     fn from_parts(certificate: &[u8], secret: SecretKey) -> Result<Self, AuthorityError> {
-        let is_its = |found: &CertificateDer<'_>| {
+        let matches_key = |found: &CertificateDer<'_>| {
             key_and_subject(found).is_ok_and(|(key, _)| key == secret.public_key())
         };
         let certificate = credential::certificates(certificate)?
             .into_iter()
-            .find(is_its)
+            .find(matches_key)
             .ok_or(AuthorityError::OtherKey)?;
         if !may_certify(&certificate) {
             return Err(AuthorityError::NoAuthority);
@@ -120,11 +122,11 @@ impl Authority {
         let identifier = key_identifier(&certificate).unwrap_or_default().to_vec();
         params.key_identifier_method = KeyIdMethod::PreSpecified(identifier);
         let authority = Self { secret, certificate, params };
-        if authority.is_believed() { Ok(authority) } else { Err(AuthorityError::Name) }
+        if authority.issues_valid_certificates() { Ok(authority) } else { Err(AuthorityError::Name) }
     }
 
-    /// Whether nodes that know its certificate believe what it signs: its name must stand there byte for byte.
-    fn is_believed(&self) -> bool {
+    /// Issues and verifies a sample certificate, which fails unless the issuer name is reproduced exactly.
+    fn issues_valid_certificates(&self) -> bool {
         let trust = Trust::Authority { roots: vec![self.certificate.clone()], crls: Vec::new() };
         let sample =
             self.certify(&self.secret.public_key(), &Claims::default(), UnixMillis(0), UnixMillis(1_000));
@@ -132,48 +134,53 @@ impl Authority {
         checked.is_some_and(|(checker, sample)| checker.check(&[sample]).is_ok())
     }
 
-    /// Its certificate: what nodes that believe it have among their authorities.
+    /// Returns the CA certificate, which nodes configure as a trust anchor.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
 
-    /// The same as PEM.
+    /// Returns the CA certificate as PEM.
     pub fn certificate_pem(&self) -> String {
         credential::pem("CERTIFICATE", &self.certificate)
     }
 
-    /// The key as PKCS#8 PEM. Whoever has it can certify nodes.
+    /// Returns the private key as PKCS#8 PEM. Keep it secret, because it can certify any node.
     pub fn key_pem(&self) -> String {
         credential::pem("PRIVATE KEY", &self.secret.to_pkcs8())
     }
 
-    /// The key as PKCS#8 PEM under a passphrase, as openssl reads it. Each guess costs some tenths of a second, and so does this.
+    /// Returns the private key as encrypted PKCS#8 PEM that OpenSSL can read.
+    ///
+    /// Key derivation takes a few tenths of a second, to slow down passphrase guessing.
     #[cfg(feature = "aws-lc-rs")]
     pub fn encrypted_key_pem(&self, passphrase: &str) -> String {
         let encrypted = credential::encrypted::encrypt(&self.secret, passphrase);
         credential::pem("ENCRYPTED PRIVATE KEY", &encrypted)
     }
 
-    /// A key of a realm, for the nodes that it certifies for that realm: always the same, wherever the authority's key is. Each `number` gives
-    /// another one, so that the keys can be replaced.
+    /// Derives the key that is handed to nodes certified for `realm`.
+    ///
+    /// The result depends only on the authority's key and the arguments. Change `number` to rotate the key.
     pub fn realm_key(&self, realm: &Realm, number: u64) -> RealmKey {
         let own = MacKey::new(&Sha256::digest(self.secret.to_pkcs8()));
         let name = realm.as_str().as_bytes();
         RealmKey::from_bytes(own.mac(&[b"macula/1 realm key\0", &number.to_be_bytes(), name]))
     }
 
-    /// The key, for signing what all nodes of the mesh are to believe.
+    /// Returns the private key, for signing statements that the whole mesh must trust.
     pub fn secret(&self) -> &SecretKey {
         &self.secret
     }
 
-    /// The id of its key.
+    /// Returns the id of the authority's key.
     pub fn id(&self) -> NodeId {
         self.secret.node_id()
     }
 
-    /// Certifies a node's key from one second to another. Nodes whose clock is behind by more than `from` lies in the past refuse the
-    /// certificate until then.
+    /// Issues a certificate for `key` that is valid between `from` and `until`, truncated to whole seconds.
+    ///
+    /// Nodes refuse the certificate while their clock is before `from`, so backdate it to tolerate slow
+    /// clocks.
     ///
     /// # Errors
     /// [`AuthorityError::Claims`] or [`AuthorityError::Dates`].
@@ -189,15 +196,16 @@ impl Authority {
         if from >= until {
             return Err(AuthorityError::Dates);
         }
-        let date = |seconds| date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(seconds);
+        let date = |seconds| time::OffsetDateTime::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
         let mut params = certificate_params(&key.node_id());
-        (params.not_before, params.not_after) = (date(from), date(until));
+        params.not_before = date(from);
+        params.not_after = date(until);
         params.serial_number = Some(serial_number());
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        // Without an identifier of its own, an authority is found by its name alone.
+        // An authority without a key identifier is matched by name only.
         params.use_authority_key_identifier_extension =
             !matches!(&self.params.key_identifier_method, KeyIdMethod::PreSpecified(id) if id.is_empty());
         let uri = |uri: String| SanType::URI(uri.try_into().expect("checked names are ASCII"));
@@ -208,7 +216,7 @@ impl Authority {
     }
 }
 
-/// The key that is certified.
+/// Adapts the public key being certified to rcgen.
 struct Subject<'a>(&'a PublicKey);
 
 impl rcgen::PublicKeyData for Subject<'_> {
@@ -221,7 +229,7 @@ impl rcgen::PublicKeyData for Subject<'_> {
     }
 }
 
-/// Positive, and unique among those of an authority, as revocation lists want it.
+/// Returns a random positive serial number. Revocation lists require serials to be unique per authority.
 fn serial_number() -> SerialNumber {
     let mut serial: [u8; 16] = rand::random();
     serial[0] = serial[0] & 0x7f | 0x40;

@@ -18,7 +18,7 @@ fn claims() -> Claims {
 }
 
 #[test]
-fn a_certificate_says_what_the_authority_said_even_after_its_end() {
+fn claims_are_readable_after_expiry() {
     let authority = Authority::generate("home");
     let node = SecretKey::generate(&mut rand::rng());
     let again = Authority::from_pem(authority.certificate_pem().as_bytes(), authority.key_pem().as_bytes());
@@ -41,7 +41,7 @@ fn a_certificate_says_what_the_authority_said_even_after_its_end() {
 }
 
 #[test]
-fn what_cannot_be_certified_is_named() {
+fn invalid_requests_return_specific_errors() {
     let authority = Authority::generate("home");
     let key = SecretKey::generate(&mut rand::rng()).public_key();
     let error =
@@ -69,7 +69,7 @@ fn what_cannot_be_certified_is_named() {
 }
 
 #[test]
-fn its_realms_have_keys_of_their_own() {
+fn realm_keys_are_distinct_and_reproducible() {
     let authority = Authority::generate("home");
     let other = Authority::generate("home");
     let again = Authority::from_pem(authority.certificate_pem().as_bytes(), authority.key_pem().as_bytes());
@@ -80,7 +80,7 @@ fn its_realms_have_keys_of_their_own() {
     assert!(other.realm_key(&one, 0) != key);
 }
 
-/// Runs openssl in a directory; `None` if it is not installed.
+/// Runs `openssl` in `dir` and returns its output, or `None` if it is not installed.
 fn openssl(dir: &Path, args: &str) -> Option<String> {
     let run = Command::new("openssl").current_dir(dir).args(args.split(' ')).output().ok()?;
     let said = String::from_utf8_lossy(&run.stdout).into_owned();
@@ -89,7 +89,7 @@ fn openssl(dir: &Path, args: &str) -> Option<String> {
 }
 
 #[test]
-fn openssl_believes_its_certificates_and_makes_authorities_that_certify() {
+fn interoperates_with_openssl() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let request = "req -x509 -new -key made.key -days 9 -out made.pem -subj /C=DE/O=Example/CN=Mesh";

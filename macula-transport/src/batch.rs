@@ -1,18 +1,22 @@
-//! Frames on their way into a stream: small ones copied together, large payloads as they are.
+//! Batching of outgoing frames. Small frames are copied into shared buffers, and large payloads are not
+//! copied.
 
 use bytes::{Bytes, BytesMut};
 use macula_proto::{Frame, FrameDecoder, FrameKind, OpenSeries, Part, ProtoError};
 use prost::Message;
 
-/// Small frames are copied together into buffers of at most this size (4 KiB would be enough, more is no better).
+/// Maximum size of a buffer of small frames. Sizes beyond 4 KiB make little difference to throughput.
 const BUFFER_BYTES_MAX: usize = 16 * 1024;
-/// The first buffer of a batch has room for so much if the batch before it was short, as most are. It grows.
+/// Initial capacity of the first buffer when the previous batch was small, which is the common case.
 const BUFFER_BYTES_MIN: usize = 1024;
-/// Payloads from this size on are not copied.
+/// Payloads of at least this size are passed by reference instead of being copied.
 pub(crate) const COPY_BYTES_MAX: usize = 4 * 1024;
 
-/// Frames that leave together, encoded one behind the other: whoever adds one copies it, and nothing of it is left with
-/// whoever sends them. See [`StreamTx::send_batch`](crate::StreamTx::send_batch).
+/// A sequence of encoded frames that are written together by
+/// [`StreamTx::send_batch`](crate::StreamTx::send_batch).
+///
+/// Small frames are copied when they are added, so the sending thread never touches their original
+/// allocations.
 ///
 /// ```
 /// use bytes::Bytes;
@@ -32,13 +36,13 @@ pub struct FrameBatch {
     small: BytesMut,
     chunks: Vec<Bytes>,
     counts: Vec<Count>,
-    /// The last frame of `small`, if it takes further messages.
+    /// The last frame in `small`, if it is a series that can take more messages.
     open: Option<OpenSeries>,
-    /// The batch before it filled more than its first buffer.
+    /// Whether the previous batch outgrew its first buffer.
     is_busy: bool,
 }
 
-/// Frames of one kind in a batch.
+/// Totals for the frames of one kind in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Count {
     pub(crate) kind: FrameKind,
@@ -47,7 +51,7 @@ pub(crate) struct Count {
 }
 
 impl FrameBatch {
-    /// Adds a frame behind the others.
+    /// Appends a frame.
     pub fn push(&mut self, frame: Frame) {
         self.count(frame.kind(), 1, frame.wire_len());
         if frame.payload().len() >= COPY_BYTES_MAX {
@@ -61,10 +65,11 @@ impl FrameBatch {
         }
     }
 
-    /// Adds a frame that nobody needs otherwise: encoded at its place, if its payload is small. Returns its size on the wire.
+    /// Appends a new frame and returns its size on the wire. A small frame is encoded directly into the
+    /// batch.
     ///
     /// # Errors
-    /// Those of [`Frame::new`]; nothing is added then.
+    /// As for [`Frame::new`]. The batch is unchanged on error.
     pub fn push_new(
         &mut self,
         kind: FrameKind,
@@ -86,7 +91,7 @@ impl FrameBatch {
         Ok(wire_len)
     }
 
-    /// Adds a message: to the last frame, if it is the next one of the same series, else as a new frame.
+    /// Appends a message, extending the last frame if the message is the next one in the same series.
     pub fn push_part(&mut self, part: &Part<'_>) {
         if part.payload().len() >= COPY_BYTES_MAX {
             return self.push(Frame::from(*part));
@@ -105,23 +110,23 @@ impl FrameBatch {
         self.count(part.kind(), 1, self.small.len() - before);
     }
 
-    /// Takes all frames out; those that come next are likely to be as many.
+    /// Takes all frames, and sizes the next batch on the assumption that it will be similar.
     pub(crate) fn take(&mut self) -> Self {
         let next = Self { is_busy: !self.chunks.is_empty(), ..Self::default() };
         std::mem::replace(self, next)
     }
 
-    /// Whether there is none.
+    /// Returns whether the batch contains no frames.
     pub fn is_empty(&self) -> bool {
         self.counts.is_empty()
     }
 
-    /// Size of all of them on the wire, in bytes.
+    /// Returns the total size on the wire, in bytes.
     pub fn bytes(&self) -> usize {
         self.counts.iter().map(|count| count.bytes).sum()
     }
 
-    /// The frames, cut apart again.
+    /// Decodes the batch back into individual frames.
     pub fn into_frames(self) -> Vec<Frame> {
         let mut decoder = FrameDecoder::default();
         let mut frames = Vec::new();
@@ -134,12 +139,12 @@ impl FrameBatch {
         frames
     }
 
-    /// What is in it, by kind.
+    /// Returns the totals per frame kind.
     pub(crate) fn counts(&self) -> &[Count] {
         &self.counts
     }
 
-    /// Its bytes, in order.
+    /// Returns the encoded bytes, in order.
     pub(crate) fn into_chunks(mut self) -> Vec<Bytes> {
         self.seal();
         self.chunks
@@ -147,13 +152,16 @@ impl FrameBatch {
 
     fn count(&mut self, kind: FrameKind, frames: u64, bytes: usize) {
         match self.counts.iter_mut().find(|count| count.kind == kind) {
-            Some(count) => (count.frames, count.bytes) = (count.frames + frames, count.bytes + bytes),
-            // A lane carries frames of few kinds.
+            Some(count) => {
+                count.frames += frames;
+                count.bytes += bytes;
+            }
+            // A linear search is enough, because a lane carries few frame kinds.
             None => self.counts.push(Count { kind, frames, bytes }),
         }
     }
 
-    /// For so many more bytes in `small`.
+    /// Prepares `small` for `bytes` more bytes, starting a new buffer if necessary.
     fn make_room(&mut self, bytes: usize) {
         if self.small.len() + bytes > BUFFER_BYTES_MAX {
             self.seal();
@@ -199,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_is_encoded_at_its_place_is_the_same() {
+    fn in_place_encoding_matches_frame_encoding() {
         let header = wire::LaneOpen { lane: 1 };
         for payload_bytes in [0, 10, COPY_BYTES_MAX] {
             let mut made = FrameBatch::default();

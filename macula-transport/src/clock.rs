@@ -1,14 +1,14 @@
-//! The clock of drivers: tokio's, so that paused time in tests pauses everything.
+//! A clock based on tokio's time, so that pausing time in tests also pauses the protocols.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use macula_proto::{Clock, Timestamp, UnixMillis};
 use tokio::time::Instant;
 
-/// A [`Clock`] over [`tokio::time::Instant`]: it stands still, and jumps, with tokio's time.
+/// A [`Clock`] based on [`tokio::time::Instant`], which follows tokio's time when it is paused or advanced.
 ///
-/// The wall clock is read once, at the start, and goes on from there with tokio's time: it does not leap when the machine's wall clock
-/// is set. Who needs to know what that says now takes [`SystemClock`](macula_proto::SystemClock).
+/// The wall clock is read once at creation and then advances with tokio's time, so it ignores later changes
+/// to the system clock. Use [`SystemClock`](macula_proto::SystemClock) to follow those.
 ///
 /// ```
 /// use std::time::Duration;
@@ -31,15 +31,15 @@ pub struct TokioClock {
 }
 
 impl TokioClock {
-    /// A clock that starts now, with the wall clock at `unix`: for tests that must not depend on the date.
+    /// Creates a clock whose wall time starts at `unix`, for tests that must not depend on the current date.
     pub fn starting_at(unix: UnixMillis) -> Self {
         Self { start: Instant::now(), start_unix: unix }
     }
 
-    /// The tokio time of a timestamp of this clock, for `tokio::time::sleep_until`.
+    /// Converts a timestamp of this clock to an instant for `tokio::time::sleep_until`.
     pub fn instant(&self, at: Timestamp) -> Instant {
         self.start.checked_add(at.since_start()).unwrap_or_else(|| {
-            // Past what the platform can represent: as good as never.
+            // The instant overflows, so substitute one in the far future.
             self.start + Duration::from_secs(u64::from(u32::MAX))
         })
     }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_stands_still_and_jumps_with_tokios_time() {
+    async fn clock_follows_paused_tokio_time() {
         let clock = TokioClock::starting_at(UnixMillis(1_000));
         assert_eq!((clock.now(), clock.unix()), (Timestamp::ZERO, UnixMillis(1_000)));
         tokio::time::advance(Duration::from_millis(2_500)).await;
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_instant_past_the_end_of_time_is_far_away_and_no_panic() {
+    async fn overflowing_instant_does_not_panic() {
         let clock = TokioClock::default();
         assert!(clock.instant(Timestamp::from_start(Duration::MAX)) > Instant::now());
     }

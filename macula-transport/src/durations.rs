@@ -1,4 +1,4 @@
-//! How long things took, counted without a lock: calls pass here.
+//! A lock-free latency histogram for use on the call path.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,10 +8,11 @@ use std::time::Duration;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
-/// Bound of the first bucket, in nanoseconds: 50 µs, as a call within one process takes. Each further one is twice as large.
+/// Upper bound of the first bucket, in nanoseconds. 50 µs is typical of an in-process call. Later bounds
+/// double.
 const FIRST_NANOS: u64 = 50_000;
 
-/// The last one but one ends at 26 s, for what waits for people; the last one has no bound.
+/// Number of buckets. The last finite bound is 26 s, which covers calls that wait for user input.
 const BUCKETS: usize = 21;
 
 /// A histogram of durations in seconds. Cloning it shares the counts.
@@ -25,20 +26,20 @@ struct Counts {
 }
 
 impl DurationHistogram {
-    /// Counts one.
+    /// Records one duration.
     pub fn observe(&self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         self.0.buckets[bucket(nanos)].fetch_add(1, Relaxed);
         self.0.sum_nanos.fetch_add(nanos, Relaxed);
     }
 
-    /// How many were counted.
+    /// Returns the number of recorded durations.
     pub fn count(&self) -> u64 {
         self.0.buckets.iter().map(|count| count.load(Relaxed)).sum()
     }
 }
 
-/// The first bucket whose bound is not below this duration.
+/// Returns the index of the first bucket whose upper bound is at least `nanos`.
 fn bucket(nanos: u64) -> usize {
     let firsts = nanos.div_ceil(FIRST_NANOS).max(1);
     ((u64::BITS - (firsts - 1).leading_zeros()) as usize).min(BUCKETS - 1)
@@ -52,7 +53,7 @@ impl EncodeMetric for DurationHistogram {
         };
         let counts = self.0.buckets.iter().map(|count| count.load(Relaxed));
         let buckets: Vec<(f64, u64)> = counts.enumerate().map(|(nth, count)| (bound(nth), count)).collect();
-        // Of the same moment as the buckets, so that they add up.
+        // Derive the count from the same snapshot, so that it is consistent with the buckets.
         let count = buckets.iter().map(|(_, count)| count).sum();
         let sum = Duration::from_nanos(self.0.sum_nanos.load(Relaxed)).as_secs_f64();
         encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)

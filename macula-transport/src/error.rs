@@ -1,4 +1,4 @@
-//! What can go wrong, grouped by whose fault it is.
+//! Error types, with variants grouped by the party at fault.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,27 +7,27 @@ use macula_proto::{Frame, NodeId, ProtoError};
 
 use crate::{LaneId, ResetCode};
 
-/// Why there is no connection, or nothing could be sent over it.
+/// Errors from connecting to a peer or sending to it.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {
-    // The caller's doing.
+    // Caller errors.
     /// No address is known for the node.
     #[error("no address is known for node {}", .0.short())]
     NoAddress(NodeId),
-    /// No connection is up, and this verb does not dial.
+    /// There is no connection, and the operation does not dial.
     #[error("not connected to node {}", .0.short())]
     NotConnected(NodeId),
-    /// A lane number past the last one.
-    #[error("there is no lane {}: a peer has {}", .0.0, LaneId::COUNT)]
+    /// The lane number is out of range.
+    #[error("lane {} does not exist: a connection has {} lanes", .0.0, LaneId::COUNT)]
     NoSuchLane(LaneId),
-    /// A node does not connect to itself.
+    /// The target is this node.
     #[error("a node cannot connect to itself")]
     Myself,
-    /// A frame that does not fit what should carry it.
-    #[error("{bytes} bytes do not fit: at most {bytes_max} go into one datagram on this path")]
+    /// The frame is too large for a datagram.
+    #[error("a frame of {bytes} bytes exceeds this path's datagram limit of {bytes_max} bytes")]
     TooLarge {
-        /// The frame's size.
+        /// The size of the frame, in bytes.
         bytes: usize,
         /// The largest size that fits, in bytes.
         bytes_max: usize,
@@ -36,67 +36,67 @@ pub enum TransportError {
     #[error("this node is shutting down")]
     Closed,
 
-    // The peer's doing.
-    /// Someone else answers at the address.
+    // Peer errors.
+    /// A different node answered at the address.
     #[error("expected node {}, but node {} answers at {addr}", expected.short(), found.short())]
     WrongPeer {
-        /// Who should be there.
+        /// The node that was dialled.
         expected: NodeId,
-        /// Who is there.
+        /// The node that answered.
         found: NodeId,
         /// The peer's address.
         addr: SocketAddr,
     },
-    /// The peer, or this node about the peer, said no.
+    /// One side refused the connection.
     #[error("{addr}: {refusal}")]
     Refused {
         /// The peer's address.
         addr: SocketAddr,
-        /// What was said.
+        /// The reason for the refusal.
         refusal: Refusal,
     },
-    /// The peer broke the protocol in its hello.
+    /// The peer's hello violated the protocol.
     #[error("{addr} sent an invalid hello: {cause}")]
     Hello {
         /// The peer's address.
         addr: SocketAddr,
-        /// What is wrong with it.
+        /// A description of the violation.
         cause: String,
     },
 
-    // The environment.
-    /// Nobody answered at any address in time.
+    // Network errors.
+    /// No address answered before the timeout.
     #[error("no answer from {} within {waited:?}", list(addrs))]
     Unreachable {
-        /// Where it was tried.
+        /// The addresses that were tried.
         addrs: Vec<SocketAddr>,
         /// How long this node waited.
         waited: Duration,
     },
-    /// No packet gets from this node's socket to such an address.
+    /// The local socket cannot reach this address family.
     #[error("{} addresses cannot be reached from {listen}, where this node listens", family(addr))]
     Family {
-        /// Where it was tried.
+        /// The address that was dialled.
         addr: SocketAddr,
-        /// This node's socket.
+        /// The address of the local socket.
         listen: SocketAddr,
     },
-    /// The handshake failed below TLS authentication.
+    /// The handshake failed for a reason other than authentication.
     #[error("{addr}: the connection failed: {cause}")]
     Connection {
         /// The peer's address.
         addr: SocketAddr,
-        /// What the network or QUIC said.
+        /// The network or QUIC error.
         cause: String,
     },
-    /// A recent dial failed; the next try is allowed after a pause.
+    /// The peer is in backoff after a failed dial.
     #[error("backing off from {}: next try in {retry_in:.1?} (last failure: {cause})", id.short())]
     BackingOff {
-        /// The node that was to be dialled.
+        /// The peer's id.
         id: NodeId,
-        /// When the next dial will be made.
+        /// Time until the next dial is allowed.
         retry_in: Duration,
-        /// Why the last one failed.
+        /// The error of the last dial.
         cause: String,
     },
 
@@ -106,88 +106,88 @@ pub enum TransportError {
     PoolFull(usize),
 }
 
-/// Why one side refuses the other. Over the wire it is a number, in a TLS alert, a close code or a welcome.
+/// The reason for refusing a peer. It is sent as a TLS alert, a close code or a code in a WELCOME frame.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The certificate's subject does not name the hash of its key.
+    /// The certificate's common name is not the node id of its key.
     #[error("the certificate's subject does not name the node id of its key")]
     SubjectMismatch,
     /// The handshake was not signed with the certificate's key.
     #[error("the peer did not prove that it has the certificate's key")]
     KeyNotProven,
-    /// The certificate is no usable one.
+    /// The certificate is malformed or unsuitable.
     #[error("the certificate is not usable: {0}")]
     BadCertificate(String),
-    /// CA mode: no chain to a configured authority.
+    /// The certificate does not chain to a trusted authority.
     #[error("the certificate does not lead to a configured authority")]
     UnknownAuthority,
-    /// Not valid yet, or no more.
+    /// The certificate has expired or is not valid yet.
     #[error("the certificate has expired or is not valid yet")]
     Expired,
-    /// On a revocation list.
+    /// The certificate has been revoked.
     #[error("the certificate is revoked")]
     Revoked,
-    /// The hello's signature, connection binding or contact does not fit the certificate.
+    /// The hello's signature, channel binding or contact does not match the connection.
     #[error("the hello belongs to another connection or peer")]
     TamperedHello,
-    /// No common protocol version, or another application protocol in the TLS handshake.
+    /// The nodes have no protocol version or ALPN protocol in common.
     #[error("no common protocol version")]
     Version,
-    /// No realm in common.
+    /// The nodes have no realm in common.
     #[error("no realm in common")]
     Realm,
-    /// Policy says no.
+    /// A policy denied the connection.
     #[error("refused by policy: {0}")]
     Policy(String),
-    /// Too many connections, in all or from one source.
+    /// The total or per-source connection limit has been reached.
     #[error("the peer has no room for another connection")]
     Full,
-    /// Both dial each other at once, and the other dial goes on. Seen only if that one fails, too.
+    /// Both nodes dialled at once, and the other dial won. Callers only see this if that dial also fails.
     #[error("both nodes dialled, and the other connection is kept")]
     Crossed,
-    /// Another process with the dialler's key is there already, and answers: at this address, if that is known.
+    /// Another live process already uses the dialler's key. Contains its address, if known.
     #[error("another process with the same key is in the mesh already{}", .0.map(|at| format!(", at {at}")).unwrap_or_default())]
     Duplicate(Option<SocketAddr>),
-    /// A code that this version has no name for.
+    /// A refusal code that this version does not recognise.
     #[error("refused with code {code}: {reason}")]
     Unknown {
         /// The code on the wire.
         code: u32,
-        /// The peer's words.
+        /// The explanation sent by the peer.
         reason: String,
     },
 }
 
-/// Why a frame was not taken by a lane.
+/// Errors from sending on a lane. Each variant returns the unsent frame.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LaneError {
-    /// The queue is full. Here is the frame.
+    /// The queue is full.
     #[error("the lane's queue is full")]
     Full(Frame),
-    /// The connection is gone. Here is the frame.
-    #[error("the lane's connection is gone")]
+    /// The connection is closed.
+    #[error("the lane's connection is closed")]
     Closed(Frame),
 }
 
-/// Why a stream ended before its time.
+/// Errors from reading or writing a stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// The peer gave up sending.
+    /// The peer reset the stream.
     #[error("the peer reset the stream (code {})", .0.0)]
     Reset(ResetCode),
     /// The peer stopped reading.
     #[error("the peer stopped reading (code {})", .0.0)]
     Stopped(ResetCode),
-    /// The connection is gone.
+    /// The connection was lost.
     #[error("the connection is gone")]
     Lost,
-    /// This half was finished or reset on this side.
+    /// This half was already finished or reset locally.
     #[error("this half of the stream is already closed")]
     Finished,
-    /// The bytes are no frames.
+    /// The peer sent a malformed frame.
     #[error("bad frame: {0}")]
     Proto(#[from] ProtoError),
 }

@@ -1,8 +1,10 @@
 //! Writing small files safely, and noticing when a file changes.
 //!
-//! All keys, certificates, user lists and similar files are written through this module, so the same rules hold for each:
+//! All keys, certificates, user lists and similar files are written through this module, so the same rules
+//! hold for each:
 //!
-//! - Readers see the old content or the new one, also after a power failure. [`replace`] lists the exceptions.
+//! - Readers see the old content or the new one, also after a power failure. [`replace`] lists the
+//!   exceptions.
 //! - An existing file keeps its owner, group, mode and extended attributes (ACLs, SELinux labels).
 //! - Symbolic links are followed and stay links. No other file is touched.
 //! - A new file has mode 0600. If root creates it in another user's directory, it belongs to that user.
@@ -21,9 +23,10 @@ const DIGESTED_BYTES_MAX: u64 = 64 << 20;
 
 /// Replaces the content of a file, or creates it. Blocks until the content is on disk.
 ///
-/// The content goes to a temporary file, which is renamed over the old one. Where that is impossible, the file is overwritten in place,
-/// which is not atomic: it is a mount point (a single file mounted into a container), its directory is not writable, or this process may
-/// write to it but not give a new file the same owner and group.
+/// The content goes to a temporary file, which is renamed over the old one. Where that is impossible, the
+/// file is overwritten in place, which is not atomic: it is a mount point (a single file mounted into a
+/// container), its directory is not writable, or this process may write to it but not give a new file the
+/// same owner and group.
 ///
 /// ```
 /// # let directory = tempfile::tempdir()?;
@@ -34,14 +37,16 @@ const DIGESTED_BYTES_MAX: u64 = 64 << 20;
 /// ```
 ///
 /// # Errors
-/// The system's error, or [`ErrorKind::PermissionDenied`] if the only way to change the file would give it another owner.
+/// The system's error, or [`ErrorKind::PermissionDenied`] if the only way to change the file would give it
+/// another owner.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     write(path, content, ForeignOwner::Refuse)
 }
 
-/// Like [`replace`], for a file that only this program maintains. If the file belongs to another user and is not writable, this process
-/// becomes its owner: a file that was restored with `sudo cp` must not stop a node from saving its state. A group that has no rights
-/// of its own to the file is given up if keeping it would mean overwriting the file in place.
+/// Like [`replace`], for a file that only this program maintains. If the file belongs to another user and is
+/// not writable, this process becomes its owner: a file that was restored with `sudo cp` must not stop a node
+/// from saving its state. A group that has no rights of its own to the file is given up if keeping it would
+/// mean overwriting the file in place.
 ///
 /// # Errors
 /// The system's error.
@@ -64,8 +69,9 @@ pub fn create(path: &Path, content: &[u8]) -> io::Result<()> {
     sync_directory(&path)
 }
 
-/// Gives a file or directory that root has created to the owner of the directory that contains it, so that a service can still use its
-/// data directory after a command was run with `sudo`. Does nothing for other users, and where the file system has no owners.
+/// Gives a file or directory that root has created to the owner of the directory that contains it, so that a
+/// service can still use its data directory after a command was run with `sudo`. Does nothing for other
+/// users, and where the file system has no owners.
 pub fn adopt(path: &Path) {
     #[cfg(unix)]
     {
@@ -73,7 +79,7 @@ pub fn adopt(path: &Path) {
         const STICKY: u32 = 0o1000;
         let Ok(created) = fs::symlink_metadata(path) else { return };
         let Ok(directory) = fs::metadata(directory_of(path)) else { return };
-        // A second name may be a link to somebody else's file, and a sticky directory is shared by all users.
+        // A hard link may refer to another user's file, and a sticky directory is shared by all users.
         let is_linked = created.is_symlink() || created.is_file() && created.nlink() > 1;
         if created.uid() == 0 && directory.uid() != 0 && !is_linked && directory.mode() & STICKY == 0 {
             let _ = lchown(path, Some(directory.uid()), Some(directory.gid()));
@@ -83,8 +89,9 @@ pub fn adopt(path: &Path) {
     let _ = path;
 }
 
-/// Locks the directory that really contains a file, until the returned handle is dropped. Processes that read, change and [`replace`] the
-/// same file take turns this way, without a lock file. Returns `None` where the directory cannot be locked.
+/// Locks the directory that really contains a file, until the returned handle is dropped. Processes that
+/// read, change and [`replace`] the same file take turns this way, without a lock file. Returns `None` where
+/// the directory cannot be locked.
 pub fn lock_directory(path: &Path) -> Option<File> {
     let directory = File::open(directory_of(&resolve(path).ok()?)).ok()?;
     directory.lock().ok()?;
@@ -130,7 +137,8 @@ pub fn load_or_quarantine<T, E: Display>(
 
 /// Returns a hash of a file's content, or `None` if it is not a readable regular file.
 ///
-/// Size and modification time are not enough to notice a change: a copy may keep both, and so does a file that becomes readable again.
+/// Size and modification time are not enough to notice a change: a copy may keep both, and so does a file
+/// that becomes readable again.
 pub fn digest(path: &Path) -> Option<u64> {
     // A pipe can be read only once, and opening it again may block forever.
     path.metadata().ok().filter(Metadata::is_file)?;
@@ -147,8 +155,8 @@ pub fn digest(path: &Path) -> Option<u64> {
     }
 }
 
-/// Returns whether a path names a pipe or a device, such as the result of `<(command)`. It can be read only once, so checks must leave it
-/// to the reader that needs its content.
+/// Returns whether a path names a pipe or a device, such as the result of `<(command)`. It can be read only
+/// once, so checks must leave it to the reader that needs its content.
 pub fn is_pipe(path: &Path) -> bool {
     path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir())
 }
@@ -178,7 +186,8 @@ fn write(path: &Path, content: &[u8], foreign: ForeignOwner) -> io::Result<()> {
     match &old {
         None => adopt(&temporary.path),
         Some(old) => {
-            // After `chown -R USER`, files often have a group that USER is not in. Saving state must stay atomic then.
+            // After `chown -R USER`, files often have a group that USER is not in. Saving state must stay
+            // atomic then.
             let may_change_group =
                 foreign == ForeignOwner::TakeOver && is_group_irrelevant(old, &temporary.file);
             if let Err(refusal) = copy_owner(old, &temporary.file)
@@ -260,7 +269,8 @@ fn copy_owner(_old: &Metadata, _new: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether both files have the same owner, and the old one gives its group the same rights as all other users.
+/// Returns whether both files have the same owner, and the old one gives its group the same rights as all
+/// other users.
 #[cfg(unix)]
 fn is_group_irrelevant(old: &Metadata, new: &File) -> bool {
     use std::os::unix::fs::MetadataExt as _;
@@ -274,7 +284,8 @@ fn is_group_irrelevant(_old: &Metadata, _new: &File) -> bool {
     false
 }
 
-/// Copies the extended attributes that this process may read and set. They include the ACL, which may be how a service reads the file.
+/// Copies the extended attributes that this process may read and set. They include the ACL, which may be how
+/// a service reads the file.
 #[cfg(target_os = "linux")]
 fn copy_attributes(old: &Path, new: &File) {
     use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr, listxattr};

@@ -1,27 +1,30 @@
-//! HMAC-SHA-256 (RFC 2104).
+//! HMAC-SHA-256 (RFC 2104) from the library that provides TLS.
 
-use sha2::{Digest as _, Sha256};
+#[cfg(feature = "aws-lc-rs")]
+use aws_lc_rs::hmac;
+#[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
+use ring::hmac;
 
-/// SHA-256's block, and the longest key.
-const BLOCK_BYTES: usize = 64;
-
-/// A key that authenticates messages.
-pub(crate) struct MacKey([u8; BLOCK_BYTES]);
+/// An HMAC-SHA-256 key.
+pub(crate) struct MacKey(hmac::Key);
 
 impl MacKey {
-    /// A key of at most 64 bytes; of a longer one, the rest does not count.
     pub(crate) fn new(key: &[u8]) -> Self {
-        let mut block = [0; BLOCK_BYTES];
-        block.iter_mut().zip(key).for_each(|(to, from)| *to = *from);
-        Self(block)
+        Self(hmac::Key::new(hmac::HMAC_SHA256, key))
     }
 
-    /// The code of a message, which is given in parts.
-    pub(crate) fn mac(&self, message: &[&[u8]]) -> [u8; 32] {
-        let pad = |with: u8| self.0.map(|byte| byte ^ with);
-        let inner = Sha256::new().chain_update(pad(0x36));
-        let inner = message.iter().fold(inner, sha2::Digest::chain_update).finalize();
-        Sha256::new().chain_update(pad(0x5c)).chain_update(inner).finalize().into()
+    /// Computes the tag of the concatenation of `parts`.
+    pub(crate) fn mac(&self, parts: &[&[u8]]) -> [u8; 32] {
+        let mut context = hmac::Context::with_key(&self.0);
+        for part in parts {
+            context.update(part);
+        }
+        context.sign().as_ref().try_into().expect("an HMAC-SHA-256 tag has 32 bytes")
+    }
+
+    /// Checks the tag of `message` in constant time.
+    pub(crate) fn verify(&self, message: &[u8], tag: &[u8]) -> bool {
+        hmac::verify(&self.0, message, tag).is_ok()
     }
 }
 

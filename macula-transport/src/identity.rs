@@ -1,4 +1,4 @@
-//! Who this node is: a key and the certificate that shows it.
+//! A node's private key and certificate chain.
 
 use std::fs;
 use std::io;
@@ -14,10 +14,10 @@ use crate::Refusal;
 use crate::credential::{self, CredentialError};
 use crate::quic::certificate;
 
-/// A key and its certificate chain, leaf first. Cheap to clone; the key never leaves it.
+/// A private key and its certificate chain, leaf first. Cheap to clone.
 ///
-/// The certificate's subject carries the node id (the hash of the key), so that whoever sees the certificate can
-/// check one against the other.
+/// The certificate's common name is the node id, which is the hash of the key, so peers can check that they
+/// match.
 ///
 /// ```
 /// let identity = macula_transport::Identity::generate();
@@ -35,58 +35,60 @@ struct Inner {
     chain: Vec<CertificateDer<'static>>,
 }
 
-/// Why there is no identity.
+/// Errors from loading or creating an [`Identity`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {
     /// The key file cannot be read or written.
     #[error("identity file {}: {cause}", path.display())]
     File {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         cause: io::Error,
     },
-    /// The key file holds something else.
+    /// The file has unusable content.
     #[error("identity file {}: {cause}", path.display())]
     Content {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the content.
         cause: Box<Self>,
     },
-    /// Not an Ed25519 private key in PKCS#8 form.
+    /// The input is not an Ed25519 private key in PKCS#8 form.
     #[error("it holds no Ed25519 private key in PKCS#8 form (PEM or DER)")]
     Key,
-    /// Something else than a private key, or one that a node cannot use.
+    /// The input contains no private key that a node can use.
     #[error("{0}")]
     Unusable(#[from] CredentialError),
-    /// No certificate, or not a readable one.
+    /// The certificate chain is missing or malformed.
     #[error("the certificate chain cannot be read: {0}")]
     Chain(String),
-    /// No certificate is for the key.
-    #[error("none of its certificates is for this node's key: they belong to different nodes")]
+    /// No certificate matches the key.
+    #[error("none of its certificates matches this node's key")]
     OtherKey,
-    /// The first certificate's subject names something else than the key's node id.
+    /// The leaf certificate's common name is not the key's node id.
     #[error("the certificate's subject must have the common name {0} (the node id of its key)")]
     Subject(NodeId),
 }
 
 impl Identity {
-    /// A new key with a self-signed certificate, kept nowhere.
+    /// Generates a key and a self-signed certificate without storing them.
     pub fn generate() -> Self {
         Self::from_secret(SecretKey::generate(&mut rand::rng()))
     }
 
-    /// An existing key with a self-signed certificate, which is valid from 1970 to 4096: its age says nothing about
-    /// the key, and many devices start with a wrong clock.
+    /// Creates an identity with a self-signed certificate for an existing key.
+    ///
+    /// The certificate is valid from 1970 to 4096, because many devices boot with a wrong clock and expiry
+    /// would not protect the key.
     pub fn from_secret(secret: SecretKey) -> Self {
         let chain = vec![self_signed(&secret)];
         Self { inner: Arc::new(Inner { id: secret.node_id(), secret, chain }) }
     }
 
-    /// Reads the key from a PKCS#8 file (PEM or DER), or creates the file (mode 0600) with a new key if there is none. A file
-    /// that others may read is used, with a warning in the log.
+    /// Loads the key from a PKCS#8 file (PEM or DER), or generates one and saves it with mode 0600 if the
+    /// file is missing. Logs a warning if other users can read an existing file.
     ///
     /// # Errors
     /// [`IdentityError::File`] or [`IdentityError::Content`], with the path.
@@ -109,10 +111,10 @@ impl Identity {
                         let created = Self::from_secret(secret);
                         let id = created.id();
                         let key_file = path.display();
-                        tracing::info!(%id, %key_file, "created a new identity, as there was no key file");
+                        tracing::info!(%id, %key_file, "created a new identity because there was no key file");
                         Ok(created)
                     }
-                    // Another process was faster: its key counts.
+                    // Another process created the file first, so use its key.
                     Err(raced) if raced.kind() == io::ErrorKind::AlreadyExists => Self::load_or_create(path),
                     Err(cause) => Err(file_error(cause)),
                 }
@@ -121,10 +123,10 @@ impl Identity {
         }
     }
 
-    /// A key with a certificate chain that an authority issued, from two files; both may be the same one.
+    /// Loads a CA-issued certificate chain and its key from files. Both paths may name the same file.
     ///
     /// # Errors
-    /// [`IdentityError::File`] or [`IdentityError::Content`], with the path of the file that is at fault.
+    /// [`IdentityError::File`] or [`IdentityError::Content`], with the path of the offending file.
     pub fn load(chain: impl AsRef<Path>, key: impl AsRef<Path>) -> Result<Self, IdentityError> {
         let chain = chain.as_ref();
         let key = key.as_ref();
@@ -140,10 +142,10 @@ impl Identity {
         Self::certified(secret, &read(chain)?).map_err(|cause| content_error(chain, cause))
     }
 
-    /// A key with a certificate chain that an authority issued (PEM or DER; the key in PKCS#8).
+    /// Parses a CA-issued certificate chain and its PKCS#8 key, each in PEM or DER.
     ///
     /// # Errors
-    /// What is wrong with the chain or the key, or that they do not belong together.
+    /// Fails if either input is unusable, or if no certificate matches the key.
     pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, IdentityError> {
         Self::certified(read_key(key)?, chain)
     }
@@ -154,10 +156,10 @@ impl Identity {
         Self::with_chain(secret, chain)
     }
 
-    /// A key with the certificate chain that an authority issued for it, in any order.
+    /// Creates an identity from a key and its certificate chain. The leaf may be at any position.
     ///
     /// # Errors
-    /// What is wrong with the chain, or that it is not for this key.
+    /// Fails if the chain is empty or malformed, or has no certificate for this key and its node id.
     pub fn with_chain(
         secret: SecretKey,
         mut chain: Vec<CertificateDer<'static>>,
@@ -166,94 +168,96 @@ impl Identity {
         if chain.is_empty() {
             return Err(unreadable(&"there is no certificate"));
         }
-        // TLS wants the own certificate first, and people join files in any order.
+        // TLS requires the leaf first, but users concatenate files in any order.
         let is_own = |certificate: &CertificateDer<'_>| {
             certificate::key_and_subject(certificate).is_ok_and(|(key, _)| key == secret.public_key())
         };
         let own = chain.iter().position(is_own).unwrap_or(0);
         chain[..=own].rotate_right(1);
-        let (key, names_it) = certificate::key_and_subject(&chain[0]).map_err(|refusal| match refusal {
-            Refusal::BadCertificate(cause) => unreadable(&cause),
-            other => unreadable(&other),
-        })?;
+        let (key, subject_matches) =
+            certificate::key_and_subject(&chain[0]).map_err(|refusal| match refusal {
+                Refusal::BadCertificate(cause) => unreadable(&cause),
+                other => unreadable(&other),
+            })?;
         if key != secret.public_key() {
             return Err(IdentityError::OtherKey);
         }
-        if !names_it {
+        if !subject_matches {
             return Err(IdentityError::Subject(secret.node_id()));
         }
         Ok(Self { inner: Arc::new(Inner { id: secret.node_id(), secret, chain }) })
     }
 
-    /// Takes both as they are, right or wrong.
+    /// Creates an identity without validating it.
     #[cfg(test)]
     pub(crate) fn from_parts(secret: SecretKey, chain: Vec<CertificateDer<'static>>) -> Self {
         Self { inner: Arc::new(Inner { id: secret.node_id(), secret, chain }) }
     }
 
-    /// The node's id.
+    /// Returns the node id.
     pub fn id(&self) -> NodeId {
         self.inner.id
     }
 
-    /// The key, for signing.
+    /// Returns the private key.
     pub fn secret(&self) -> &SecretKey {
         &self.inner.secret
     }
 
-    /// The certificate chain, leaf first.
+    /// Returns the certificate chain, leaf first.
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.inner.chain
     }
 
-    /// The certificate chain as PEM, leaf first.
+    /// Returns the certificate chain as PEM, leaf first.
     pub fn chain_pem(&self) -> String {
         certificates_pem(&self.inner.chain)
     }
 
-    /// The key as PKCS#8 PEM, as [`load_or_create`](Self::load_or_create) stores it. Keep it secret.
+    /// Returns the key as PKCS#8 PEM, the format that [`load_or_create`](Self::load_or_create) stores. Keep
+    /// it secret.
     pub fn key_pem(&self) -> String {
         key_pem(&self.inner.secret)
     }
 }
 
-/// Certificates as PEM, one after the other.
+/// Encodes certificates as concatenated PEM sections.
 pub fn certificates_pem(certificates: &[CertificateDer<'_>]) -> String {
     certificates.iter().map(|certificate| credential::pem("CERTIFICATE", certificate)).collect()
 }
 
-/// The common name of a certificate's subject, for people: that of an authority, for instance.
+/// Returns the common name of a certificate's subject for display, or a placeholder if it has none.
 pub fn certificate_name(certificate: &CertificateDer<'_>) -> String {
-    let subject = EndEntityCert::try_from(certificate).map(|found| certificate::shown(found.subject()));
+    let subject =
+        EndEntityCert::try_from(certificate).map(|found| certificate::display_name(found.subject()));
     subject.unwrap_or_default()
 }
 
-/// The common name of a certificate's subject as it is, for programs; `None` if there is none, or it is no text.
+/// Returns the exact common name of a certificate's subject, or `None` if it is missing or not UTF-8.
 pub fn subject_name(certificate: &[u8]) -> Option<String> {
     let certificate = CertificateDer::from(certificate);
     let found = EndEntityCert::try_from(&certificate).ok()?;
-    String::from_utf8(credential::der::common_name(found.subject())?.to_vec()).ok()
+    String::from_utf8(credential::asn1::common_name(found.subject())?.to_vec()).ok()
 }
 
-/// The public key (SubjectPublicKeyInfo, in DER) of a certificate of X.509 version 1; `None` if it is of another one, or damaged. Such
-/// certificates have no extensions, and rustls does not read them.
+/// Returns the DER-encoded SubjectPublicKeyInfo of an X.509 version 1 certificate, which rustls cannot parse.
+///
+/// Returns `None` for other versions and for malformed input.
 pub fn version_one_key(certificate: &[u8]) -> Option<&[u8]> {
-    let (certificate, _) = credential::der::split(certificate)?;
-    let (body, _) = credential::der::split(certificate.content)?;
-    let mut fields = credential::der::elements(body.content);
-    // Later versions begin with their number, this one with its serial number (RFC 5280 §4.1).
-    fields.next().filter(|first| first.tag == credential::der::INTEGER)?;
-    // Algorithm, issuer, validity and subject are in front of the key.
+    let mut fields = credential::asn1::signed_fields(certificate)?;
+    // Version 1 starts with the serial number, and later versions with a version field (RFC 5280 §4.1).
+    fields.next().filter(|first| first.tag == der::Tag::Integer)?;
+    // Skip the signature algorithm, issuer, validity and subject.
     fields.nth(4).map(|key| key.whole)
 }
 
-/// The common name of who signed a certificate, for people: that of a node's authority, for instance.
+/// Returns the common name of a certificate's issuer, for display.
 pub fn issuer_name(certificate: &CertificateDer<'_>) -> String {
-    let issuer = EndEntityCert::try_from(certificate).map(|found| certificate::shown(found.issuer()));
+    let issuer = EndEntityCert::try_from(certificate).map(|found| certificate::display_name(found.issuer()));
     issuer.unwrap_or_default()
 }
 
-/// Lends a node's key to the certificate builder.
+/// Adapts a private key to rcgen's signing traits.
 pub(crate) struct CertificateKey<'a> {
     secret: &'a SecretKey,
     public: PublicKey,
@@ -281,7 +285,7 @@ impl rcgen::SigningKey for CertificateKey<'_> {
     }
 }
 
-/// The certificate's fields for a node id: common name and DNS name.
+/// Returns certificate parameters with the node id as common name and DNS name.
 pub(crate) fn certificate_params(id: &NodeId) -> CertificateParams {
     let name = id.to_string();
     let mut subject = DistinguishedName::new();
@@ -291,7 +295,7 @@ pub(crate) fn certificate_params(id: &NodeId) -> CertificateParams {
     params.subject_alt_names =
         vec![SanType::DnsName(name.try_into().expect("base32 text is a DNS name of ASCII letters"))];
     params.key_identifier_method = KeyIdMethod::PreSpecified(id.as_bytes()[..20].to_vec());
-    // A positive number; that is all that is asked of a self-signed certificate's serial.
+    // The serial number of a self-signed certificate only has to be positive.
     let mut serial = id.as_bytes()[..16].to_vec();
     serial[0] = serial[0] & 0x7f | 0x01;
     params.serial_number = Some(SerialNumber::from(serial));
@@ -301,7 +305,7 @@ pub(crate) fn certificate_params(id: &NodeId) -> CertificateParams {
 fn self_signed(secret: &SecretKey) -> CertificateDer<'static> {
     let key = CertificateKey::new(secret);
     let mut params = certificate_params(&secret.node_id());
-    // Where a board's clock starts without a battery.
+    // Devices without a battery-backed clock boot in 1970.
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     params.self_signed(&key).expect("fixed fields and an Ed25519 key always encode").der().clone()
 }

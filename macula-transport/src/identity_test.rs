@@ -12,12 +12,12 @@ fn a_created_identity_is_the_same_after_loading() {
     let loaded = Identity::load_or_create(&path).unwrap();
     assert_eq!(created.id(), loaded.id());
     assert_eq!(created.chain(), loaded.chain(), "the self-signed certificate is a function of the key");
-    assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1, "no drafts are left behind");
+    assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1, "no temporary files remain");
 }
 
 #[cfg(unix)]
 #[test]
-fn a_created_file_is_its_owners_alone() {
+fn created_key_file_has_mode_0600() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = dir();
     let path = dir.path().join("node.key");
@@ -26,7 +26,7 @@ fn a_created_file_is_its_owners_alone() {
 }
 
 #[test]
-fn der_is_read_as_well_and_garbage_is_named_with_its_path() {
+fn der_key_loads_and_invalid_key_error_has_path() {
     let dir = dir();
     let path = dir.path().join("node.key");
     let secret = SecretKey::from_seed([3; 32]);
@@ -35,7 +35,7 @@ fn der_is_read_as_well_and_garbage_is_named_with_its_path() {
     fs::write(&path, b"garbage").unwrap();
     let error = Identity::load_or_create(&path).unwrap_err().to_string();
     assert!(error.contains("node.key") && error.contains("no Ed25519 private key"), "{error}");
-    assert_eq!(fs::read(&path).unwrap(), b"garbage", "what is there is never overwritten");
+    assert_eq!(fs::read(&path).unwrap(), b"garbage", "an existing file is never overwritten");
 }
 
 #[test]

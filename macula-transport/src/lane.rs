@@ -1,4 +1,4 @@
-//! Lanes: ordered, long-lived, batched. The queue between whoever sends and the task that writes.
+//! The bounded queue between a lane's senders and the task that writes to the network.
 
 use std::sync::Arc;
 
@@ -9,27 +9,27 @@ use tokio::sync::Notify;
 use crate::LaneError;
 use crate::batch::FrameBatch;
 
-/// Which of a peer's lanes. Frames of one lane stay in order; lanes do not wait for each other.
+/// Identifies one lane of a connection. Frames on a lane stay in order, and lanes do not block each other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LaneId(pub u8);
 
 impl LaneId {
-    /// Control traffic: small and urgent.
+    /// Small, urgent control messages.
     pub const CONTROL: Self = Self(0);
     /// Published messages.
     pub const DATA: Self = Self(1);
-    /// Shared state.
+    /// Replicated state.
     pub const STATE: Self = Self(2);
 
-    /// How many lanes a peer may open.
+    /// Number of lanes that a peer may open.
     pub const COUNT: usize = 8;
 }
 
-/// Makes the queue of one lane. It takes frames until it holds `bytes_max` bytes (a single larger frame is
-/// taken when it is empty).
+/// Creates a lane queue that holds up to `bytes_max` bytes. An empty queue also accepts a single larger
+/// frame.
 ///
-/// Whoever sends small frames copies them together: their memory is given back where it was taken, and the thread that writes
-/// them to the network does not touch it. Messages of one series share a frame.
+/// Senders copy small frames into a shared buffer, so each frame is freed on the thread that allocated it.
+/// Consecutive messages of a series share one frame.
 pub fn lane_queue(bytes_max: usize) -> (LaneSender, LaneQueue) {
     let shared = Arc::new(Shared {
         state: Mutex::default(),
@@ -40,12 +40,12 @@ pub fn lane_queue(bytes_max: usize) -> (LaneSender, LaneQueue) {
     (LaneSender { shared: shared.clone() }, LaneQueue { shared })
 }
 
-/// What a lane takes.
+/// An item that can be sent on a lane.
 #[derive(Clone, Debug)]
 pub enum Outgoing<'a> {
-    /// A frame.
+    /// A complete frame.
     Frame(Frame),
-    /// A message of a series, which may share a frame with those before it.
+    /// A message of a series, which may share a frame with the preceding messages.
     Part(Part<'a>),
 }
 
@@ -68,22 +68,22 @@ pub struct LaneQueue {
 struct Shared {
     state: Mutex<State>,
     bytes_max: usize,
-    /// Frames arrived, or the last sender may have gone.
+    /// Signalled when frames are added to an empty queue.
     filled: Notify,
-    /// Room was made, or the lane closed.
+    /// Signalled when the queue is drained or closed.
     drained: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
     batch: FrameBatch,
-    /// Of all frames that are queued, at most; none has less than one.
+    /// Upper bound on the size of the queued frames. Zero only if the queue is empty.
     bytes: usize,
     closed: bool,
 }
 
 impl LaneSender {
-    /// Sends, waiting for room while the queue is full. Cancel-safe: a dropped wait sends nothing.
+    /// Sends a frame, waiting while the queue is full. Cancel-safe: nothing is sent if the future is dropped.
     ///
     /// # Errors
     /// [`LaneError::Closed`] when the connection is gone.
@@ -91,7 +91,7 @@ impl LaneSender {
         loop {
             let drained = self.shared.drained.notified();
             tokio::pin!(drained);
-            // Registered before the attempt, so that room made in between is not missed.
+            // Register before trying, so that a concurrent drain is not missed.
             drained.as_mut().enable();
             match self.push(Outgoing::Frame(frame)) {
                 Err(LaneError::Full(back)) => frame = back,
@@ -101,21 +101,29 @@ impl LaneSender {
         }
     }
 
-    /// Whether the connection is gone.
+    /// Sends a frame or a message of a series without waiting.
+    ///
+    /// # Errors
+    /// [`LaneError::Full`] or [`LaneError::Closed`], each of which returns the unsent frame.
+    pub fn try_send<'a>(&self, what: impl Into<Outgoing<'a>>) -> Result<(), LaneError> {
+        self.push(what.into())
+    }
+
+    /// Returns whether the lane is closed.
     pub fn is_closed(&self) -> bool {
         self.shared.state.lock().closed
     }
 
-    /// Bytes waiting to be written, at most.
+    /// Returns an upper bound on the number of queued bytes.
     pub fn queued_bytes(&self) -> usize {
         self.shared.state.lock().bytes
     }
 
-    /// Waits until what is queued now is taken to be written, or the connection is gone.
+    /// Waits until the writer has taken the currently queued frames, or the lane is closed.
     pub async fn taken(&self) {
         let drained = self.shared.drained.notified();
         tokio::pin!(drained);
-        // Registered before the look, as in `send`.
+        // Register before checking, as in `send`.
         drained.as_mut().enable();
         let is_waiting = {
             let state = self.shared.state.lock();
@@ -126,7 +134,7 @@ impl LaneSender {
         }
     }
 
-    pub(crate) fn push(&self, what: Outgoing<'_>) -> Result<(), LaneError> {
+    fn push(&self, what: Outgoing<'_>) -> Result<(), LaneError> {
         let mut state = self.shared.state.lock();
         if state.closed {
             return Err(LaneError::Closed(what.into()));
@@ -150,7 +158,7 @@ impl LaneSender {
 }
 
 impl Outgoing<'_> {
-    /// The most bytes that it takes on the wire.
+    /// Returns an upper bound on the item's size on the wire, in bytes.
     pub fn bytes_max(&self) -> usize {
         match self {
             Self::Frame(frame) => frame.wire_len(),
@@ -175,12 +183,12 @@ impl From<Outgoing<'_>> for Frame {
 }
 
 impl LaneQueue {
-    /// Waits for frames and moves all of them into `batch`; returns how many.
+    /// Waits for frames, appends all of them to `batch` and returns their number.
     pub async fn next_batch(&mut self, batch: &mut Vec<Frame>) -> usize {
         append(self.next().await, batch)
     }
 
-    /// Moves what is there into `batch` without waiting; returns how many frames.
+    /// Appends the queued frames to `batch` without waiting, and returns their number.
     pub fn take(&mut self, batch: &mut Vec<Frame>) -> usize {
         append(self.take_all(), batch)
     }
@@ -196,7 +204,7 @@ impl LaneQueue {
         }
     }
 
-    /// Takes what is there without waiting.
+    /// Takes all queued frames without waiting.
     pub(crate) fn take_all(&mut self) -> FrameBatch {
         let mut state = self.shared.state.lock();
         let taken = state.batch.take();
@@ -208,13 +216,13 @@ impl LaneQueue {
         taken
     }
 
-    /// Takes no more frames; what is queued can still be taken. Senders see [`LaneError::Closed`].
+    /// Closes the lane, so that senders get [`LaneError::Closed`]. Queued frames can still be taken.
     pub fn close(&mut self) {
         self.shared.state.lock().closed = true;
         self.shared.drained.notify_waiters();
     }
 
-    /// Whether nothing waits to be written.
+    /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.shared.state.lock().bytes == 0
     }
@@ -255,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_waiting_sender_goes_on_when_there_is_room_and_fails_when_closed() {
+    async fn blocked_sender_resumes_when_drained_and_fails_when_closed() {
         let (sender, mut queue) = lane_queue(1);
         sender.send(frame(1)).await.unwrap();
         let waiting = tokio::spawn({

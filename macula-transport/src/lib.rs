@@ -1,4 +1,5 @@
-//! Authenticated connections between Macula nodes, with three verbs: a datagram, a lane, a stream.
+//! Authenticated connections between Macula nodes, carrying datagrams, ordered lanes and bidirectional
+//! streams.
 //!
 //! ```text
 //!   services (membership, directory, pub/sub, rpc)
@@ -8,11 +9,11 @@
 //!   └─────────────────────────────────────────────────┘
 //! ```
 //!
-//! Call order: make a transport; [`serve`](Transport::serve) it in a task, with an [`Inbound`] handler and a token that
-//! stops it; then [`connect`](Transport::connect), and send by [`datagram`](Transport::datagram),
-//! [`lane`](Transport::lane) or [`stream`](Transport::stream).
+//! Create a transport and run [`serve`](Transport::serve) in a task, with an [`Inbound`] handler and a
+//! cancellation token. Then [`connect`](Transport::connect) to peers and send with
+//! [`datagram`](Transport::datagram), [`lane`](Transport::lane) or [`stream`](Transport::stream).
 //!
-//! Two nodes in one process, and a frame from one to the other:
+//! This example sends a frame between two nodes in one process:
 //!
 //! ```
 //! use bytes::Bytes;
@@ -22,7 +23,7 @@
 //! use tokio::sync::mpsc;
 //! use tokio_util::sync::CancellationToken;
 //!
-//! /// Hands on what comes on lanes. Waiting for room in the channel is back-pressure on the sender.
+//! /// Forwards lane frames to a channel. A full channel applies back-pressure to the sender.
 //! struct Handler(mpsc::Sender<(NodeId, Frame)>);
 //!
 //! impl Inbound<MemoryTransport> for Handler {
@@ -52,7 +53,7 @@
 //! let (from, frame) = bobs.recv().await.expect("bob is served");
 //! assert_eq!((from, frame.payload().as_ref()), (alice.local().id, b"hello".as_slice()));
 //!
-//! stop.cancel(); // what was accepted is still delivered
+//! stop.cancel(); // frames that were already accepted are still delivered
 //! for node in serving {
 //!     node.await?;
 //! }
@@ -61,18 +62,20 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! This crate must not know about topics, SWIM or procedures: to it, a frame is a kind and some bytes.
+//! This crate must not depend on topics, SWIM or procedures. It treats a frame as a kind and opaque bytes.
 
+mod address_book;
 mod authority;
 mod batch;
-mod book;
 mod claims;
 mod clock;
 #[cfg(feature = "testing")]
 pub mod conformance;
 mod credential;
+mod deprecated;
 mod durations;
 mod error;
+mod fair_limiter;
 pub mod file;
 mod hmac;
 mod identity;
@@ -85,16 +88,18 @@ mod realm_key;
 mod shared_task;
 pub mod tls_files;
 mod transport;
-mod turns;
 
+pub use address_book::AddressBook;
 pub use authority::{Authority, AuthorityError};
 pub use batch::FrameBatch;
-pub use book::AddressBook;
 pub use claims::{Claims, ClaimsError};
 pub use clock::TokioClock;
 pub use credential::CredentialError;
+#[allow(deprecated)]
+pub use deprecated::{Turn, Turns};
 pub use durations::DurationHistogram;
 pub use error::{LaneError, Refusal, StreamError, TransportError};
+pub use fair_limiter::{FairLimiter, FairPermit};
 pub use identity::{
     Identity, IdentityError, certificate_name, certificates_pem, issuer_name, subject_name, version_one_key,
 };
@@ -116,4 +121,3 @@ pub use transport::{
     CloseReason, HangUp, Inbound, LaneMemory, PeerEvent, PeerInfo, ResetCode, StreamRx, StreamTx, Target,
     Transport,
 };
-pub use turns::{Turn, Turns};

@@ -1,4 +1,4 @@
-//! What a transport counts.
+//! Transport metrics.
 
 use std::sync::OnceLock;
 
@@ -11,7 +11,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::{CloseReason, Refusal};
 
-/// Kinds below this have a counter of their own, found without hashing.
+/// Frame kinds below this value have their own counter, which is looked up without hashing.
 const KINDS: usize = 64;
 
 /// Counters and gauges of one node's transport. Cloning shares them.
@@ -61,19 +61,19 @@ struct HandshakeLabels {
     result: &'static str,
 }
 
-/// What was thrown away, and why.
+/// The reason why a frame, stream or connection attempt was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Dropped {
     /// A frame of a kind that this version does not know.
     UnknownKind,
-    /// Bytes that are no frame.
+    /// A malformed frame.
     BadFrame,
-    /// An outgoing datagram, pushed out of the full send buffer.
+    /// An outgoing datagram that was displaced from the full send buffer.
     DatagramBuffer,
-    /// A stream whose first frame did not come in time.
+    /// A stream whose first frame timed out.
     SilentStream,
-    /// A connection attempt, because too many handshakes were under way.
+    /// A connection attempt that exceeded the handshake limits.
     HalfOpen,
 }
 
@@ -90,7 +90,7 @@ impl Dropped {
 }
 
 impl TransportMetrics {
-    /// Puts everything into a registry.
+    /// Registers all metrics with the prefix `transport`.
     pub fn register(&self, registry: &mut Registry) {
         let r = registry.sub_registry_with_prefix("transport");
         r.register("frames_sent", "Frames sent, by kind", self.sent.frames.clone());
@@ -99,10 +99,14 @@ impl TransportMetrics {
         r.register_with_unit("received", "Frame bytes received", Unit::Bytes, self.received.bytes.clone());
         r.register("handshakes", "Finished handshakes, by side and result", self.handshakes.clone());
         r.register("refusals", "Peers refused by this node, by reason", self.refusals.clone());
-        r.register("closes", "Connections that ended, by reason", self.closes.clone());
-        r.register("dropped", "What was thrown away, by reason", self.dropped.clone());
+        r.register("closes", "Connections closed, by reason", self.closes.clone());
+        r.register(
+            "dropped",
+            "Frames, streams and connection attempts dropped, by reason",
+            self.dropped.clone(),
+        );
         r.register("connections", "Live connections", self.connections.clone());
-        r.register("connections_opened", "Connections that came up", self.connections_opened.clone());
+        r.register("connections_opened", "Connections established", self.connections_opened.clone());
         r.register(
             "streams_opened",
             "Streams opened, by this node and its peers",
@@ -111,71 +115,72 @@ impl TransportMetrics {
         r.register("streams_closed", "Streams that ended in both directions", self.streams_closed.clone());
     }
 
-    /// A frame of `bytes` bytes was handed to the network.
+    /// Counts a sent frame of `bytes` bytes.
     pub fn sent(&self, kind: FrameKind, bytes: usize) {
         self.sent.count(kind, 1, bytes);
     }
 
-    /// So many frames of one kind were, `bytes` bytes in all.
+    /// Counts `frames` sent frames of one kind, totalling `bytes` bytes.
     pub fn sent_many(&self, kind: FrameKind, frames: u64, bytes: usize) {
         self.sent.count(kind, frames, bytes);
     }
 
-    /// A frame of `bytes` bytes arrived.
+    /// Counts a received frame of `bytes` bytes.
     pub fn received(&self, kind: FrameKind, bytes: usize) {
         self.received.count(kind, 1, bytes);
     }
 
-    /// A handshake (hello included) ended; `dialled` says which side this node was on.
+    /// Counts a completed or failed handshake, including its hello. `dialled` is true if this node initiated
+    /// it.
     pub fn handshake(&self, dialled: bool, ok: bool) {
         let side = if dialled { "dialler" } else { "listener" };
         let result = if ok { "ok" } else { "failed" };
         self.handshakes.get_or_create(&HandshakeLabels { side, result }).inc();
     }
 
-    /// This node refused a peer.
+    /// Counts a peer that this node refused.
     pub fn refused(&self, refusal: &Refusal) {
         self.refusals.get_or_create(&ReasonLabels { reason: refusal.label() }).inc();
     }
 
-    /// A connection came up.
+    /// Counts a new connection.
     pub fn opened(&self) {
         self.connections.inc();
         self.connections_opened.inc();
     }
 
-    /// A stream was opened, by whichever side.
+    /// Counts a stream opened by either side.
     pub fn stream_opened(&self) {
         self.streams_opened.inc();
     }
 
-    /// A stream ended in both directions.
+    /// Counts a stream that has ended in both directions.
     pub fn stream_closed(&self) {
         self.streams_closed.inc();
     }
 
-    /// A connection ended.
+    /// Counts a closed connection.
     pub fn closed(&self, reason: CloseReason) {
         self.connections.dec();
         self.closes.get_or_create(&ReasonLabels { reason: close_label(reason) }).inc();
     }
 
-    /// Something was thrown away.
+    /// Counts a drop.
     pub fn dropped(&self, what: Dropped) {
         self.dropped.get_or_create(&ReasonLabels { reason: what.label() }).inc();
     }
 
-    /// How many peers were refused for this reason.
+    /// Returns the number of peers refused for this reason.
     pub fn refusals(&self, refusal: &Refusal) -> u64 {
         self.refusals.get_or_create(&ReasonLabels { reason: refusal.label() }).get()
     }
 
-    /// How often this was thrown away.
+    /// Returns the number of drops for this reason.
     pub fn drops(&self, what: Dropped) -> u64 {
         self.dropped.get_or_create(&ReasonLabels { reason: what.label() }).get()
     }
 
-    /// Live connections.
+    /// Returns the number of live connections.
     pub fn connections(&self) -> i64 {
         self.connections.get()
     }
@@ -213,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_counted_is_in_the_exposition() {
+    fn counters_appear_in_exposition() {
         let metrics = TransportMetrics::default();
         let mut registry = Registry::default();
         metrics.register(&mut registry);

@@ -1,12 +1,12 @@
-//! Tasks of a node that the thread which wakes them may run itself.
+//! Tasks that can be polled inline by the thread that wakes them.
 //!
-//! A node lives on one thread, its program on others. What a program gives it to send would have to wait until the node's
-//! thread wakes up. Within [`run_here`], the program's thread does it at once instead: it runs the tasks that it woke – one
-//! writes to a stream, the next sends the packets – and the node's thread goes on sleeping.
+//! A node runs on its own thread, so a frame queued by the application would normally wait for that thread to
+//! wake up. Inside [`run_here`], the application's thread polls the woken tasks itself: the lane writer, and
+//! then the connection driver that sends the packets. The node's thread stays asleep.
 //!
 //! ```text
 //!   program:  run_here(queue a frame) ── wakes ──► writer ── wakes ──► connection ──► socket
-//!   node:     polls both as well, whenever somebody else wakes them: timers, packets, further frames
+//!   node:     polls both tasks for all other wake-ups: timers, packets, further frames
 //! ```
 
 use std::cell::RefCell;
@@ -19,60 +19,61 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::task::coop::has_budget_remaining;
 
-/// Tasks that one call of [`run_here`] runs at most. What is left is for the node's thread.
+/// Maximum number of tasks that one call to [`run_here`] polls. The rest are left to the node's thread.
 const RUNS_MAX: usize = 8;
 
 thread_local! {
-    /// Woken within [`run_here`], if this thread is in it.
+    /// The tasks woken during the current call to [`run_here`], or `None` outside of one.
     static WOKEN: RefCell<Option<Vec<Arc<SharedTask>>>> = const { RefCell::new(None) };
 }
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct SharedTask {
-    /// `None` once it is done.
+    /// The future, or `None` once it has completed.
     work: Mutex<Option<Work>>,
-    /// Wakes up the runtime's own task, which polls the work as well.
-    at_home: Mutex<Option<Waker>>,
+    /// Wakes the runtime task that also polls the future.
+    runtime_waker: Mutex<Option<Waker>>,
     runtime: Handle,
 }
 
-/// Spawns a task that may also be run within [`run_here`]. It must neither block nor yield to others: it could keep threads busy
-/// that are not the node's.
+/// Spawns a task that [`run_here`] may also poll inline.
+///
+/// The task must not block or yield in a loop, because it may be occupying an application thread.
 pub fn spawn_shared(runtime: &Handle, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     let task = SharedTask {
         work: Mutex::new(Some(Box::pin(work))),
-        at_home: Mutex::default(),
+        runtime_waker: Mutex::default(),
         runtime: runtime.clone(),
     };
-    runtime.spawn(AtHome(Arc::new(task)))
+    runtime.spawn(RuntimeTask(Arc::new(task)))
 }
 
-/// Does something, and then runs the shared tasks that it woke up, on this thread.
+/// Calls `wakes`, and then polls the shared tasks that it woke on the current thread.
 pub fn run_here<R>(wakes: impl FnOnce() -> R) -> R {
-    let Some(_gathering) = Gathering::begin() else { return wakes() };
+    let Some(_collector) = WakeCollector::begin() else { return wakes() };
     let result = wakes();
     for _ in 0..RUNS_MAX {
         let Some(task) = WOKEN.with_borrow_mut(|woken| woken.as_mut()?.pop()) else { break };
-        task.run_as_guest();
+        task.run_inline();
     }
     result
 }
 
-/// While this lives, shared tasks that this thread wakes are gathered.
-struct Gathering;
+/// A guard that collects the shared tasks woken by this thread.
+struct WakeCollector;
 
-impl Gathering {
-    /// `None` if somebody gathers them already.
+impl WakeCollector {
+    /// Returns `None` if this thread is already collecting.
     fn begin() -> Option<Self> {
         WOKEN.with_borrow_mut(|woken| woken.is_none().then(|| *woken = Some(Vec::new()))).map(|()| Self)
     }
 }
 
-impl Drop for Gathering {
+impl Drop for WakeCollector {
     fn drop(&mut self) {
         let left = WOKEN.with_borrow_mut(Option::take);
-        left.into_iter().flatten().for_each(|task| task.wake_at_home());
+        left.into_iter().flatten().for_each(|task| task.wake_on_runtime());
     }
 }
 
@@ -81,28 +82,29 @@ impl Wake for SharedTask {
         let gather = |woken: &RefCell<Option<Vec<Arc<Self>>>>| {
             woken.borrow_mut().as_mut().map(|woken| woken.push(self.clone()))
         };
-        // A thread that ends gathers nothing.
+        // The thread-local is unavailable while the thread exits.
         if WOKEN.try_with(gather).ok().flatten().is_none() {
-            self.wake_at_home();
+            self.wake_on_runtime();
         }
     }
 }
 
 impl SharedTask {
-    fn wake_at_home(&self) {
-        if let Some(waker) = &*self.at_home.lock() {
+    fn wake_on_runtime(&self) {
+        if let Some(waker) = &*self.runtime_waker.lock() {
             waker.wake_by_ref();
         }
     }
 
-    fn run_as_guest(self: &Arc<Self>) {
-        // Its timers and sockets are the node's, whoever polls it.
+    fn run_inline(self: &Arc<Self>) {
+        // Timers and sockets must register with the node's runtime, whichever thread polls.
         let _node = self.runtime.enter();
         let done = self.work.try_lock().map(|mut work| self.poll(&mut work));
-        // Somebody else is at it and may have missed what it was woken for; or its runtime has to hear of its end; or it
-        // would go on only when this thread's own task has paused, which may take long.
+        // Hand over to the runtime if another thread holds the lock and may miss this wake-up, if the task
+        // completed and must be joined, or if the cooperative budget is exhausted, which would defer the
+        // wake-up until the caller yields.
         if done.is_none_or(|done| done.is_ready()) || !has_budget_remaining() {
-            self.wake_at_home();
+            self.wake_on_runtime();
         }
     }
 
@@ -116,15 +118,15 @@ impl SharedTask {
     }
 }
 
-/// The runtime's own task.
-struct AtHome(Arc<SharedTask>);
+/// The future that polls a shared task on its runtime.
+struct RuntimeTask(Arc<SharedTask>);
 
-impl Future for AtHome {
+impl Future for RuntimeTask {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         {
-            let mut waker = self.0.at_home.lock();
+            let mut waker = self.0.runtime_waker.lock();
             match &mut *waker {
                 Some(waker) => waker.clone_from(cx.waker()),
                 none => *none = Some(cx.waker().clone()),
@@ -134,9 +136,9 @@ impl Future for AtHome {
     }
 }
 
-impl Drop for AtHome {
+impl Drop for RuntimeTask {
     fn drop(&mut self) {
-        // Those who may wake it keep it, and it keeps them.
+        // The future and its wakers refer to each other, so drop it explicitly to break the cycle.
         let work = self.0.work.lock().take();
         drop(work);
     }

@@ -8,14 +8,14 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::*;
 
-/// A runtime on a thread of its own, for as long as this lives.
-struct Home {
+/// A runtime on its own thread, which stops when this is dropped.
+struct NodeThread {
     runtime: Handle,
     thread: ThreadId,
     _stop: oneshot::Sender<()>,
 }
 
-impl Home {
+impl NodeThread {
     fn new() -> Self {
         let runtime = Builder::new_current_thread().enable_time().build().unwrap();
         let (_stop, stopped) = oneshot::channel();
@@ -24,35 +24,35 @@ impl Home {
         Self { runtime: handle, thread: thread.thread().id(), _stop }
     }
 
-    /// A task that says where it runs each time it is asked, until it has run `until`.
-    fn teller(&self, until: ThreadId) -> (Arc<Notify>, mpsc::Receiver<ThreadId>, JoinHandle<()>) {
+    /// Spawns a task that reports its thread on each notification, and exits after running on `until`.
+    fn reporter(&self, until: ThreadId) -> (Arc<Notify>, mpsc::Receiver<ThreadId>, JoinHandle<()>) {
         let asked = Arc::new(Notify::new());
-        let (tell, told) = mpsc::channel(1);
+        let (report, reports) = mpsc::channel(1);
         let asks = asked.clone();
         let task = spawn_shared(&self.runtime, async move {
             loop {
                 asks.notified().await;
-                tell.send(thread::current().id()).await.unwrap();
+                report.send(thread::current().id()).await.unwrap();
                 if thread::current().id() == until {
                     return;
                 }
             }
         });
-        (asked, told, task)
+        (asked, reports, task)
     }
 }
 
 #[tokio::test]
-async fn whoever_wakes_a_task_can_run_it_to_its_end() {
-    let home = Home::new();
+async fn waking_thread_can_complete_task() {
+    let node = NodeThread::new();
     let here = thread::current().id();
-    let (asked, mut told, task) = home.teller(here);
+    let (asked, mut reports, task) = node.reporter(here);
     asked.notify_one();
-    assert_eq!(told.recv().await, Some(home.thread));
-    // At first it may still be running there.
+    assert_eq!(reports.recv().await, Some(node.thread));
+    // The task may still be running on its own runtime at first.
     loop {
         run_here(|| asked.notify_one());
-        if told.recv().await == Some(here) {
+        if reports.recv().await == Some(here) {
             break;
         }
     }
@@ -60,14 +60,14 @@ async fn whoever_wakes_a_task_can_run_it_to_its_end() {
 }
 
 #[tokio::test]
-async fn a_task_that_always_goes_on_does_so_at_home() {
-    let home = Home::new();
+async fn self_waking_task_returns_to_runtime() {
+    let node = NodeThread::new();
     let here = thread::current().id();
     let runs = Arc::new(AtomicUsize::new(0));
     let asked = Arc::new(Notify::new());
     let count = runs.clone();
     let asks = asked.clone();
-    let task = spawn_shared(&home.runtime, async move {
+    let task = spawn_shared(&node.runtime, async move {
         asks.notified().await;
         poll_fn(|cx| {
             if thread::current().id() == here {
@@ -85,18 +85,18 @@ async fn a_task_that_always_goes_on_does_so_at_home() {
 }
 
 #[tokio::test]
-async fn a_thread_whose_task_should_pause_leaves_the_work_to_the_nodes_own() {
+async fn exhausted_coop_budget_defers_to_runtime() {
     const TIMES: usize = 20;
-    let home = Home::new();
+    let node = NodeThread::new();
     let asked = Arc::new(Notify::new());
     let (give, mut given) = mpsc::channel(1);
-    let (tell, told) = std::sync::mpsc::sync_channel(1);
+    let (report, reports) = std::sync::mpsc::sync_channel(1);
     let asks = asked.clone();
-    spawn_shared(&home.runtime, async move {
+    spawn_shared(&node.runtime, async move {
         for _ in 0..TIMES {
             asks.notified().await;
             given.recv().await.unwrap();
-            tell.send(()).unwrap();
+            report.send(()).unwrap();
         }
     });
     let (fill, mut filled) = mpsc::channel(TIMES * 1_000);
@@ -106,8 +106,8 @@ async fn a_thread_whose_task_should_pause_leaves_the_work_to_the_nodes_own() {
         poll_fn(|cx| {
             while filled.poll_recv(cx).is_ready() {}
             run_here(|| asked.notify_one());
-            // Until then, nothing else happens on this thread.
-            told.recv_timeout(Duration::from_secs(10)).unwrap();
+            // Block this thread, so that only the node's thread can make progress.
+            reports.recv_timeout(Duration::from_secs(10)).unwrap();
             Poll::Ready(())
         })
         .await;
@@ -115,10 +115,10 @@ async fn a_thread_whose_task_should_pause_leaves_the_work_to_the_nodes_own() {
 }
 
 #[tokio::test]
-async fn what_a_task_holds_goes_with_it() {
-    let home = Home::new();
+async fn abort_drops_task_state() {
+    let node = NodeThread::new();
     let (held, is_dropped) = oneshot::channel::<()>();
-    let task = spawn_shared(&home.runtime, async move {
+    let task = spawn_shared(&node.runtime, async move {
         let _held = held;
         pending::<()>().await;
     });

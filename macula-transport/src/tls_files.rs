@@ -1,7 +1,8 @@
 //! Certificates, keys and CA bundles for ordinary TLS: HTTPS, MQTT and links between meshes.
 //!
-//! The files are parsed by the same code as a node's own: PEM or DER, with byte order marks, in UTF-16, with any line endings, and joined
-//! with `cat`. Unlike a node's key, these keys may be RSA, ECDSA or Ed25519, in PKCS#8, PKCS#1 or SEC 1 form.
+//! The files are parsed by the same code as a node's own: PEM or DER, with byte order marks, in UTF-16, with
+//! any line endings, and joined with `cat`. Unlike a node's key, these keys may be RSA, ECDSA or Ed25519, in
+//! PKCS#8, PKCS#1 or SEC 1 form.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -11,8 +12,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use webpki::{EndEntityCert, anchor_from_trusted_cert};
 
-use crate::credential::{self, der};
-use crate::quic::certificate::{flaw, shown};
+use crate::credential::{self, asn1};
+use crate::quic::certificate::{display_name, flaw};
 use crate::quic::provider;
 
 /// A file that cannot be used, and the reason.
@@ -43,8 +44,8 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFile
 /// Reads a bundle of CA certificates.
 ///
 /// # Errors
-/// As for [`certificates`]. Nothing is skipped: a certificate that cannot be a trust anchor is an error, and so is a revocation list,
-/// which would have no effect.
+/// As for [`certificates`]. Nothing is skipped: a certificate that cannot be a trust anchor is an error, and
+/// so is a revocation list, which would have no effect.
 pub fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
     let content = read(path)?;
     let certificates = parse_certificates(path, &content)?;
@@ -68,7 +69,8 @@ pub fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, TlsFileError> {
     parse_key(path, &read(path)?)
 }
 
-/// Reads a server's certificate chain and its private key, which may be in the same file. The certificates may be in any order.
+/// Reads a server's certificate chain and its private key, which may be in the same file. The certificates
+/// may be in any order.
 ///
 /// # Errors
 /// As for [`certificates`] and [`private_key`], or the key is not that of the server's certificate.
@@ -102,7 +104,7 @@ pub fn certified_key(chain_path: &Path, key_path: &Path) -> Result<CertifiedKey,
         return Err(TlsFileError::new(key_path, cause));
     };
     if own > 0 && chain.iter().any(|other| *other != chain[own] && is_issuer(&chain[own], other)) {
-        let name = Fields::of(&chain[own]).map(|fields| shown(fields.subject)).unwrap_or_default();
+        let name = Fields::of(&chain[own]).map(|fields| display_name(fields.subject)).unwrap_or_default();
         let cause = format!(
             "its private key is that of the CA `{name}`, and does not match the server's certificate in {}",
             chain_path.display()
@@ -142,7 +144,8 @@ fn parse_key(path: &Path, content: &[u8]) -> Result<Arc<dyn SigningKey>, TlsFile
     })
 }
 
-/// Moves each certificate's issuer right behind it. TLS 1.2 demands this order (RFC 5246 §7.4.2), and small devices rely on it.
+/// Moves each certificate's issuer right behind it. TLS 1.2 demands this order (RFC 5246 §7.4.2), and small
+/// devices rely on it.
 fn sort_issuers(chain: &mut [CertificateDer<'_>]) {
     for next in 1..chain.len() {
         let Some(offset) = chain[next..].iter().position(|issuer| is_issuer(issuer, &chain[next - 1])) else {
@@ -152,7 +155,7 @@ fn sort_issuers(chain: &mut [CertificateDer<'_>]) {
     }
 }
 
-/// Compares names only.
+/// Returns whether `issuer` issued `certificate`, comparing names only.
 fn is_issuer(issuer: &[u8], certificate: &[u8]) -> bool {
     let both = Fields::of(issuer).zip(Fields::of(certificate));
     both.is_some_and(|(issuer, certificate)| issuer.subject == certificate.issuer)
@@ -168,10 +171,8 @@ struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     fn of(certificate: &'a [u8]) -> Option<Self> {
-        let (outer, _) = der::split(certificate)?;
-        let (signed, _) = der::split(outer.content)?;
         // The sequences are the signature algorithm, issuer, validity, subject and public key.
-        let mut sequences = der::elements(signed.content).filter(|field| field.tag == der::SEQUENCE);
+        let mut sequences = asn1::signed_fields(certificate)?.filter(|field| field.tag == der::Tag::Sequence);
         let issuer = sequences.nth(1)?.content;
         let subject = sequences.nth(1)?.content;
         Some(Self { issuer, subject, public_key: sequences.next()?.whole })

@@ -1,4 +1,4 @@
-//! The [`Transport`] trait and what it talks in.
+//! The [`Transport`] trait and its supporting types.
 
 use std::any::Any;
 use std::fmt;
@@ -10,17 +10,17 @@ use macula_proto::{Capabilities, Contact, Frame, NodeId, Realm, Version};
 use tokio_util::sync::CancellationToken;
 
 use crate::metrics::close_label;
-use crate::{FrameBatch, LaneError, LaneId, LaneSender, Outgoing, StreamError, TransportError};
+use crate::{FrameBatch, LaneId, LaneSender, StreamError, TransportError};
 
-/// Whom to connect to.
+/// The peer to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Target {
-    /// A known node, at whatever addresses the address book has for it.
+    /// A known node, at the addresses in the address book.
     Id(NodeId),
-    /// Whoever listens at an address: its id is learned (and from then on checked) in the handshake.
+    /// Any node at this address. Its id is learned and verified in the handshake.
     Addr(SocketAddr),
-    /// This node at these addresses, and no other: a different id at the address is an error.
+    /// A specific node at specific addresses. Connecting fails if a different node answers.
     Contact(Contact),
 }
 
@@ -36,21 +36,21 @@ impl fmt::Display for Target {
 /// A live connection, as seen from this side.
 #[derive(Clone, Debug)]
 pub struct PeerInfo {
-    /// Who, proven by certificate.
+    /// The peer's id, authenticated by its certificate.
     pub id: NodeId,
-    /// Where its packets come from now.
+    /// The current source address of the peer's packets.
     pub remote: SocketAddr,
-    /// Where it says that it can be reached.
+    /// The addresses that the peer advertises.
     pub contact: Contact,
-    /// The realms it is in.
+    /// The realms that the peer has joined.
     pub realms: Vec<Realm>,
-    /// Its optional features.
+    /// The optional features that the peer supports.
     pub capabilities: Capabilities,
-    /// The protocol version agreed on.
+    /// The negotiated protocol version.
     pub version: Version,
-    /// Software name and version, for people.
+    /// Human-readable software name and version.
     pub agent: String,
-    /// Drawn anew at each start of the peer's process.
+    /// A random value that changes whenever the peer's process restarts.
     pub instance: u64,
     /// Smoothed round-trip time.
     pub rtt: Duration,
@@ -62,25 +62,26 @@ pub struct PeerInfo {
     pub frames_received: u64,
 }
 
-/// Why a connection ended.
+/// The reason why a connection closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CloseReason {
-    /// Nothing but pings for the idle time.
+    /// The connection carried no application frames for the idle timeout.
     Idle,
-    /// Evicted from the full pool, superseded by the other of two simultaneous dials, or older than the peer's certificate is good for.
+    /// The connection was evicted from a full pool, superseded by another, or replaced after a certificate
+    /// change.
     Evicted,
-    /// One side shut down in order.
+    /// One side shut down gracefully.
     Shutdown,
     /// The peer stopped answering.
     TimedOut,
-    /// The peer broke the protocol.
+    /// The peer violated the protocol.
     Protocol,
     /// The peer's certificate was revoked.
     Revoked,
-    /// One side holds the other for dead ([`HangUp`]).
+    /// One side declared the other dead through [`HangUp`].
     GivenUp,
-    /// The network said so (reset, unreachable).
+    /// The connection was reset or failed in the network.
     Lost,
 }
 
@@ -90,69 +91,71 @@ impl fmt::Display for CloseReason {
     }
 }
 
-/// Connections coming and going.
+/// A change in the set of connected peers.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum PeerEvent {
-    /// A connection is up, hello done.
+    /// A peer connected and completed its hello.
     Up(PeerInfo),
-    /// The last connection to the peer is gone.
+    /// The last connection to a peer closed.
     Down {
-        /// Who.
+        /// The peer's id.
         id: NodeId,
-        /// Why.
+        /// The reason why the connection closed.
         reason: CloseReason,
     },
 }
 
-/// Why one side of a stream was abandoned. The number goes over the wire.
+/// The error code sent to the peer when one half of a stream is aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ResetCode(pub u32);
 
 impl ResetCode {
-    /// Nobody waits for this any more.
+    /// The operation was cancelled.
     pub const CANCELLED: Self = Self(0);
-    /// The bytes on the stream were not what they should be.
+    /// The stream contained invalid data.
     pub const PROTOCOL: Self = Self(1);
-    /// No capacity to serve the stream.
+    /// The receiver is overloaded.
     pub const OVERLOADED: Self = Self(2);
-    /// Nobody here serves such a stream.
+    /// The receiver has no handler for this kind of stream.
     pub const UNKNOWN: Self = Self(3);
 }
 
-/// A node's link to others. Cheap to clone; all clones are the same endpoint.
+/// A node's endpoint for communicating with peers. Cheap to clone; all clones refer to the same endpoint.
 ///
 /// # Guarantees
-/// - A peer is who its certificate says: its id is the hash of the key with which it proved the handshake.
-/// - At most one live connection a peer; simultaneous dials converge.
-/// - `connect`, `lane` and `stream` return after the peer's hello was accepted on both sides, so a refusal is
-///   an error here.
-/// - Nothing is retried: what a lost connection had not delivered is reported, not sent again.
+/// - Peers are authenticated: a peer's id is the hash of the key that signed its handshake.
+/// - There is at most one live connection per peer, even after simultaneous dials.
+/// - `connect`, `lane` and `stream` return only after both sides have accepted the hello, so a refusal is
+///   reported as an error.
+/// - Nothing is retried. If a connection is lost, the loss is reported and undelivered data is not resent.
 pub trait Transport: Clone + Send + Sync + 'static {
     /// The sending half of a stream.
     type Tx: StreamTx;
     /// The receiving half of a stream.
     type Rx: StreamRx;
 
-    /// This node, and where it advertises that it can be reached.
+    /// Returns this node's id and advertised addresses.
     fn local(&self) -> Contact;
 
-    /// Receives until `stop` is cancelled, then drains and closes every connection.
+    /// Accepts connections and delivers their traffic to `handler` until `stop` is cancelled, then drains and
+    /// closes them.
     ///
-    /// Nothing is accepted before. Call it once; [`QuicTransport`](crate::QuicTransport) may be served again after the
-    /// future was dropped, as when its task panicked.
+    /// Call this once. [`QuicTransport`](crate::QuicTransport) can also be served again after the future was
+    /// dropped, for example because its task panicked.
     fn serve<H: Inbound<Self>>(&self, handler: H, stop: CancellationToken)
     -> impl Future<Output = ()> + Send;
 
-    /// Makes sure that a connection is up, dialling if need be, and says with whom.
+    /// Returns the details of the connection to `target`, dialling if necessary.
     ///
     /// # Errors
-    /// Why there is no connection: see [`TransportError`].
+    /// Fails if no connection can be established. See [`TransportError`].
     fn connect(&self, target: Target) -> impl Future<Output = Result<PeerInfo, TransportError>> + Send;
 
     /// Connects to a peer that may be reachable again, ignoring the backoff that follows failed dials.
     ///
-    /// The caller limits the rate. Other callers are not affected: they still fail fast while the peer is in backoff.
+    /// The caller limits the rate. Other callers are not affected: they still fail fast while the peer is in
+    /// backoff.
     ///
     /// # Errors
     /// As for [`connect`](Self::connect).
@@ -160,70 +163,77 @@ pub trait Transport: Clone + Send + Sync + 'static {
         self.connect(Target::Contact(contact))
     }
 
-    /// Sends a small frame that may be lost, over the live connection to `to`. Never waits, never dials.
+    /// Sends a small frame unreliably over the existing connection to `to`. Never blocks or dials.
     ///
     /// # Errors
-    /// [`TransportError::NotConnected`], or [`TransportError::TooLarge`] if it does not fit one packet. A full
-    /// send buffer drops the oldest datagrams and counts them.
+    /// [`TransportError::NotConnected`], or [`TransportError::TooLarge`] if it does not fit one packet. A
+    /// full send buffer drops the oldest datagrams and counts them.
     fn datagram(&self, to: NodeId, frame: Frame) -> Result<(), TransportError>;
 
-    /// The lane `lane` to `to`, dialling if need be. Keep the sender: getting it again costs a look-up.
+    /// Returns the sender for a lane to `to`, dialling if necessary. Reuse the sender to avoid repeated
+    /// lookups.
+    ///
+    /// A lane closes with its connection. Call this method again to get a new one.
     ///
     /// # Errors
-    /// Why there is no connection. A lane ends with its connection; then ask for it again.
+    /// Fails if no connection can be established, or if `lane` is out of range.
     fn lane(
         &self,
         to: NodeId,
         lane: LaneId,
     ) -> impl Future<Output = Result<LaneSender, TransportError>> + Send;
 
-    /// Opens a stream to `to` with its first frame, dialling if need be.
+    /// Opens a stream to `to` and sends its first frame, dialling if necessary.
     ///
     /// # Errors
-    /// Why there is no connection, or no stream. The first frame was not delivered then.
+    /// Fails if the connection or the stream cannot be opened. The first frame is not delivered in that case.
     fn stream(
         &self,
         to: NodeId,
         first: Frame,
     ) -> impl Future<Output = Result<(Self::Tx, Self::Rx), TransportError>> + Send;
 
-    /// The live connections.
+    /// Returns the live connections.
     fn peers(&self) -> Vec<PeerInfo>;
 
-    /// Whether there is a live connection to `id`, so that nobody has to dial.
+    /// Returns whether there is a live connection to `id`.
     fn is_connected(&self, id: &NodeId) -> bool {
         self.peers().iter().any(|peer| peer.id == *id)
     }
 
-    /// For how long a connected peer has acknowledged nothing, though something was sent to it. `None`: it answers, as far as can be
-    /// told: an answer may take a second, and eight round trips on slow lines.
+    /// Returns how long a connected peer has failed to acknowledge data sent to it.
+    ///
+    /// Returns `None` until an acknowledgement is overdue, which takes one second or eight round trips,
+    /// whichever is longer.
     fn silent_for(&self, id: &NodeId) -> Option<Duration> {
         let _ = id;
         None
     }
 }
 
-/// Whether an acknowledgement is overdue.
+/// Returns whether an acknowledgement is overdue.
 pub(crate) fn is_overdue(waited: Duration, rtt: Duration) -> bool {
     waited >= (rtt * 8).max(Duration::from_secs(1))
 }
 
-/// A transport that can be told that a peer is dead, or back, by whoever watches over the peers: it notices that much sooner.
+/// A transport that accepts liveness hints from a failure detector, which reacts much sooner than its own
+/// timeouts.
 pub trait HangUp: Transport {
-    /// Closes what connects this node with `id`, at once and without waiting for anything under way, which then fails as
-    /// with a connection that is lost. A peer that lives after all sees [`CloseReason::GivenUp`], and either side may
-    /// connect again.
+    /// Closes all connections to `id` immediately. Pending operations fail as if the connection had been
+    /// lost.
+    ///
+    /// If the peer is still alive, it sees [`CloseReason::GivenUp`]. Either side may reconnect.
     fn hang_up(&self, id: &NodeId);
 
-    /// Does so if the peer can be reached without that connection and does not answer over it, because its address has changed for
-    /// instance. Over a line that is cut for a while, everything under way goes on after that.
+    /// Closes the connection if the peer does not respond on it but is reachable by a new handshake, for
+    /// example after an address change. A connection that is only suffering a temporary outage is kept.
     fn hang_up_if_dead(&self, _id: &NodeId) {}
 
-    /// Dials the peer when it is needed next, without the pause that follows a failed dial.
+    /// Clears the dial backoff for `id`, so that the next connection attempt starts immediately.
     fn is_back(&self, _id: &NodeId) {}
 }
 
-/// What a handler remembers of one lane, as long as its connection lasts.
+/// Handler state attached to one lane for the lifetime of its connection.
 ///
 /// ```
 /// let mut memory = macula_transport::LaneMemory::default();
@@ -234,30 +244,32 @@ pub trait HangUp: Transport {
 pub struct LaneMemory(Option<Box<dyn Any + Send>>);
 
 impl LaneMemory {
-    /// What is remembered: at first, and instead of anything of another type, the default.
+    /// Returns the stored value. If there is none, or it has a different type, stores `M::default()` first.
     pub fn of<M: Default + Send + 'static>(&mut self) -> &mut M {
         if !self.0.as_ref().is_some_and(|memory| memory.is::<M>()) {
             self.0 = Some(Box::<M>::default());
         }
         let memory = self.0.as_mut().and_then(|memory| memory.downcast_mut());
-        memory.expect("it was just looked at, or made")
+        memory.expect("the value was just checked or replaced")
     }
 }
 
-/// What a transport delivers to. All methods may be called for many peers at once.
+/// The handler for a transport's incoming traffic. Methods may be called concurrently for different peers.
 pub trait Inbound<T: Transport>: Send + Sync + 'static {
-    /// A connection came or went. Must not block.
+    /// Handles a peer connecting or disconnecting. Must not block.
     fn on_peer(&self, event: PeerEvent);
 
-    /// A datagram arrived. Must not block.
+    /// Handles a datagram. Must not block.
     fn on_datagram(&self, from: NodeId, frame: Frame);
 
-    /// A frame arrived on a lane. The next one of that lane is read once this returns: waiting here is
-    /// back-pressure on that lane of that peer, and on nothing else.
+    /// Handles a lane frame. The lane's next frame is not read until this completes, so waiting here applies
+    /// back-pressure to that lane of that peer only.
     fn on_lane(&self, from: NodeId, lane: LaneId, frame: Frame) -> impl Future<Output = ()> + Send;
 
-    /// As [`on_lane`](Self::on_lane), for handlers that remember something of a lane. `memory` is the same for all frames of one
-    /// lane of one connection. Transports call this one.
+    /// Like [`on_lane`](Self::on_lane), with state that persists across the frames of one lane on one
+    /// connection.
+    ///
+    /// Transports call this method, which forwards to `on_lane` by default.
     fn on_lane_with(
         &self,
         from: NodeId,
@@ -269,26 +281,29 @@ pub trait Inbound<T: Transport>: Send + Sync + 'static {
         self.on_lane(from, lane, frame)
     }
 
-    /// Nothing more of a lane is at hand: what was held back to be handed over in one go, should go now. Called after
-    /// one or more frames, before the lane waits for its peer, and when it ends. Must not block.
+    /// Signals that a lane has no more buffered frames, so the handler should flush anything that it has
+    /// batched.
+    ///
+    /// Called before the lane waits for more data, and when it ends. Must not block.
     fn on_lane_pause(&self, _from: NodeId, _lane: LaneId) {}
 
-    /// A peer opened a stream. Runs in a task of its own; it is dropped when the connection ends.
+    /// Handles a stream opened by a peer. Runs in its own task, which is dropped when the connection closes.
     fn on_stream(&self, from: NodeId, first: Frame, tx: T::Tx, rx: T::Rx) -> impl Future<Output = ()> + Send;
 }
 
 /// The sending half of a stream. Dropping it unfinished resets the stream with [`ResetCode::CANCELLED`].
 pub trait StreamTx: Send + 'static {
-    /// Sends a frame; waits while the peer's receive window is full.
+    /// Sends a frame, waiting while the peer's receive window is full.
     ///
     /// # Errors
-    /// [`StreamError::Stopped`] if the peer reads no more, [`StreamError::Lost`] with the connection.
+    /// [`StreamError::Stopped`] if the peer stopped reading, or [`StreamError::Lost`] if the connection was
+    /// lost.
     fn send(&mut self, frame: Frame) -> impl Future<Output = Result<(), StreamError>> + Send;
 
-    /// Sends frames that are at hand together, in order. Dropped half way, it may have sent some of them.
+    /// Sends a batch of frames in order. If the future is dropped or fails, some of them may have been sent.
     ///
     /// # Errors
-    /// As [`send`](Self::send); some of them may have been sent then.
+    /// As for [`send`](Self::send).
     fn send_batch(&mut self, batch: FrameBatch) -> impl Future<Output = Result<(), StreamError>> + Send {
         async {
             for frame in batch.into_frames() {
@@ -298,48 +313,38 @@ pub trait StreamTx: Send + 'static {
         }
     }
 
-    /// Cancelled once nothing new should begin on this stream, because its connection waits only for what is under way: a
-    /// new stream goes over a new connection then.
+    /// Returns a token that is cancelled when the connection starts draining. Callers should then start no
+    /// new work on this stream, and open a new stream, which will use a new connection.
     fn draining(&self) -> CancellationToken;
 
-    /// No more frames will come. What was sent is still delivered.
+    /// Ends the stream gracefully. Frames that were already sent are still delivered.
     ///
     /// # Errors
-    /// [`StreamError`] if the stream is already over.
+    /// [`StreamError`] if the stream is already closed.
     fn finish(&mut self) -> Result<(), StreamError>;
 
-    /// Gives up: the peer sees the code as soon as possible, and what is under way may be dropped.
+    /// Aborts the stream. The peer sees `code` as soon as possible, and frames in flight may be discarded.
     fn reset(&mut self, code: ResetCode);
 
     /// Waits until the peer stops reading or has acknowledged everything after `finish`.
     ///
     /// # Errors
-    /// [`StreamError::Stopped`] with the peer's code, [`StreamError::Lost`] with the connection.
+    /// [`StreamError::Stopped`] with the peer's code, or [`StreamError::Lost`] if the connection was lost.
     fn closed(&mut self) -> impl Future<Output = Result<(), StreamError>> + Send;
 }
 
 /// The receiving half of a stream. Dropping it before the end tells the peer to stop sending.
 pub trait StreamRx: Send + 'static {
-    /// The next frame; `None` after the peer finished.
+    /// Receives the next frame, or `None` once the peer has finished the stream.
     ///
     /// # Errors
-    /// [`StreamError::Reset`] if the peer gave up, [`StreamError::Lost`] with the connection,
-    /// [`StreamError::Proto`] if the bytes are no frames.
+    /// [`StreamError::Reset`] if the peer aborted the stream, [`StreamError::Lost`] if the connection was
+    /// lost, or [`StreamError::Proto`] if a frame is malformed.
     fn recv(&mut self) -> impl Future<Output = Result<Option<Frame>, StreamError>> + Send;
 
-    /// Says that many small frames will come, so that much is read at once. What is received is the same.
+    /// Hints that many small frames will follow, so that the transport can read in larger batches.
     fn expect_many(&mut self) {}
 
-    /// Tells the peer that nobody reads any more.
+    /// Asks the peer to stop sending.
     fn stop(&mut self, code: ResetCode);
-}
-
-impl LaneSender {
-    /// Sends without waiting.
-    ///
-    /// # Errors
-    /// [`LaneError::Full`] gives the frame back; [`LaneError::Closed`] when the connection is gone.
-    pub fn try_send<'a>(&self, what: impl Into<Outgoing<'a>>) -> Result<(), LaneError> {
-        self.push(what.into())
-    }
 }

@@ -1,4 +1,4 @@
-//! The in-memory network passes the conformance suite: a perfect one, and a rough one.
+//! Runs the conformance suite on the in-memory network, with and without faults.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! What the in-memory network does besides the conformance suite: faults on schedule, and the same again from the
-//! same seed.
+//! Tests of the in-memory network's fault injection, timing and determinism.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +22,7 @@ enum Event {
     Lane(u32),
 }
 
-/// Writes down what comes in, and when. Holds streams for as long as they last.
+/// Records incoming events with their timestamps, and reads streams to their end.
 #[derive(Clone)]
 struct Recorder {
     clock: TokioClock,
@@ -106,14 +105,14 @@ fn number(frame: &Frame) -> u32 {
     frame.header::<wire::LaneOpen>().expect("made by `frame`").lane
 }
 
-/// Under paused time: everything that can happen by then has happened.
+/// Advances paused time, letting all tasks run.
 async fn after(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Everybody sends to everybody over a bad network, with a partition in the middle.
+/// Runs all-to-all traffic over a lossy network, with a partition partway through.
 async fn stormy(seed: u64) -> Vec<Vec<(Timestamp, Event)>> {
     let network = MemoryNetwork::new(seed);
     let faults = Faults { loss: 0.1, duplication: 0.1, reordering: 0.1, ..Faults::wan() };
@@ -141,20 +140,20 @@ async fn stormy(seed: u64) -> Vec<Vec<(Timestamp, Event)>> {
 }
 
 #[test]
-fn the_same_seed_plays_the_same_again() {
+fn same_seed_reproduces_events() {
     let play = |seed| {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         runtime.enable_time().start_paused(true).build().unwrap().block_on(stormy(seed))
     };
     let first = play(11);
-    assert!(first.iter().flatten().count() > 500, "something goes on");
+    assert!(first.iter().flatten().count() > 500, "the scenario produces traffic");
     assert!(first.iter().flatten().any(|(_, event)| matches!(event, Event::Down(_, CloseReason::TimedOut))));
     assert_eq!(first, play(11));
     assert_ne!(first, play(12));
 }
 
 #[tokio::test(start_paused = true)]
-async fn latency_is_what_a_dial_and_a_frame_take() {
+async fn latency_delays_dials_and_frames() {
     let network = MemoryNetwork::new(1);
     network.set_faults(Faults { latency: Duration::from_millis(50), ..Faults::default() });
     let a = start(&network, 1);
@@ -190,7 +189,7 @@ async fn each_direction_may_have_its_own_faults() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn datagrams_are_doubled_and_overtaken() {
+async fn datagrams_are_duplicated_and_reordered() {
     let network = MemoryNetwork::new(1);
     let a = start(&network, 1);
     let b = start(&network, 2);
@@ -212,7 +211,7 @@ async fn datagrams_are_doubled_and_overtaken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bandwidth_limits_what_passes() {
+async fn bandwidth_limits_throughput() {
     let network = MemoryNetwork::new(1);
     let a = start(&network, 1);
     let b = start(&network, 2);
@@ -238,20 +237,20 @@ async fn a_crash_is_silent_on_both_sides_until_the_peer_timeout() {
     a.connect(&b).await.unwrap();
     network.crash(b.id());
     b.serving.await.unwrap();
-    assert_eq!(b.seen.events(), [Event::Up(a.id())], "the dead notice nothing");
+    assert_eq!(b.seen.events(), [Event::Up(a.id())], "a crashed node reports no events");
     after(9 * SECOND).await;
     assert_eq!(a.transport.peers().len(), 1, "not noticed yet");
     after(2 * SECOND).await;
     assert_eq!(a.seen.downs(), [CloseReason::TimedOut]);
 
-    // The address is free; the same node comes back.
+    // The address is free again, so the node can restart.
     let again = start(&network, 2);
     again.connect(&a).await.unwrap();
     assert_eq!(a.transport.peers().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_restarts_before_anybody_noticed_replaces_its_old_connection() {
+async fn quick_restart_replaces_old_connection() {
     let network = MemoryNetwork::new(1);
     let a = start(&network, 1);
     let b = start(&network, 2);
@@ -265,7 +264,11 @@ async fn a_node_that_restarts_before_anybody_noticed_replaces_its_old_connection
     assert_eq!(a.seen.events(), [Event::Up(b), Event::Down(b, CloseReason::Lost), Event::Up(b)]);
     assert_ne!(a.transport.peers()[0].instance, instance);
     after(60 * SECOND).await;
-    assert_eq!(a.seen.downs(), [CloseReason::Lost, CloseReason::Idle], "the old one's end is reported once");
+    assert_eq!(
+        a.seen.downs(),
+        [CloseReason::Lost, CloseReason::Idle],
+        "the old connection is reported down once"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -283,7 +286,7 @@ async fn a_stop_behind_a_partition_gives_up_in_time() {
     assert_eq!(began.elapsed(), 5 * SECOND, "the drain timeout");
     assert_eq!(a.seen.downs(), [CloseReason::Shutdown]);
     after(11 * SECOND).await;
-    assert_eq!(b.seen.downs(), [CloseReason::TimedOut], "nobody could tell it");
+    assert_eq!(b.seen.downs(), [CloseReason::TimedOut], "the close notification was blocked");
 }
 
 #[tokio::test(start_paused = true)]
@@ -296,7 +299,7 @@ async fn connections_in_use_are_neither_evicted_nor_idle() {
     a.connect(&b).await.unwrap();
     let stream = a.transport.stream(b.id(), frame(1, 10)).await.unwrap();
     after(300 * SECOND).await;
-    assert_eq!(a.transport.peers().len(), 1, "an open stream is use");
+    assert_eq!(a.transport.peers().len(), 1, "an open stream counts as activity");
     let full = a.connect(&c).await;
     assert!(matches!(full, Err(TransportError::PoolFull(1))), "{full:?}");
     let full = c.connect(&a).await;
@@ -313,7 +316,7 @@ async fn connections_in_use_are_neither_evicted_nor_idle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dials_fail_by_name() {
+async fn failed_dials_return_specific_errors() {
     let network = MemoryNetwork::new(1);
     let a = start(&network, 1);
     let nobody = "10.9.9.9:4000".parse().unwrap();
@@ -350,7 +353,7 @@ async fn a_node_may_be_dialled_before_it_serves_and_the_dial_waits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_left_of_a_node_that_stopped() {
+async fn stopped_node_releases_resources() {
     let network = MemoryNetwork::new(1);
     let a = start(&network, 1);
     let b = start(&network, 2);
@@ -364,5 +367,5 @@ async fn nothing_is_left_of_a_node_that_stopped() {
     drop((a.transport, _tx, _rx));
     after(SECOND).await;
     assert_eq!(book.strong_count(), 0, "the endpoint is gone with its last handle");
-    assert_eq!(Arc::strong_count(&a.seen.events), 1, "and so is the handler");
+    assert_eq!(Arc::strong_count(&a.seen.events), 1, "the handler is dropped too");
 }

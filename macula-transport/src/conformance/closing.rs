@@ -1,4 +1,4 @@
-//! How connections end, and what is left of what they carried.
+//! Checks for closing connections, and for the data in flight at that time.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::{
     TransportError,
 };
 
-/// A node that stops still delivers what its lanes and streams had accepted, then says goodbye.
+/// Checks that a stopping node delivers everything its lanes and streams accepted before it disconnects.
 pub async fn a_graceful_stop_delivers_what_was_accepted<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
@@ -37,11 +37,12 @@ pub async fn a_graceful_stop_delivers_what_was_accepted<H: Harness>(harness: &H)
     assert_eq!(b.log(|log| log.numbers(LaneId::DATA)), (0..accepted).collect::<Vec<_>>());
     let id = a.id();
     a.stopped().await;
-    b.until("goodbye", |log| log.downs(id) == [CloseReason::Shutdown]).await;
+    b.until("the shutdown notification", |log| log.downs(id) == [CloseReason::Shutdown]).await;
 }
 
-/// A node that stops still takes what its peers' lanes had accepted by then; afterwards they are closed.
-pub async fn a_graceful_stop_takes_what_was_under_way<H: Harness>(harness: &H) {
+/// Checks that a stopping node receives everything its peers' lanes accepted, and that those lanes then
+/// close.
+pub async fn a_graceful_stop_receives_frames_in_flight<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     a.block(LaneId::DATA);
     let lane = within("a lane", b.transport.lane(a.id(), LaneId::DATA)).await.expect("connected");
@@ -58,13 +59,13 @@ pub async fn a_graceful_stop_takes_what_was_under_way<H: Harness>(harness: &H) {
     };
     a.unblock(LaneId::DATA);
     within("the lane closes", closes).await;
-    let seen = a.seen.clone();
+    let recorder = a.recorder.clone();
     a.stopped().await;
-    seen.until("all that was accepted", |log| log.lanes.len() as u32 >= accepted).await;
-    assert_eq!(seen.look(|log| log.numbers(LaneId::DATA)), (0..accepted).collect::<Vec<_>>());
+    recorder.until("all that was accepted", |log| log.lanes.len() as u32 >= accepted).await;
+    assert_eq!(recorder.inspect(|log| log.numbers(LaneId::DATA)), (0..accepted).collect::<Vec<_>>());
 }
 
-/// A node that has stopped neither dials nor answers.
+/// Checks that a stopped node neither dials nor accepts connections.
 pub async fn a_stopped_node_is_closed<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let id = a.id();
@@ -80,7 +81,7 @@ pub async fn a_stopped_node_is_closed<H: Harness>(harness: &H) {
     assert!(connect.is_err(), "{connect:?}");
 }
 
-/// Lanes, streams and stream handlers end with their connection, on both sides.
+/// Checks that lanes, streams and stream handlers end with their connection.
 pub async fn everything_ends_with_the_connection<H: Harness>(harness: &H) {
     let a = start_holding(harness, 1).await;
     let b = start_holding(harness, 2).await;
@@ -102,7 +103,7 @@ pub async fn everything_ends_with_the_connection<H: Harness>(harness: &H) {
     assert!(a.transport.peers().is_empty());
 }
 
-/// What connects two nodes ends at once when one of them gives the other up; and they can meet again.
+/// Checks that hanging up closes the connection on both sides immediately, and that the nodes can reconnect.
 pub async fn a_peer_that_was_given_up_is_down<H: Harness<Transport: HangUp>>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
@@ -115,12 +116,12 @@ pub async fn a_peer_that_was_given_up_is_down<H: Harness<Transport: HangUp>>(har
     assert_eq!(within("send", lane.send(frame(1, 10))).await, Err(LaneError::Closed(frame(1, 10))));
     within("connect", b.transport.connect(Target::Contact(a.contact()))).await.expect("connected again");
     a.until("b is up again", |log| log.ups(b.id()) == 2).await;
-    // Nobody is there to hang up on: nothing happens.
+    // Hanging up on an unknown peer has no effect.
     a.transport.hang_up(&macula_proto::NodeId::from_bytes([7; 32]));
     assert_eq!(a.transport.peers().len(), 1);
 }
 
-/// A peer that is gone without a word is reported down, within the time that the transport allows for it.
+/// Checks that a crashed peer is reported as down within the transport's timeout.
 pub async fn a_crash_is_noticed<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let id = b.id();
@@ -131,8 +132,8 @@ pub async fn a_crash_is_noticed<H: Harness>(harness: &H) {
     assert!(matches!(sent, Err(TransportError::NotConnected(_))), "{sent:?}");
 }
 
-/// The same id comes back after a crash, at the address it has then.
-pub async fn a_restarted_node_is_met_again<H: Harness>(harness: &H) {
+/// Checks that a node can reconnect with the same id after a crash, even from a new address.
+pub async fn a_restarted_node_reconnects<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let id = b.id();
     b.crash(harness).await;
@@ -147,7 +148,7 @@ pub async fn a_restarted_node_is_met_again<H: Harness>(harness: &H) {
     b.until("the frame", |log| log.numbers(LaneId::DATA) == [1]).await;
 }
 
-/// A connection without application frames closes after the idle time, on both sides.
+/// Checks that a connection without application frames closes on both sides after the idle timeout.
 pub async fn an_idle_connection_closes<H: Harness>(harness: &H) {
     let idle = |n| NodeSpec { idle_timeout: Duration::from_millis(500), ..NodeSpec::numbered(n) };
     let a = start_with(harness, idle(1)).await;
@@ -156,7 +157,7 @@ pub async fn an_idle_connection_closes<H: Harness>(harness: &H) {
     a.until("it is down at the dialler", |log| log.downs(b.id()).len() == 1).await;
     b.until("it is down at the acceptor", |log| log.downs(a.id()).len() == 1).await;
     assert_eq!(a.log(|log| log.downs(b.id())), [CloseReason::Idle]);
-    // And comes up again when it is needed.
+    // The connection is re-established on demand.
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     within("send", lane.send(frame(1, 10))).await.expect("the lane is open");
     b.until("the frame", |log| log.numbers(LaneId::DATA) == [1]).await;

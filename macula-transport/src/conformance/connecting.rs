@@ -1,4 +1,4 @@
-//! Who is connected to whom.
+//! Checks for establishing and pooling connections.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use super::node::{Node, connected_pair, frame, start, start_with, within};
 use super::{Harness, NodeSpec};
 use crate::{CloseReason, LaneError, LaneId, PeerEvent, Refusal, Target, Transport, TransportError};
 
-/// Between two looks at what no event tells.
-const MOMENT: Duration = Duration::from_millis(1);
+/// Polling interval for conditions that produce no event.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// `connect` returns after both sides accepted, and both know the other.
-pub async fn connect_says_who_answered<H: Harness>(harness: &H) {
+/// Checks that `connect` returns after both sides have accepted, and that each has the other's details.
+pub async fn connect_returns_peer_info<H: Harness>(harness: &H) {
     let a = start(harness, 1).await;
     let b = start(harness, 2).await;
     let info = a.connect(&b).await;
@@ -21,24 +21,24 @@ pub async fn connect_says_who_answered<H: Harness>(harness: &H) {
     assert!(b.contact().addrs.contains(&info.remote));
     let seen_by_b = b.log(|log| match log.peers.as_slice() {
         [PeerEvent::Up(info)] => info.clone(),
-        other => panic!("one peer came up, nothing else: {other:?}"),
+        other => panic!("expected exactly one Up event: {other:?}"),
     });
     assert_eq!((seen_by_b.id, seen_by_b.dialled), (a.id(), false));
     assert_eq!(seen_by_b.contact, a.contact());
     assert_ne!(seen_by_b.instance, info.instance);
 }
 
-/// Once met, a node can be reached by its id; over the live connection, without dialling again.
+/// Checks that connecting by id reuses the live connection.
 pub async fn a_known_id_can_be_connected_to<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let info = within("connect by id", a.transport.connect(Target::Id(b.id()))).await.expect("connected");
     assert_eq!(info.id, b.id());
     let back = within("connect back", b.transport.connect(Target::Id(a.id()))).await.expect("connected");
-    assert!(!back.dialled, "the connection that is there is used");
+    assert!(!back.dialled, "the existing connection is reused");
     assert_eq!((a.log(|log| log.ups(b.id())), b.log(|log| log.ups(a.id()))), (1, 1));
 }
 
-/// Whoever listens at an address is learned in the handshake.
+/// Checks that dialling an address learns the peer's id from the handshake.
 pub async fn an_address_alone_is_enough<H: Harness>(harness: &H) {
     let a = start(harness, 1).await;
     let b = start(harness, 2).await;
@@ -49,7 +49,7 @@ pub async fn an_address_alone_is_enough<H: Harness>(harness: &H) {
     within("a lane by id", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
 }
 
-/// Another node at the address than the one asked for is an error that names both.
+/// Checks that finding a different node at the address fails with an error that contains both ids.
 pub async fn a_wrong_id_is_an_error<H: Harness>(harness: &H) {
     let a = start(harness, 1).await;
     let b = start(harness, 2).await;
@@ -59,14 +59,14 @@ pub async fn a_wrong_id_is_an_error<H: Harness>(harness: &H) {
         Err(TransportError::WrongPeer { expected, found, .. }) => {
             assert_eq!((expected, found), (stranger, b.id()));
         }
-        other => panic!("the wrong peer answers: {other:?}"),
+        other => panic!("expected WrongPeer: {other:?}"),
     }
     assert!(a.transport.peers().is_empty());
-    // The right one still answers.
+    // Connecting with the correct id still works.
     a.connect(&b).await;
 }
 
-/// A node of which nobody has heard cannot be dialled.
+/// Checks that a node without a known address cannot be dialled.
 pub async fn an_unknown_node_has_no_address<H: Harness>(harness: &H) {
     let a = start(harness, 1).await;
     let stranger = NodeId::from_bytes([9; 32]);
@@ -78,8 +78,8 @@ pub async fn an_unknown_node_has_no_address<H: Harness>(harness: &H) {
     assert!(matches!(stream, Err(TransportError::NoAddress(id)) if id == stranger), "{stream:?}");
 }
 
-/// A node does not connect to itself.
-pub async fn nobody_connects_to_itself<H: Harness>(harness: &H) {
+/// Checks that a node cannot connect to itself.
+pub async fn connecting_to_self_fails<H: Harness>(harness: &H) {
     let a = start(harness, 1).await;
     let outcome =
         within("connect", a.transport.connect(Target::Contact(a.contact()))).await.map(|info| info.id);
@@ -89,7 +89,7 @@ pub async fn nobody_connects_to_itself<H: Harness>(harness: &H) {
     assert!(matches!(outcome, Err(TransportError::Myself)), "{outcome:?}");
 }
 
-/// Two nodes that share no realm have nothing to say to each other, and the dialler learns that.
+/// Checks that nodes without a common realm refuse each other, and that the dialler gets the reason.
 pub async fn nodes_without_a_common_realm_refuse_each_other<H: Harness>(harness: &H) {
     let in_realm = |n, realm: &str| {
         let realms = vec![realm.parse().expect("a realm")];
@@ -105,7 +105,7 @@ pub async fn nodes_without_a_common_realm_refuse_each_other<H: Harness>(harness:
     assert_eq!((a.log(|log| log.peers.len()), b.log(|log| log.peers.len())), (0, 0));
 }
 
-/// However many ask at once, there is one connection.
+/// Checks that concurrent calls to `connect` share one connection.
 pub async fn many_connects_make_one_connection<H: Harness>(harness: &H) {
     let a = start(harness, 1).await;
     let b = start(harness, 2).await;
@@ -123,7 +123,7 @@ pub async fn many_connects_make_one_connection<H: Harness>(harness: &H) {
     one_connection(&a, &b).await;
 }
 
-/// Two nodes that dial each other at once end up with one connection, the same on both sides.
+/// Checks that two nodes that dial each other simultaneously keep the same single connection.
 pub async fn simultaneous_connects_converge<H: Harness>(harness: &H) {
     let a = start(harness, 1).await;
     let b = start(harness, 2).await;
@@ -139,15 +139,15 @@ pub async fn simultaneous_connects_converge<H: Harness>(harness: &H) {
     };
     let same = async {
         while !matches!((&dialled(&a)[..], &dialled(&b)[..]), ([true], [false]) | ([false], [true])) {
-            tokio::time::sleep(MOMENT).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     within("both keep the same connection", same).await;
 }
 
-/// Frames pass both ways over what is the one connection of the two.
+/// Asserts that the nodes have exactly one connection, and that it carries frames both ways.
 async fn one_connection<T: Transport>(a: &Node<T>, b: &Node<T>) {
-    // The acceptor may come to know of it a moment later than the dialler.
+    // The acceptor may see the connection slightly later than the dialler.
     a.until("a sees b", |log| log.ups(b.id()) > 0).await;
     b.until("b sees a", |log| log.ups(a.id()) > 0).await;
     send(a, b, 1).await;
@@ -158,12 +158,11 @@ async fn one_connection<T: Transport>(a: &Node<T>, b: &Node<T>) {
         let live: Vec<_> = node.transport.peers().iter().map(|info| info.id).collect();
         assert_eq!(live, [peer.id()]);
         let (ups, downs) = node.log(|log| (log.ups(peer.id()), log.downs(peer.id())));
-        assert_eq!(ups, downs.len() + 1, "up once more than down: {downs:?}");
+        assert_eq!(ups, downs.len() + 1, "expected one more Up than Down event: {downs:?}");
     }
 }
 
-/// Sends a frame by lane. While two connections become one, the lane of the one that goes may close: then the frame
-/// comes back, and goes by the other.
+/// Sends a frame on a lane, retrying if the lane belonged to a duplicate connection that was closed.
 async fn send<T: Transport>(from: &Node<T>, to: &Node<T>, number: u32) {
     let mut unsent = frame(number, 10);
     let sent = async {
@@ -173,13 +172,13 @@ async fn send<T: Transport>(from: &Node<T>, to: &Node<T>, number: u32) {
                 Ok(()) => return,
                 Err(LaneError::Closed(back) | LaneError::Full(back)) => unsent = back,
             }
-            tokio::time::sleep(MOMENT).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     within("send", sent).await;
 }
 
-/// A full pool makes room by closing the connection that was unused for longest.
+/// Checks that a full pool evicts the least recently used connection.
 pub async fn a_full_pool_evicts_the_least_recently_used<H: Harness>(harness: &H) {
     let spec = NodeSpec { connections_max: 2, ..NodeSpec::numbered(1) };
     let a = start_with(harness, spec).await;
@@ -188,14 +187,14 @@ pub async fn a_full_pool_evicts_the_least_recently_used<H: Harness>(harness: &H)
     let d = start(harness, 4).await;
     a.connect(&b).await;
     a.connect(&c).await;
-    // Now b is the more recently used one.
+    // Make b the more recently used peer.
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     within("send", lane.send(frame(1, 10))).await.expect("the lane is open");
     b.until("the frame", |log| log.numbers(LaneId::DATA) == [1]).await;
     acknowledged(&a, &b).await;
     a.connect(&d).await;
     a.until("c is evicted", |log| log.downs(c.id()) == [CloseReason::Evicted]).await;
-    c.until("c hears of it", |log| log.downs(a.id()).len() == 1).await;
+    c.until("c is notified", |log| log.downs(a.id()).len() == 1).await;
     let mut live: Vec<_> = a.transport.peers().iter().map(|info| info.id).collect();
     live.sort();
     let mut expected = [b.id(), d.id()];
@@ -203,8 +202,8 @@ pub async fn a_full_pool_evicts_the_least_recently_used<H: Harness>(harness: &H)
     assert_eq!(live, expected);
 }
 
-/// A connection with an open stream is in use: a full pool says no rather than close it.
-pub async fn a_full_pool_spares_what_is_in_use<H: Harness>(harness: &H) {
+/// Checks that a full pool refuses a new connection instead of evicting one with an open stream.
+pub async fn a_full_pool_keeps_busy_connections<H: Harness>(harness: &H) {
     let spec = NodeSpec { connections_max: 1, ..NodeSpec::numbered(1) };
     let a = start_with(harness, spec).await;
     let mut b = start(harness, 2).await;
@@ -221,15 +220,15 @@ pub async fn a_full_pool_spares_what_is_in_use<H: Harness>(harness: &H) {
     drop((stream, opened));
 }
 
-/// A round trip, so that what was sent before has been acknowledged.
+/// Completes a round trip, so that earlier frames have been acknowledged.
 async fn acknowledged<T: Transport>(a: &Node<T>, b: &Node<T>) {
     let lane = within("a lane back", b.transport.lane(a.id(), LaneId::CONTROL)).await.expect("connected");
     within("send", lane.send(frame(1, 10))).await.expect("the lane is open");
     a.until("the answer", |log| log.numbers(LaneId::CONTROL) == [1]).await;
 }
 
-/// `peers` lists what is live, and counts what passed.
-pub async fn peers_tells_the_truth<H: Harness>(harness: &H) {
+/// Checks that `peers` lists the live connections with their frame counts.
+pub async fn peers_lists_live_connections<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let c = start(harness, 3).await;
     c.connect(&a).await;

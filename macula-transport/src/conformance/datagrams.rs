@@ -1,4 +1,4 @@
-//! Datagrams: small, quick, and nothing more.
+//! Checks for datagrams.
 
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
 
@@ -6,7 +6,7 @@ use super::node::{connected_pair, frame, number, start, within};
 use super::{Harness, QUIET};
 use crate::{Transport, TransportError};
 
-/// A datagram reaches the peer, from whom it says. One may be lost, many in a row are not.
+/// Checks that a datagram arrives with the correct sender. Retries, because datagrams may be lost.
 pub async fn datagrams_arrive<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let arrives = async {
@@ -23,7 +23,7 @@ pub async fn datagrams_arrive<H: Harness>(harness: &H) {
     assert_eq!((from, number(&received)), (a.id(), 5));
 }
 
-/// A datagram never dials.
+/// Checks that sending a datagram never dials.
 pub async fn a_datagram_needs_a_connection<H: Harness>(harness: &H) {
     let a = start(harness, 1).await;
     let b = start(harness, 2).await;
@@ -32,13 +32,13 @@ pub async fn a_datagram_needs_a_connection<H: Harness>(harness: &H) {
     assert!(a.transport.peers().is_empty());
 }
 
-/// What does not fit a packet is the caller's error, and harms nothing.
+/// Checks that an oversized datagram is rejected without affecting the connection.
 pub async fn a_datagram_too_large_is_an_error<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let sent = a.transport.datagram(b.id(), frame(1, PAYLOAD_BYTES_MAX));
     match sent {
         Err(TransportError::TooLarge { bytes, bytes_max }) => assert!(bytes > bytes_max && bytes_max > 500),
-        other => panic!("a megabyte does not fit a packet: {other:?}"),
+        other => panic!("expected TooLarge: {other:?}"),
     }
     assert!(b.log(|log| log.downs(a.id()).is_empty()));
 }

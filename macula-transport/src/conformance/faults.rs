@@ -1,10 +1,10 @@
-//! What holds while the network misbehaves. Needs a [`Faulty`] harness.
+//! Checks that inject network faults. They require a [`Faulty`] harness.
 
 use super::Faulty;
 use super::node::{connected_pair, frame, start, within};
 use crate::{LaneId, Target, Transport, TransportError};
 
-/// Loss costs a lane time and nothing else; of datagrams, some are missing.
+/// Checks that packet loss only delays lane frames, but drops some datagrams.
 pub async fn loss_delays_lanes_and_loses_datagrams<H: Faulty>(harness: &H) {
     const FRAMES: u32 = 500;
     let (a, b) = connected_pair(harness).await;
@@ -20,7 +20,7 @@ pub async fn loss_delays_lanes_and_loses_datagrams<H: Faulty>(harness: &H) {
     assert!(datagrams > FRAMES / 2 && datagrams < FRAMES, "{datagrams} of {FRAMES} datagrams arrived");
 }
 
-/// Shorter than the peer timeout: lanes stall, and go on where they were.
+/// Checks that lanes stall and then resume across a partition shorter than the peer timeout.
 pub async fn a_short_partition_loses_nothing_on_lanes<H: Faulty>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
@@ -35,13 +35,13 @@ pub async fn a_short_partition_loses_nothing_on_lanes<H: Faulty>(harness: &H) {
     assert!(a.log(|log| log.downs(b.id()).is_empty()));
 }
 
-/// It is known for how long a peer has acknowledged nothing, until it does again.
+/// Checks that `silent_for` reports an unresponsive peer until it acknowledges again.
 pub async fn a_peer_that_is_cut_off_is_silent<H: Faulty>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
     harness.partition(a.id(), b.id());
     within("send", lane.send(frame(0, 10))).await.expect("the lane is open");
-    assert_eq!(a.transport.silent_for(&b.id()), None, "an answer takes a while");
+    assert_eq!(a.transport.silent_for(&b.id()), None, "the acknowledgement is not overdue yet");
     tokio::time::sleep(harness.peer_timeout() / 2).await;
     let silent = a.transport.silent_for(&b.id());
     assert!(silent.is_some_and(|silent| silent <= harness.peer_timeout()), "{silent:?}");
@@ -50,7 +50,7 @@ pub async fn a_peer_that_is_cut_off_is_silent<H: Faulty>(harness: &H) {
     assert_eq!(a.transport.silent_for(&b.id()), None);
 }
 
-/// Longer than the peer timeout: both sides give up.
+/// Checks that both sides disconnect after a partition longer than the peer timeout.
 pub async fn a_long_partition_times_out_on_both_sides<H: Faulty>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     harness.partition(a.id(), b.id());
@@ -62,7 +62,7 @@ pub async fn a_long_partition_times_out_on_both_sides<H: Faulty>(harness: &H) {
     assert_eq!(again.id, b.id());
 }
 
-/// One direction is enough to end a connection.
+/// Checks that a one-way partition also times out on both sides.
 pub async fn a_one_way_partition_times_out_as_well<H: Faulty>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     harness.partition_one_way(a.id(), b.id());
@@ -70,7 +70,7 @@ pub async fn a_one_way_partition_times_out_as_well<H: Faulty>(harness: &H) {
     b.until("b gives up", |log| log.downs(a.id()) == [harness.silent_reason()]).await;
 }
 
-/// A dial to where nothing passes says so.
+/// Checks that dialling across a partition fails as unreachable.
 pub async fn a_dial_into_a_partition_fails_in_time<H: Faulty>(harness: &H) {
     let a = start(harness, 1).await;
     let b = start(harness, 2).await;
@@ -81,7 +81,7 @@ pub async fn a_dial_into_a_partition_fails_in_time<H: Faulty>(harness: &H) {
     assert!(b.log(|log| log.peers.is_empty()));
 }
 
-/// A paused node sees nothing; resumed in time, it sees everything that its lanes carried.
+/// Checks that a paused node receives nothing, and receives all lane frames if it resumes before the timeout.
 pub async fn a_paused_node_catches_up<H: Faulty>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
@@ -96,7 +96,7 @@ pub async fn a_paused_node_catches_up<H: Faulty>(harness: &H) {
 
     harness.pause(b.id());
     a.until("a gives up", |log| log.downs(b.id()) == [harness.silent_reason()]).await;
-    assert!(b.log(|log| log.downs(a.id()).is_empty()), "whoever is paused notices nothing");
+    assert!(b.log(|log| log.downs(a.id()).is_empty()), "a paused node reports no events");
     harness.resume(b.id());
     b.until("b finds out", |log| log.downs(a.id()).len() == 1).await;
 }

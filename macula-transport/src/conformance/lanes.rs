@@ -1,4 +1,4 @@
-//! Lanes: ordered, bounded, independent.
+//! Checks that lanes are ordered, bounded and independent of each other.
 
 use bytes::Bytes;
 use macula_proto::limits::{HEADER_BYTES_MAX, PAYLOAD_BYTES_MAX};
@@ -8,10 +8,10 @@ use super::node::{connected_pair, frame, number, within};
 use super::{Harness, QUIET};
 use crate::{LaneError, LaneId, LaneSender, Transport, TransportError};
 
-/// More than any transport may take without delivering.
+/// Upper bound on the undelivered bytes that a transport may buffer.
 const BOUND_BYTES: usize = 64 * 1024 * 1024;
 
-/// Several senders share a lane: each one's frames stay in order, and nothing is lost or doubled.
+/// Checks that frames from concurrent senders arrive exactly once, in each sender's order.
 pub async fn lane_frames_arrive_in_order<H: Harness>(harness: &H) {
     const SENDERS: u32 = 4;
     const FRAMES: u32 = 500;
@@ -31,8 +31,8 @@ pub async fn lane_frames_arrive_in_order<H: Harness>(harness: &H) {
         within("all sent", sender).await.expect("no panic");
     }
     b.until("all arrive", |log| log.lanes.len() >= (SENDERS * FRAMES) as usize).await;
-    b.until("the handler is told that nothing more is at hand", |log| {
-        log.told_of_pause_after == (SENDERS * FRAMES) as usize
+    b.until("the handler is notified of the pause", |log| {
+        log.frames_at_last_pause == (SENDERS * FRAMES) as usize
     })
     .await;
     let numbers = b.log(|log| log.numbers(LaneId::DATA));
@@ -43,7 +43,7 @@ pub async fn lane_frames_arrive_in_order<H: Harness>(harness: &H) {
     }
 }
 
-/// The side that was dialled has lanes as well, over the same connection.
+/// Checks that the accepting side can open lanes on the same connection.
 pub async fn lanes_work_from_the_accepting_side<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     for lane in [LaneId::CONTROL, LaneId::DATA, LaneId(2)] {
@@ -55,7 +55,7 @@ pub async fn lanes_work_from_the_accepting_side<H: Harness>(harness: &H) {
     }
 }
 
-/// There are [`LaneId::COUNT`] lanes and no more.
+/// Checks that exactly [`LaneId::COUNT`] lanes are available.
 pub async fn a_lane_past_the_last_is_an_error<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let last = LaneId(LaneId::COUNT as u8 - 1);
@@ -67,8 +67,8 @@ pub async fn a_lane_past_the_last_is_an_error<H: Harness>(harness: &H) {
     assert!(matches!(none, Err(TransportError::NoSuchLane(lane)) if lane == past), "{none:?}");
 }
 
-/// While the receiver's handler waits, the sender's queue fills and says so, within a bound; then all that was
-/// accepted arrives.
+/// Checks that a blocked handler fills the sender's bounded queue, and that all accepted frames arrive
+/// afterwards.
 pub async fn a_blocked_lane_fills_up_and_loses_nothing<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     b.block(LaneId::DATA);
@@ -78,12 +78,12 @@ pub async fn a_blocked_lane_fills_up_and_loses_nothing<H: Harness>(harness: &H) 
     b.unblock(LaneId::DATA);
     b.until("all that was accepted", |log| log.lanes.len() as u32 >= accepted).await;
     assert_eq!(b.log(|log| log.numbers(LaneId::DATA)), (0..accepted).collect::<Vec<_>>());
-    // And there is room again.
+    // The lane accepts frames again.
     within("send", lane.send(frame(accepted, 10))).await.expect("the lane is open");
     b.until("one more", |log| log.numbers(LaneId::DATA).last() == Some(&accepted)).await;
 }
 
-/// Sends until the lane stays full; returns how many frames it took.
+/// Sends until the lane stays full, and returns the number of accepted frames.
 async fn fill(lane: &LaneSender) -> u32 {
     const FRAME_BYTES: usize = 16 * 1024;
     let mut accepted = 0;
@@ -91,7 +91,7 @@ async fn fill(lane: &LaneSender) -> u32 {
         match lane.try_send(frame(accepted, FRAME_BYTES)) {
             Ok(()) => accepted += 1,
             Err(LaneError::Full(_)) => {
-                // Perhaps the writer makes room yet: full is what stays full.
+                // The writer may still be draining the queue, so wait before treating it as full.
                 let Ok(sent) = tokio::time::timeout(QUIET, lane.send(frame(accepted, FRAME_BYTES))).await
                 else {
                     return accepted;
@@ -101,11 +101,11 @@ async fn fill(lane: &LaneSender) -> u32 {
             }
             Err(LaneError::Closed(_)) => panic!("the lane is closed"),
         }
-        assert!((accepted as usize) < BOUND_BYTES / FRAME_BYTES, "the lane takes more and more");
+        assert!((accepted as usize) < BOUND_BYTES / FRAME_BYTES, "the lane's queue is unbounded");
     }
 }
 
-/// A full lane stops neither the other lanes nor streams nor the other direction.
+/// Checks that a full lane does not block other lanes, streams or the opposite direction.
 pub async fn a_blocked_lane_blocks_no_other<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     b.block(LaneId::DATA);
@@ -122,11 +122,11 @@ pub async fn a_blocked_lane_blocks_no_other<H: Harness>(harness: &H) {
     b.unblock(LaneId::DATA);
 }
 
-/// The largest payload and the largest header pass, on lanes and streams, byte for byte.
+/// Checks that a frame with the maximum header and payload arrives intact on lanes and streams.
 pub async fn the_largest_frames_pass<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let payload = Bytes::from((0..PAYLOAD_BYTES_MAX).map(|n| n as u8).collect::<Vec<_>>());
-    // The header's own framing takes a few bytes.
+    // Leave a few bytes for the header's own encoding.
     let header = wire::Welcome { refusal: 1, reason: "h".repeat(HEADER_BYTES_MAX - 16) };
     let largest = Frame::new(FrameKind::PUBLISH, &header, payload).expect("within the limits");
     let lane = within("a lane", a.transport.lane(b.id(), LaneId::DATA)).await.expect("connected");
@@ -137,7 +137,7 @@ pub async fn the_largest_frames_pass<H: Harness>(harness: &H) {
     assert!(b.next_stream().await.first == largest);
 }
 
-/// A frame of a kind that nobody knows is skipped or handed on, but what follows arrives and the connection stays.
+/// Checks that a frame of unknown kind neither blocks later frames nor closes the connection.
 pub async fn unknown_kinds_do_no_harm<H: Harness>(harness: &H) {
     let (a, b) = connected_pair(harness).await;
     let unknown = Frame::new(FrameKind(1_000_000), &wire::LaneOpen { lane: 1 }, Bytes::from_static(b"?"));

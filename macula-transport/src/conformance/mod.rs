@@ -1,6 +1,7 @@
-//! What every [`Transport`] must do, as checks that run on any implementation.
+//! A conformance suite for implementations of [`Transport`].
 //!
-//! Write a [`Harness`] that makes nodes on a network of its own, then let the macro make one test of each check:
+//! Implement a [`Harness`] that creates nodes on an isolated network, then use the macro to generate the
+//! tests:
 //!
 //! ```no_run
 //! use macula_proto::SecretKey;
@@ -18,7 +19,7 @@
 //!     }
 //! }
 //!
-//! // One test a check, each with a fresh harness. Real time or paused: the attribute decides.
+//! // Generates one test per check, each with a new harness. The attribute selects real or paused time.
 //! macula_transport::transport_conformance! {
 //!     #[tokio::test(start_paused = true)]
 //!     InMemory(MemoryNetwork::new(1))
@@ -26,19 +27,20 @@
 //! # fn main() {}
 //! ```
 //!
-//! A transport over real sockets uses plain `#[tokio::test]`. The checks wait for events, each at most
-//! [`PATIENCE`], and never sleep and hope; where one must see that something does *not* go on (back-pressure), it waits for
-//! [`QUIET`] without progress.
+//! A transport over real sockets uses plain `#[tokio::test]`. The checks wait up to [`TIMEOUT`] for each
+//! expected event. To confirm that something does not happen, as with back-pressure, they wait for [`QUIET`]
+//! without progress.
 //!
-//! [`transport_conformance!`](crate::transport_conformance) is the core that every transport passes. A harness that can
-//! disturb its network also implements [`Faulty`] and uses
+//! Every transport must pass [`transport_conformance!`](crate::transport_conformance). A harness that can
+//! inject network faults also implements [`Faulty`] and uses
 //! [`transport_fault_conformance!`](crate::transport_fault_conformance).
 //!
-//! The nodes' addresses come from [`Transport::local`]: it must hold an address at which the others can dial.
+//! [`Transport::local`] must return an address that the other nodes can dial.
 
 mod closing;
 mod connecting;
 mod datagrams;
+mod deprecated;
 mod faults;
 mod lanes;
 mod node;
@@ -54,75 +56,77 @@ use crate::{CloseReason, Transport};
 pub use closing::*;
 pub use connecting::*;
 pub use datagrams::*;
+pub use deprecated::*;
 pub use faults::*;
 pub use lanes::*;
 pub use streams::*;
 
-/// How long a check waits for something that must happen.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// Maximum time that a check waits for an expected event.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long nothing must happen for a check to believe that it does not.
+/// Time without progress after which a check concludes that an operation is blocked.
 pub const QUIET: Duration = Duration::from_millis(300);
 
-/// Makes the nodes of one check, on a network that no other check uses.
+/// A factory for the nodes of one check, on a network that is isolated from other checks.
 pub trait Harness: Sync {
-    /// What is checked.
+    /// The transport under test.
     type Transport: Transport;
 
-    /// A node that can dial at once and is dialled once [`Transport::serve`] runs; the check calls that.
+    /// Creates a node that can dial immediately. The check calls [`Transport::serve`] to make it accept
+    /// connections.
     fn node(&self, spec: NodeSpec) -> impl Future<Output = Self::Transport> + Send;
 
-    /// Ends a node as a crash would, as well as the transport can. Its `serve` was dropped before, and `node` is the
-    /// check's last handle.
+    /// Simulates a crash as closely as the transport allows. The `serve` future has already been dropped, and
+    /// `node` is the check's last handle.
     fn crash(&self, node: Self::Transport) -> impl Future<Output = ()> + Send {
         async { drop(node) }
     }
 }
 
-/// A harness that can disturb its network.
+/// A harness that can inject network faults.
 pub trait Faulty: Harness {
-    /// Loses this share of the packets everywhere, 0 to 1.
+    /// Drops this fraction of all packets, from 0 to 1.
     fn lose(&self, share: f64);
 
-    /// Lets nothing pass between the two.
+    /// Blocks all traffic between `a` and `b`.
     fn partition(&self, a: NodeId, b: NodeId);
 
-    /// Lets nothing pass from one to the other.
+    /// Blocks traffic from `from` to `to`.
     fn partition_one_way(&self, from: NodeId, to: NodeId);
 
-    /// Ends all partitions.
+    /// Removes all partitions.
     fn heal(&self);
 
-    /// Stops a node as SIGSTOP would.
+    /// Suspends a node, like SIGSTOP.
     fn pause(&self, node: NodeId);
 
-    /// Lets it go on.
+    /// Resumes a suspended node.
     fn resume(&self, node: NodeId);
 
-    /// How long a connection survives a partition.
+    /// Returns how long a connection survives a partition.
     fn peer_timeout(&self) -> Duration;
 
-    /// What a peer that became silent is reported as.
+    /// Returns the close reason that is reported for an unresponsive peer.
     fn silent_reason(&self) -> CloseReason {
         CloseReason::TimedOut
     }
 }
 
-/// What a check asks of a node.
+/// The settings that a check requires for a node.
 #[derive(Clone, Debug)]
 pub struct NodeSpec {
-    /// Who it is.
+    /// The node's private key.
     pub key: SecretKey,
-    /// The realms it is in.
+    /// The realms that the node joins.
     pub realms: Vec<Realm>,
-    /// Live connections at most.
+    /// Maximum number of live connections.
     pub connections_max: usize,
-    /// How long a connection lives without application frames.
+    /// Time without application frames after which a connection closes.
     pub idle_timeout: Duration,
 }
 
 impl NodeSpec {
-    /// Node number `n`, with a fixed key and ordinary settings.
+    /// Returns default settings with a fixed key derived from `n`.
     pub fn numbered(n: u8) -> Self {
         Self {
             key: SecretKey::from_seed([n; 32]),
@@ -133,23 +137,24 @@ impl NodeSpec {
     }
 }
 
-/// Makes a test of each core check: `#[attribute] harness-expression`. See [`conformance`](crate::conformance).
+/// Generates a test for each core check. Takes `#[attribute] harness-expression`; see
+/// [`conformance`](crate::conformance).
 #[macro_export]
 macro_rules! transport_conformance {
     (#[$($attr:tt)*] $harness:expr) => {
         $crate::transport_conformance! { @tests [$($attr)*] [$harness]
-            connect_says_who_answered
+            connect_returns_peer_info
             a_known_id_can_be_connected_to
             an_address_alone_is_enough
             a_wrong_id_is_an_error
             an_unknown_node_has_no_address
-            nobody_connects_to_itself
+            connecting_to_self_fails
             nodes_without_a_common_realm_refuse_each_other
             many_connects_make_one_connection
             simultaneous_connects_converge
             a_full_pool_evicts_the_least_recently_used
-            a_full_pool_spares_what_is_in_use
-            peers_tells_the_truth
+            a_full_pool_keeps_busy_connections
+            peers_lists_live_connections
             lane_frames_arrive_in_order
             lanes_work_from_the_accepting_side
             a_lane_past_the_last_is_an_error
@@ -158,7 +163,7 @@ macro_rules! transport_conformance {
             the_largest_frames_pass
             unknown_kinds_do_no_harm
             a_stream_carries_a_request_and_its_answer
-            a_stream_carries_much_both_ways
+            a_stream_carries_bulk_data_both_ways
             a_slow_reader_holds_the_sender_back
             a_reset_is_seen_with_its_code
             a_stop_is_seen_with_its_code
@@ -169,11 +174,11 @@ macro_rules! transport_conformance {
             a_datagram_needs_a_connection
             a_datagram_too_large_is_an_error
             a_graceful_stop_delivers_what_was_accepted
-            a_graceful_stop_takes_what_was_under_way
+            a_graceful_stop_receives_frames_in_flight
             a_stopped_node_is_closed
             everything_ends_with_the_connection
             a_crash_is_noticed
-            a_restarted_node_is_met_again
+            a_restarted_node_reconnects
             an_idle_connection_closes
         }
     };
@@ -187,7 +192,8 @@ macro_rules! transport_conformance {
     (@tests [$($attr:tt)*] [$harness:expr]) => {};
 }
 
-/// Makes a test of the checks of a transport that is [`HangUp`](crate::HangUp): `#[attribute] harness-expression`.
+/// Generates the tests for a transport that implements [`HangUp`](crate::HangUp). Takes
+/// `#[attribute] harness-expression`.
 #[macro_export]
 macro_rules! transport_hang_up_conformance {
     (#[$($attr:tt)*] $harness:expr) => {
@@ -197,7 +203,7 @@ macro_rules! transport_hang_up_conformance {
     };
 }
 
-/// Makes a test of each check that needs a [`Faulty`] harness: `#[attribute] harness-expression`.
+/// Generates a test for each check that needs a [`Faulty`] harness. Takes `#[attribute] harness-expression`.
 #[macro_export]
 macro_rules! transport_fault_conformance {
     (#[$($attr:tt)*] $harness:expr) => {

@@ -1,4 +1,4 @@
-//! The nodes that the checks work with.
+//! Test nodes shared by the checks.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -12,13 +12,13 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::{Harness, NodeSpec, PATIENCE};
+use super::{Harness, NodeSpec, TIMEOUT};
 use crate::{CloseReason, Inbound, LaneId, PeerEvent, PeerInfo, Target, Transport};
 
-/// A node that serves, and remembers what it saw.
+/// A running node that records everything it receives.
 pub(super) struct Node<T: Transport> {
     pub(super) transport: T,
-    pub(super) seen: Arc<Seen<T>>,
+    pub(super) recorder: Arc<Recorder<T>>,
     streams: mpsc::Receiver<Opened<T>>,
     stop: CancellationToken,
     serving: JoinHandle<()>,
@@ -32,12 +32,12 @@ pub(super) struct Opened<T: Transport> {
     pub(super) rx: T::Rx,
 }
 
-/// What a node saw so far.
-pub(super) struct Seen<T: Transport> {
+/// State shared between a node and its handler.
+pub(super) struct Recorder<T: Transport> {
     log: Mutex<Log>,
     changed: Notify,
     opened: mpsc::Sender<Opened<T>>,
-    /// Whether a stream's handler keeps its halves and never ends.
+    /// Whether stream handlers hold on to their stream and never return.
     hold_streams: bool,
 }
 
@@ -46,20 +46,20 @@ pub(super) struct Log {
     pub(super) peers: Vec<PeerEvent>,
     pub(super) datagrams: Vec<(NodeId, Frame)>,
     pub(super) lanes: Vec<(NodeId, LaneId, Frame)>,
-    /// How many of them there were at the last pause.
-    pub(super) told_of_pause_after: usize,
+    /// Length of `lanes` at the last call to `on_lane_pause`.
+    pub(super) frames_at_last_pause: usize,
     pub(super) handlers_begun: usize,
     pub(super) handlers_dropped: usize,
     blocked: BTreeSet<LaneId>,
 }
 
 impl Log {
-    /// How often a peer came up.
+    /// Returns the number of `Up` events for `peer`.
     pub(super) fn ups(&self, peer: NodeId) -> usize {
         self.peers.iter().filter(|event| matches!(event, PeerEvent::Up(info) if info.id == peer)).count()
     }
 
-    /// Why a peer's connections went down, in order.
+    /// Returns the close reasons reported for `peer`, in order.
     pub(super) fn downs(&self, peer: NodeId) -> Vec<CloseReason> {
         let down = |event: &PeerEvent| match event {
             PeerEvent::Down { id, reason } if *id == peer => Some(*reason),
@@ -68,23 +68,21 @@ impl Log {
         self.peers.iter().filter_map(down).collect()
     }
 
-    /// The numbers of the frames that came on a lane, in order.
+    /// Returns the numbers of the frames received on `lane`, in order.
     pub(super) fn numbers(&self, lane: LaneId) -> Vec<u32> {
         self.lanes.iter().filter(|(_, on, _)| *on == lane).map(|(_, _, frame)| number(frame)).collect()
     }
 }
 
-/// Starts node number `n`.
 pub(super) async fn start<H: Harness>(harness: &H, n: u8) -> Node<H::Transport> {
     start_with(harness, NodeSpec::numbered(n)).await
 }
 
-/// Starts a node.
 pub(super) async fn start_with<H: Harness>(harness: &H, spec: NodeSpec) -> Node<H::Transport> {
     run(harness.node(spec).await, false)
 }
 
-/// Starts a node whose stream handlers never end by themselves.
+/// Starts a node whose stream handlers never return.
 pub(super) async fn start_holding<H: Harness>(harness: &H, n: u8) -> Node<H::Transport> {
     run(harness.node(NodeSpec::numbered(n)).await, true)
 }
@@ -99,15 +97,15 @@ pub(super) async fn connected_pair<H: Harness>(harness: &H) -> (Node<H::Transpor
 
 fn run<T: Transport>(transport: T, hold_streams: bool) -> Node<T> {
     let (opened, streams) = mpsc::channel(1024);
-    let seen = Arc::new(Seen { log: Mutex::default(), changed: Notify::new(), opened, hold_streams });
+    let recorder = Arc::new(Recorder { log: Mutex::default(), changed: Notify::new(), opened, hold_streams });
     let stop = CancellationToken::new();
     let serving = tokio::spawn({
         let transport = transport.clone();
-        let seen = seen.clone();
+        let recorder = recorder.clone();
         let stop = stop.clone();
-        async move { transport.serve(Handler(seen), stop).await }
+        async move { transport.serve(Handler(recorder), stop).await }
     });
-    Node { transport, seen, streams, stop, serving }
+    Node { transport, recorder, streams, stop, serving }
 }
 
 impl<T: Transport> Node<T> {
@@ -119,72 +117,72 @@ impl<T: Transport> Node<T> {
         self.transport.local()
     }
 
-    /// Connects to another node, and waits until both have seen it.
+    /// Connects to `other` and waits until both nodes have reported the connection.
     pub(super) async fn connect(&self, other: &Self) -> PeerInfo {
         let target = Target::Contact(other.contact());
-        let info = within("connect", self.transport.connect(target)).await.expect("the peer is there");
+        let info = within("connect", self.transport.connect(target)).await.expect("the peer is reachable");
         self.until("the dialler sees the peer come up", |log| log.ups(other.id()) > 0).await;
         other.until("the acceptor sees the peer come up", |log| log.ups(self.id()) > 0).await;
         info
     }
 
-    /// Waits until the log is as asked, and returns what `look` makes of it.
-    pub(super) async fn until(&self, what: &str, look: impl Fn(&Log) -> bool) {
-        self.seen.until(what, look).await;
+    /// Waits until the log satisfies `inspect`. `what` describes the condition if it times out.
+    pub(super) async fn until(&self, what: &str, inspect: impl Fn(&Log) -> bool) {
+        self.recorder.until(what, inspect).await;
     }
 
-    pub(super) fn log<R>(&self, look: impl FnOnce(&Log) -> R) -> R {
-        self.seen.look(look)
+    pub(super) fn log<R>(&self, inspect: impl FnOnce(&Log) -> R) -> R {
+        self.recorder.inspect(inspect)
     }
 
-    /// The next stream that a peer opened.
+    /// Waits for the next stream that a peer opens.
     pub(super) async fn next_stream(&mut self) -> Opened<T> {
-        within("a stream arrives", self.streams.recv()).await.expect("the node serves")
+        within("a stream arrives", self.streams.recv()).await.expect("the node is running")
     }
 
-    /// From now on, the handler of this lane waits.
+    /// Blocks the handler of `lane` until `unblock` is called.
     pub(super) fn block(&self, lane: LaneId) {
-        self.seen.log.lock().blocked.insert(lane);
+        self.recorder.log.lock().blocked.insert(lane);
     }
 
     pub(super) fn unblock(&self, lane: LaneId) {
-        self.seen.log.lock().blocked.remove(&lane);
-        self.seen.changed.notify_waiters();
+        self.recorder.log.lock().blocked.remove(&lane);
+        self.recorder.changed.notify_waiters();
     }
 
-    /// Begins to stop; `stopped` waits for the end.
+    /// Starts a graceful shutdown. Use `stopped` to wait for it.
     pub(super) fn stop(&self) {
         self.stop.cancel();
     }
 
-    /// Waits until `serve` has returned.
+    /// Stops the node and waits until `serve` has returned.
     pub(super) async fn stopped(self) -> T {
         self.stop();
         within("serve returns", self.serving).await.expect("serve does not panic");
         self.transport
     }
 
-    /// Ends without a word.
+    /// Terminates the node without notifying its peers.
     pub(super) async fn crash<H: Harness<Transport = T>>(self, harness: &H) {
         self.serving.abort();
         let _ = self.serving.await;
-        drop(self.seen);
+        drop(self.recorder);
         within("the node crashes", harness.crash(self.transport)).await;
     }
 }
 
-impl<T: Transport> Seen<T> {
-    pub(super) fn look<R>(&self, look: impl FnOnce(&Log) -> R) -> R {
-        look(&self.log.lock())
+impl<T: Transport> Recorder<T> {
+    pub(super) fn inspect<R>(&self, inspect: impl FnOnce(&Log) -> R) -> R {
+        inspect(&self.log.lock())
     }
 
-    pub(super) async fn until(&self, what: &str, look: impl Fn(&Log) -> bool) {
+    pub(super) async fn until(&self, what: &str, inspect: impl Fn(&Log) -> bool) {
         within(what, async {
             loop {
                 let changed = self.changed.notified();
                 tokio::pin!(changed);
                 changed.as_mut().enable();
-                if look(&self.log.lock()) {
+                if inspect(&self.log.lock()) {
                     return;
                 }
                 changed.await;
@@ -193,21 +191,21 @@ impl<T: Transport> Seen<T> {
         .await;
     }
 
-    fn note(&self, note: impl FnOnce(&mut Log)) {
-        note(&mut self.log.lock());
+    fn record(&self, record: impl FnOnce(&mut Log)) {
+        record(&mut self.log.lock());
         self.changed.notify_waiters();
     }
 }
 
-struct Handler<T: Transport>(Arc<Seen<T>>);
+struct Handler<T: Transport>(Arc<Recorder<T>>);
 
 impl<T: Transport> Inbound<T> for Handler<T> {
     fn on_peer(&self, event: PeerEvent) {
-        self.0.note(|log| log.peers.push(event));
+        self.0.record(|log| log.peers.push(event));
     }
 
     fn on_datagram(&self, from: NodeId, frame: Frame) {
-        self.0.note(|log| log.datagrams.push((from, frame)));
+        self.0.record(|log| log.datagrams.push((from, frame)));
     }
 
     async fn on_lane(&self, from: NodeId, lane: LaneId, frame: Frame) {
@@ -220,49 +218,49 @@ impl<T: Transport> Inbound<T> for Handler<T> {
             }
             changed.await;
         }
-        self.0.note(|log| log.lanes.push((from, lane, frame)));
+        self.0.record(|log| log.lanes.push((from, lane, frame)));
     }
 
     fn on_lane_pause(&self, _from: NodeId, _lane: LaneId) {
-        self.0.note(|log| log.told_of_pause_after = log.lanes.len());
+        self.0.record(|log| log.frames_at_last_pause = log.lanes.len());
     }
 
     async fn on_stream(&self, from: NodeId, first: Frame, tx: T::Tx, rx: T::Rx) {
         if self.0.hold_streams {
-            self.0.note(|log| log.handlers_begun += 1);
+            self.0.record(|log| log.handlers_begun += 1);
             let _held = (tx, rx, Dropped(self.0.clone()));
             std::future::pending::<()>().await;
         } else {
-            // The node is gone when nobody takes streams any more.
+            // Sending only fails after the node has been dropped.
             let _ = self.0.opened.send(Opened { from, first, tx, rx }).await;
         }
     }
 }
 
-/// Notes that a handler's future was dropped.
-struct Dropped<T: Transport>(Arc<Seen<T>>);
+/// A guard that records when a handler's future is dropped.
+struct Dropped<T: Transport>(Arc<Recorder<T>>);
 
 impl<T: Transport> Drop for Dropped<T> {
     fn drop(&mut self) {
-        self.0.note(|log| log.handlers_dropped += 1);
+        self.0.record(|log| log.handlers_dropped += 1);
     }
 }
 
-/// Waits, but not for ever.
+/// Awaits `future`, and panics if it takes longer than [`TIMEOUT`].
 pub(super) async fn within<F: Future>(what: &str, future: F) -> F::Output {
-    match timeout(PATIENCE, future).await {
+    match timeout(TIMEOUT, future).await {
         Ok(output) => output,
-        Err(_elapsed) => panic!("not within {PATIENCE:?}: {what}"),
+        Err(_elapsed) => panic!("timed out after {TIMEOUT:?}: {what}"),
     }
 }
 
-/// A frame with a number and a payload of `payload_bytes`.
+/// Creates a numbered frame with a payload of `payload_bytes` bytes.
 pub(super) fn frame(number: u32, payload_bytes: usize) -> Frame {
     let payload = Bytes::from(vec![number as u8; payload_bytes]);
     Frame::new(FrameKind::PUBLISH, &wire::LaneOpen { lane: number }, payload).expect("within the limits")
 }
 
-/// The number of a frame made by [`frame`].
+/// Returns the number of a frame created by [`frame`].
 pub(super) fn number(frame: &Frame) -> u32 {
     frame.header::<wire::LaneOpen>().map_or(u32::MAX, |header| header.lane)
 }

@@ -1,4 +1,4 @@
-//! Streams: a request and its answer, much data both ways, and giving up.
+//! Checks for bidirectional streams: requests, bulk transfer and cancellation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,10 +9,10 @@ use super::node::{Node, connected_pair, frame, number, within};
 use super::{Harness, QUIET};
 use crate::{ResetCode, StreamError, StreamRx, StreamTx, Transport};
 
-/// A code of the application's own.
+/// An application-defined reset code.
 const CODE: ResetCode = ResetCode(4711);
 
-/// One frame there, one back, and both ends see the end.
+/// Checks that a request and its response arrive, each followed by the end of the stream.
 pub async fn a_stream_carries_a_request_and_its_answer<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (mut tx, mut rx) =
@@ -25,11 +25,11 @@ pub async fn a_stream_carries_a_request_and_its_answer<H: Harness>(harness: &H) 
     opened.tx.finish().expect("the stream is open");
     assert_eq!(within("the answer", rx.recv()).await, Ok(Some(frame(2, 200))));
     assert_eq!(within("the end of the answer", rx.recv()).await, Ok(None));
-    assert_eq!(opened.tx.finish(), Err(StreamError::Finished), "an end is an end");
+    assert_eq!(opened.tx.finish(), Err(StreamError::Finished), "finishing twice is an error");
 }
 
-/// Many frames both ways at once, more than any window holds, in order.
-pub async fn a_stream_carries_much_both_ways<H: Harness>(harness: &H) {
+/// Checks that data exceeding the flow control window arrives in order in both directions at once.
+pub async fn a_stream_carries_bulk_data_both_ways<H: Harness>(harness: &H) {
     const FRAMES: u32 = 200;
     let (a, mut b) = connected_pair(harness).await;
     let (tx, rx) = within("a stream", a.transport.stream(b.id(), frame(0, 0))).await.expect("connected");
@@ -60,9 +60,9 @@ async fn receive_all<T: Transport>(mut rx: T::Rx, frames: u32) {
     assert_eq!(rx.recv().await, Ok(None));
 }
 
-/// A receiver that does not read makes the sender wait, within a bound; then everything arrives.
+/// Checks that a stalled reader blocks the sender, and that all frames arrive once it resumes.
 pub async fn a_slow_reader_holds_the_sender_back<H: Harness>(harness: &H) {
-    // 64 MiB: more than any window.
+    // 64 MiB in total, which exceeds any flow control window.
     const FRAMES: u32 = 1024;
     const FRAME_BYTES: usize = 64 * 1024;
     let (a, mut b) = connected_pair(harness).await;
@@ -84,7 +84,7 @@ pub async fn a_slow_reader_holds_the_sender_back<H: Harness>(harness: &H) {
         }
     });
     while tokio::time::timeout(QUIET, progress.notified()).await.is_ok() {}
-    assert!(sent.load(Ordering::Relaxed) < FRAMES, "64 MiB were sent to somebody who does not read");
+    assert!(sent.load(Ordering::Relaxed) < FRAMES, "64 MiB were sent to a peer that is not reading");
     for n in 0..FRAMES {
         let received = within("the next frame", opened.rx.recv()).await.expect("the stream is open");
         assert_eq!(received.as_ref().map(number), Some(n));
@@ -93,7 +93,7 @@ pub async fn a_slow_reader_holds_the_sender_back<H: Harness>(harness: &H) {
     within("the sender ends", sender).await.expect("no panic");
 }
 
-/// `reset` reaches the reader with its code; the other direction goes on.
+/// Checks that `reset` delivers its code to the reader and leaves the other direction open.
 pub async fn a_reset_is_seen_with_its_code<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (mut tx, mut rx) =
@@ -106,7 +106,7 @@ pub async fn a_reset_is_seen_with_its_code<H: Harness>(harness: &H) {
     assert_eq!(within("the answer", rx.recv()).await, Ok(Some(frame(3, 10))));
 }
 
-/// `stop` reaches the sender with its code; the other direction goes on.
+/// Checks that `stop` delivers its code to the sender and leaves the other direction open.
 pub async fn a_stop_is_seen_with_its_code<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (mut tx, mut rx) =
@@ -119,7 +119,7 @@ pub async fn a_stop_is_seen_with_its_code<H: Harness>(harness: &H) {
     assert_eq!(within("the answer", rx.recv()).await, Ok(Some(frame(3, 10))));
 }
 
-/// A half that is dropped before its end cancels: the reader sees a reset, the sender a stop.
+/// Checks that dropping an unfinished sending half resets the stream, and dropping a receiving half stops it.
 pub async fn dropping_a_half_cancels<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (tx, mut rx) = within("a stream", a.transport.stream(b.id(), frame(1, 10))).await.expect("connected");
@@ -139,7 +139,7 @@ pub async fn dropping_a_half_cancels<H: Harness>(harness: &H) {
     assert_eq!(within("the stop back", tx.closed()).await, cancelled);
 }
 
-/// After `finish`, `closed` returns once everything has arrived.
+/// Checks that `closed` returns once a finished stream has been acknowledged.
 pub async fn a_finished_stream_is_acknowledged<H: Harness>(harness: &H) {
     let (a, mut b) = connected_pair(harness).await;
     let (mut tx, _rx) =
@@ -150,7 +150,7 @@ pub async fn a_finished_stream_is_acknowledged<H: Harness>(harness: &H) {
     assert_eq!(within("the acknowledgement", tx.closed()).await, Ok(()));
 }
 
-/// More streams than most transports allow at a time: the later ones wait for the earlier ones to end.
+/// Checks that streams beyond the concurrency limit wait for earlier ones to end.
 pub async fn many_streams_at_once<H: Harness>(harness: &H) {
     const STREAMS: u32 = 400;
     let (a, mut b) = connected_pair(harness).await;

@@ -1,4 +1,4 @@
-//! Each form in which openssl, editors and people save a key, a certificate or a revocation list.
+//! Tests for the formats in which tools and editors save keys, certificates and revocation lists.
 
 use super::*;
 
@@ -19,27 +19,27 @@ fn utf16(text: &[u8], mark: [u8; 2]) -> Vec<u8> {
     mark.into_iter().chain(text.iter().flat_map(unit)).collect()
 }
 
-/// A PEM file as editors, mail and shells leave it.
+/// Returns variants of a PEM file as editors, mail clients and shells produce them.
 fn as_saved(pem: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
     let text = std::str::from_utf8(pem).unwrap();
     let der = documents(pem).unwrap().remove(0).der;
     vec![
-        ("as it is", pem.to_vec()),
-        ("Windows line ends", text.replace('\n', "\r\n").into()),
-        ("old line ends", text.replace('\n', "\r").into()),
-        ("no last line end", text.trim_end().into()),
+        ("unchanged", pem.to_vec()),
+        ("CRLF line endings", text.replace('\n', "\r\n").into()),
+        ("CR line endings", text.replace('\n', "\r").into()),
+        ("no final newline", text.trim_end().into()),
         ("byte-order mark", [b"\xef\xbb\xbf", pem].concat()),
         ("UTF-16 LE", utf16(pem, [0xff, 0xfe])),
         ("UTF-16 BE", utf16(pem, [0xfe, 0xff])),
         ("indented", text.replace('\n', "\n    ").into()),
         ("on one line", text.replace('\n', "").into()),
-        ("with remarks", ["Bag Attributes\n    localKeyID: 01\n", text, "kept by Anna\n"].concat().into()),
+        ("with comments", ["Bag Attributes\n    localKeyID: 01\n", text, "kept by Anna\n"].concat().into()),
         ("DER", der),
     ]
 }
 
 #[test]
-fn files_are_read_as_people_save_them() {
+fn all_file_encodings_are_accepted() {
     let key = private_key(KEY).unwrap();
     let node = certificates(NODE).unwrap();
     let list = revocation_lists(LIST).unwrap();
@@ -70,7 +70,7 @@ fn nothing_is_lost_where_files_were_joined() {
     let everything = [KEY, LIST, AUTHORITY, sample!("ec-traditional.key"), NODE].concat();
     assert_eq!(certificates(&everything), Ok(both));
     assert_eq!(revocation_lists(&everything), revocation_lists(LIST));
-    assert!(private_key(&everything).is_ok(), "the first key counts");
+    assert!(private_key(&everything).is_ok(), "the first key is used");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_key_encrypted_with_a_byte_order_mark_in_its_passphrase_still_opens() {
 }
 
 #[test]
-fn what_cannot_be_used_is_named() {
+fn errors_describe_unusable_content() {
     let key = |content| private_key(content).map(drop).unwrap_err().to_string();
     for (content, word) in [
         (sample!("rsa.key"), "for RSA"),
@@ -114,10 +114,10 @@ fn what_cannot_be_used_is_named() {
         (sample!("openssh.key"), "for OpenSSH"),
         (sample!("encrypted.key"), "encrypted"),
         (sample!("encrypted-traditional.key"), "encrypted"),
-        (sample!("public.pem"), "it holds a public key, and no private key"),
+        (sample!("public.pem"), "it holds a public key, but no private key"),
         (sample!("request.csr"), "a certificate request"),
         (sample!("bundle.p12"), "PKCS#12"),
-        (NODE, "it holds a certificate, and no private key"),
+        (NODE, "it holds a certificate, but no private key"),
         (b"", "it is empty"),
         (b"\xef\xbb\xbf\r\n", "it is empty"),
         (b"none", "neither PEM nor DER"),
@@ -129,23 +129,23 @@ fn what_cannot_be_used_is_named() {
     }
     for content in [sample!("bundle.p7b"), KEY, LIST] {
         let error = certificates(content).unwrap_err().to_string();
-        assert!(error.ends_with("and no certificate"), "{error}");
+        assert!(error.ends_with("but no certificate"), "{error}");
     }
     assert_eq!(
         revocation_lists(AUTHORITY).unwrap_err().to_string(),
-        "it holds a certificate, and no revocation list"
+        "it holds a certificate, but no revocation list"
     );
 }
 
 proptest::proptest! {
     #[test]
-    fn garbage_is_an_error_and_no_panic(bytes: Vec<u8>, begins: bool) {
+    fn arbitrary_input_does_not_panic(bytes: Vec<u8>, begins: bool) {
         let content = if begins { [b"-----BEGIN X-----", bytes.as_slice()].concat() } else { bytes };
         let _ = documents(&content).map(|found| found.len());
     }
 
     #[test]
-    fn a_damaged_certificate_is_no_panic(at in 0..400usize, byte: u8) {
+    fn damaged_certificate_does_not_panic(at in 0..400usize, byte: u8) {
         let mut der = documents(NODE).unwrap().remove(0).der;
         let at = at % der.len();
         der[at] = byte;

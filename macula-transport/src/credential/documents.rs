@@ -1,36 +1,36 @@
-//! From the bytes of a file to DER documents.
+//! Extraction of DER documents from the content of a file.
 
 use data_encoding::BASE64;
 
 use super::CredentialError;
-use super::der;
+use super::asn1;
 use super::kind::Kind;
 
 const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";
 const DASHES: &[u8] = b"-----";
-/// Longest label that is repeated in a message.
+/// Maximum length of a PEM label quoted in an error message.
 const LABEL_CHARS_MAX: usize = 40;
 
-/// One DER document, and what it is.
+/// A DER document and its detected kind.
 pub(super) struct Document {
     pub(super) kind: Kind,
     pub(super) der: Vec<u8>,
 }
 
-/// Everything in a file, in order; at least one document.
+/// Returns all documents in a file, in order. Fails if there are none.
 pub(super) fn documents(content: &[u8]) -> Result<Vec<Document>, CredentialError> {
     if content.iter().all(u8::is_ascii_whitespace) {
         return Err(CredentialError::Empty);
     }
-    if let Some(bare) = bare(content) {
-        return Ok(bare);
+    if let Some(bare_der) = bare_der(content) {
+        return Ok(bare_der);
     }
-    let text = plain(content);
+    let text = strip_encoding(content);
     if text.iter().all(u8::is_ascii_whitespace) {
         return Err(CredentialError::Empty);
     }
-    if cut(&text, BEGIN).is_none() {
+    if split_once(&text, BEGIN).is_none() {
         return Err(CredentialError::Format);
     }
     let mut found = Vec::new();
@@ -38,7 +38,7 @@ pub(super) fn documents(content: &[u8]) -> Result<Vec<Document>, CredentialError
     while let Some(at) = start_of_der(rest) {
         found.extend(sections(&rest[..at])?);
         let (element, after) =
-            der::split(&rest[at..]).ok_or_else(|| CredentialError::CutShort("DER".into()))?;
+            asn1::split(&rest[at..]).ok_or_else(|| CredentialError::CutShort("DER".into()))?;
         let kind = Kind::of(element.whole);
         if kind == Kind::Other {
             return Err(CredentialError::Damaged("DER".into()));
@@ -50,15 +50,16 @@ pub(super) fn documents(content: &[u8]) -> Result<Vec<Document>, CredentialError
     if found.is_empty() { Err(CredentialError::Format) } else { Ok(found) }
 }
 
-/// Finds a DER file that was joined with PEM files. A SEQUENCE of 128 bytes or more begins with two bytes that are not valid UTF-8.
+/// Finds a DER file that was concatenated with PEM files. A SEQUENCE (tag 0x30) of 128 bytes or more starts
+/// with two bytes that are not valid UTF-8.
 fn start_of_der(content: &[u8]) -> Option<usize> {
     let is_utf16 = content.starts_with(&[0xff, 0xfe]) || content.starts_with(&[0xfe, 0xff]);
-    content.windows(2).position(|pair| !is_utf16 && matches!(pair, [der::SEQUENCE, 0x81..=0x83]))
+    content.windows(2).position(|pair| !is_utf16 && matches!(pair, [0x30, 0x81..=0x83]))
 }
 
 /// Decodes all PEM sections, except those that are commented out with `#`.
 fn sections(content: &[u8]) -> Result<Vec<Document>, CredentialError> {
-    let text = plain(content);
+    let text = strip_encoding(content);
     let lines = text.split_inclusive(|byte| matches!(byte, b'\n' | b'\r'));
     let text: Vec<u8> =
         lines.filter(|line| !line.trim_ascii_start().starts_with(b"#")).flatten().copied().collect();
@@ -71,12 +72,12 @@ fn sections(content: &[u8]) -> Result<Vec<Document>, CredentialError> {
     Ok(found)
 }
 
-/// DER without PEM around it; several may follow each other.
-fn bare(content: &[u8]) -> Option<Vec<Document>> {
+/// Parses one or more concatenated DER documents without PEM armour.
+fn bare_der(content: &[u8]) -> Option<Vec<Document>> {
     let mut rest = content;
     let mut found = Vec::new();
     while !rest.iter().all(u8::is_ascii_whitespace) {
-        let (element, after) = der::split(rest)?;
+        let (element, after) = asn1::split(rest)?;
         let kind = Kind::of(element.whole);
         if kind == Kind::Other {
             return None;
@@ -87,9 +88,9 @@ fn bare(content: &[u8]) -> Option<Vec<Document>> {
     Some(found)
 }
 
-/// PEM is ASCII. Saved as UTF-16, every other byte is zero; byte-order marks stand at the start, or in the middle where
-/// files were joined.
-fn plain(content: &[u8]) -> Vec<u8> {
+/// Reduces PEM text to ASCII by removing the zero bytes of UTF-16 and all byte order marks. Marks can also
+/// appear in the middle of concatenated files.
+fn strip_encoding(content: &[u8]) -> Vec<u8> {
     const MARKS: [&[u8]; 3] = [&[0xef, 0xbb, 0xbf], &[0xff, 0xfe], &[0xfe, 0xff]];
     let mut text = Vec::with_capacity(content.len());
     let mut rest = content;
@@ -106,20 +107,23 @@ fn plain(content: &[u8]) -> Vec<u8> {
     text
 }
 
-/// The next PEM section (RFC 7468), and what follows it. Whatever is between sections is for people. The next one may begin
-/// on the line on which the last one ends.
+/// Returns the next PEM section (RFC 7468) and the remaining text. Text between sections is ignored, and a
+/// section may start on the line where the previous one ends.
 fn section(text: &[u8]) -> Result<Option<(Document, &[u8])>, CredentialError> {
-    let begun = cut(text, BEGIN);
-    // An end without a beginning: the section's first line was lost or mangled.
-    if let Some((_, label)) = cut(begun.map_or(text, |(before, _)| before), END) {
-        return Err(CredentialError::Damaged(shown(cut(label, DASHES).map_or(label, |(label, _)| label))));
+    let begun = split_once(text, BEGIN);
+    // An END line without a BEGIN line means that the start of the section is missing or damaged.
+    if let Some((_, label)) = split_once(begun.map_or(text, |(before, _)| before), END) {
+        return Err(CredentialError::Damaged(printable_label(
+            split_once(label, DASHES).map_or(label, |(label, _)| label),
+        )));
     }
     let Some((_, rest)) = begun else { return Ok(None) };
-    let (label, rest) = cut(rest, DASHES).ok_or_else(|| CredentialError::CutShort(shown(rest)))?;
-    let label = shown(label);
-    let complete = cut(rest, END).filter(|(body, _)| cut(body, BEGIN).is_none());
+    let (label, rest) =
+        split_once(rest, DASHES).ok_or_else(|| CredentialError::CutShort(printable_label(rest)))?;
+    let label = printable_label(label);
+    let complete = split_once(rest, END).filter(|(body, _)| split_once(body, BEGIN).is_none());
     let Some((body, rest)) = complete else { return Err(CredentialError::CutShort(label)) };
-    let (_, rest) = cut(rest, DASHES).ok_or_else(|| CredentialError::CutShort(label.clone()))?;
+    let (_, rest) = split_once(rest, DASHES).ok_or_else(|| CredentialError::CutShort(label.clone()))?;
     if label.starts_with("OPENSSH") {
         return Ok(Some((Document { kind: Kind::Key("OpenSSH"), der: Vec::new() }, rest)));
     }
@@ -128,12 +132,13 @@ fn section(text: &[u8]) -> Result<Option<(Document, &[u8])>, CredentialError> {
     };
     let base64: Vec<u8> = body.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
     let mut der = BASE64.decode(&base64).map_err(|_| CredentialError::Damaged(label.clone()))?;
-    // A "trusted certificate" of openssl has notes of its own behind the certificate.
-    if let Some((element, _)) = der::split(&der) {
+    // OpenSSL's "TRUSTED CERTIFICATE" format appends trust settings to the certificate.
+    if let Some((element, _)) = asn1::split(&der) {
         der.truncate(element.whole.len());
     }
     let kind = Kind::of(&der);
-    // With a line missing, the rest is still base64. Skipping the section would silently drop a CA or a revocation list.
+    // With a line missing, the rest is still base64. Skipping the section would silently drop a CA or a
+    // revocation list.
     if kind == Kind::Other && ["CERTIFICATE", "CRL", "PRIVATE KEY"].iter().any(|known| label.ends_with(known))
     {
         return Err(CredentialError::Damaged(label));
@@ -141,18 +146,18 @@ fn section(text: &[u8]) -> Result<Option<(Document, &[u8])>, CredentialError> {
     Ok(Some((Document { kind, der }, rest)))
 }
 
-/// Keys from before PKCS#8 have headers (RFC 1421 §4.6) if they are encrypted: `None` then.
+/// Returns `None` if the section has the encryption headers of a traditional key (RFC 1421 §4.6).
 fn without_headers(body: &[u8]) -> Option<&[u8]> {
-    let is_encrypted = body.contains(&b':') && cut(body, b"ENCRYPTED").is_some();
+    let is_encrypted = body.contains(&b':') && split_once(body, b"ENCRYPTED").is_some();
     (!is_encrypted).then_some(body)
 }
 
-fn shown(label: &[u8]) -> String {
+fn printable_label(label: &[u8]) -> String {
     String::from_utf8_lossy(label).chars().filter(|c| !c.is_control()).take(LABEL_CHARS_MAX).collect()
 }
 
-/// What is before the first `mark`, and what is after it.
-fn cut<'a>(text: &'a [u8], mark: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
+/// Splits `text` around the first occurrence of `mark`.
+fn split_once<'a>(text: &'a [u8], mark: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
     let at = text.windows(mark.len()).position(|window| window == mark)?;
     Some((&text[..at], &text[at + mark.len()..]))
 }

@@ -1,28 +1,30 @@
-//! What a DER document is, told by its shape: labels in PEM differ between tools, and bare DER has none.
+//! Detection of a DER document's kind from its structure. PEM labels vary between tools, and plain DER has
+//! none.
 
-use super::der::{
-    BIT_STRING, Element, FIELD_0, GENERALIZED_TIME, INTEGER, OCTET_STRING, OID, SEQUENCE, UTC_TIME, elements,
-    split,
-};
+use der::Tag;
+use der::asn1::ObjectIdentifier;
 
-/// The algorithm of a node's key.
+use super::asn1::{CONTEXT_0, Element, elements, split};
+
+/// The algorithm of node keys.
 pub(crate) const ED25519: &str = "Ed25519";
 
-/// Algorithms of private keys by object identifier (RFC 8410 §3, RFC 8017 §A.1, RFC 5480 §2.1.1, RFC 3279 §2.3.2).
-const ALGORITHMS: [(&[u8], &str); 6] = [
-    (&[0x2b, 0x65, 0x70], ED25519),
-    (&[0x2b, 0x65, 0x71], "Ed448"),
-    (&[0x2b, 0x65, 0x6e], "X25519"),
-    (&[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01], "RSA"),
-    (&[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01], "elliptic curves (EC)"),
-    (&[0x2a, 0x86, 0x48, 0xce, 0x38, 0x04, 0x01], "DSA"),
+/// Algorithms of private keys by object identifier (RFC 8410 §3, RFC 8017 §A.1, RFC 5480 §2.1.1, RFC 3279
+/// §2.3.2).
+const ALGORITHMS: [(ObjectIdentifier, &str); 6] = [
+    (ObjectIdentifier::new_unwrap("1.3.101.112"), ED25519),
+    (ObjectIdentifier::new_unwrap("1.3.101.113"), "Ed448"),
+    (ObjectIdentifier::new_unwrap("1.3.101.110"), "X25519"),
+    (ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1"), "RSA"),
+    (ObjectIdentifier::new_unwrap("1.2.840.10045.2.1"), "elliptic curves (EC)"),
+    (ObjectIdentifier::new_unwrap("1.2.840.10040.4.1"), "DSA"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Certificate,
     RevocationList,
-    /// With its algorithm. An Ed25519 key is always PKCS#8.
+    /// A private key and the name of its algorithm. Ed25519 keys are always PKCS#8.
     Key(&'static str),
     EncryptedKey,
     PublicKey,
@@ -33,40 +35,43 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// What a DER document is.
+    /// Classifies a DER document.
     pub(crate) fn of(der: &[u8]) -> Self {
-        let Some((outer, _)) = split(der).filter(|(outer, _)| outer.tag == SEQUENCE) else {
+        let Some((outer, _)) = split(der).filter(|(outer, _)| outer.tag == Tag::Sequence) else {
             return Self::Other;
         };
         let parts: Vec<Element<'_>> = elements(outer.content).take(4).collect();
-        let tags: Vec<u8> = parts.iter().map(|part| part.tag).collect();
+        let tags: Vec<Tag> = parts.iter().map(|part| part.tag).collect();
         match tags[..] {
-            [SEQUENCE, SEQUENCE, BIT_STRING] => Self::of_signed(parts[0].content),
-            [INTEGER, SEQUENCE, OCTET_STRING, ..] => Self::Key(algorithm(parts[1].content)),
-            [SEQUENCE, OCTET_STRING] => Self::EncryptedKey,
-            [SEQUENCE, BIT_STRING] => Self::PublicKey,
-            // The forms from before PKCS#8: RFC 5915 §3, RFC 8017 §A.1.2.
-            [INTEGER, OCTET_STRING, ..] => Self::Key("elliptic curves (EC)"),
-            [INTEGER, INTEGER, INTEGER, ..] => Self::Key("RSA or DSA"),
-            [OID, FIELD_0] => Self::Pkcs7,
-            [INTEGER, SEQUENCE] | [INTEGER, SEQUENCE, SEQUENCE] => Self::Pkcs12,
+            [Tag::Sequence, Tag::Sequence, Tag::BitString] => Self::of_signed(parts[0].content),
+            [Tag::Integer, Tag::Sequence, Tag::OctetString, ..] => Self::Key(algorithm(parts[1].content)),
+            [Tag::Sequence, Tag::OctetString] => Self::EncryptedKey,
+            [Tag::Sequence, Tag::BitString] => Self::PublicKey,
+            // Traditional key formats that predate PKCS#8 (RFC 5915 §3, RFC 8017 §A.1.2).
+            [Tag::Integer, Tag::OctetString, ..] => Self::Key("elliptic curves (EC)"),
+            [Tag::Integer, Tag::Integer, Tag::Integer, ..] => Self::Key("RSA or DSA"),
+            [Tag::ObjectIdentifier, CONTEXT_0] => Self::Pkcs7,
+            [Tag::Integer, Tag::Sequence] | [Tag::Integer, Tag::Sequence, Tag::Sequence] => Self::Pkcs12,
             _ => Self::Other,
         }
     }
 
-    /// What is signed: RFC 5280 §4.1 and §5.1, RFC 2986 §4.
+    /// Classifies a signed document by its signed part (RFC 5280 §4.1 and §5.1, RFC 2986 §4).
     fn of_signed(content: &[u8]) -> Self {
-        let tags: Vec<u8> = elements(content).take(4).map(|part| part.tag).collect();
+        let tags: Vec<Tag> = elements(content).take(4).map(|part| part.tag).collect();
         match tags[..] {
-            [FIELD_0, ..] | [INTEGER, SEQUENCE, SEQUENCE, SEQUENCE] => Self::Certificate,
-            [INTEGER, SEQUENCE, SEQUENCE, UTC_TIME | GENERALIZED_TIME]
-            | [SEQUENCE, SEQUENCE, UTC_TIME | GENERALIZED_TIME, ..] => Self::RevocationList,
-            [INTEGER, SEQUENCE, SEQUENCE] | [INTEGER, SEQUENCE, SEQUENCE, FIELD_0] => Self::Request,
+            [CONTEXT_0, ..] | [Tag::Integer, Tag::Sequence, Tag::Sequence, Tag::Sequence] => {
+                Self::Certificate
+            }
+            [Tag::Integer, Tag::Sequence, Tag::Sequence, Tag::UtcTime | Tag::GeneralizedTime]
+            | [Tag::Sequence, Tag::Sequence, Tag::UtcTime | Tag::GeneralizedTime, ..] => Self::RevocationList,
+            [Tag::Integer, Tag::Sequence, Tag::Sequence]
+            | [Tag::Integer, Tag::Sequence, Tag::Sequence, CONTEXT_0] => Self::Request,
             _ => Self::Other,
         }
     }
 
-    /// For messages: "it holds …".
+    /// Returns a description that completes "it holds …" in error messages.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Certificate => "a certificate",
@@ -75,16 +80,16 @@ impl Kind {
             Self::EncryptedKey => "an encrypted private key",
             Self::PublicKey => "a public key",
             Self::Request => "a certificate request that no authority has signed yet",
-            Self::Pkcs7 => "a PKCS#7 bundle (`openssl pkcs7 -print_certs -in FILE` takes it apart)",
-            Self::Pkcs12 => "a PKCS#12 bundle (`openssl pkcs12 -nodes -in FILE` takes it apart)",
-            Self::Other => "something else",
+            Self::Pkcs7 => "a PKCS#7 bundle (extract it with `openssl pkcs7 -print_certs -in FILE`)",
+            Self::Pkcs12 => "a PKCS#12 bundle (extract it with `openssl pkcs12 -nodes -in FILE`)",
+            Self::Other => "unrecognised data",
         }
     }
 }
 
-/// The algorithm of a PKCS#8 key (RFC 5958 §2).
+/// Returns the name of a PKCS#8 key's algorithm (RFC 5958 §2).
 fn algorithm(identifier: &[u8]) -> &'static str {
-    let oid = elements(identifier).next().map(|oid| oid.content);
-    let known = ALGORITHMS.iter().find(|(known, _)| Some(*known) == oid);
+    let oid = elements(identifier).next();
+    let known = ALGORITHMS.iter().find(|(known, _)| oid.is_some_and(|oid| oid.is_oid(*known)));
     known.map_or("another algorithm", |(_, name)| name)
 }

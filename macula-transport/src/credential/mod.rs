@@ -1,12 +1,12 @@
-//! Keys, certificates and revocation lists as people save them. Whatever reads such a file reads it here.
+//! The shared parser for files that contain keys, certificates and revocation lists.
 //!
 //! ```text
 //!   file ── read ──▶ bytes ── documents ──▶ DER documents ── kind ──▶ certificates, revocation lists, a key
-//!                     PEM or DER, byte-order marks,                    or an error that says what is there instead
-//!                     UTF-16, joined files
+//!                     PEM or DER, byte order marks,                    or an error that describes the content
+//!                     UTF-16, concatenated files
 //! ```
 
-pub(crate) mod der;
+pub(crate) mod asn1;
 mod documents;
 #[cfg(feature = "aws-lc-rs")]
 pub(crate) mod encrypted;
@@ -23,52 +23,52 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use documents::documents;
 use kind::Kind;
 
-/// Largest file that is read. Revocation lists of public authorities have some ten MiB.
+/// Maximum file size. Revocation lists of public CAs reach tens of MiB.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Why a file holds no usable key, certificate or revocation list.
+/// Errors from parsing a key, certificate or revocation list file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CredentialError {
-    /// There is nothing in it.
+    /// The file is empty.
     #[error("it is empty")]
     Empty,
-    /// Neither PEM nor DER.
+    /// The file is neither PEM nor DER.
     #[error("it is neither PEM nor DER")]
     Format,
-    /// A PEM section that is cut short.
-    #[error("its section `{0}` has no end: the file is cut short")]
+    /// A PEM section is truncated.
+    #[error("its section `{0}` is incomplete: the file is cut short")]
     CutShort(String),
-    /// A PEM section whose content cannot be decoded.
+    /// A PEM section cannot be decoded.
     #[error("its section `{0}` is damaged")]
     Damaged(String),
-    /// It holds something else.
-    #[error("it holds {found}, and no {wanted}")]
+    /// The file contains a different kind of document.
+    #[error("it holds {found}, but no {wanted}")]
     OtherKind {
-        /// What should be there.
+        /// The expected kind of document.
         wanted: &'static str,
-        /// What is there.
+        /// A description of the actual content.
         found: String,
     },
     /// The private key needs a passphrase.
     #[error(
-        "its private key is encrypted, and a node starts without anybody who types the passphrase: write the key \
-         without one (`openssl pkey -in FILE -out NEW`) and set the new file's mode to 0600"
+        "its private key is encrypted, but a node cannot prompt for a passphrase: decrypt the key \
+         (`openssl pkey -in FILE -out NEW`) and set the new file's mode to 0600"
     )]
     Encrypted,
-    /// The private key needs another passphrase.
+    /// The passphrase does not decrypt the private key.
     #[error("the passphrase is wrong, or the private key is damaged")]
     Passphrase,
-    /// The private key is encrypted, but not as openssl does it by default.
+    /// The private key is encrypted with a scheme other than OpenSSL's default.
     #[error(
-        "its private key is encrypted in a way that is not supported: `openssl pkcs8 -topk8 -v2 aes-256-cbc -in FILE -out NEW` writes \
-         it in one that is"
+        "its private key is encrypted with an unsupported scheme: convert it with \
+         `openssl pkcs8 -topk8 -v2 aes-256-cbc -in FILE -out NEW`"
     )]
     Cipher,
-    /// The private key is for another algorithm.
+    /// The private key is not an Ed25519 key.
     #[error(
-        "it holds a private key for {0}, and a node needs one for Ed25519: `openssl genpkey -algorithm ed25519 -out FILE` \
-         makes one"
+        "it holds a private key for {0}, but a node needs an Ed25519 key: generate one with \
+         `openssl genpkey -algorithm ed25519 -out FILE`"
     )]
     Algorithm(&'static str),
     /// Next to usable items, the file holds a container whose items cannot be read.
@@ -76,18 +76,18 @@ pub enum CredentialError {
     Bundle(&'static str),
 }
 
-/// Reads a file of limited size.
+/// Reads a file of at most [`FILE_BYTES_MAX`] bytes.
 pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     let read = File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut content)?;
     if read as u64 > FILE_BYTES_MAX {
-        let rule = format!("it has more than {} MiB", FILE_BYTES_MAX / 1024 / 1024);
+        let rule = format!("it is larger than {} MiB", FILE_BYTES_MAX / 1024 / 1024);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, rule));
     }
     Ok(content)
 }
 
-/// A DER document as PEM (RFC 7468).
+/// Encodes a DER document as PEM (RFC 7468).
 pub(crate) fn pem(label: &str, der: &[u8]) -> String {
     let base64 = data_encoding::BASE64.encode(der);
     let lines: Vec<&str> =
@@ -95,13 +95,13 @@ pub(crate) fn pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
-/// Every certificate, in order; at least one.
+/// Returns all certificates, in order. Fails if there are none.
 pub(crate) fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, CredentialError> {
     let found = all(content, "certificate", |kind| matches!(kind, Kind::Certificate))?;
     Ok(found.into_iter().map(CertificateDer::from).collect())
 }
 
-/// Every revocation list, in order; at least one.
+/// Returns all revocation lists, in order. Fails if there are none.
 pub(crate) fn revocation_lists(
     content: &[u8],
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, CredentialError> {
@@ -109,12 +109,12 @@ pub(crate) fn revocation_lists(
     Ok(found.into_iter().map(CertificateRevocationListDer::from).collect())
 }
 
-/// The first private key, which must be for Ed25519.
+/// Returns the first private key, which must be an unencrypted Ed25519 key.
 pub(crate) fn private_key(content: &[u8]) -> Result<SecretKey, CredentialError> {
     private_key_with(content, |_encrypted| Err(CredentialError::Encrypted))
 }
 
-/// The same, where an encrypted one is decrypted like this.
+/// Like [`private_key`], but passes an encrypted key to `decrypt`.
 pub(crate) fn private_key_with(
     content: &[u8],
     decrypt: impl FnOnce(&[u8]) -> Result<SecretKey, CredentialError>,

@@ -1,16 +1,17 @@
-//! A distinguished name (RFC 5280 §4.1.2.4), taken apart so that it can be written again.
+//! Conversion of an encoded distinguished name (RFC 5280 §4.1.2.4) to the form that rcgen writes.
 
+use der::Tag;
 use rcgen::string::{Ia5String, PrintableString};
 use rcgen::{DistinguishedName, DnType, DnValue};
 
-use super::der::{Element, elements};
+use super::asn1::{Element, elements};
 
-const UTF8_STRING: u8 = 0x0c;
-const PRINTABLE_STRING: u8 = 0x13;
-const IA5_STRING: u8 = 0x16;
-
-/// Reads a name, given without its outer SEQUENCE: `SET { SEQUENCE { OID, string } }` repeated. `None` for forms that the certificate
-/// builder does not write.
+/// Parses a name without its outer SEQUENCE. Returns `None` for multi-valued RDNs and unsupported string
+/// types.
+#[allow(
+    clippy::redundant_closure_for_method_calls,
+    reason = "the method path is not generic enough over lifetimes"
+)]
 pub(crate) fn read(name: &[u8]) -> Option<DistinguishedName> {
     let mut read = DistinguishedName::new();
     for set in elements(name) {
@@ -19,7 +20,8 @@ pub(crate) fn read(name: &[u8]) -> Option<DistinguishedName> {
         let mut parts = elements(attribute.content);
         let kind = parts.next()?;
         let text = parts.next()?;
-        read.push(DnType::CustomDnType(arcs(kind.content)?), value(text)?);
+        let oid = yasna::parse_der(kind.whole, |reader| reader.read_oid()).ok()?;
+        read.push(DnType::CustomDnType(oid.into_components()), value(text)?);
     }
     Some(read)
 }
@@ -27,25 +29,9 @@ pub(crate) fn read(name: &[u8]) -> Option<DistinguishedName> {
 fn value(text: Element<'_>) -> Option<DnValue> {
     let chars = std::str::from_utf8(text.content).ok()?;
     match text.tag {
-        UTF8_STRING => Some(DnValue::Utf8String(chars.into())),
-        PRINTABLE_STRING => PrintableString::try_from(chars).ok().map(DnValue::PrintableString),
-        IA5_STRING => Ia5String::try_from(chars).ok().map(DnValue::Ia5String),
+        Tag::Utf8String => Some(DnValue::Utf8String(chars.into())),
+        Tag::PrintableString => PrintableString::try_from(chars).ok().map(DnValue::PrintableString),
+        Tag::Ia5String => Ia5String::try_from(chars).ok().map(DnValue::Ia5String),
         _ => None,
     }
-}
-
-/// The numbers of an object identifier (X.690 §8.19); the first of the encoded ones holds two.
-fn arcs(oid: &[u8]) -> Option<Vec<u64>> {
-    let mut arcs = Vec::new();
-    let mut arc = 0_u64;
-    for byte in oid {
-        arc = arc << 7 | u64::from(byte & 0x7f);
-        if byte & 0x80 == 0 {
-            arcs.push(std::mem::take(&mut arc));
-        }
-    }
-    let first = *arcs.first()?;
-    let root = (first / 40).min(2);
-    arcs.splice(..1, [root, first - 40 * root]);
-    Some(arcs)
 }

@@ -1,4 +1,4 @@
-//! How one node of the in-memory network is set up.
+//! Configuration of a node on the in-memory network.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,57 +8,60 @@ use macula_proto::{Capabilities, Realm, SecretKey, VersionRange};
 
 use crate::{AddressBook, TransportMetrics};
 
-/// The settings of one [`MemoryTransport`](super::MemoryTransport). The defaults are those of the QUIC transport
-/// where both have the setting.
+/// Settings of a [`MemoryTransport`](super::MemoryTransport). Clones share the address book and the metrics.
 ///
-/// Cloning shares the address book and the counters. Made from a number or a key: `MemoryConfig::from(7)` is a node with a fixed key that listens at 10.0.0.7:4000.
+/// It can be converted from a key or a number: `MemoryConfig::from(7)` has a fixed key and listens on
+/// 10.0.0.7:4000.
 #[derive(Clone, Debug)]
 pub struct MemoryConfig {
-    /// Who the node is.
+    /// The node's private key.
     pub key: SecretKey,
-    /// Where it listens; `None`: the network gives it the next free address of 10.1.0.0/16.
+    /// The listen address. With `None`, the network assigns the next free address in 10.1.0.0/16.
     pub listen: Option<SocketAddr>,
-    /// Where it says that it can be reached; empty: where it listens.
+    /// The addresses advertised to peers. If empty, the listen address is advertised.
     pub advertised: Vec<SocketAddr>,
-    /// The realms it is in. Two nodes without a common one refuse each other.
+    /// The realms that the node joins. Nodes without a common realm refuse each other.
     pub realms: Vec<Realm>,
-    /// Its optional features.
+    /// The optional features announced to peers.
     pub capabilities: Capabilities,
-    /// The versions it speaks.
+    /// The supported protocol versions.
     pub versions: VersionRange,
-    /// Software name and version, for people.
+    /// Human-readable software name and version.
     pub agent: String,
-    /// Tells this start of the node's process from others; `None`: drawn from the network's seed.
+    /// Identifies this run of the node's process. With `None`, it is derived from the network's seed.
     pub instance: Option<u64>,
-    /// Live connections at most. Default 100.
+    /// Maximum number of live connections. Defaults to 100.
     pub connections_max: usize,
-    /// A connection closes after so long without application frames, open streams or undelivered data. Default 60 s.
+    /// Time without application frames, open streams or undelivered data before a connection closes. Defaults
+    /// to 60 s.
     pub idle_timeout: Duration,
-    /// A connection to a peer that cannot be heard for so long is over. Default 10 s.
+    /// Time without hearing from a peer before its connection closes. Defaults to 10 s.
     pub peer_timeout: Duration,
-    /// A dial fails after so long. Default 5 s.
+    /// Timeout for a dial. Defaults to 5 s.
     pub dial_timeout: Duration,
-    /// How long a stopping node waits for its lanes to empty and its streams to end. Default 5 s.
+    /// Maximum time that a stopping node waits for its lanes to empty and its streams to end. Defaults to 5
+    /// s.
     pub drain_timeout: Duration,
-    /// Bytes that wait in a lane's queue before it is full. Default 256 KiB.
+    /// Capacity of a lane's queue, in bytes. Defaults to 256 KiB.
     pub lane_queue_bytes: usize,
-    /// Bytes under way on one lane or one direction of a stream before the sender waits (a single larger frame
-    /// goes when nothing else is under way). Default 256 KiB.
+    /// Maximum bytes in flight per lane or stream direction. A larger frame is sent when nothing else is in
+    /// flight. Defaults to 256 KiB.
     pub window_bytes: usize,
-    /// Streams that this node may have open towards one peer; the next one waits. Default 256.
+    /// Maximum number of open outgoing streams per peer. Further streams wait. Defaults to 256.
     pub streams_max: usize,
-    /// Datagrams from one peer that wait for delivery; beyond it the oldest is dropped. Default 1,024.
+    /// Maximum number of undelivered datagrams per peer. The oldest is dropped on overflow. Defaults to
+    /// 1,024.
     pub datagrams_max: usize,
-    /// Largest frame in a datagram, in bytes. Default 1,200.
+    /// Maximum size of a datagram frame, in bytes. Defaults to 1,200.
     pub datagram_bytes_max: usize,
-    /// Where other nodes can be reached, as far as this node has heard. Default: an empty book of its own, for 10,000.
+    /// The known addresses of other nodes. Defaults to an empty book for 10,000 nodes.
     pub book: Arc<AddressBook>,
-    /// Where it is counted. Default: a set of its own.
+    /// The metrics to update. Defaults to a new set.
     pub metrics: TransportMetrics,
 }
 
 impl MemoryConfig {
-    /// The defaults, for a node with this key.
+    /// Creates the default settings for a node with this key.
     pub fn new(key: SecretKey) -> Self {
         Self {
             key,

@@ -1,4 +1,4 @@
-//! One connection: two sides, and what watches over them.
+//! An in-memory connection: its two sides, and the task that enforces its timeouts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use super::stream::{MemoryRx, MemoryTx};
 use crate::transport::is_overdue;
 use crate::{CloseReason, Dropped, LaneId, LaneSender, PeerInfo};
 
-/// What a node says of itself when a connection begins.
+/// The details that a node announces when it connects.
 #[derive(Clone)]
 pub(super) struct Hello {
     pub(super) contact: Contact,
@@ -31,7 +31,7 @@ pub(super) struct Hello {
     pub(super) instance: u64,
 }
 
-/// A connection between two nodes. Side 0 dialled.
+/// A connection between two nodes. Side 0 is the dialler.
 pub(super) struct Connection {
     network: Arc<Network>,
     version: Version,
@@ -39,10 +39,10 @@ pub(super) struct Connection {
     idle_timeout: Duration,
     sides: [Side; 2],
     usage: Mutex<Usage>,
-    /// Since when one side has not heard the other.
+    /// When traffic stopped passing in at least one direction.
     silent_since: Mutex<Option<Instant>>,
-    /// A lane or stream ended.
-    calmed: Notify,
+    /// Signalled when a lane or stream ends.
+    work_ended: Notify,
 }
 
 /// One node's side of a connection.
@@ -52,36 +52,37 @@ pub(super) struct Side {
     pub(super) lane_queue_bytes: usize,
     pub(super) window_bytes: usize,
     drain_timeout: Duration,
-    /// Outgoing.
+    /// Outgoing lanes.
     pub(super) lanes: Mutex<BTreeMap<LaneId, (LaneSender, PipeProbe)>>,
-    /// Room for outgoing streams.
+    /// Permits for outgoing streams.
     pub(super) streams: Arc<Semaphore>,
     /// Lanes and streams that the peer opened; bounded by its `streams` and [`LaneId::COUNT`].
     inbox: Mutex<VecDeque<Arrival>>,
     inbox_filled: Notify,
-    /// Incoming.
+    /// Incoming datagrams.
     pub(super) datagrams: Datagrams,
-    /// When the outgoing line has sent all that was given to it.
-    line_free: Mutex<Instant>,
+    /// When the outgoing link finishes transmitting its backlog.
+    link_free_at: Mutex<Instant>,
     frames_sent: AtomicU64,
     frames_received: AtomicU64,
-    /// This side takes nothing new, and finishes what it has.
+    /// Cancelled when this side stops accepting new work and only finishes existing work.
     draining: CancellationToken,
     closed: CancellationToken,
     reason: OnceLock<CloseReason>,
-    /// It was in its node's pool, so it counts as a connection.
+    /// Whether this side was added to its node's pool, and therefore counted in the metrics.
     pooled: AtomicBool,
 }
 
-/// Something that the peer opened.
+/// A lane or stream that the peer opened.
 pub(super) enum Arrival {
-    Lane(LaneId, PipeRx, Work),
+    Lane(LaneId, PipeRx, WorkGuard),
     Stream(MemoryTx, MemoryRx),
 }
 
 struct Usage {
     last: Instant,
-    /// Orders uses at one instant, which under paused time are many.
+    /// Sequence number of the last use. It breaks ties between equal instants, which are common with paused
+    /// time.
     last_nth: u64,
     lanes: usize,
     streams: usize,
@@ -89,19 +90,19 @@ struct Usage {
 
 /// A connection as seen from one of its sides.
 #[derive(Clone)]
-pub(super) struct End {
+pub(super) struct ConnectionEnd {
     connection: Arc<Connection>,
     at: usize,
 }
 
-/// Kept for as long as a lane or stream is open.
-pub(super) struct Work {
+/// A guard that counts a lane or stream as open.
+pub(super) struct WorkGuard {
     connection: Arc<Connection>,
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Side {
-    /// `endpoint`'s side of a new connection.
+    /// Creates `endpoint`'s side of a new connection.
     pub(super) fn new(endpoint: &Arc<Endpoint>) -> Self {
         let config = &endpoint.config;
         Self {
@@ -115,7 +116,7 @@ impl Side {
             inbox: Mutex::default(),
             inbox_filled: Notify::new(),
             datagrams: Datagrams::new(config.datagrams_max),
-            line_free: Mutex::new(Instant::now()),
+            link_free_at: Mutex::new(Instant::now()),
             frames_sent: AtomicU64::new(0),
             frames_received: AtomicU64::new(0),
             draining: CancellationToken::new(),
@@ -127,7 +128,7 @@ impl Side {
 }
 
 impl Connection {
-    /// A connection that `dialler` made to `acceptor`, watched over from now on.
+    /// Creates a connection from `dialler` to `acceptor`, and spawns its supervisor.
     pub(super) fn open(
         network: &Arc<Network>,
         version: Version,
@@ -149,37 +150,37 @@ impl Connection {
                 streams: 0,
             }),
             silent_since: Mutex::default(),
-            calmed: Notify::new(),
+            work_ended: Notify::new(),
         });
-        tokio::spawn(watch_over(connection.clone()));
+        tokio::spawn(supervise(connection.clone()));
         connection
     }
 
-    /// The dialler's end (0) or the acceptor's (1).
-    pub(super) fn end(self: &Arc<Self>, at: usize) -> End {
-        End { connection: self.clone(), at }
+    /// Returns the dialler's end (0) or the acceptor's end (1).
+    pub(super) fn end(self: &Arc<Self>, at: usize) -> ConnectionEnd {
+        ConnectionEnd { connection: self.clone(), at }
     }
 
-    /// The end of a node.
-    pub(super) fn end_of(self: &Arc<Self>, node: NodeId) -> End {
+    /// Returns the end that belongs to `node`.
+    pub(super) fn end_of(self: &Arc<Self>, node: NodeId) -> ConnectionEnd {
         self.end(usize::from(self.id(0) != node))
     }
 
-    /// Whether neither side is closed or closing.
+    /// Returns whether neither side is closed or draining.
     pub(super) fn is_up(&self) -> bool {
         self.sides.iter().all(|side| !side.closed.is_cancelled() && !side.draining.is_cancelled())
     }
 
-    /// Opens a lane.
-    pub(super) fn lane_work(self: &Arc<Self>) -> Work {
+    /// Counts a lane as open until the guard is dropped.
+    pub(super) fn lane_work(self: &Arc<Self>) -> WorkGuard {
         self.usage.lock().lanes += 1;
-        Work { connection: self.clone(), permit: None }
+        WorkGuard { connection: self.clone(), permit: None }
     }
 
-    /// Opens a stream.
-    pub(super) fn stream_work(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> Work {
+    /// Counts a stream as open until the guard is dropped.
+    pub(super) fn stream_work(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> WorkGuard {
         self.usage.lock().streams += 1;
-        Work { connection: self.clone(), permit: Some(permit) }
+        WorkGuard { connection: self.clone(), permit: Some(permit) }
     }
 
     fn id(&self, at: usize) -> NodeId {
@@ -197,7 +198,7 @@ impl Connection {
         usage.streams == 0 && self.sides.iter().all(Side::has_sent_all)
     }
 
-    /// Whether one side can do without hearing from the other only for so long.
+    /// Returns whether traffic is blocked in at least one direction.
     fn is_silent(&self) -> bool {
         self.network.is_silent(self.id(0), self.id(1))
     }
@@ -236,14 +237,14 @@ impl Connection {
             if self.is_quiet() {
                 return;
             }
-            // Open streams or undelivered frames: that counts as use, as if it ended just now.
+            // Open streams and undelivered frames count as activity, so restart the idle timer.
             self.touch();
         }
     }
 }
 
-/// Ends the connection when its time has come, and tells each side that the other has closed.
-async fn watch_over(connection: Arc<Connection>) {
+/// Enforces the idle and peer timeouts, and propagates a close from one side to the other.
+async fn supervise(connection: Arc<Connection>) {
     let [dialler, acceptor] = &connection.sides;
     let closed_first = tokio::select! {
         biased;
@@ -256,7 +257,7 @@ async fn watch_over(connection: Arc<Connection>) {
     let reason = tokio::select! {
         biased;
         () = connection.sides[other].closed.cancelled() => None,
-        reason = news_of_closing(&connection, closed_first) => Some(reason),
+        reason = close_notification(&connection, closed_first) => Some(reason),
     };
     if let Some(reason) = reason {
         connection.close_side(other, reason);
@@ -267,25 +268,25 @@ async fn watch_over(connection: Arc<Connection>) {
 fn close_both(connection: &Arc<Connection>, reason: CloseReason) {
     for at in [0, 1] {
         connection.close_side(at, reason);
-        // What was never taken holds the connection: let go of it.
+        // Unclaimed arrivals refer to the connection, so drop them to break the cycle.
         let untaken = std::mem::take(&mut *connection.sides[at].inbox.lock());
         drop(untaken);
         connection.sides[at].lanes.lock().clear();
     }
 }
 
-/// Waits until the other side hears that this one has closed, or gives up on it; says what it makes of it.
-async fn news_of_closing(connection: &Connection, closed: usize) -> CloseReason {
+/// Waits until the other side is notified of the close or times out, and returns the reason that it observes.
+async fn close_notification(connection: &Connection, closed: usize) -> CloseReason {
     let from = connection.id(closed);
     let to = connection.id(1 - closed);
     let reason = connection.sides[closed].reason.get().copied().unwrap_or(CloseReason::Lost);
-    let is_told = !matches!(reason, CloseReason::Lost | CloseReason::TimedOut);
+    let is_announced = !matches!(reason, CloseReason::Lost | CloseReason::TimedOut);
     let left = Instant::now();
-    // Said once: nobody is left to say it again when it does not get through.
-    if is_told && connection.network.delivers(from, to) {
-        let (line, trip) = connection.network.reliable_trip(from, to, CLOSE_BYTES);
-        if !(line + trip).is_zero() {
-            tokio::time::sleep(line + trip).await;
+    // The notification is sent only once, because the closed side cannot retransmit.
+    if is_announced && connection.network.delivers(from, to) {
+        let (transmission, trip) = connection.network.reliable_trip(from, to, CLOSE_BYTES);
+        if !(transmission + trip).is_zero() {
+            tokio::time::sleep(transmission + trip).await;
         }
         if connection.network.is_open(from, to) {
             return reason;
@@ -295,7 +296,7 @@ async fn news_of_closing(connection: &Connection, closed: usize) -> CloseReason 
     CloseReason::TimedOut
 }
 
-/// What the word that a connection closes takes on the line.
+/// Simulated size of a close notification, in bytes.
 const CLOSE_BYTES: usize = 50;
 
 impl Side {
@@ -305,7 +306,7 @@ impl Side {
     }
 }
 
-impl End {
+impl ConnectionEnd {
     pub(super) fn mine(&self) -> &Side {
         &self.connection.sides[self.at]
     }
@@ -318,7 +319,7 @@ impl End {
         &self.connection
     }
 
-    /// The same connection, seen from the other side.
+    /// Returns the opposite end of the connection.
     pub(super) fn other(&self) -> Self {
         self.connection.end(1 - self.at)
     }
@@ -335,7 +336,6 @@ impl End {
         self.connection.id(1 - self.at)
     }
 
-    /// The peer and the state of the connection.
     pub(super) fn info(&self) -> PeerInfo {
         let mine = self.mine();
         let hello = &self.theirs().hello;
@@ -355,14 +355,15 @@ impl End {
         }
     }
 
-    /// See [`Transport::silent_for`](crate::Transport::silent_for). Something is always under way here.
+    /// Implements [`Transport::silent_for`](crate::Transport::silent_for), assuming that data is always in
+    /// flight.
     pub(super) fn silent_for(&self) -> Option<Duration> {
         let since = (*self.connection.silent_since.lock()).filter(|_| self.connection.is_silent())?;
         let rtt = self.connection.network.rtt(self.me(), self.peer());
         Some(since.elapsed()).filter(|waited| is_overdue(*waited, rtt))
     }
 
-    /// Closes this side; the other hears of it as the network allows.
+    /// Closes this side. The peer is notified if the network delivers the notification.
     pub(super) fn close(&self, reason: CloseReason) {
         self.connection.close_side(self.at, reason);
     }
@@ -383,17 +384,17 @@ impl End {
         self.mine().closed.cancelled().await;
     }
 
-    /// Why this side is closed.
+    /// Returns the reason why this side was closed.
     pub(super) fn reason(&self) -> CloseReason {
         self.mine().reason.get().copied().unwrap_or(CloseReason::Lost)
     }
 
-    /// Whether new lanes and streams may be opened from here.
+    /// Returns whether this side may open new lanes and streams.
     pub(super) fn is_usable(&self) -> bool {
         !self.is_closed() && !self.mine().draining.is_cancelled()
     }
 
-    /// Takes nothing new, and finishes what was accepted: this side, and the peer's if it hears of it.
+    /// Starts draining this side, and the peer's side too if it is reachable.
     pub(super) fn drain(&self) {
         self.mine().draining.cancel();
         if self.connection.network.delivers(self.me(), self.peer()) {
@@ -409,61 +410,62 @@ impl End {
         self.mine().draining.cancelled().await;
     }
 
-    /// Waits until all lanes are delivered and all streams have ended, or the connection.
+    /// Waits until all lanes and streams have ended, or the connection closes.
     pub(super) async fn drained(&self) {
         loop {
-            let calmed = self.connection.calmed.notified();
-            tokio::pin!(calmed);
-            calmed.as_mut().enable();
-            let is_calm = {
+            let work_ended = self.connection.work_ended.notified();
+            tokio::pin!(work_ended);
+            work_ended.as_mut().enable();
+            let is_drained = {
                 let usage = self.connection.usage.lock();
                 usage.lanes == 0 && usage.streams == 0
             };
-            if is_calm {
+            if is_drained {
                 return;
             }
             tokio::select! {
                 biased;
                 () = self.closed() => return,
-                () = calmed => {}
+                () = work_ended => {}
             }
         }
     }
 
-    /// Whether no frame is under way and no stream is open.
+    /// Returns whether no frame is in flight and no stream is open.
     pub(super) fn is_quiet(&self) -> bool {
         self.connection.is_quiet()
     }
 
-    /// Grows with each use of any connection: when a frame was last sent or received here, or a stream ended.
+    /// Returns the network-wide sequence number of this connection's last use, for LRU eviction.
     pub(super) fn last_used(&self) -> u64 {
         self.connection.usage.lock().last_nth
     }
 
-    /// Puts so much on the line to the peer; returns when it arrives.
+    /// Transmits `bytes` bytes to the peer and returns their arrival time.
     pub(super) fn departure(&self, bytes: usize) -> Instant {
-        let (line, trip) = self.connection.network.reliable_trip(self.me(), self.peer(), bytes);
-        self.occupy_line(line) + trip
+        let (transmission, trip) = self.connection.network.reliable_trip(self.me(), self.peer(), bytes);
+        self.occupy_link(transmission) + trip
     }
 
-    /// Puts a datagram on the line, or nothing if the line is too far behind; returns when its copies arrive.
+    /// Transmits a datagram and returns the arrival times of its copies. Drops it if the send backlog is too
+    /// long.
     pub(super) fn datagram_departure(&self, bytes: usize) -> [Option<Instant>; 2] {
         let network = &self.connection.network;
-        let behind = self.mine().line_free.lock().saturating_duration_since(Instant::now());
-        if behind > LINE_BEHIND_MAX || !network.can_send(self.me(), self.peer()) {
+        let behind = self.mine().link_free_at.lock().saturating_duration_since(Instant::now());
+        if behind > SEND_BACKLOG_MAX || !network.can_send(self.me(), self.peer()) {
             return [None; 2];
         }
-        let (line, trips) = network.datagram_trips(self.me(), self.peer(), bytes);
-        let departed = self.occupy_line(line);
+        let (transmission, trips) = network.datagram_trips(self.me(), self.peer(), bytes);
+        let departed = self.occupy_link(transmission);
         trips.map(|trip| trip.map(|trip| departed + trip))
     }
 
-    /// How long something small takes to the peer, now.
+    /// Samples the one-way delay of a small packet to the peer.
     pub(super) fn trip(&self) -> Duration {
         self.connection.network.reliable_trip(self.me(), self.peer(), 0).1
     }
 
-    /// Whether what the peer sends comes through, now.
+    /// Returns whether packets from the peer are currently delivered.
     pub(super) fn hears_peer(&self) -> bool {
         self.connection.network.delivers(self.peer(), self.me())
     }
@@ -497,20 +499,20 @@ impl End {
         }
     }
 
-    /// Counts something thrown away, at this node.
+    /// Counts a drop in this node's metrics.
     pub(super) fn count_dropped(&self, what: Dropped) {
         if let Some(endpoint) = self.mine().endpoint.upgrade() {
             endpoint.count_dropped(what);
         }
     }
 
-    /// Hands the peer something that was opened here.
+    /// Delivers a locally opened lane or stream to the peer.
     pub(super) fn hand_over(&self, arrival: Arrival) {
         self.theirs().inbox.lock().push_back(arrival);
         self.theirs().inbox_filled.notify_one();
     }
 
-    /// What the peer opened next.
+    /// Waits for the next lane or stream that the peer opens.
     pub(super) async fn next_arrival(&self) -> Arrival {
         loop {
             let next = self.mine().inbox.lock().pop_front();
@@ -521,17 +523,17 @@ impl End {
         }
     }
 
-    fn occupy_line(&self, line: Duration) -> Instant {
-        let mut free = self.mine().line_free.lock();
-        *free = (*free).max(Instant::now()) + line;
+    fn occupy_link(&self, transmission: Duration) -> Instant {
+        let mut free = self.mine().link_free_at.lock();
+        *free = (*free).max(Instant::now()) + transmission;
         *free
     }
 }
 
-/// A line that is further behind than this drops datagrams: its send buffer is full.
-const LINE_BEHIND_MAX: Duration = Duration::from_millis(500);
+/// Send backlog beyond which datagrams are dropped, to simulate a full send buffer.
+const SEND_BACKLOG_MAX: Duration = Duration::from_millis(500);
 
-impl Drop for Work {
+impl Drop for WorkGuard {
     fn drop(&mut self) {
         let mut usage = self.connection.usage.lock();
         match self.permit.take() {
@@ -540,6 +542,6 @@ impl Drop for Work {
         }
         drop(usage);
         self.connection.touch();
-        self.connection.calmed.notify_waiters();
+        self.connection.work_ended.notify_waiters();
     }
 }

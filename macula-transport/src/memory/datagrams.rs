@@ -1,4 +1,4 @@
-//! Datagrams on their way to one node from one peer.
+//! Datagrams in flight from one peer.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Datagrams by time of arrival, so that one that was held back is overtaken. Bounded: when full, the oldest goes.
+/// A bounded queue ordered by arrival time, so that delayed datagrams are overtaken. Drops the oldest when
+/// full.
 pub(super) struct Datagrams {
     state: Mutex<State>,
     datagrams_max: usize,
@@ -16,8 +17,8 @@ pub(super) struct Datagrams {
 
 #[derive(Default)]
 struct State {
-    /// By arrival, then by order of sending.
-    under_way: BTreeMap<(Instant, u64), Frame>,
+    /// Keyed by arrival time, then by send order.
+    in_flight: BTreeMap<(Instant, u64), Frame>,
     sent: u64,
 }
 
@@ -26,24 +27,24 @@ impl Datagrams {
         Self { state: Mutex::default(), datagrams_max, arrived: Notify::new() }
     }
 
-    /// Puts one under way; returns whether another was dropped for it.
+    /// Queues a datagram, and returns whether that displaced another one.
     pub(super) fn put(&self, at: Instant, frame: Frame) -> bool {
         let mut state = self.state.lock();
         state.sent += 1;
         let sent = state.sent;
-        state.under_way.insert((at, sent), frame);
-        let dropped = state.under_way.len() > self.datagrams_max && state.under_way.pop_first().is_some();
+        state.in_flight.insert((at, sent), frame);
+        let dropped = state.in_flight.len() > self.datagrams_max && state.in_flight.pop_first().is_some();
         drop(state);
         self.arrived.notify_one();
         dropped
     }
 
-    /// The next one, once it has arrived.
+    /// Waits for the next datagram to arrive.
     pub(super) async fn next(&self) -> Frame {
         loop {
             let first = {
                 let mut state = self.state.lock();
-                match state.under_way.first_entry() {
+                match state.in_flight.first_entry() {
                     Some(entry) if entry.key().0 <= Instant::now() => return entry.remove(),
                     Some(entry) => Some(entry.key().0),
                     None => None,

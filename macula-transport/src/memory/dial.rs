@@ -1,26 +1,30 @@
-//! Dialling: from a target to a connection that both sides have accepted.
+//! Connection establishment on the in-memory network.
 //!
 //! ```text
-//!   dialler ── TLS ──────────► acceptor      two round trips, as QUIC with a hello takes
-//!           ◄───────── TLS ──                the dialler knows who answers: wrong id?
-//!           ── hello ────────►               realms, version, room? the connection is up here
-//!           ◄──────── welcome                and up there
+//!   dialler ── TLS ──────────► acceptor      two round trips, like QUIC with a hello
+//!           ◄───────── TLS ──                the dialler checks the peer's id
+//!           ── hello ────────►               the acceptor checks realms, version and capacity
+//!           ◄──────── welcome                the dialler registers the connection
 //! ```
 //!
-//! Two dials of one pair meet at the acceptor's check: the first makes the connection, the second is given it.
+//! If two nodes dial each other at once, the first hello to arrive creates the connection and the second
+//! reuses it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use macula_proto::{Contact, NodeId};
 
-use super::connection::{Connection, End};
+use super::connection::{Connection, ConnectionEnd};
 use super::endpoint::{Endpoint, Stage};
 use super::pool::DialKey;
 use crate::{CloseReason, Refusal, Target, TransportError};
 
-/// The connection to a target, dialling if there is none.
-pub(super) async fn connect(endpoint: &Arc<Endpoint>, target: Target) -> Result<End, TransportError> {
+/// Returns the connection to `target`, dialling if there is none.
+pub(super) async fn connect(
+    endpoint: &Arc<Endpoint>,
+    target: Target,
+) -> Result<ConnectionEnd, TransportError> {
     endpoint.check_open()?;
     let (id, addrs) = match target {
         Target::Id(id) => (Some(id), endpoint.config.book.addrs(&id)),
@@ -30,23 +34,23 @@ pub(super) async fn connect(endpoint: &Arc<Endpoint>, target: Target) -> Result<
     if id == Some(endpoint.id()) {
         return Err(TransportError::Myself);
     }
-    let key = (id, addrs);
+    let key = DialKey { id, addrs };
     let (dial, mine) = {
         let mut pool = endpoint.pool.lock();
-        let live = match key.0 {
+        let live = match key.id {
             Some(id) => pool.get(id),
-            None => key.1.first().and_then(|addr| pool.at(*addr)),
+            None => key.addrs.first().and_then(|addr| pool.at(*addr)),
         };
         if let Some(end) = live {
             return Ok(end.clone());
         }
-        if key.1.is_empty() {
-            return Err(TransportError::NoAddress(key.0.unwrap_or_else(|| endpoint.id())));
+        if key.addrs.is_empty() {
+            return Err(TransportError::NoAddress(key.id.unwrap_or_else(|| endpoint.id())));
         }
         pool.dial(&key)
     };
     if mine {
-        // In a task of its own: whoever asked first may lose interest, the others have not.
+        // Dial in a separate task, so that other callers are unaffected if the first one is cancelled.
         let endpoint = endpoint.clone();
         let dial = dial.clone();
         tokio::spawn(async move {
@@ -59,7 +63,10 @@ pub(super) async fn connect(endpoint: &Arc<Endpoint>, target: Target) -> Result<
 }
 
 /// Tries the addresses in turn, all within the dial timeout.
-async fn run(endpoint: &Arc<Endpoint>, (id, addrs): &DialKey) -> Result<End, TransportError> {
+async fn run(
+    endpoint: &Arc<Endpoint>,
+    DialKey { id, addrs }: &DialKey,
+) -> Result<ConnectionEnd, TransportError> {
     let waited = endpoint.config.dial_timeout;
     let share = waited / u32::try_from(addrs.len()).unwrap_or(u32::MAX).max(1);
     let mut failure = TransportError::Unreachable { addrs: addrs.clone(), waited };
@@ -73,7 +80,7 @@ async fn run(endpoint: &Arc<Endpoint>, (id, addrs): &DialKey) -> Result<End, Tra
         endpoint.config.metrics.handshake(true, matches!(attempt, Ok(Ok(_))));
         match attempt {
             Ok(Ok(end)) => {
-                // Known to work from here, whatever the peer says of itself.
+                // Record the address that worked, even if the peer does not advertise it.
                 endpoint.config.book.learn(&Contact::new(end.peer(), *addr));
                 return Ok(end);
             }
@@ -84,8 +91,8 @@ async fn run(endpoint: &Arc<Endpoint>, (id, addrs): &DialKey) -> Result<End, Tra
     Err(failure)
 }
 
-/// Waits until there is a connection to the peer, whoever made it; for ever if no peer is asked for.
-async fn linked(endpoint: &Endpoint, id: Option<NodeId>) -> End {
+/// Waits until either side has established a connection. Never returns if `id` is `None`.
+async fn linked(endpoint: &Endpoint, id: Option<NodeId>) -> ConnectionEnd {
     let Some(id) = id else { return std::future::pending().await };
     let live = || endpoint.pool.lock().get(id).cloned();
     loop {
@@ -100,7 +107,7 @@ async fn handshake(
     me: &Arc<Endpoint>,
     expected: Option<NodeId>,
     addr: SocketAddr,
-) -> Result<End, TransportError> {
+) -> Result<ConnectionEnd, TransportError> {
     loop {
         let peer = me.network.until_listening(addr).await;
         let found = peer.id();
@@ -114,8 +121,8 @@ async fn handshake(
         }
         me.network.travel(me.id(), found).await;
         let end = match peer.stage() {
-            Stage::Serving => Welcomed(accept(me, &peer, addr)?),
-            // It went away meanwhile: somebody else may take its place.
+            Stage::Serving => PendingConnection(accept(me, &peer, addr)?),
+            // The peer went away during the handshake, and another node may take over its address.
             Stage::New | Stage::Over => continue,
             Stage::Stopping => {
                 let cause = "the peer is shutting down".into();
@@ -128,8 +135,12 @@ async fn handshake(
     }
 }
 
-/// The acceptor's decision about a hello that arrived.
-fn accept(me: &Arc<Endpoint>, peer: &Arc<Endpoint>, addr: SocketAddr) -> Result<End, TransportError> {
+/// Runs the acceptor's checks on a hello and creates the connection.
+fn accept(
+    me: &Arc<Endpoint>,
+    peer: &Arc<Endpoint>,
+    addr: SocketAddr,
+) -> Result<ConnectionEnd, TransportError> {
     if let Some(connection) = me.network.connection(me.id(), peer.id()) {
         return Ok(connection.end_of(me.id()));
     }
@@ -158,17 +169,17 @@ fn accept(me: &Arc<Endpoint>, peer: &Arc<Endpoint>, addr: SocketAddr) -> Result<
     Ok(connection.end(0))
 }
 
-/// A connection that never came up: nobody has heard of it.
+/// Closes a connection that was never reported to either handler.
 fn close_unused(connection: &Arc<Connection>) {
     connection.end(0).close(CloseReason::Lost);
     connection.end(1).close(CloseReason::Lost);
 }
 
-/// A connection that the acceptor has taken and the dialler not yet. If the dial ends here, the dialler's side is
-/// dead, and the acceptor will find out.
-struct Welcomed(End);
+/// A connection that only the acceptor has registered. If the dial is abandoned, dropping this guard closes
+/// the dialler's side, and the acceptor times out.
+struct PendingConnection(ConnectionEnd);
 
-impl Drop for Welcomed {
+impl Drop for PendingConnection {
     fn drop(&mut self) {
         let registered = self
             .0

@@ -9,12 +9,12 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::MemoryConfig;
-use super::connection::{End, Hello};
+use super::connection::{ConnectionEnd, Hello};
 use super::network::Network;
 use super::pool::{Added, Pool};
 use crate::{CloseReason, Dropped, TransportError};
 
-/// How far a node's life has gone.
+/// The lifecycle stage of a node.
 ///
 /// ```text
 ///   New ── serve ──► Serving ── stop ──► Stopping ── drained ──► Over
@@ -22,13 +22,13 @@ use crate::{CloseReason, Dropped, TransportError};
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stage {
-    /// May dial; accepts nothing.
+    /// The node can dial, but does not accept connections yet.
     New,
-    /// Accepts.
+    /// The node accepts connections.
     Serving,
-    /// Takes nothing new, finishes what it has.
+    /// The node rejects new work and finishes existing work.
     Stopping,
-    /// Gone.
+    /// The node has stopped or crashed.
     Over,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Endpoint {
     pub(super) contact: Contact,
     pub(super) listen: SocketAddr,
     pub(super) pool: Mutex<Pool>,
-    /// The pool has a connection that `serve` does not read from.
+    /// Signalled when the pool has a new connection for `serve` to read from.
     pub(super) arrived: Notify,
     pub(super) dead: CancellationToken,
     stage: Mutex<Stage>,
@@ -74,7 +74,6 @@ impl Endpoint {
         *self.stage.lock()
     }
 
-    /// What this node says of itself.
     pub(super) fn hello(&self) -> Hello {
         Hello {
             contact: self.contact.clone(),
@@ -86,7 +85,7 @@ impl Endpoint {
         }
     }
 
-    /// Goes on to a later stage; returns whether it did.
+    /// Moves to `to` if it is later than the current stage, and returns whether the stage changed.
     pub(super) fn advance(&self, to: Stage) -> bool {
         let mut stage = self.stage.lock();
         let order = |stage: Stage| stage as u8;
@@ -107,8 +106,8 @@ impl Endpoint {
         }
     }
 
-    /// Puts a connection into the pool, closing another if need be. Putting it there again does nothing.
-    pub(super) fn register(&self, end: &End) -> Result<(), TransportError> {
+    /// Adds a connection to the pool, evicting another if necessary. Idempotent.
+    pub(super) fn register(&self, end: &ConnectionEnd) -> Result<(), TransportError> {
         self.check_open()?;
         let added = self.pool.lock().insert(end, self.config.connections_max)?;
         if let Added::New(displaced) = added {
@@ -124,20 +123,20 @@ impl Endpoint {
         Ok(())
     }
 
-    /// The connections, in order of peer id.
-    pub(super) fn ends(&self) -> Vec<End> {
+    /// Returns all connections, ordered by peer id.
+    pub(super) fn ends(&self) -> Vec<ConnectionEnd> {
         self.pool.lock().ends().cloned().collect()
     }
 
-    /// A connection of this node has closed.
-    pub(super) fn on_closed(&self, end: &End, reason: CloseReason) {
+    /// Removes a closed connection from the pool.
+    pub(super) fn on_closed(&self, end: &ConnectionEnd, reason: CloseReason) {
         self.pool.lock().remove(end);
         if end.was_pooled() {
             self.config.metrics.closed(reason);
         }
     }
 
-    /// Ends at once, telling nobody.
+    /// Terminates the node immediately without notifying its peers.
     pub(super) fn die(&self) {
         if !self.advance(Stage::Over) {
             return;
@@ -164,7 +163,7 @@ impl Endpoint {
 
 impl Drop for Endpoint {
     fn drop(&mut self) {
-        // The last handle is gone without a stop: nobody can send or receive here any more.
+        // The last handle was dropped without a graceful stop, so treat it as a crash.
         self.die();
     }
 }

@@ -1,4 +1,4 @@
-//! What the network does to what is sent over it.
+//! Simulated latency, loss, duplication, reordering and bandwidth limits.
 
 use std::time::Duration;
 
@@ -15,39 +15,40 @@ use rand::rngs::StdRng;
 /// ```
 #[derive(Clone, Debug, PartialEq, Default)]
 pub struct Faults {
-    /// Time from one node to the other, one way.
+    /// One-way delay.
     pub latency: Duration,
-    /// Added to `latency`, drawn evenly from zero to this for each packet.
+    /// Maximum extra delay per packet, drawn uniformly.
     pub jitter: Duration,
-    /// Share of packets lost, 0 to 1. A datagram is gone; a frame of a lane or stream comes later, after a
-    /// retransmission. At 1 nothing passes, as in a partition.
+    /// Fraction of packets lost, from 0 to 1. Lost datagrams are dropped, and lane or stream frames are
+    /// delayed by a retransmission. A value of 1 acts as a partition.
     pub loss: f64,
-    /// Share of datagrams that arrive twice, 0 to 1.
+    /// Fraction of datagrams that arrive twice, from 0 to 1.
     pub duplication: f64,
-    /// Share of datagrams that are held back long enough for later ones to overtake them, 0 to 1.
+    /// Fraction of datagrams that are delayed enough for later ones to overtake them, from 0 to 1.
     pub reordering: f64,
-    /// How many bytes a second one direction carries; `None`: any number.
+    /// Bandwidth per direction, in bytes per second. `None` means unlimited.
     pub bandwidth_bytes_per_s: Option<u64>,
 }
 
-/// Retransmissions at most, for one frame: by then QUIC would have given up as well.
+/// Maximum number of retransmissions per frame. QUIC would have timed out by then too.
 const RETRANSMISSIONS_MAX: u32 = 10;
 
-/// Waits at least so long before a retransmission, whatever the latency.
+/// Minimum retransmission timeout.
 const RETRANSMISSION_MIN: Duration = Duration::from_millis(25);
 
-/// A datagram that is held back comes at most so much later, besides twice the latency and jitter.
+/// Maximum delay of a reordered datagram, in addition to twice the latency and jitter.
 const HELD_BACK_MAX: Duration = Duration::from_millis(20);
 
 impl Faults {
-    /// A local network: 0.2 ms, a little jitter, nothing lost.
+    /// Returns the faults of a local network: 0.2 ms of latency, 0.1 ms of jitter and no loss.
     pub fn lan() -> Self {
         let latency = Duration::from_micros(200);
         let jitter = Duration::from_micros(100);
         Self { latency, jitter, ..Self::default() }
     }
 
-    /// A wide-area network: 40 ms, 10 ms of jitter, 1 % lost, a few datagrams doubled or out of order.
+    /// Returns the faults of a wide-area network: 40 ms of latency, 10 ms of jitter, 1 % loss, and occasional
+    /// duplication and reordering.
     pub fn wan() -> Self {
         Self {
             latency: Duration::from_millis(40),
@@ -59,12 +60,12 @@ impl Faults {
         }
     }
 
-    /// Whether nothing at all passes.
+    /// Returns whether all packets are lost.
     pub(super) fn is_silent(&self) -> bool {
         self.loss >= 1.0
     }
 
-    /// How long a frame of a lane or stream is under way.
+    /// Samples the delay of a lane or stream frame, including retransmissions.
     pub(super) fn reliable_trip(&self, rng: &mut StdRng) -> Duration {
         let mut trip = self.trip(rng);
         let mut wait = (2 * (self.latency + self.jitter)).max(RETRANSMISSION_MIN);
@@ -78,7 +79,7 @@ impl Faults {
         trip
     }
 
-    /// When the copies of a datagram arrive, counted from now: none, one or two.
+    /// Samples the delays of the zero, one or two copies of a datagram that arrive.
     pub(super) fn datagram_trips(&self, rng: &mut StdRng) -> [Option<Duration>; 2] {
         let copies = 1 + usize::from(draw(rng, self.duplication));
         let mut trips = [None; 2];
@@ -90,7 +91,7 @@ impl Faults {
         trips
     }
 
-    /// How long `bytes` occupy the line.
+    /// Returns the time needed to transmit `bytes` bytes.
     pub(super) fn transmission(&self, bytes: usize) -> Duration {
         match self.bandwidth_bytes_per_s {
             Some(bandwidth) => Duration::from_secs_f64(bytes as f64 / bandwidth.max(1) as f64),
@@ -99,7 +100,7 @@ impl Faults {
     }
 
     fn trip(&self, rng: &mut StdRng) -> Duration {
-        self.latency + evenly(rng, self.jitter)
+        self.latency + uniform(rng, self.jitter)
     }
 
     fn held_back(&self, rng: &mut StdRng) -> Duration {
@@ -107,16 +108,17 @@ impl Faults {
             return Duration::ZERO;
         }
         let most = 2 * (self.latency + self.jitter) + HELD_BACK_MAX;
-        Duration::from_millis(1) + evenly(rng, most)
+        Duration::from_millis(1) + uniform(rng, most)
     }
 }
 
 fn draw(rng: &mut StdRng, share: f64) -> bool {
-    // A perfect network consumes no draws, so that adding traffic to it does not shift the others' faults.
+    // Skip the draw for a zero rate, so that traffic on perfect links does not change the faults on other
+    // links.
     share > 0.0 && rng.random_bool(share.min(1.0))
 }
 
-fn evenly(rng: &mut StdRng, most: Duration) -> Duration {
+fn uniform(rng: &mut StdRng, most: Duration) -> Duration {
     if most.is_zero() {
         return Duration::ZERO;
     }
@@ -148,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_met_roughly() {
+    fn fault_rates_match_configuration() {
         let faults = Faults { loss: 0.2, duplication: 0.1, ..Faults::default() };
         let copies: usize = arrivals(&faults, 3).iter().map(|trips| trips.iter().flatten().count()).sum();
         // 2000 × 1.1 × 0.8 = 1760 expected.
@@ -156,17 +158,17 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_delays_what_is_reliable_and_never_for_ever() {
+    fn loss_adds_bounded_delay_to_reliable_frames() {
         let mut rng = StdRng::seed_from_u64(5);
         let faults = Faults { latency: Duration::from_millis(10), loss: 0.5, ..Faults::default() };
         let trips: Vec<_> = (0..1000).map(|_| faults.reliable_trip(&mut rng)).collect();
-        assert!(trips.contains(&faults.latency), "some come through at once");
+        assert!(trips.contains(&faults.latency), "some frames arrive without retransmission");
         assert!(trips.iter().any(|trip| *trip > 3 * faults.latency), "some are retransmitted");
         assert!(trips.iter().all(|trip| *trip < Duration::from_secs(60)));
     }
 
     #[test]
-    fn bandwidth_is_bytes_a_second() {
+    fn bandwidth_sets_transmission_time() {
         let faults = Faults { bandwidth_bytes_per_s: Some(1000), ..Faults::default() };
         assert_eq!(faults.transmission(250), Duration::from_millis(250));
         assert_eq!(Faults::default().transmission(1 << 30), Duration::ZERO);

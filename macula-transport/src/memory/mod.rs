@@ -1,24 +1,22 @@
-//! The in-memory twin of the QUIC transport: whole meshes in one process, with faults, under paused time.
+//! An in-memory transport for running whole meshes in one process, with injected faults and paused time.
 //!
 //! ```text
 //!   MemoryTransport ── connect ──► handshake ──► Connection ─┬─ pipes (lanes, streams): reliable, ordered, bounded
-//!                                                            └─ datagrams: lost, doubled, reordered
-//!   MemoryNetwork: who listens where · Faults · partitions · pauses · crashes · one seeded generator
+//!                                                            └─ datagrams: lost, duplicated, reordered
+//!   MemoryNetwork: listen addresses · Faults · partitions · pauses · crashes · one seeded generator
 //! ```
 //!
-//! What it promises is what [`Transport`](crate::Transport) promises, checked by the same
-//! [conformance suite](crate::conformance) as QUIC. What happens on the way is up to the network's [`Faults`]:
+//! It provides the guarantees of [`Transport`](crate::Transport) and passes the same [conformance
+//! suite](crate::conformance) as QUIC. The network's [`Faults`] control delivery:
 //!
-//! - Datagrams are lost, doubled and reordered.
-//! - Lanes and streams are reliable: a loss shows as the delay of a retransmission. A partition or a pause stalls
-//!   them; when it lasts longer than the peer timeout, the connection ends as
-//!   [`TimedOut`](crate::CloseReason::TimedOut) on both sides.
+//! - Datagrams can be lost, duplicated and reordered.
+//! - Lanes and streams are reliable, so loss appears as retransmission delay. A partition or pause stalls
+//!   them. If it outlasts the peer timeout, both sides close with [`TimedOut`](crate::CloseReason::TimedOut).
 //!
-//! Run it on a current-thread runtime with tokio's time paused: then the same seed and the same calls give the same
-//! faults at the same virtual times. No map with a randomly seeded hash is iterated over.
+//! On a current-thread runtime with paused time, the simulation is deterministic: the same seed and calls
+//! produce the same faults at the same virtual times. It never iterates over a randomly seeded hash map.
 //!
-//! It leaves out: certificates (an identity is believed), dial back-off, congestion, and the trip that a
-//! flow-control credit takes back to the sender.
+//! Certificates, dial backoff, congestion and the delay of flow control updates are not simulated.
 
 mod config;
 mod connection;

@@ -1,4 +1,4 @@
-//! The network between the nodes: who listens where, and what goes wrong on the way.
+//! The simulated network: listen addresses, partitions and faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,7 +17,7 @@ use super::connection::Connection;
 use super::endpoint::{Endpoint, Stage};
 use super::{Faults, MemoryConfig, MemoryTransport};
 
-/// A network for one test. Cheap to clone; all clones are the same network.
+/// A simulated network for one test. Cheap to clone; all clones refer to the same network.
 ///
 /// ```no_run
 /// use macula_transport::memory::{Faults, MemoryNetwork};
@@ -36,7 +36,7 @@ pub struct MemoryNetwork {
 
 pub(super) struct Network {
     state: Mutex<State>,
-    /// Faults, partitions, pauses or listeners changed.
+    /// Signalled when faults, partitions, pauses or listeners change.
     changed: Notify,
     uses: AtomicU64,
 }
@@ -48,13 +48,13 @@ struct State {
     cut: BTreeSet<(NodeId, NodeId)>,
     paused: BTreeSet<NodeId>,
     endpoints: BTreeMap<SocketAddr, Weak<Endpoint>>,
-    /// The newest connection of each pair, lower id first: simultaneous dials meet here.
+    /// The newest connection of each pair, keyed with the lower id first. Used to merge simultaneous dials.
     connections: BTreeMap<(NodeId, NodeId), Weak<Connection>>,
     addrs_given: u16,
 }
 
 impl MemoryNetwork {
-    /// A perfect network. `seed` decides every later draw.
+    /// Creates a network without faults. `seed` determines all later random choices.
     pub fn new(seed: u64) -> Self {
         let state = State {
             rng: StdRng::seed_from_u64(seed),
@@ -75,28 +75,28 @@ impl MemoryNetwork {
         }
     }
 
-    /// Adds a node. From a number `n`: at 10.0.0.n:4000 with a fixed key; from a key: at an address of the network's
-    /// choice; or from a whole [`MemoryConfig`].
+    /// Adds a node, given a [`MemoryConfig`], a key or a number.
     ///
-    /// It takes part once its [`serve`](crate::Transport::serve) runs. To restart a node: [`crash`](Self::crash) or
-    /// stop it, then add it again.
+    /// A number `n` gets a fixed key and the address 10.0.0.n:4000, and a key gets the next free address. The
+    /// node accepts connections once [`serve`](crate::Transport::serve) runs. To restart a node, stop or
+    /// [`crash`](Self::crash) it and add it again.
     ///
     /// # Panics
-    /// If another node that is not stopped or crashed has the address.
+    /// If a running node already has the address.
     pub fn node(&self, config: impl Into<MemoryConfig>) -> MemoryTransport {
         self.endpoint(config.into())
     }
 
-    /// Adds a node. See [`node`](Self::node).
+    /// Adds a node with the given settings. See [`node`](Self::node).
     ///
     /// # Panics
-    /// If another node that is not stopped or crashed has the address.
+    /// If a running node already has the address.
     pub fn endpoint(&self, config: MemoryConfig) -> MemoryTransport {
         let mut state = self.shared.state.lock();
         let listen = config.listen.unwrap_or_else(|| state.next_addr());
         let taken = state.endpoints.get(&listen).is_some_and(|endpoint| endpoint.strong_count() > 0);
         assert!(!taken, "{listen} is in use: stop or crash the node there first");
-        // Drawn in any case, so that giving one does not shift the later draws.
+        // Always draw a value, so that setting `instance` does not change later random choices.
         let drawn = state.rng.random();
         let instance = config.instance.unwrap_or(drawn);
         let endpoint = Arc::new(Endpoint::new(self.shared.clone(), config, listen, instance));
@@ -104,7 +104,7 @@ impl MemoryNetwork {
         MemoryTransport::new(endpoint)
     }
 
-    /// Tells every node where all others are, as if each had heard of them.
+    /// Adds every node's address to the address books of all other nodes.
     pub fn introduce_all(&self) {
         let endpoints = self.shared.endpoints();
         for one in &endpoints {
@@ -114,38 +114,38 @@ impl MemoryNetwork {
         }
     }
 
-    /// Sets the faults of every direction that has none of its own.
+    /// Sets the default faults, which apply to every direction without an override.
     pub fn set_faults(&self, faults: Faults) {
         self.shared.change(|state| state.faults = faults);
     }
 
-    /// Sets the faults of one direction, in place of the network's.
+    /// Overrides the faults for traffic from `from` to `to`.
     pub fn set_faults_between(&self, from: NodeId, to: NodeId, faults: Faults) {
         self.shared.change(|state| state.link_faults.insert((from, to), faults));
     }
 
-    /// Gives one direction the network's faults again.
+    /// Removes the override for traffic from `from` to `to`.
     pub fn clear_faults_between(&self, from: NodeId, to: NodeId) {
         self.shared.change(|state| state.link_faults.remove(&(from, to)));
     }
 
-    /// Nothing passes between the two any more.
+    /// Blocks all traffic between `a` and `b`.
     pub fn partition(&self, a: NodeId, b: NodeId) {
         self.shared.change(|state| state.cut.extend([(a, b), (b, a)]));
     }
 
-    /// Nothing passes between the nodes of one side and those of the other any more.
+    /// Blocks all traffic between two groups of nodes.
     pub fn partition_sides(&self, one: &[NodeId], other: &[NodeId]) {
         let pairs = one.iter().flat_map(|a| other.iter().flat_map(|b| [(*a, *b), (*b, *a)]));
         self.shared.change(|state| state.cut.extend(pairs));
     }
 
-    /// Nothing passes from one to the other any more; the way back stays open.
+    /// Blocks traffic from `from` to `to`, leaving the reverse direction open.
     pub fn partition_one_way(&self, from: NodeId, to: NodeId) {
         self.shared.change(|state| state.cut.insert((from, to)));
     }
 
-    /// Ends the partition between the two, both ways.
+    /// Removes the partition between `a` and `b` in both directions.
     pub fn heal(&self, a: NodeId, b: NodeId) {
         self.shared.change(|state| {
             state.cut.remove(&(a, b));
@@ -153,26 +153,28 @@ impl MemoryNetwork {
         });
     }
 
-    /// Ends all partitions.
+    /// Removes all partitions.
     pub fn heal_all(&self) {
         self.shared.change(|state| state.cut.clear());
     }
 
-    /// Stops a node as SIGSTOP would: it neither sends nor receives nor notices anything until resumed. Its peers
-    /// give up on it after their peer timeout. The node's own tasks and timers above the transport go on: only its
-    /// transport is paused.
+    /// Suspends a node's transport, like SIGSTOP. It sends, receives and reports nothing until it is resumed.
+    ///
+    /// Peers disconnect after their peer timeout. The node's tasks and timers above the transport keep
+    /// running.
     pub fn pause(&self, node: NodeId) {
         self.shared.change(|state| state.paused.insert(node));
     }
 
-    /// Lets a paused node go on. What waited for it is delivered, unless the connection timed out meanwhile.
+    /// Resumes a paused node. Pending frames are delivered unless the connection has timed out.
     pub fn resume(&self, node: NodeId) {
         self.shared.change(|state| state.paused.remove(&node));
     }
 
-    /// Ends a node as SIGKILL would: its `serve` returns at once, nothing of what it had accepted is delivered, nobody
-    /// is told. Peers see [`TimedOut`](crate::CloseReason::TimedOut) after their peer timeout. Its address is free
-    /// again.
+    /// Terminates a node, like SIGKILL, and frees its address.
+    ///
+    /// Its `serve` returns immediately and its undelivered frames are lost. Peers are not notified, and see
+    /// [`TimedOut`](crate::CloseReason::TimedOut) after their peer timeout.
     pub fn crash(&self, node: NodeId) {
         for endpoint in self.shared.endpoints() {
             if endpoint.id() == node {
@@ -195,39 +197,40 @@ impl fmt::Debug for MemoryNetwork {
 }
 
 impl Network {
-    /// Wakes whoever waits for the network to change.
+    /// Wakes all tasks that are waiting for the network to change.
     pub(super) fn announce_change(&self) {
         self.changed.notify_waiters();
     }
 
-    /// Numbers the uses of connections, so that the least recent one is known.
+    /// Returns the next sequence number for ordering connection uses.
     pub(super) fn next_use(&self) -> u64 {
         self.uses.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Whether a packet leaves one node for the other, now. Whether the other runs is found out there.
+    /// Returns whether `from` can currently send to `to`. The receiver checks separately whether it is
+    /// paused.
     pub(super) fn can_send(&self, from: NodeId, to: NodeId) -> bool {
         let state = self.state.lock();
         state.is_open(from, to) && !state.paused.contains(&from)
     }
 
-    /// Whether packets pass from one to the other, now.
+    /// Returns whether the path from `from` to `to` is open, ignoring pauses.
     pub(super) fn is_open(&self, from: NodeId, to: NodeId) -> bool {
         self.state.lock().is_open(from, to)
     }
 
-    /// Whether neither hears the other, or only one does: a connection does not survive that for long.
+    /// Returns whether delivery is blocked in at least one direction.
     pub(super) fn is_silent(&self, a: NodeId, b: NodeId) -> bool {
         let state = self.state.lock();
         !(state.delivers(a, b) && state.delivers(b, a))
     }
 
-    /// Waits until the network is as asked; looks again after each change.
+    /// Waits until `ready` returns true, re-evaluating it after each change to the network.
     pub(super) async fn until(&self, ready: impl Fn() -> bool) {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
-            // Registered before looking, so that a change in between is not missed.
+            // Register before checking, so that a concurrent change is not missed.
             changed.as_mut().enable();
             if ready() {
                 return;
@@ -236,29 +239,29 @@ impl Network {
         }
     }
 
-    /// Waits until packets pass and both ends run.
+    /// Waits until the path is open and neither node is paused.
     pub(super) async fn until_delivers(&self, from: NodeId, to: NodeId) {
         self.until(|| self.state.lock().delivers(from, to)).await;
     }
 
-    /// Waits until a node runs.
+    /// Waits until `node` is not paused.
     pub(super) async fn until_running(&self, node: NodeId) {
         self.until(|| !self.state.lock().paused.contains(&node)).await;
     }
 
-    /// Whether packets pass and both ends run.
+    /// Returns whether the path is open and neither node is paused.
     pub(super) fn delivers(&self, from: NodeId, to: NodeId) -> bool {
         self.state.lock().delivers(from, to)
     }
 
-    /// How long something reliable is under way, and how long it occupies the line first.
+    /// Samples the transmission time and the delay of reliable data.
     pub(super) fn reliable_trip(&self, from: NodeId, to: NodeId, bytes: usize) -> (Duration, Duration) {
         let mut state = self.state.lock();
         let faults = state.faults_between(from, to).clone();
         (faults.transmission(bytes), faults.reliable_trip(&mut state.rng))
     }
 
-    /// How long the copies of a datagram are under way, and how long it occupies the line first.
+    /// Samples the transmission time of a datagram and the delays of its copies.
     pub(super) fn datagram_trips(
         &self,
         from: NodeId,
@@ -270,22 +273,22 @@ impl Network {
         (faults.transmission(bytes), faults.datagram_trips(&mut state.rng))
     }
 
-    /// There and back, without jitter.
+    /// Returns the round-trip time without jitter.
     pub(super) fn rtt(&self, a: NodeId, b: NodeId) -> Duration {
         let state = self.state.lock();
         state.faults_between(a, b).latency + state.faults_between(b, a).latency
     }
 
-    /// Lets a packet of a handshake travel: waits for its arrival, and for a partition to end.
+    /// Simulates one handshake flight: waits for its delay, and then for any partition to heal.
     pub(super) async fn travel(&self, from: NodeId, to: NodeId) {
-        let (line, trip) = self.reliable_trip(from, to, HANDSHAKE_BYTES);
-        if !(line + trip).is_zero() {
-            tokio::time::sleep(line + trip).await;
+        let (transmission, trip) = self.reliable_trip(from, to, HANDSHAKE_BYTES);
+        if !(transmission + trip).is_zero() {
+            tokio::time::sleep(transmission + trip).await;
         }
         self.until_delivers(from, to).await;
     }
 
-    /// Waits until somebody accepts connections at an address.
+    /// Waits until a node accepts connections at `addr`.
     pub(super) async fn until_listening(&self, addr: SocketAddr) -> Arc<Endpoint> {
         let listening = || {
             let endpoint = self.state.lock().endpoints.get(&addr).and_then(Weak::upgrade)?;
@@ -302,18 +305,18 @@ impl Network {
     /// Frees an address.
     pub(super) fn forget_endpoint(&self, addr: SocketAddr) {
         let forgotten = self.state.lock().endpoints.remove(&addr);
-        // Dropped only now: the last reference to an endpoint would come back here for the lock.
+        // Drop outside the lock, because dropping an endpoint takes it again.
         drop(forgotten);
         self.announce_change();
     }
 
-    /// The connection between two nodes, if both ends are up.
+    /// Returns the connection between two nodes if both ends are up.
     pub(super) fn connection(&self, a: NodeId, b: NodeId) -> Option<Arc<Connection>> {
         let connection = self.state.lock().connections.get(&pair(a, b)).and_then(Weak::upgrade);
         connection.filter(|connection| connection.is_up())
     }
 
-    /// Makes this the connection between two nodes.
+    /// Records `connection` as the current one between two nodes.
     pub(super) fn put_connection(&self, a: NodeId, b: NodeId, connection: &Arc<Connection>) {
         let mut state = self.state.lock();
         state.connections.retain(|_, connection| connection.strong_count() > 0);
@@ -330,7 +333,7 @@ impl Network {
     }
 }
 
-/// What a flight of a handshake takes on the line.
+/// Simulated size of a handshake flight, in bytes.
 const HANDSHAKE_BYTES: usize = 1200;
 
 impl State {

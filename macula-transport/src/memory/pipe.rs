@@ -1,7 +1,7 @@
-//! A pipe: reliable, ordered, bounded, one way. Each lane is one, each stream two.
+//! A reliable, ordered, bounded, one-way channel. A lane uses one pipe, and a stream uses two.
 //!
 //! ```text
-//!   PipeTx ── send: waits while the window is full ──►│ item │ item │ item │── recv: not before it arrived ──► PipeRx
+//!   PipeTx ── send: waits while the window is full ──►│ item │ item │ item │── recv: waits for arrival ──► PipeRx
 //!             ◄──────────────── stop, one trip later ─┴──────┴──────┴──────┴─ reset, one trip later ─►
 //! ```
 
@@ -14,12 +14,11 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::connection::End;
+use super::connection::ConnectionEnd;
 use crate::{Dropped, ResetCode, StreamError};
 
-/// Makes a pipe from `sender`'s end of a connection to the other. At most `window_bytes` are under way, or one
-/// larger frame.
-pub(super) fn pipe(sender: &End, window_bytes: usize) -> (PipeTx, PipeRx) {
+/// Creates a pipe from `sender` to its peer. At most `window_bytes`, or one larger frame, can be in flight.
+pub(super) fn pipe(sender: &ConnectionEnd, window_bytes: usize) -> (PipeTx, PipeRx) {
     let shared = Arc::new(Shared {
         state: Mutex::new(State::default()),
         window_bytes,
@@ -31,42 +30,42 @@ pub(super) fn pipe(sender: &End, window_bytes: usize) -> (PipeTx, PipeRx) {
     (tx, rx)
 }
 
-/// Where frames go in. Dropped before `finish`, it resets the pipe.
+/// The sending end of a pipe. Dropping it before `finish` resets the pipe.
 pub(super) struct PipeTx {
-    end: End,
+    end: ConnectionEnd,
     shared: Arc<Shared>,
-    /// Neither finished nor reset.
+    /// False once the pipe is finished or reset.
     open: bool,
 }
 
-/// Where frames come out. Dropped before the end, it stops the pipe.
+/// The receiving end of a pipe. Dropping it before the end stops the pipe.
 pub(super) struct PipeRx {
-    end: End,
+    end: ConnectionEnd,
     shared: Arc<Shared>,
-    /// Neither read to the end, nor seen reset, nor stopped.
+    /// False once the end or a reset has been read, or the pipe was stopped.
     open: bool,
 }
 
-/// Tells whether a pipe is empty.
+/// A handle for checking whether a pipe is empty.
 pub(super) struct PipeProbe(Arc<Shared>);
 
 struct Shared {
     state: Mutex<State>,
     window_bytes: usize,
-    /// Something is under way to the receiver. One waits: the receiver.
+    /// Wakes the receiver when an item or a reset is sent.
     arrived: Notify,
-    /// Room was made, or the receiver stopped. One waits: the sender.
+    /// Wakes the sender when the window opens or the receiver stops.
     drained: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    /// With the time of arrival, which never decreases.
+    /// Items in flight, with non-decreasing arrival times.
     items: VecDeque<(Instant, Item)>,
     bytes: usize,
-    /// When the last item arrives.
+    /// Arrival time of the last item.
     latest: Option<Instant>,
-    /// When the sender knows that all has arrived.
+    /// When the acknowledgement of the end reaches the sender.
     acknowledged: Option<Instant>,
     reset: Option<(Instant, ResetCode)>,
     stopped: Option<(Instant, ResetCode)>,
@@ -77,17 +76,17 @@ enum Item {
     End,
 }
 
-/// What the receiver finds.
-enum Look {
+/// The result of polling a pipe.
+enum PipeStatus {
     Item(Item),
     Reset(ResetCode),
     Wait(Option<Instant>),
-    /// Something should be here but the network does not let it through.
+    /// An item is due, but the network is blocking it.
     Stalled,
 }
 
 impl PipeTx {
-    /// Sends, waiting while the window is full.
+    /// Sends a frame, waiting while the window is full.
     pub(super) async fn send(&mut self, frame: Frame) -> Result<(), StreamError> {
         if !self.open {
             return Err(StreamError::Finished);
@@ -111,12 +110,12 @@ impl PipeTx {
                 biased;
                 () = end.closed() => {}
                 () = self.shared.drained.notified() => {}
-                () = heard(&end, stopped.map(|(at, _)| at)) => {}
+                () = until_peer_audible(&end, stopped.map(|(at, _)| at)) => {}
             }
         }
     }
 
-    /// Puts a frame under way if there is room.
+    /// Sends a frame if it fits in the window, and returns whether it did.
     fn push(&self, frame: &Frame) -> bool {
         let bytes = frame.wire_len();
         if !self.shared.has_room(bytes) {
@@ -128,7 +127,7 @@ impl PipeTx {
         true
     }
 
-    /// No more frames will come.
+    /// Marks the end of the pipe.
     pub(super) fn finish(&mut self) -> Result<(), StreamError> {
         if !self.open {
             return Err(StreamError::Finished);
@@ -142,12 +141,12 @@ impl PipeTx {
         Ok(())
     }
 
-    /// Gives up: the receiver sees the code one trip later. After `finish` it is too late for that.
+    /// Aborts the pipe. The receiver sees `code` after the one-way delay. Has no effect after `finish`.
     pub(super) fn reset(&mut self, code: ResetCode) {
         if !std::mem::take(&mut self.open) {
             return;
         }
-        // A dead node tells nobody.
+        // A closed connection cannot notify the peer.
         if self.end.is_closed() {
             return;
         }
@@ -156,7 +155,7 @@ impl PipeTx {
         self.shared.arrived.notify_one();
     }
 
-    /// Waits until the receiver stopped, or all has arrived after `finish`.
+    /// Waits until the receiver stops the pipe or acknowledges its end.
     pub(super) async fn closed(&mut self) -> Result<(), StreamError> {
         loop {
             let (stopped, acknowledged, was_reset) = {
@@ -174,8 +173,8 @@ impl PipeTx {
             };
             tokio::select! {
                 biased;
-                // What is known already counts, even on a connection that is gone by now.
-                () = heard(&self.end, next.as_ref().map(|(at, _)| *at)) => {
+                // Prefer an outcome that has already arrived, even if the connection has closed since.
+                () = until_peer_audible(&self.end, next.as_ref().map(|(at, _)| *at)) => {
                     if let Some((_, outcome)) = next {
                         return outcome;
                     }
@@ -186,12 +185,11 @@ impl PipeTx {
         }
     }
 
-    /// Cancelled when the connection takes nothing new.
+    /// Returns a token that is cancelled when the connection starts draining.
     pub(super) fn draining(&self) -> CancellationToken {
         self.end.draining_token()
     }
 
-    /// For asking later whether everything was taken out.
     pub(super) fn probe(&self) -> PipeProbe {
         PipeProbe(self.shared.clone())
     }
@@ -206,31 +204,31 @@ impl Drop for PipeTx {
 }
 
 impl PipeRx {
-    /// The next frame, once it has arrived; `None` after the last.
+    /// Waits for the next frame. Returns `None` at the end of the pipe.
     pub(super) async fn recv(&mut self) -> Result<Option<Frame>, StreamError> {
         if !self.open {
             return self.after_the_end();
         }
         loop {
-            // What has arrived is handed out even if the connection ended meanwhile.
-            let until = match self.look() {
-                Look::Item(Item::Frame(frame)) => {
+            // Frames that have arrived are returned even if the connection has closed since.
+            let until = match self.status() {
+                PipeStatus::Item(Item::Frame(frame)) => {
                     self.end.count_received(&frame);
                     return Ok(Some(frame));
                 }
-                Look::Item(Item::End) => {
+                PipeStatus::Item(Item::End) => {
                     self.open = false;
                     return Ok(None);
                 }
-                Look::Reset(code) => {
+                PipeStatus::Reset(code) => {
                     self.open = false;
                     return Err(StreamError::Reset(code));
                 }
-                Look::Stalled => {
+                PipeStatus::Stalled => {
                     self.stall().await?;
                     continue;
                 }
-                Look::Wait(until) => until,
+                PipeStatus::Wait(until) => until,
             };
             if self.end.is_closed() {
                 return Err(StreamError::Lost);
@@ -244,13 +242,13 @@ impl PipeRx {
         }
     }
 
-    /// Tells the sender that nobody reads any more.
+    /// Discards pending frames and asks the sender to stop.
     pub(super) fn stop(&mut self, code: ResetCode) {
         if !self.open {
             return;
         }
         self.open = false;
-        // A dead node tells nobody.
+        // A closed connection cannot notify the peer.
         if self.end.is_closed() {
             return;
         }
@@ -263,7 +261,7 @@ impl PipeRx {
         self.shared.drained.notify_one();
     }
 
-    /// Counts something thrown away, at the receiver.
+    /// Counts a drop in the receiver's metrics.
     pub(super) fn count_dropped(&self, what: Dropped) {
         self.end.count_dropped(what);
     }
@@ -277,34 +275,37 @@ impl PipeRx {
         }
     }
 
-    fn look(&self) -> Look {
+    fn status(&self) -> PipeStatus {
         let now = Instant::now();
         let delivers = self.end.hears_peer();
         let mut state = self.shared.state.lock();
         let reset_at = state.reset.map(|(at, _)| at);
         let item_at = state.items.front().map(|(at, _)| *at);
-        let Some(first) = [reset_at, item_at].into_iter().flatten().min() else { return Look::Wait(None) };
+        let Some(first) = [reset_at, item_at].into_iter().flatten().min() else {
+            return PipeStatus::Wait(None);
+        };
         if first > now {
-            return Look::Wait(Some(first));
+            return PipeStatus::Wait(Some(first));
         }
         if !delivers {
-            return Look::Stalled;
+            return PipeStatus::Stalled;
         }
         if let Some((_, code)) = state.reset.filter(|(at, _)| *at <= now) {
             state.items.clear();
             state.bytes = 0;
-            return Look::Reset(code);
+            return PipeStatus::Reset(code);
         }
-        let Some((_, item)) = state.items.pop_front() else { return Look::Wait(Some(first)) };
+        let Some((_, item)) = state.items.pop_front() else { return PipeStatus::Wait(Some(first)) };
         if let Item::Frame(frame) = &item {
             state.bytes -= frame.wire_len();
         }
         drop(state);
         self.shared.drained.notify_one();
-        Look::Item(item)
+        PipeStatus::Item(item)
     }
 
-    /// Waits for the network to let things through; what was due then takes another trip, being sent again.
+    /// Waits for the network to recover, then delays the overdue item by one trip to simulate its
+    /// retransmission.
     async fn stall(&self) -> Result<(), StreamError> {
         tokio::select! {
             biased;
@@ -336,13 +337,13 @@ impl PipeProbe {
 }
 
 impl Shared {
-    /// Whether there is room for so much, or nothing at all under way.
+    /// Returns whether `bytes` fit in the window. An empty pipe accepts any size.
     fn has_room(&self, bytes: usize) -> bool {
         let state = self.state.lock();
         state.bytes == 0 || state.bytes + bytes <= self.window_bytes
     }
 
-    /// Puts an item under way, behind the others; returns when it arrives.
+    /// Appends an item and returns its arrival time, which is never before that of the previous item.
     fn put(&self, at: Instant, bytes: usize, item: Item) -> Instant {
         let mut state = self.state.lock();
         let at = state.latest.map_or(at, |latest| latest.max(at));
@@ -357,8 +358,8 @@ impl Shared {
     }
 }
 
-/// Waits until a point in time, and then until the peer can be heard; for ever without one.
-async fn heard(end: &End, at: Option<Instant>) {
+/// Waits until `at`, and then until the peer's packets are delivered. Never returns if `at` is `None`.
+async fn until_peer_audible(end: &ConnectionEnd, at: Option<Instant>) {
     sleep_until(at).await;
     end.until_hears_peer().await;
 }

@@ -1,4 +1,4 @@
-//! A node's connections, one a peer, and the dials that are on their way.
+//! A node's live connections, one per peer, and its pending dials.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use macula_proto::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use super::connection::End;
+use super::connection::ConnectionEnd;
 use crate::{CloseReason, TransportError};
 
 /// The live connections of one node.
@@ -18,50 +18,58 @@ pub(super) struct Pool {
 }
 
 struct Entry {
-    end: End,
-    /// `serve` reads from it.
+    end: ConnectionEnd,
+    /// Whether `serve` is reading from this connection.
     attached: bool,
 }
 
-/// Whom a dial is for: the id, if one is asked for, and the addresses to try.
-pub(super) type DialKey = (Option<NodeId>, Vec<SocketAddr>);
-
-/// What became of a connection that was put into the pool.
-pub(super) enum Added {
-    /// It was there.
-    Already,
-    /// It is there now, and another one must be closed for that reason.
-    New(Option<(End, CloseReason)>),
+/// Identifies a dial by the expected peer, if any, and the addresses to try.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct DialKey {
+    pub(super) id: Option<NodeId>,
+    pub(super) addrs: Vec<SocketAddr>,
 }
 
-/// A dial under way, shared by all who want its outcome.
+/// The result of adding a connection to the pool.
+pub(super) enum Added {
+    /// The connection was already in the pool.
+    Already,
+    /// The connection was added. Contains the connection that it displaced, which the caller must close.
+    New(Option<(ConnectionEnd, CloseReason)>),
+}
+
+/// A pending dial, shared by all callers that wait for its outcome.
 #[derive(Default)]
 pub(super) struct Dial {
-    outcome: OnceLock<Result<End, TransportError>>,
+    outcome: OnceLock<Result<ConnectionEnd, TransportError>>,
     done: CancellationToken,
 }
 
 impl Pool {
-    pub(super) fn get(&self, peer: NodeId) -> Option<&End> {
+    pub(super) fn get(&self, peer: NodeId) -> Option<&ConnectionEnd> {
         self.entries.get(&peer).map(|entry| &entry.end).filter(|end| end.is_usable())
     }
 
-    /// The connection whose peer is at an address.
-    pub(super) fn at(&self, addr: SocketAddr) -> Option<&End> {
+    /// Returns the connection to the peer that listens at `addr`.
+    pub(super) fn at(&self, addr: SocketAddr) -> Option<&ConnectionEnd> {
         self.ends().find(|end| end.theirs().hello.listen == addr && end.is_usable())
     }
 
-    /// All connections, in order of peer id.
-    pub(super) fn ends(&self) -> impl Iterator<Item = &End> {
+    /// Returns all connections, ordered by peer id.
+    pub(super) fn ends(&self) -> impl Iterator<Item = &ConnectionEnd> {
         self.entries.values().map(|entry| &entry.end)
     }
 
-    /// Adds a connection, or gives up if the pool is full of connections in use.
-    pub(super) fn insert(&mut self, end: &End, connections_max: usize) -> Result<Added, TransportError> {
+    /// Adds a connection. Fails if the pool is full and every connection is busy.
+    pub(super) fn insert(
+        &mut self,
+        end: &ConnectionEnd,
+        connections_max: usize,
+    ) -> Result<Added, TransportError> {
         let peer = end.peer();
         let displaced = match self.entries.get(&peer) {
             Some(entry) if entry.end.is_same(end) => return Ok(Added::Already),
-            // The peer began anew, so it has lost the old one.
+            // The peer reconnected, so it has lost the old connection.
             Some(entry) => Some((entry.end.clone(), CloseReason::Lost)),
             None if self.entries.len() < connections_max => None,
             None => {
@@ -74,27 +82,27 @@ impl Pool {
         Ok(Added::New(displaced))
     }
 
-    /// Whether another connection finds room, if need be by evicting one that is not in use.
+    /// Returns whether a connection to `peer` can be added, if necessary by evicting an unused one.
     pub(super) fn has_room(&self, peer: NodeId, connections_max: usize) -> bool {
         self.entries.len() < connections_max || self.entries.contains_key(&peer) || self.idlest().is_some()
     }
 
-    /// Removes this connection, and no other to the same peer.
-    pub(super) fn remove(&mut self, end: &End) {
+    /// Removes this connection, unless a newer one to the same peer has replaced it.
+    pub(super) fn remove(&mut self, end: &ConnectionEnd) {
         let peer = end.peer();
         if self.entries.get(&peer).is_some_and(|entry| entry.end.is_same(end)) {
             self.entries.remove(&peer);
         }
     }
 
-    /// The next connection that `serve` does not read from yet, to a peer that `may` be attached.
-    pub(super) fn attach(&mut self, may: impl Fn(&NodeId) -> bool) -> Option<End> {
+    /// Claims the next connection that `serve` is not reading from and whose peer satisfies `may`.
+    pub(super) fn attach(&mut self, may: impl Fn(&NodeId) -> bool) -> Option<ConnectionEnd> {
         let (_, entry) = self.entries.iter_mut().find(|(peer, entry)| !entry.attached && may(peer))?;
         entry.attached = true;
         Some(entry.end.clone())
     }
 
-    /// The dial for this key, and whether the caller must run it.
+    /// Returns the dial for `key`, and whether it is new and must be run by the caller.
     pub(super) fn dial(&mut self, key: &DialKey) -> (Arc<Dial>, bool) {
         if let Some(dial) = self.dials.get(key) {
             return (dial.clone(), false);
@@ -108,21 +116,21 @@ impl Pool {
         self.dials.remove(key);
     }
 
-    /// Of the connections with nothing under way and no open stream, the one unused for longest.
-    fn idlest(&self) -> Option<End> {
+    /// Returns the least recently used connection that has no open streams and no data in flight.
+    fn idlest(&self) -> Option<ConnectionEnd> {
         self.ends().filter(|end| end.is_quiet()).min_by_key(|end| end.last_used()).cloned()
     }
 }
 
 impl Dial {
     /// Waits for the outcome.
-    pub(super) async fn outcome(&self) -> Result<End, TransportError> {
+    pub(super) async fn outcome(&self) -> Result<ConnectionEnd, TransportError> {
         self.done.cancelled().await;
         self.outcome.get().cloned().unwrap_or(Err(TransportError::Closed))
     }
 
-    /// Tells everybody.
-    pub(super) fn settle(&self, outcome: Result<End, TransportError>) {
+    /// Publishes the outcome to all waiting callers.
+    pub(super) fn settle(&self, outcome: Result<ConnectionEnd, TransportError>) {
         // Only the task that runs the dial settles it, once.
         let _ = self.outcome.set(outcome);
         self.done.cancel();

@@ -1,4 +1,4 @@
-//! Receiving: one task a connection, one within it for each lane, each stream and the datagrams.
+//! The receive side: one task per connection, with subtasks for each lane, each stream and the datagrams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,23 +8,23 @@ use tokio::task::{Id, JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::MemoryTransport;
-use super::connection::{Arrival, End, Work};
+use super::connection::{Arrival, ConnectionEnd, WorkGuard};
 use super::endpoint::{Endpoint, Stage};
 use super::pipe::PipeRx;
 use super::stream::{MemoryRx, MemoryTx};
 use crate::{CloseReason, Dropped, Inbound, LaneId, LaneMemory, PeerEvent, ResetCode, StreamRx, StreamTx};
 
-/// Receives until `stop`, then drains and closes; or until the node crashes.
+/// Receives until `stop` is cancelled, then drains and closes. Returns immediately if the node crashes.
 pub(super) async fn serve<H: Inbound<MemoryTransport>>(
     endpoint: Arc<Endpoint>,
     handler: H,
     stop: CancellationToken,
 ) {
     if !endpoint.advance(Stage::Serving) {
-        tracing::warn!(node = %endpoint.id().short(), "`serve` was called twice, or after the end of the node");
+        tracing::warn!(node = %endpoint.id().short(), "`serve` was called twice, or after the node stopped");
         return;
     }
-    // Dropped in mid-flight, `serve` leaves the node dead.
+    // If this future is dropped, the guard terminates the node.
     let mut serving =
         Serving { endpoint, handler: Arc::new(handler), sides: JoinSet::new(), peers: BTreeMap::new() };
     serving.run(&stop).await;
@@ -39,9 +39,10 @@ pub(super) async fn serve<H: Inbound<MemoryTransport>>(
 struct Serving<H> {
     endpoint: Arc<Endpoint>,
     handler: Arc<H>,
-    /// One task a connection.
+    /// One task per connection.
     sides: JoinSet<()>,
-    /// Whose task is which. A peer's next connection is read from once its last one is reported down.
+    /// The task of each peer. A peer's new connection is not read until its previous one has been reported
+    /// down.
     peers: BTreeMap<NodeId, Id>,
 }
 
@@ -65,7 +66,7 @@ impl<H: Inbound<MemoryTransport>> Serving<H> {
         }
     }
 
-    /// Finishes what was accepted, on both sides, for as long as the drain timeout allows.
+    /// Lets both sides finish accepted work, for at most the drain timeout.
     async fn drain(&mut self) {
         let ends = self.endpoint.ends();
         for end in &ends {
@@ -102,7 +103,7 @@ impl<H: Inbound<MemoryTransport>> Serving<H> {
         }
     }
 
-    /// Begins to read from connections that came up.
+    /// Spawns a task for each new connection.
     fn attach(&mut self) {
         loop {
             let next = self.endpoint.pool.lock().attach(|peer| !self.peers.contains_key(peer));
@@ -126,7 +127,7 @@ impl<H: Inbound<MemoryTransport>> Serving<H> {
 }
 
 /// Reports a connection up, reads from it until it ends, and reports it down.
-async fn run_side<H: Inbound<MemoryTransport>>(end: End, handler: Arc<H>) {
+async fn run_side<H: Inbound<MemoryTransport>>(end: ConnectionEnd, handler: Arc<H>) {
     handler.on_peer(PeerEvent::Up(end.info()));
     let mut lanes = JoinSet::new();
     let mut streams = JoinSet::new();
@@ -144,24 +145,24 @@ async fn run_side<H: Inbound<MemoryTransport>>(end: End, handler: Arc<H>) {
                 }
             },
             Some(done) = lanes.join_next() => if is_panic(&end, done) {
-                // A lane without a reader would fill up for ever; a new connection brings new lanes.
+                // Without its reader, the lane would block forever. Reconnecting creates new lanes.
                 end.close(CloseReason::Lost);
             },
             Some(done) = streams.join_next() => { is_panic(&end, done); }
         }
     }
-    // A paused node notices nothing.
+    // A paused node must not observe the close yet.
     end.until_running().await;
     streams.shutdown().await;
-    // What has arrived is handed over even now; the readers end by themselves after that.
+    // Deliver the frames that have already arrived. The readers exit on their own afterwards.
     let handed_over = async { while lanes.join_next().await.is_some() {} };
     if tokio::time::timeout(end.drain_timeout(), handed_over).await.is_err() {
-        tracing::debug!(peer = %end.peer().short(), "lane frames of an ended connection are dropped");
+        tracing::debug!(peer = %end.peer().short(), "dropped undelivered lane frames of a closed connection");
     }
     handler.on_peer(PeerEvent::Down { id: end.peer(), reason: end.reason() });
 }
 
-fn is_panic(end: &End, done: Result<(), JoinError>) -> bool {
+fn is_panic(end: &ConnectionEnd, done: Result<(), JoinError>) -> bool {
     let Err(error) = done else { return false };
     if error.is_panic() {
         tracing::error!(peer = %end.peer().short(), %error, "a handler panicked");
@@ -169,7 +170,7 @@ fn is_panic(end: &End, done: Result<(), JoinError>) -> bool {
     error.is_panic()
 }
 
-async fn read_datagrams<H: Inbound<MemoryTransport>>(end: End, handler: Arc<H>) {
+async fn read_datagrams<H: Inbound<MemoryTransport>>(end: ConnectionEnd, handler: Arc<H>) {
     loop {
         let frame = end.mine().datagrams.next().await;
         end.until_running().await;
@@ -184,10 +185,10 @@ async fn read_datagrams<H: Inbound<MemoryTransport>>(end: End, handler: Arc<H>) 
 }
 
 async fn read_lane<H: Inbound<MemoryTransport>>(
-    end: End,
+    end: ConnectionEnd,
     lane: LaneId,
     mut pipe: PipeRx,
-    work: Work,
+    work: WorkGuard,
     handler: Arc<H>,
 ) {
     let mut memory = LaneMemory::default();
@@ -197,17 +198,17 @@ async fn read_lane<H: Inbound<MemoryTransport>>(
             handler.on_lane_pause(end.peer(), lane);
         }
     }
-    // Kept until the handler is done with the last frame: draining waits for that.
+    // Hold the guard until the handler has processed the last frame, because draining waits for it.
     drop(work);
 }
 
 async fn run_stream<H: Inbound<MemoryTransport>>(
-    end: End,
+    end: ConnectionEnd,
     mut tx: MemoryTx,
     mut rx: MemoryRx,
     handler: Arc<H>,
 ) {
-    // Reset before it said what it was for: nothing to do.
+    // The stream was reset before its first frame arrived.
     let Some(first) = rx.first().await else { return };
     if is_known(&end, &first) {
         handler.on_stream(end.peer(), first, tx, rx).await;
@@ -217,8 +218,8 @@ async fn run_stream<H: Inbound<MemoryTransport>>(
     }
 }
 
-/// Whether the frame is for a layer above; otherwise it is skipped and counted.
-fn is_known(end: &End, frame: &Frame) -> bool {
+/// Returns whether the frame belongs to a higher layer. Other frames are counted as dropped.
+fn is_known(end: &ConnectionEnd, frame: &Frame) -> bool {
     let known = !matches!(frame.kind().service(), Service::Unknown | Service::Transport);
     if !known {
         end.count_dropped(Dropped::UnknownKind);

@@ -1,29 +1,29 @@
-//! Streams: two pipes, and the two halves that the application holds.
+//! In-memory streams, each built from two pipes.
 
 use std::sync::Arc;
 
 use macula_proto::{Frame, Service};
 use tokio_util::sync::CancellationToken;
 
-use super::connection::{Arrival, End, Work};
+use super::connection::{Arrival, ConnectionEnd, WorkGuard};
 use super::pipe::{PipeRx, PipeTx, pipe};
 use crate::{Dropped, ResetCode, StreamError, StreamRx, StreamTx, TransportError};
 
 /// The sending half of a stream of the in-memory network.
 pub struct MemoryTx {
     pipe: PipeTx,
-    /// The stream is open until both halves on both sides are gone.
-    _work: Arc<Work>,
+    /// Keeps the stream counted as open until all four halves are dropped.
+    _work: Arc<WorkGuard>,
 }
 
 /// The receiving half of a stream of the in-memory network.
 pub struct MemoryRx {
     pipe: PipeRx,
-    _work: Arc<Work>,
+    _work: Arc<WorkGuard>,
 }
 
-/// Opens a stream with its first frame; waits while too many are open.
-pub(super) async fn open(end: &End, first: Frame) -> Result<(MemoryTx, MemoryRx), TransportError> {
+/// Opens a stream and sends its first frame, waiting while the stream limit is reached.
+pub(super) async fn open(end: &ConnectionEnd, first: Frame) -> Result<(MemoryTx, MemoryRx), TransportError> {
     let lost = || TransportError::NotConnected(end.peer());
     let permit = tokio::select! {
         biased;
@@ -35,9 +35,9 @@ pub(super) async fn open(end: &End, first: Frame) -> Result<(MemoryTx, MemoryRx)
     }
     let work = Arc::new(end.connection().stream_work(permit));
     let (to_peer, at_peer) = pipe(end, end.mine().window_bytes);
-    let (from_peer, at_home) = pipe(&end.other(), end.theirs().window_bytes);
+    let (from_peer, at_opener) = pipe(&end.other(), end.theirs().window_bytes);
     let mut tx = MemoryTx { pipe: to_peer, _work: work.clone() };
-    let rx = MemoryRx { pipe: at_home, _work: work.clone() };
+    let rx = MemoryRx { pipe: at_opener, _work: work.clone() };
     let peer_tx = MemoryTx { pipe: from_peer, _work: work.clone() };
     let peer_rx = MemoryRx { pipe: at_peer, _work: work };
     end.hand_over(Arrival::Stream(peer_tx, peer_rx));
@@ -46,7 +46,7 @@ pub(super) async fn open(end: &End, first: Frame) -> Result<(MemoryTx, MemoryRx)
 }
 
 impl MemoryRx {
-    /// The first frame, whatever its kind.
+    /// Reads the first frame, even if its kind is unknown.
     pub(super) async fn first(&mut self) -> Option<Frame> {
         self.pipe.recv().await.ok().flatten()
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use macula_proto::{Contact, Frame, NodeId};
 use tokio_util::sync::CancellationToken;
 
-use super::connection::{Arrival, End};
+use super::connection::{Arrival, ConnectionEnd};
 use super::dial::connect;
 use super::endpoint::Endpoint;
 use super::pipe::{PipeTx, pipe};
@@ -18,7 +18,7 @@ use crate::{
     Transport, TransportError, TransportMetrics, lane_queue,
 };
 
-/// A node's link to the others on a [`MemoryNetwork`](super::MemoryNetwork), which makes it.
+/// A node's transport on a [`MemoryNetwork`](super::MemoryNetwork).
 #[derive(Clone)]
 pub struct MemoryTransport {
     endpoint: Arc<Endpoint>,
@@ -29,21 +29,21 @@ impl MemoryTransport {
         Self { endpoint }
     }
 
-    /// Where other nodes can be reached, as far as this node has heard; read when connecting by id.
+    /// Returns the address book that is used when connecting by id.
     pub fn book(&self) -> &Arc<AddressBook> {
         &self.endpoint.config.book
     }
 
-    /// The counters.
+    /// Returns the transport's metrics.
     pub fn metrics(&self) -> &TransportMetrics {
         &self.endpoint.config.metrics
     }
 
-    async fn connection(&self, target: Target) -> Result<End, TransportError> {
+    async fn connection(&self, target: Target) -> Result<ConnectionEnd, TransportError> {
         connect(&self.endpoint, target).await
     }
 
-    fn live(&self, to: NodeId) -> Result<End, TransportError> {
+    fn live(&self, to: NodeId) -> Result<ConnectionEnd, TransportError> {
         self.endpoint.pool.lock().get(to).cloned().ok_or(TransportError::NotConnected(to))
     }
 }
@@ -94,7 +94,7 @@ impl Transport for MemoryTransport {
     }
 
     fn peers(&self) -> Vec<PeerInfo> {
-        self.endpoint.ends().iter().map(End::info).collect()
+        self.endpoint.ends().iter().map(ConnectionEnd::info).collect()
     }
 
     fn silent_for(&self, id: &NodeId) -> Option<Duration> {
@@ -115,8 +115,8 @@ impl fmt::Debug for MemoryTransport {
     }
 }
 
-/// The sender of a lane; makes the lane if it is new.
-fn open_lane(end: &End, lane: LaneId) -> Result<LaneSender, TransportError> {
+/// Returns the sender of a lane, opening the lane on first use.
+fn open_lane(end: &ConnectionEnd, lane: LaneId) -> Result<LaneSender, TransportError> {
     let mut lanes = end.mine().lanes.lock();
     if let Some((sender, _)) = lanes.get(&lane) {
         return Ok(sender.clone());
@@ -134,7 +134,7 @@ fn open_lane(end: &End, lane: LaneId) -> Result<LaneSender, TransportError> {
 }
 
 /// Moves frames from the queue into the pipe until the connection ends or drains.
-async fn write_lane(end: End, mut queue: LaneQueue, mut pipe: PipeTx) {
+async fn write_lane(end: ConnectionEnd, mut queue: LaneQueue, mut pipe: PipeTx) {
     let mut batch = Vec::new();
     let mut last = false;
     while !last {
@@ -154,6 +154,6 @@ async fn write_lane(end: End, mut queue: LaneQueue, mut pipe: PipeTx) {
             }
         }
     }
-    // Fails only with the connection, and then there is nobody to tell.
+    // This only fails if the connection is closed.
     let _ = pipe.finish();
 }

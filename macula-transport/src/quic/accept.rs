@@ -1,4 +1,5 @@
-//! Accepting: limits before cryptography, then handshake and hello within one deadline.
+//! Incoming connections. Limits are checked before any cryptography, and the handshake and hello share one
+//! deadline.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -14,44 +15,45 @@ use tokio::time::timeout;
 use super::codes::refusal_of;
 use super::endpoint::canonical;
 use super::handshake::Handshake;
-use super::hello::{Acquaintance, HelloError, receive_introduction};
+use super::handshake_limit::{HandshakeLimiter, source};
+use super::hello::{HelloError, PeerHello, accept_hello};
 use super::link::Link;
-use super::pace::{Pace, source};
 use super::transport::Inner;
 use crate::metrics::Dropped;
 use crate::{CloseReason, Refusal, TransportError};
 
-/// What is left of handshakes that have ended may be so many times what may be under way.
-const REMNANTS_PER_HALF_OPEN: usize = 2;
+/// Maximum number of connections outside the pool, as a multiple of `half_open_max`.
+const UNPOOLED_PER_HALF_OPEN: usize = 2;
 
-/// Connections from each source: a whole IPv4 address, the first 64 bits of an IPv6 one.
+/// Admission state per source, where a source is an IPv4 address or an IPv6 /64.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
     counts: Mutex<BTreeMap<IpAddr, usize>>,
     half_open: AtomicUsize,
-    pub(crate) pace: Mutex<Pace>,
+    pub(crate) handshake_limit: Mutex<HandshakeLimiter>,
 }
 
-/// One connection's share of its source's limit; given back on drop.
+/// A guard that counts one connection against its source's limit.
 #[derive(Debug)]
 pub(crate) struct SourceSlot {
     sources: Arc<Sources>,
     source: IpAddr,
 }
 
-/// A peer is taken in before it has welcomed this node in turn; if it never does, it goes.
+/// Closes a link on drop unless it is disarmed. A peer joins the pool before its own WELCOME arrives, and
+/// must be removed if that never happens.
 struct CloseUnlessWelcome(Option<Arc<Link>>);
 
 impl Drop for CloseUnlessWelcome {
     fn drop(&mut self) {
-        // One that is lost meanwhile broke no rule.
+        // A connection that was already lost is not a protocol violation.
         if let Some(link) = self.0.as_ref().filter(|link| link.connection.close_reason().is_none()) {
             link.close(CloseReason::Protocol);
         }
     }
 }
 
-/// One handshake under way.
+/// A guard that counts one handshake in progress.
 struct HalfOpen(Arc<Sources>);
 
 impl HalfOpen {
@@ -68,21 +70,22 @@ impl Drop for HalfOpen {
 }
 
 impl Inner {
-    /// Decides on a connection attempt without waiting; what passes goes on in a task of its own.
+    /// Applies the admission limits to a connection attempt, and spawns its handshake if it passes.
     pub(crate) fn on_incoming(self: &Arc<Self>, incoming: Incoming) {
-        if self.elder().is_some() {
+        if self.original().is_some() {
             return incoming.refuse();
         }
         let half_open = self.sources.half_open.load(Relaxed);
         let half_open_max = self.config.half_open_max;
-        if half_open >= half_open_max || self.remnants() >= REMNANTS_PER_HALF_OPEN * half_open_max {
+        if half_open >= half_open_max || self.unpooled_connections() >= UNPOOLED_PER_HALF_OPEN * half_open_max
+        {
             self.metrics.dropped(Dropped::HalfOpen);
             return incoming.ignore();
         }
         let from = canonical(incoming.remote_address());
         let is_proven = incoming.remote_address_validated();
         let has_time = self.is_exempt(from.ip())
-            || self.sources.pace.lock().take(from.ip(), is_proven, self.config.clock.now());
+            || self.sources.handshake_limit.lock().take(from.ip(), is_proven, self.config.clock.now());
         if (half_open >= self.config.retry_above || !has_time) && !is_proven && incoming.may_retry() {
             if incoming.retry().is_err() {
                 self.metrics.dropped(Dropped::HalfOpen);
@@ -102,7 +105,7 @@ impl Inner {
         };
         let mut server = self.server.clone();
         server.crypto = Arc::new(tls);
-        // At once, so that the next attempt finds this one counted.
+        // Accept before spawning, so that the limits already include this connection at the next attempt.
         let connecting = incoming.accept_with(Arc::new(server));
         let inner = self.clone();
         let guard = HalfOpen::new(&self.sources);
@@ -116,10 +119,12 @@ impl Inner {
         self.tasks.spawn_on(accepted, &self.runtime);
     }
 
-    /// What quinn keeps beside the connections in use: handshakes under way in both directions, and what is left of
-    /// those that have ended, for three probe timeouts (RFC 9000 §10.2). Whoever begins handshakes and breaks them off
-    /// at once fills this, and not the places of handshakes under way.
-    fn remnants(&self) -> usize {
+    /// Returns the number of quinn connections that are not in the pool.
+    ///
+    /// These are handshakes in progress and closed connections, which linger for three probe timeouts (RFC
+    /// 9000 §10.2). An attacker that aborts handshakes immediately raises this number without raising the
+    /// half-open count.
+    fn unpooled_connections(&self) -> usize {
         let linked = self.pool.lock().len();
         self.endpoint.open_connections().saturating_sub(linked)
     }
@@ -161,19 +166,19 @@ impl Inner {
         let mut unwelcome = CloseUnlessWelcome(None);
         let taken_in = &mut unwelcome.0;
         let connected = connection.clone();
-        let admit = |acquaintance: Acquaintance| async move {
-            self.refuse_duplicate(peer, &acquaintance, from).await?;
-            let _turn = self.crossings.begin_accepting(peer).ok_or(Refusal::Crossed)?;
-            let place = self.reserve(Some(&peer)).map_err(|error| match error {
+        let admit = |peer_hello: PeerHello| async move {
+            self.refuse_duplicate(peer, &peer_hello, from).await?;
+            let _guard = self.crossings.begin_accepting(peer).ok_or(Refusal::Crossed)?;
+            let reservation = self.reserve(Some(&peer)).map_err(|error| match error {
                 TransportError::Closed => Refusal::Policy("this node is shutting down".into()),
                 _full => Refusal::Full,
             })?;
-            *taken_in = Some(self.add(place, peer, connected, acquaintance, None, slot));
+            *taken_in = Some(self.add(reservation, peer, connected, peer_hello, None, slot));
             Ok(())
         };
-        let me = self.introduction();
+        let me = self.local_hello();
         let identity = self.credentials.identity();
-        match receive_introduction(&connection, &me, &identity, peer, admit).await {
+        match accept_hello(&connection, &me, &identity, peer, admit).await {
             Ok(()) => {
                 unwelcome.0 = None;
                 Ok(())
@@ -186,7 +191,7 @@ impl Inner {
         }
     }
 
-    /// Refused certificates were counted by their check.
+    /// Counts version and ALPN mismatches. The certificate verifier counts its own refusals.
     fn note_failed_handshake(&self, error: &ConnectionError) {
         let is_own = matches!(error, ConnectionError::TransportError(_) | ConnectionError::VersionMismatch);
         if let Some(refusal) = refusal_of(error).filter(|_| is_own) {
@@ -206,7 +211,7 @@ impl Inner {
         self.config.loopback_exempt && (from.is_loopback() || self.is_own_address(from))
     }
 
-    /// `None` when the source has its share; `Some(None)` when it is exempt.
+    /// Returns `None` if the source has reached its limit, and `Some(None)` if it is exempt.
     fn take_source(&self, from: IpAddr) -> Option<Option<SourceSlot>> {
         if self.is_exempt(from) {
             return Some(None);
@@ -245,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_source_has_its_share_and_ipv6_hosts_of_one_network_are_one_source() {
+    fn source_limit_groups_ipv6_by_prefix() {
         let sources = Arc::new(Sources::default());
         let one = sources.take("2001:db8::1".parse().unwrap(), 2).unwrap();
         let _two = sources.take("2001:db8::2".parse().unwrap(), 2).unwrap();

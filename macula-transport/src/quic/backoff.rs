@@ -1,4 +1,4 @@
-//! Whom not to dial yet, after failed dials.
+//! Backoff after failed dials.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,13 +7,13 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
-/// Failures remembered at most; when full, the one that ends first is forgotten.
+/// Maximum number of tracked peers. When full, the entry that expires first is evicted.
 const PEERS_MAX: usize = 4_096;
 
-/// Addresses of one peer that are remembered to have failed; the oldest go first.
+/// Maximum number of failed addresses per peer. The oldest are evicted first.
 const ADDRS_MAX: usize = 16;
 
-/// Jittered exponential back-off, a peer at a time. An address at which the peer has not failed yet may be tried at once.
+/// Per-peer exponential backoff with jitter. An address that has not failed yet may be tried immediately.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     min: Duration,
@@ -34,7 +34,7 @@ impl Backoff {
         Self { min, max, failures: BTreeMap::new() }
     }
 
-    /// How long to wait still, and why; `None` when a dial to these addresses is allowed.
+    /// Returns the remaining delay and the last error, or `None` if these addresses may be dialled now.
     pub(crate) fn wait(
         &self,
         id: &NodeId,
@@ -47,7 +47,8 @@ impl Backoff {
         Some((failure.until - now, failure.cause.clone()))
     }
 
-    /// A dial failed: the pause is drawn from half to all of `min` · 2ⁿ, at most `max`.
+    /// Records a failed dial. The delay doubles from `min` up to `max`, and is scaled by a random factor from
+    /// 0.5 to 1.
     pub(crate) fn failed(
         &mut self,
         id: NodeId,
@@ -72,12 +73,12 @@ impl Backoff {
         self.failures.insert(id, Failure { times, until: now + pause, cause, addrs: failed });
     }
 
-    /// A dial succeeded, or the peer dialled, or others say that it is there.
+    /// Clears a peer's backoff after it connected or was reported alive.
     pub(crate) fn succeeded(&mut self, id: &NodeId) {
         self.failures.remove(id);
     }
 
-    /// What dials failed of may be over: all peers may be dialled at once.
+    /// Clears the backoff of all peers, for when the cause of the failures may have been fixed.
     pub(crate) fn forget(&mut self) {
         self.failures.clear();
     }
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn failure_table_is_bounded() {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
         let mut rng = StdRng::seed_from_u64(1);
         for n in 0..PEERS_MAX as u32 + 10 {

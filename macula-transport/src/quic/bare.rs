@@ -1,4 +1,4 @@
-//! QUIC without the rest: what benchmarks compare with.
+//! Plain QUIC, as a baseline for benchmarks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,11 +10,13 @@ use super::config::{BindError, QuicConfig};
 use super::endpoint;
 use super::tls::{Credentials, SERVER_NAME};
 
-/// A quinn endpoint with the TLS and connection settings of [`QuicTransport`](crate::QuicTransport) and an equal socket, but without
-/// hello, pool, lanes and frames, and read and written as quinn does it.
+/// A quinn endpoint with the same TLS, connection and socket settings as
+/// [`QuicTransport`](crate::QuicTransport).
+///
+/// It has no hello, pool, lanes or framing, and uses quinn's own socket I/O.
 #[derive(Debug)]
 pub struct BareQuic {
-    /// Accepts whoever proves a key.
+    /// The endpoint, which accepts any peer that proves possession of its key.
     pub endpoint: Endpoint,
     credentials: Arc<Credentials>,
     transport: Arc<quinn::TransportConfig>,
@@ -34,10 +36,10 @@ impl BareQuic {
         Ok(Self { endpoint, credentials, transport })
     }
 
-    /// Connects to whoever listens there.
+    /// Connects to any node that listens at `addr`.
     ///
     /// # Errors
-    /// Why there is no connection, in words.
+    /// Returns a description of the failure.
     pub async fn connect(&self, addr: SocketAddr) -> Result<Connection, String> {
         let mut client =
             self.credentials.client(None, Arc::new(Mutex::new(None))).map_err(|e| e.to_string())?;

@@ -1,95 +1,93 @@
-//! Reading a peer's certificate: whose key it holds, and whether its subject says so.
+//! Accessors for the fields of X.509 certificates.
 
+use der::Tag;
+use der::asn1::ObjectIdentifier;
 use macula_proto::PublicKey;
 use quinn::Connection;
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
 use crate::Refusal;
-use crate::credential::der::{self, Date, common_name};
+use crate::credential::asn1::{self, Date, common_name};
 
-/// The chain that the peer of a connection showed, its own certificate first.
-pub(crate) fn shown_by(connection: &Connection) -> Vec<CertificateDer<'static>> {
+/// Returns the certificate chain that the peer presented, leaf first.
+pub(crate) fn peer_chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
     let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<_>>().ok());
     chain.map(|chain| *chain).unwrap_or_default()
 }
 
-/// The certificate's key, and whether its subject's common name is the key's node id.
+/// Returns the certificate's key, and whether the subject's common name is that key's node id.
 pub(crate) fn key_and_subject(leaf: &CertificateDer<'_>) -> Result<(PublicKey, bool), Refusal> {
     let cert = EndEntityCert::try_from(leaf).map_err(|cause| Refusal::BadCertificate(flaw(&cause)))?;
     let key = PublicKey::from_spki(&cert.subject_public_key_info())
         .map_err(|cause| Refusal::BadCertificate(cause.to_string()))?;
-    let names_it = common_name(cert.subject()) == Some(key.node_id().to_string().as_bytes());
-    Ok((key, names_it))
+    let subject_matches = common_name(cert.subject()) == Some(key.node_id().to_string().as_bytes());
+    Ok((key, subject_matches))
 }
 
-/// The key that a certificate is for, a node's or an authority's; `None` if it is no Ed25519 key.
+/// Returns the public key of a node or CA certificate, or `None` if it is not an Ed25519 key.
 pub fn certificate_key(certificate: &CertificateDer<'_>) -> Option<PublicKey> {
     key_and_subject(certificate).ok().map(|(key, _)| key)
 }
 
-/// From when to when a certificate is valid (RFC 5280 §4.1.2.5).
+/// Returns the start and end of a certificate's validity period (RFC 5280 §4.1.2.5).
 pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<(Date, Date)> {
-    let (outer, _) = der::split(certificate)?;
-    let (signed, _) = der::split(outer.content)?;
-    // Version, which old ones lack, serial number, algorithm, issuer: then the dates.
-    let validity = der::elements(signed.content).filter(|part| part.tag == der::SEQUENCE).nth(2)?;
-    let mut dates = der::elements(validity.content).filter_map(Date::read);
+    // The validity is the third SEQUENCE, after the signature algorithm and the issuer.
+    let validity = asn1::signed_fields(certificate)?.filter(|part| part.tag == Tag::Sequence).nth(2)?;
+    let mut dates = asn1::elements(validity.content).filter_map(Date::read);
     Some((dates.next()?, dates.next()?))
 }
 
-/// The value of an extension (RFC 5280 §4.2), if the certificate has it.
-fn extension<'a>(certificate: &'a CertificateDer<'_>, wanted: &[u8]) -> Option<&'a [u8]> {
-    let (outer, _) = der::split(certificate)?;
-    let (signed, _) = der::split(outer.content)?;
-    let field = der::elements(signed.content).find(|part| part.tag == der::FIELD_3)?;
-    let (extensions, _) = der::split(field.content)?;
-    let mut found = der::elements(extensions.content)
-        .filter(|extension| der::elements(extension.content).next().is_some_and(|id| id.content == wanted));
-    // Its name, whether it is critical, its value.
-    der::elements(found.next()?.content).last().map(|value| value.content)
+/// Returns the value of an extension (RFC 5280 §4.2), if present.
+fn extension<'a>(certificate: &'a CertificateDer<'_>, wanted: ObjectIdentifier) -> Option<&'a [u8]> {
+    let field = asn1::signed_fields(certificate)?.find(|part| part.tag == asn1::CONTEXT_3)?;
+    let (extensions, _) = asn1::split(field.content)?;
+    let mut found = asn1::elements(extensions.content)
+        .filter(|extension| asn1::elements(extension.content).next().is_some_and(|id| id.is_oid(wanted)));
+    // The value follows the OID and the optional critical flag.
+    asn1::elements(found.next()?.content).last().map(|value| value.content)
 }
 
-/// Whether it is an authority's: `CA:TRUE` among its basic constraints (RFC 5280 §4.2.1.9).
+/// Returns whether the basic constraints contain `CA:TRUE` (RFC 5280 §4.2.1.9).
 pub(crate) fn may_certify(certificate: &CertificateDer<'_>) -> bool {
-    const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
-    let constraints = extension(certificate, BASIC_CONSTRAINTS).and_then(der::split);
-    let first = constraints.and_then(|(constraints, _)| der::elements(constraints.content).next());
-    first.is_some_and(|first| first.tag == der::BOOLEAN && first.content != [0])
+    const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.19");
+    let constraints = extension(certificate, BASIC_CONSTRAINTS).and_then(asn1::split);
+    let first = constraints.and_then(|(constraints, _)| asn1::elements(constraints.content).next());
+    first.is_some_and(|first| first.tag == Tag::Boolean && first.content != [0])
 }
 
-/// What certificates that it signed call its key (RFC 5280 §4.2.1.2).
+/// Returns the subject key identifier (RFC 5280 §4.2.1.2).
 pub(crate) fn key_identifier<'a>(certificate: &'a CertificateDer<'_>) -> Option<&'a [u8]> {
-    const SUBJECT_KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 0x0e];
-    let (identifier, _) = der::split(extension(certificate, SUBJECT_KEY_IDENTIFIER)?)?;
+    const SUBJECT_KEY_IDENTIFIER: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.14");
+    let (identifier, _) = asn1::split(extension(certificate, SUBJECT_KEY_IDENTIFIER)?)?;
     Some(identifier.content)
 }
 
-/// Whether it is its own issuer, by name.
+/// Returns whether the issuer and subject names are equal.
 pub(crate) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
     EndEntityCert::try_from(certificate).is_ok_and(|found| found.issuer() == found.subject())
 }
 
-/// Whom a name (RFC 5280 §4.1.2.4, without its outer SEQUENCE) stands for, in messages.
-pub(crate) fn shown(name: &[u8]) -> String {
+/// Formats a distinguished name (RFC 5280 §4.1.2.4, without its outer SEQUENCE) for messages.
+pub(crate) fn display_name(name: &[u8]) -> String {
     common_name(name)
         .map_or("an authority without a name".into(), |name| String::from_utf8_lossy(name).into_owned())
 }
 
-/// What is wrong with a certificate, in words where the library has none.
+/// Describes a webpki error, with advice for common mistakes.
 pub(crate) fn flaw(cause: &webpki::Error) -> String {
     match cause {
         webpki::Error::RequiredEkuNotFoundContext(_) => {
-            "its extended key usage must have `serverAuth` and `clientAuth`, for a node is dialled and dials".into()
+            "its extended key usage must have `serverAuth` and `clientAuth`, because a node acts as both server and client".into()
         }
         webpki::Error::CaUsedAsEndEntity => {
-            "it is an authority's (`CA:TRUE`), and a node's has `basicConstraints=CA:FALSE`".into()
+            "it is a CA certificate (`CA:TRUE`), but a node certificate needs `basicConstraints=CA:FALSE`".into()
         }
         webpki::Error::EndEntityUsedAsCa => {
-            "its chain has a certificate that signed another one and is no authority's (`CA:FALSE`)".into()
+            "an issuer in its chain is not a CA certificate (`CA:FALSE`)".into()
         }
         webpki::Error::UnsupportedCertVersion => {
-            "it has version 1, and version 3 is needed (`openssl x509 -req` writes it if `-extfile` names extensions)"
+            "it has version 1, but version 3 is required (pass extensions to `openssl x509 -req` with `-extfile`)"
                 .into()
         }
         other => other.to_string(),
@@ -105,9 +103,9 @@ mod tests {
     #[test]
     fn a_self_signed_certificate_names_the_id_of_its_key() {
         let identity = Identity::generate();
-        let (key, names_it) = key_and_subject(&identity.chain()[0]).unwrap();
+        let (key, subject_matches) = key_and_subject(&identity.chain()[0]).unwrap();
         assert_eq!(key.node_id(), identity.id());
-        assert!(names_it);
+        assert!(subject_matches);
     }
 
     #[test]
@@ -121,7 +119,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn garbage_is_no_name_and_no_panic(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let certificate = CertificateDer::from(bytes);
             let _ = validity(&certificate);
             let _ = key_and_subject(&certificate);

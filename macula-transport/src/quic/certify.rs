@@ -1,17 +1,17 @@
-//! How a node gets its certificate from one that issues them, over connections that are good for nothing else.
+//! The protocol for requesting a certificate from an issuer, over a dedicated connection.
 //!
 //! ```text
 //!   applicant                                              issuer
-//!      │ TLS, ALPN macula-certify/1. Shows its certificate,   │
-//!      │ valid or expired, or the key of a ticket ───────────▶│ others do not get through the handshake
+//!      │ TLS, ALPN macula-certify/1, with a valid or expired  │
+//!      │ certificate or a ticket's key ──────────────────────▶│ refuses all others in the handshake
 //!      │                                                      │
 //!      │──────────── one request, end of the stream ─────────▶│ Issuer::answer
 //!      │◀──────────── one answer, end of the stream ──────────│
 //!      │──────────────── CONNECTION_CLOSE ───────────────────▶│
 //! ```
 //!
-//! All of it has to happen within the time of a handshake, and counts towards the limits of handshakes under way and of connections
-//! from one source.
+//! The whole exchange must complete within the handshake timeout. It counts towards the limits on half-open
+//! handshakes and on connections per source.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,7 +25,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use super::certificate::{key_and_subject, shown_by};
+use super::certificate::{key_and_subject, peer_chain};
 use super::chain::Certified;
 use super::config::{BindError, QuicConfig};
 use super::dial::failure;
@@ -37,98 +37,107 @@ use crate::{AddressBook, CloseReason, Identity, Refusal, TransportError};
 
 /// The application protocol (RFC 7301) of these connections.
 pub(crate) const ALPN: &str = "macula-certify/1";
-/// What a request is bound by, in place of a hello's binding.
+/// TLS exporter label for the channel binding of a request. It differs from the label for hellos.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-certify";
-/// Longest request, in bytes.
+/// Maximum size of a request, in bytes.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
-/// Longest answer, in bytes: it may hold several chains.
+/// Maximum size of a response, in bytes. A response may contain several chains.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
-/// Requests that an issuer works on at a time; others wait.
-const TURNS: usize = 16;
+/// Maximum number of requests that an issuer processes concurrently. Further requests wait.
+const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// How long the issuer waits for the applicant to close the connection once it has the answer.
-const LAST_WORDS: Duration = Duration::from_millis(250);
-/// One small exchange needs no more of the kernel.
+const LINGER: Duration = Duration::from_millis(250);
+/// Socket buffer size for the applicant, which only needs one small exchange.
 const SOCKET_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Issues certificates to nodes that ask for them.
+/// A service that issues certificates to other nodes.
 pub trait Issuer: Send + Sync + 'static {
-    /// The authorities whose certificates let a node ask for a new one. They are asked for once, and count while this node itself
-    /// believes anyone; otherwise those that it believes do.
+    /// Returns the authorities whose certificates entitle a node to request a renewal.
+    ///
+    /// Called once. The result is only used while this node's trust is open; otherwise its trusted
+    /// authorities apply.
     fn authorities(&self) -> Vec<CertificateDer<'static>>;
 
-    /// Whether a key that no authority has certified may ask, as that of a ticket. It is asked about more than once, and first before the
-    /// peer has proven that it has the key, so that this must change nothing.
+    /// Checks whether an uncertified key, such as that of a ticket, may make a request.
+    ///
+    /// This must have no side effects. It is called more than once, and first before the peer has proven
+    /// possession of the key.
     ///
     /// # Errors
-    /// What the applicant is told, of those that concern certificates: [`Refusal::UnknownAuthority`] if nothing is known of the key,
-    /// [`Refusal::Expired`], [`Refusal::Revoked`].
+    /// The certificate-related refusal to send to the applicant: [`Refusal::UnknownAuthority`] for an unknown
+    /// key, [`Refusal::Expired`] or [`Refusal::Revoked`].
     fn admits(&self, key: NodeId) -> Result<(), Refusal>;
 
-    /// Answers a request. The future is dropped if that takes too long, and the answer may be lost on its way: then the same applicant
-    /// asks again.
+    /// Answers a request. The future is dropped on timeout and the response may be lost, in which case the
+    /// applicant repeats its request.
     fn answer(&self, applicant: Applicant, request: Frame) -> Pin<Box<dyn Future<Output = Frame> + Send>>;
 }
 
-/// Who asks for a certificate.
+/// A peer that is requesting a certificate.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Applicant {
-    /// The id of the key that it proved to have.
+    /// The id of the key that the applicant authenticated with.
     pub key: NodeId,
-    /// What an authority has said of that key: it may be expired, but not revoked. `None` for a key that [`Issuer::admits`].
+    /// The applicant's current certificate, which may be expired but not revoked. `None` for a key accepted
+    /// by [`Issuer::admits`].
     pub certified: Option<Certified>,
-    /// Where it asks from.
+    /// The applicant's address.
     pub from: SocketAddr,
-    /// 32 bytes that only the two ends of this connection know (RFC 5705).
+    /// A channel binding known only to the two ends of this connection (RFC 5705).
     pub binding: [u8; 32],
 }
 
-/// An [`Issuer`] at work.
-pub(super) struct Issuing {
+/// An installed [`Issuer`] with its trust store and concurrency limit.
+pub(super) struct IssuerState {
     issuer: Arc<dyn Issuer>,
     authorities: TrustStore,
-    turns: Semaphore,
+    permits: Semaphore,
 }
 
-impl Issuing {
+impl IssuerState {
     fn new(issuer: Arc<dyn Issuer>) -> Result<Self, TrustError> {
         let trust = Trust::Authority { roots: issuer.authorities(), crls: Vec::new() };
         let authorities = TrustStore::new(&trust, &[], provider().signature_verification_algorithms.all)?;
-        Ok(Self { issuer, authorities, turns: Semaphore::new(TURNS) })
+        Ok(Self { issuer, authorities, permits: Semaphore::new(CONCURRENT_REQUESTS_MAX) })
     }
 }
 
-impl fmt::Debug for Issuing {
+impl fmt::Debug for IssuerState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Issuing").finish_non_exhaustive()
     }
 }
 
 impl QuicTransport {
-    /// Lets nodes ask for certificates from now on, or no more.
+    /// Installs an issuer for certificate requests, or removes it with `None`.
     ///
     /// # Errors
-    /// [`TrustError`] if the issuer's authorities are none; then the former issuer stays.
+    /// [`TrustError`] if the issuer's authorities are missing or invalid. The previous issuer then stays in
+    /// place.
     pub fn set_issuer(&self, issuer: Option<Arc<dyn Issuer>>) -> Result<(), TrustError> {
-        let issuing = issuer.map(Issuing::new).transpose()?;
+        let issuing = issuer.map(IssuerState::new).transpose()?;
         *self.inner.credentials.issuing.write() = issuing.map(Arc::new);
         Ok(())
     }
 }
 
 impl Credentials {
-    /// Whose chain this is, if that node may ask for a certificate, and what an authority has said of it.
+    /// Checks that the owner of `chain` may request a certificate, and returns its id and any current
+    /// certification.
     pub(super) fn applicant(
         &self,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(NodeId, Option<Certified>), Refusal> {
         let issuing = self.issuing.read().clone().ok_or(Refusal::Version)?;
-        let leaf = chain.first().ok_or_else(|| Refusal::BadCertificate("the peer showed none".into()))?;
-        let (key, names_it) = key_and_subject(leaf)?;
+        let leaf = chain
+            .first()
+            .ok_or_else(|| Refusal::BadCertificate("the peer presented no certificate".into()))?;
+        let (key, subject_matches) = key_and_subject(leaf)?;
         let key = key.node_id();
         let trust = self.trust();
-        if !names_it {
+        if !subject_matches {
             return Err(Refusal::SubjectMismatch);
         }
         let authorities = if trust.is_open() { &issuing.authorities } else { &*trust };
@@ -142,17 +151,17 @@ impl Credentials {
 }
 
 impl Inner {
-    /// Answers the one request of a peer that came for a certificate.
+    /// Serves the single request of a certificate connection.
     pub(super) async fn certify(&self, connection: &Connection, from: SocketAddr) -> Result<(), String> {
-        // Asked again, for its key is proven only now, and a ticket may have been used up meanwhile.
-        let checked = self.credentials.applicant(&shown_by(connection), UnixTime::now());
+        // Check again, because the key is only proven now and a ticket may have been used up in the meantime.
+        let checked = self.credentials.applicant(&peer_chain(connection), UnixTime::now());
         let (key, certified) = checked.map_err(|refusal| {
             self.metrics.refused(&refusal);
-            connection.close(refusal.close_code(), refusal.words().as_bytes());
+            connection.close(refusal.close_code(), refusal.reason_text().as_bytes());
             refusal.to_string()
         })?;
         let issuing =
-            self.credentials.issuing.read().clone().ok_or("this node issues no certificates any more")?;
+            self.credentials.issuing.read().clone().ok_or("this node no longer issues certificates")?;
         let applicant = Applicant { key, certified, from, binding: binding(connection)? };
         let (mut tx, mut rx) = connection.accept_bi().await.map_err(|error| error.to_string())?;
         let request = receive(&mut rx, REQUEST_BYTES_MAX).await.inspect_err(|_| {
@@ -160,24 +169,27 @@ impl Inner {
             connection.close(CloseReason::Protocol.code().into(), b"");
         })?;
         let answer = {
-            let _turn = issuing.turns.acquire().await.map_err(|error| error.to_string())?;
+            let _permit = issuing.permits.acquire().await.map_err(|error| error.to_string())?;
             issuing.issuer.answer(applicant, request).await
         };
         send(&mut tx, &answer).await?;
         let _ = tx.stopped().await;
-        let _ = timeout(LAST_WORDS, connection.closed()).await;
+        let _ = timeout(LINGER, connection.closed()).await;
         connection.close(CloseReason::Shutdown.code().into(), b"");
         Ok(())
     }
 }
 
-/// Asks a node for a certificate, from a socket of its own. `shown` is this node's certificate, valid or expired, or the key of a
-/// ticket; `issuer` is who must answer, and its certificate need not lead to any authority. `request` gets the 32 bytes of
-/// [`Applicant::binding`] and the issuer's certificates, and may decide to ask for nothing.
+/// Requests a certificate from the node `issuer`, using a temporary socket.
+///
+/// `shown` is the identity to present: a valid or expired certificate, or a ticket's key. The issuer is
+/// authenticated by its id only, so its certificate need not chain to an authority. `request` receives the
+/// [`Applicant::binding`] and the issuer's chain, and may return `None` to abort.
 ///
 /// # Errors
-/// [`TransportError::Refused`] if the issuer does not let `shown` ask, with what [`Issuer::admits`] said, or with [`Refusal::Version`] if
-/// the node issues no certificates; [`TransportError::WrongPeer`], [`TransportError::Unreachable`], [`TransportError::Connection`].
+/// [`TransportError::Refused`] with the result of [`Issuer::admits`], or with [`Refusal::Version`] if the
+/// node has no issuer. Also [`TransportError::WrongPeer`], [`TransportError::Unreachable`] and
+/// [`TransportError::Connection`].
 pub async fn ask_issuer(
     shown: &Identity,
     issuer: NodeId,
@@ -186,7 +198,7 @@ pub async fn ask_issuer(
     within: Duration,
 ) -> Result<Frame, TransportError> {
     let addr = *addrs.first().ok_or(TransportError::NoAddress(issuer))?;
-    let transport = asking_transport(shown, addrs)
+    let transport = applicant_transport(shown, addrs)
         .map_err(|error| TransportError::Connection { addr, cause: error.to_string() })?;
     let asked = async {
         let begun = Instant::now();
@@ -203,7 +215,7 @@ pub async fn ask_issuer(
     timeout(within, asked).await.unwrap_or_else(|_| Err(unreachable()))
 }
 
-fn asking_transport(shown: &Identity, addrs: &[SocketAddr]) -> Result<QuicTransport, BindError> {
+fn applicant_transport(shown: &Identity, addrs: &[SocketAddr]) -> Result<QuicTransport, BindError> {
     let bind = |listen: SocketAddr| {
         let mut config = QuicConfig::new(shown.clone(), listen);
         config.alpn = vec![ALPN.into()];
@@ -223,7 +235,7 @@ async fn exchange(
     connection: &Connection,
     request: impl FnOnce(&[u8; 32], &[CertificateDer<'_>]) -> Option<Frame>,
 ) -> Result<Frame, String> {
-    let request = request(&binding(connection)?, &shown_by(connection)).ok_or("nothing was asked for")?;
+    let request = request(&binding(connection)?, &peer_chain(connection)).ok_or("the request was aborted")?;
     let (mut tx, mut rx) = connection.open_bi().await.map_err(|error| error.to_string())?;
     send(&mut tx, &request).await?;
     receive(&mut rx, ANSWER_BYTES_MAX).await
@@ -232,16 +244,16 @@ async fn exchange(
 fn binding(connection: &Connection) -> Result<[u8; 32], String> {
     let mut binding = [0; 32];
     let exported = connection.export_keying_material(&mut binding, EXPORTER_LABEL, b"");
-    exported.map(|()| binding).map_err(|_| "the TLS session exports no keying material".into())
+    exported.map(|()| binding).map_err(|_| "cannot export keying material from the TLS session".into())
 }
 
-/// Sends all that this side says.
+/// Sends one frame and finishes the stream.
 async fn send(tx: &mut SendStream, frame: &Frame) -> Result<(), String> {
     tx.write_all(&frame.to_bytes()).await.map_err(|error| error.to_string())?;
     tx.finish().map_err(|error| error.to_string())
 }
 
-/// Receives all that the other side says: one frame.
+/// Reads the stream to its end, which must contain exactly one frame.
 async fn receive(rx: &mut RecvStream, bytes_max: usize) -> Result<Frame, String> {
     let bytes = rx.read_to_end(bytes_max).await.map_err(|error| error.to_string())?;
     let mut decoder = FrameDecoder::default();

@@ -1,4 +1,4 @@
-//! Who gets to ask for a certificate, and what else can be done on such a connection.
+//! Tests of access control and limits on certificate connections.
 
 use std::collections::HashMap;
 
@@ -9,17 +9,17 @@ use super::*;
 use crate::quic::testing::*;
 use crate::{Authority, Claims, Target, Transport as _};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const UNTIL: UnixMillis = UnixMillis(4_000_000_000_000);
 
-/// Answers with what it was asked, and remembers who asked.
-struct Desk {
+/// An issuer that echoes each request and records the applicant.
+struct EchoIssuer {
     authority: Authority,
     tickets: HashMap<NodeId, Result<(), Refusal>>,
     asked: Arc<Mutex<Vec<Applicant>>>,
 }
 
-impl Issuer for Desk {
+impl Issuer for EchoIssuer {
     fn authorities(&self) -> Vec<CertificateDer<'static>> {
         vec![self.authority.certificate().clone()]
     }
@@ -34,7 +34,7 @@ impl Issuer for Desk {
     }
 }
 
-/// A node that issues certificates to the holders of these tickets, and who asked it.
+/// Starts an issuing node that knows `tickets`, and returns it with its list of applicants.
 fn issuer(
     authority: &Authority,
     trust: Trust,
@@ -45,8 +45,8 @@ fn issuer(
     let node = start(config);
     let asked = Arc::default();
     let tickets = tickets.iter().map(|(ticket, word)| (ticket.id(), word.clone())).collect();
-    let desk = Desk { authority: authority.clone(), tickets, asked: Arc::clone(&asked) };
-    node.transport.set_issuer(Some(Arc::new(desk))).unwrap();
+    let echo = EchoIssuer { authority: authority.clone(), tickets, asked: Arc::clone(&asked) };
+    node.transport.set_issuer(Some(Arc::new(echo))).unwrap();
     (node, asked)
 }
 
@@ -62,8 +62,7 @@ fn certified(authority: &Authority, until: UnixMillis) -> Identity {
 }
 
 async fn ask(node: &Node, shown: &Identity) -> Result<u32, TransportError> {
-    let answer =
-        ask_issuer(shown, node.id(), &[node.addr()], |_, _| Some(numbered(7, 5_000)), PATIENCE).await;
+    let answer = ask_issuer(shown, node.id(), &[node.addr()], |_, _| Some(numbered(7, 5_000)), TIMEOUT).await;
     answer.map(|answer| number_of(&answer))
 }
 
@@ -75,7 +74,7 @@ fn refusal(asked: Result<u32, TransportError>) -> Refusal {
 }
 
 #[tokio::test]
-async fn the_holder_of_a_ticket_gets_an_answer_and_others_learn_what_is_wrong_with_theirs() {
+async fn valid_ticket_is_answered_and_invalid_tickets_are_refused() {
     let authority = Authority::generate("home");
     let [good, late, used, foreign] = std::array::from_fn(|_| Identity::generate());
     let tickets = [(&good, Ok(())), (&late, Err(Refusal::Expired)), (&used, Err(Refusal::Revoked))];
@@ -87,7 +86,7 @@ async fn the_holder_of_a_ticket_gets_an_answer_and_others_learn_what_is_wrong_wi
             binding = *bound;
             Some(numbered(7, 5_000))
         };
-        let answer = ask_issuer(&good, node.id(), &[node.addr()], request, PATIENCE).await.unwrap();
+        let answer = ask_issuer(&good, node.id(), &[node.addr()], request, TIMEOUT).await.unwrap();
         assert_eq!(number_of(&answer), 7);
         let applicant = asked.lock().remove(0);
         assert_eq!((applicant.key, applicant.certified, applicant.binding), (good.id(), None, binding));
@@ -102,7 +101,7 @@ async fn the_holder_of_a_ticket_gets_an_answer_and_others_learn_what_is_wrong_wi
 }
 
 #[tokio::test]
-async fn whom_the_authority_has_certified_may_ask_again_even_late_but_do_nothing_else() {
+async fn expired_certificate_permits_only_renewal() {
     let authority = Authority::generate("home");
     let current = certified(&authority, UNTIL);
     let late = certified(&authority, UnixMillis(1_000_000));
@@ -115,7 +114,7 @@ async fn whom_the_authority_has_certified_may_ask_again_even_late_but_do_nothing
             assert_eq!((said.id, said.is_expired), (shown.id(), shown.id() == late.id()));
             assert_eq!(said.claims.roles, ["sensor"]);
         }
-        // Nor does it help to name both protocols.
+        // Offering both protocols does not bypass the normal certificate check.
         let mut config = config_of(late.clone());
         config.alpn.push(ALPN.into());
         let connected = start(config).transport.connect(Target::Addr(node.addr())).await;
@@ -128,23 +127,23 @@ async fn whom_the_authority_has_certified_may_ask_again_even_late_but_do_nothing
 }
 
 #[tokio::test]
-async fn who_issues_nothing_or_is_somebody_else_says_so() {
+async fn wrong_or_disabled_issuer_is_an_error() {
     let authority = Authority::generate("home");
     let ticket = Identity::generate();
     let (node, _) = issuer(&authority, Trust::Open, &[(&ticket, Ok(()))]);
     let other = Identity::generate().id();
-    let found = ask_issuer(&ticket, other, &[node.addr()], |_, _| Some(numbered(7, 0)), PATIENCE).await;
+    let found = ask_issuer(&ticket, other, &[node.addr()], |_, _| Some(numbered(7, 0)), TIMEOUT).await;
     assert!(matches!(found, Err(TransportError::WrongPeer { found, .. }) if found == node.id()), "{found:?}");
     node.transport.set_issuer(None).unwrap();
     assert_eq!(refusal(ask(&node, &ticket).await), Refusal::Version);
 }
 
 #[tokio::test]
-async fn whoever_does_anything_else_than_ask_once_is_cut_off() {
+async fn malformed_request_closes_connection() {
     let authority = Authority::generate("home");
     let ticket = Identity::generate();
     let (node, asked) = issuer(&authority, Trust::Open, &[(&ticket, Ok(()))]);
-    let transport = asking_transport(&ticket, &[node.addr()]).unwrap();
+    let transport = applicant_transport(&ticket, &[node.addr()]).unwrap();
     let connect = || transport.inner.race(vec![node.addr()], Some(node.id()));
     let too_long = numbered(1, REQUEST_BYTES_MAX).to_bytes().to_vec();
     let two = [numbered(1, 0).to_bytes(), numbered(2, 0).to_bytes()].concat();
@@ -159,20 +158,20 @@ async fn whoever_does_anything_else_than_ask_once_is_cut_off() {
         assert_eq!((end, node.transport.metrics().drops(Dropped::BadFrame)), (CloseReason::Protocol, drops));
     }
     assert!(asked.lock().is_empty());
-    assert!(node.stop().await.is_empty(), "no layer above has heard of it");
+    assert!(node.stop().await.is_empty(), "the handler saw no events");
 }
 
 #[tokio::test]
-async fn whoever_says_nothing_is_cut_off_after_the_time_of_a_handshake() {
+async fn silent_applicant_times_out() {
     let authority = Authority::generate("home");
     let ticket = Identity::generate();
     let mut config = config();
     config.handshake_timeout = Duration::from_millis(300);
     let node = start(config);
-    let desk = Desk { authority, tickets: [(ticket.id(), Ok(()))].into(), asked: Arc::default() };
-    node.transport.set_issuer(Some(Arc::new(desk))).unwrap();
-    let transport = asking_transport(&ticket, &[node.addr()]).unwrap();
+    let echo = EchoIssuer { authority, tickets: [(ticket.id(), Ok(()))].into(), asked: Arc::default() };
+    node.transport.set_issuer(Some(Arc::new(echo))).unwrap();
+    let transport = applicant_transport(&ticket, &[node.addr()]).unwrap();
     let (connection, _) = transport.inner.race(vec![node.addr()], Some(node.id())).await.unwrap();
-    let ended = timeout(PATIENCE, connection.closed()).await;
-    assert!(ended.is_ok(), "the issuer waits for ever");
+    let ended = timeout(TIMEOUT, connection.closed()).await;
+    assert!(ended.is_ok(), "the issuer did not time out");
 }

@@ -1,4 +1,4 @@
-//! Certificates that came by another way than a handshake: what they say of their node, if an authority issued them.
+//! Verification of certificate chains received outside of a TLS handshake.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,46 +9,47 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use super::certificate::validity;
 use super::tls::provider;
 use super::trust::{Side, Trust, TrustError, TrustStore};
-use crate::credential::der::Date;
+use crate::credential::asn1::Date;
 use crate::{Claims, Refusal};
 
-/// Checks certificates against the authorities and revocation lists of a [`Trust`], which it reads once. Cheap to clone.
+/// Verifies certificate chains against a snapshot of a [`Trust`]. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ChainChecker {
     store: Arc<TrustStore>,
 }
 
-/// What an authority said of a node.
+/// The contents of a verified node certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Certified {
-    /// Whose key it certified. That somebody has this key is for others to prove.
+    /// The id of the certified key. Verification does not prove that the sender possesses this key.
     pub id: NodeId,
-    /// Realms and roles.
+    /// The granted realms and roles.
     pub claims: Claims,
-    /// From when the certificate is valid.
+    /// Start of the validity period.
     pub issued: UnixMillis,
-    /// Until when.
+    /// End of the validity period.
     pub expires: UnixMillis,
-    /// Whether it, or another certificate of the chain, is outside of its dates today.
+    /// Whether any certificate in the chain is currently outside its validity period.
     pub is_expired: bool,
 }
 
 impl ChainChecker {
-    /// Reads authorities and revocation lists.
+    /// Parses the authorities and revocation lists of `trust`.
     ///
     /// # Errors
-    /// [`TrustError`]: no node starts with these.
+    /// [`TrustError`] if they are unusable.
     pub fn new(trust: &Trust) -> Result<Self, TrustError> {
         let algorithms = provider().signature_verification_algorithms.all;
         Ok(Self { store: Arc::new(TrustStore::with_any_lists(trust, &[], algorithms)?) })
     }
 
-    /// What the authority says with a chain, the node's own certificate first. It counts after its end as well: it then says what was so.
+    /// Verifies a chain, given leaf first, and returns its contents. An expired chain is accepted and marked
+    /// as such.
     ///
     /// # Errors
-    /// Why peers would refuse it, other than [`Refusal::Expired`]; for all chains [`Refusal::UnknownAuthority`] if the trust is
-    /// [`Trust::Open`].
+    /// Any refusal that a peer would give, except [`Refusal::Expired`]. With [`Trust::Open`], always
+    /// [`Refusal::UnknownAuthority`].
     pub fn check(&self, chain: &[CertificateDer<'_>]) -> Result<Certified, Refusal> {
         self.store.certified(chain, UnixTime::now())
     }
@@ -62,7 +63,7 @@ impl TrustStore {
         now: UnixTime,
     ) -> Result<Certified, Refusal> {
         let bad = |why: &str| Refusal::BadCertificate(why.into());
-        let (leaf, others) = chain.split_first().ok_or_else(|| bad("there is none"))?;
+        let (leaf, others) = chain.split_first().ok_or_else(|| bad("the chain is empty"))?;
         if self.is_open() {
             return Err(Refusal::UnknownAuthority);
         }
@@ -70,7 +71,7 @@ impl TrustStore {
         let at = |moment| self.check(leaf, others, Side::Dialler, moment);
         let today = at(now);
         let is_expired = today == Err(Refusal::Expired);
-        // The authority's own certificate may have been renewed since, or have ended before.
+        // Try both ends of the validity period, because the CA certificate may cover only one of them.
         let id = if is_expired { at(moment(until)).or_else(|_| at(moment(from))) } else { today }?;
         let claims = Claims::of(leaf).unwrap_or_default();
         let millis = |date: Date| UnixMillis(date.unix_seconds() * 1_000);

@@ -1,8 +1,8 @@
-//! What refusals, closes and errors are called on the wire: TLS alerts, QUIC close codes, numbers in a welcome.
+//! Wire codes for refusals and close reasons: TLS alerts, QUIC close codes and WELCOME codes.
 //!
 //! ```text
 //!   application close code   0 shutdown · 1 idle · 2 evicted · 3 protocol · 4 revoked · 5 abandoned dial
-//!                            6 lost · 7 held for dead ·
+//!                            6 lost · 7 declared dead ·
 //!                            0x100 + refusal code
 //!   transport close code     0x100 + TLS alert (RFC 9001 §4.8)
 //! ```
@@ -13,20 +13,20 @@ use rustls::CertificateError;
 
 use crate::{CloseReason, Refusal};
 
-/// Close codes from here on are refusals.
+/// Offset of refusal codes among the application close codes.
 const REFUSAL_BASE: u64 = 0x100;
 /// TLS alerts as QUIC transport errors start here (RFC 9001 §4.8).
 const ALERT_BASE: u64 = 0x100;
 /// CONNECTION_REFUSED (RFC 9000 §20.1).
 const CONNECTION_REFUSED: u64 = 0x2;
-/// A dial that another address of the same peer won.
+/// Close code for a connection that was abandoned before its hello, such as the loser of an address race.
 pub(crate) const ABANDONED: u32 = 5;
-/// Longest text of a refusal on the wire, in bytes.
+/// Maximum length of a refusal's reason on the wire, in bytes.
 const REASON_BYTES_MAX: usize = 256;
 const _: () = assert!(REASON_BYTES_MAX < HEADER_BYTES_MAX);
 
 impl Refusal {
-    /// The number in a welcome; 0 means welcome.
+    /// Returns the code sent in a WELCOME frame, where 0 means accepted.
     pub(crate) const fn code(&self) -> u32 {
         match self {
             Self::SubjectMismatch => 1,
@@ -61,13 +61,13 @@ impl Refusal {
             10 => Self::Policy(reason),
             11 => Self::Full,
             12 => Self::Crossed,
-            // The words for people end with the address.
+            // The reason text ends with the address.
             13 => Self::Duplicate(reason.rsplit(' ').next().and_then(|at| at.parse().ok())),
             code => Self::Unknown { code, reason },
         }
     }
 
-    /// Whether it is about the certificate that the refused side showed.
+    /// Returns whether the refusal concerns the refused node's certificate.
     pub(crate) const fn is_of_certificate(&self) -> bool {
         matches!(
             self,
@@ -80,19 +80,19 @@ impl Refusal {
         )
     }
 
-    /// What goes beside the code, for people; at most 256 bytes.
-    pub(crate) fn words(&self) -> String {
-        let mut words = match self {
+    /// Returns the human-readable text that is sent with the code, truncated to 256 bytes.
+    pub(crate) fn reason_text(&self) -> String {
+        let mut reason_text = match self {
             Self::BadCertificate(cause) | Self::Policy(cause) => cause.clone(),
             other => other.to_string(),
         };
-        while words.len() > REASON_BYTES_MAX {
-            words.pop();
+        while reason_text.len() > REASON_BYTES_MAX {
+            reason_text.pop();
         }
-        words
+        reason_text
     }
 
-    /// The name in metrics.
+    /// Returns the label value for metrics.
     pub(crate) const fn label(&self) -> &'static str {
         match self {
             Self::SubjectMismatch => "subject_mismatch",
@@ -117,7 +117,7 @@ impl Refusal {
     }
 }
 
-/// The rustls error whose TLS alert stands for the refusal.
+/// Returns the rustls error whose TLS alert represents `refusal`.
 pub(crate) fn certificate_error(refusal: &Refusal) -> CertificateError {
     match refusal {
         Refusal::SubjectMismatch => CertificateError::NotValidForName,
@@ -129,7 +129,7 @@ pub(crate) fn certificate_error(refusal: &Refusal) -> CertificateError {
     }
 }
 
-/// What a TLS alert (RFC 8446 §6.2) of the peer means.
+/// Maps a peer's TLS alert (RFC 8446 §6.2) to a refusal.
 fn refusal_of_alert(alert: u64) -> Refusal {
     match alert {
         42 => Refusal::SubjectMismatch,
@@ -139,26 +139,29 @@ fn refusal_of_alert(alert: u64) -> Refusal {
         46 => Refusal::BadCertificate("the peer found it unacceptable".into()),
         48 => Refusal::UnknownAuthority,
         51 => Refusal::KeyNotProven,
-        116 => Refusal::BadCertificate("the peer asks for one".into()),
+        116 => Refusal::BadCertificate("the peer requires a certificate".into()),
         70 | 120 => Refusal::Version,
         other => Refusal::Unknown { code: other as u32, reason: "TLS alert".into() },
     }
 }
 
-/// Why a peer closed a connection although it had let this node in. Older versions do not say; most certificates were revoked.
-fn changed_mind(reason: &str) -> Refusal {
+/// Parses why a peer rejected this node after admitting it. Older versions send no reason, so assume
+/// revocation.
+///
+/// The reason is matched by its text, so the messages of these refusals are part of the wire format.
+fn refusal_after_admission(reason: &str) -> Refusal {
     let others = [Refusal::Expired, Refusal::UnknownAuthority];
-    others.into_iter().find(|refusal| refusal.words() == reason).unwrap_or(Refusal::Revoked)
+    others.into_iter().find(|refusal| refusal.reason_text() == reason).unwrap_or(Refusal::Revoked)
 }
 
-/// The peer's refusal in a connection that failed or ended, if it is one.
+/// Extracts the peer's refusal from a connection error, if there is one.
 pub(crate) fn refusal_of(error: &ConnectionError) -> Option<Refusal> {
     match error {
         ConnectionError::ApplicationClosed(close) => {
             let code = close.error_code.into_inner();
             let reason = String::from_utf8_lossy(&close.reason);
             if code == u64::from(CloseReason::Revoked.code()) {
-                return Some(changed_mind(&reason));
+                return Some(refusal_after_admission(&reason));
             }
             let code = code.checked_sub(REFUSAL_BASE)?;
             Some(Refusal::from_code(u32::try_from(code).unwrap_or(u32::MAX), &reason))
@@ -169,7 +172,7 @@ pub(crate) fn refusal_of(error: &ConnectionError) -> Option<Refusal> {
                 (ALERT_BASE..ALERT_BASE + 0x100).contains(&code).then(|| refusal_of_alert(code - ALERT_BASE))
             }
         },
-        // This node's own TLS stack ended it: no protocol in common is the one case with a name.
+        // Of the local TLS errors, only `no_application_protocol` corresponds to a refusal.
         ConnectionError::TransportError(error) if u64::from(error.code) == ALERT_BASE + 120 => {
             Some(Refusal::Version)
         }
@@ -179,7 +182,7 @@ pub(crate) fn refusal_of(error: &ConnectionError) -> Option<Refusal> {
 }
 
 impl CloseReason {
-    /// The application close code.
+    /// Returns the application close code.
     pub(crate) const fn code(self) -> u32 {
         match self {
             Self::Shutdown => 0,
@@ -192,7 +195,7 @@ impl CloseReason {
         }
     }
 
-    /// What a close code of the peer means.
+    /// Maps a peer's application close code to a reason.
     pub(crate) const fn from_code(code: u64) -> Self {
         match code {
             0 => Self::Shutdown,
@@ -205,7 +208,7 @@ impl CloseReason {
         }
     }
 
-    /// What ended a connection, when this node did not.
+    /// Returns the reason for a close that this node did not initiate.
     pub(crate) fn of(error: &ConnectionError) -> Self {
         match error {
             ConnectionError::ApplicationClosed(close) => Self::from_code(close.error_code.into_inner()),
@@ -228,8 +231,8 @@ mod tests {
     fn a_duplicate_is_named_with_its_address() {
         let at = "[2001:db8::1]:4000".parse().ok();
         let refusal = Refusal::Duplicate(at);
-        assert_eq!(Refusal::from_code(refusal.code(), &refusal.words()), refusal);
-        assert_eq!(Refusal::from_code(13, &Refusal::Duplicate(None).words()), Refusal::Duplicate(None));
+        assert_eq!(Refusal::from_code(refusal.code(), &refusal.reason_text()), refusal);
+        assert_eq!(Refusal::from_code(13, &Refusal::Duplicate(None).reason_text()), Refusal::Duplicate(None));
     }
 
     #[test]
@@ -250,15 +253,15 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_not_believed_any_more_learns_why() {
+    fn refusal_after_admission_round_trips() {
         for refusal in [Refusal::Expired, Refusal::UnknownAuthority, Refusal::Revoked] {
-            assert_eq!(changed_mind(&refusal.words()), refusal);
+            assert_eq!(refusal_after_admission(&refusal.reason_text()), refusal);
         }
-        assert_eq!(changed_mind(""), Refusal::Revoked);
+        assert_eq!(refusal_after_admission(""), Refusal::Revoked);
     }
 
     #[test]
-    fn a_refusals_alert_means_the_same_refusal_at_the_other_end() {
+    fn refusals_round_trip_through_tls_alerts() {
         for refusal in [
             Refusal::SubjectMismatch,
             Refusal::KeyNotProven,

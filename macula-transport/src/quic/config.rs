@@ -1,4 +1,4 @@
-//! What can be set, and why binding may fail.
+//! Configuration of the QUIC transport.
 
 use std::fmt;
 use std::io;
@@ -12,123 +12,136 @@ use macula_proto::{ALPN, Capabilities, Clock, Events, Realm, SystemClock, Versio
 use super::trust::{Trust, TrustError};
 use crate::{Identity, TransportMetrics};
 
-/// Application protocols offered at most.
+/// Maximum number of ALPN protocols.
 const ALPN_MAX: usize = 8;
 
-/// Settings of a [`QuicTransport`](super::QuicTransport). Begin with [`QuicConfig::new`] and change what must differ.
+/// Settings of a [`QuicTransport`](super::QuicTransport). Start from [`QuicConfig::new`] and override fields
+/// as needed.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct QuicConfig {
-    /// Key and certificate.
+    /// The node's key and certificate chain.
     pub identity: Identity,
-    /// Where to listen. `[::]` takes IPv4 as well; port 0 lets the system choose.
+    /// The listen address. `[::]` also accepts IPv4, and port 0 selects a free port.
     pub listen: SocketAddr,
-    /// Where others can reach this node, if that differs from `listen` (behind NAT, in a container). Empty: the
-    /// listen address, or for an unspecified one the machine's outgoing addresses. At most 8.
+    /// Up to 8 addresses to advertise instead of `listen`, for example behind NAT or in a container.
+    ///
+    /// If empty, the listen address is advertised, or the machine's outgoing addresses for a wildcard
+    /// listener.
     pub advertise: Vec<SocketAddr>,
-    /// Whether others are told where they can reach this node. One that merely asks them something has no use for that. Default: yes.
+    /// Whether to advertise any addresses. A short-lived client has no need to. Defaults to `true`.
     pub is_reachable: bool,
-    /// Whom to believe. Default: [`Trust::Open`].
+    /// The peers to trust. Defaults to [`Trust::Open`].
     pub trust: Trust,
-    /// The realms this node is in, at least one; a peer must share one. Default: the default realm.
+    /// The realms to join, at least one. Peers must share a realm. Defaults to the default realm.
     pub realms: Vec<Realm>,
-    /// Optional features, told to peers. Default: none.
+    /// The optional features announced to peers. Defaults to none.
     pub capabilities: Capabilities,
-    /// Protocol versions spoken.
+    /// The supported protocol versions.
     pub versions: VersionRange,
-    /// Application protocols of the TLS handshake (RFC 7301), the preferred one first; a peer must share one. Other
-    /// names than the usual one keep meshes apart that can reach each other. 1 to 8 of 1 to 255 bytes. Default:
+    /// ALPN protocols (RFC 7301) in order of preference: 1 to 8 names of 1 to 255 bytes.
+    ///
+    /// Peers must share a protocol, so a custom name separates meshes on the same network. Defaults to
     /// [`macula_proto::ALPN`].
     pub alpn: Vec<String>,
-    /// Software name and version, for people; at most 64 bytes.
+    /// Human-readable software name and version, at most 64 bytes.
     pub agent: String,
-    /// Told to peers so that they notice a restart. Default: drawn.
+    /// Identifies this run of the process, so that peers can detect a restart. Defaults to a random value.
     pub instance: u64,
 
-    /// Connections kept at most. Each costs a few hundred KiB under load. Default: 100.
+    /// Maximum number of pooled connections. Each uses a few hundred KiB under load. Defaults to 100.
     pub connections_max: usize,
-    /// A connection without application frames for so long is closed; pings do not count. Default: 60 s.
+    /// Time without application frames after which a connection is closed. Pings do not count. Defaults to 60
+    /// s.
     pub idle: Duration,
-    /// Pings that keep NAT bindings and the peer's idea of us alive, while a connection is kept. Default: 30 s.
+    /// Interval between pings that keep NAT bindings and the connection alive. Defaults to 30 s.
     pub keep_alive: Duration,
-    /// A peer from which no packet comes for so long is gone ([`CloseReason::TimedOut`](crate::CloseReason)). It must
-    /// outlast two lost pings, hence more than twice `keep_alive`; membership notices a death much earlier.
-    /// Default: 75 s.
+    /// Time without any packet from a peer before it is closed as
+    /// [`CloseReason::TimedOut`](crate::CloseReason).
+    ///
+    /// Must exceed twice `keep_alive`, to survive two lost pings. Membership detects failures much sooner.
+    /// Defaults to 75 s.
     pub dead_after: Duration,
-    /// For the TLS handshake and the hello together, on either side. Default: 5 s.
+    /// Timeout for the TLS handshake and the hello together, on either side. Defaults to 5 s.
     pub handshake_timeout: Duration,
-    /// For the first frame of a stream that a peer opened. Default: 5 s.
+    /// Timeout for the first frame of an incoming stream. Defaults to 5 s.
     pub first_frame_timeout: Duration,
-    /// For open streams and the peer's goodbye when a connection is closed in order. Default: 5 s.
+    /// Maximum wait for open streams and the peer's GO_AWAY during a graceful close. Defaults to 5 s.
     pub drain: Duration,
 
-    /// Streams that one peer may have open at once. Default: 1,024.
+    /// Maximum number of concurrent streams that one peer may open. Defaults to 1,024.
     pub streams_max: u32,
-    /// Bytes that one lane of one peer queues before it is full. Default: 512 KiB, some milliseconds of a fast link.
+    /// Queue capacity per lane and peer, in bytes. Defaults to 512 KiB, a few milliseconds of a fast link.
     pub lane_bytes: usize,
-    /// Bytes of one stream in flight, and received but unread. Default: 2 MiB.
+    /// Flow control window per stream: the maximum bytes in flight or received but unread. Defaults to 2 MiB.
     pub stream_window_bytes: u32,
-    /// The same for all streams of a connection together. Default: 8 MiB.
+    /// Flow control window for all streams of a connection, in bytes. Defaults to 8 MiB.
     pub connection_window_bytes: u32,
-    /// Largest UDP payload that path MTU discovery tries, in bytes. The kernel's segmentation offload sends ten
-    /// at once and stops at 64 KiB, so it must stay below 6,553. Default: 6,500.
+    /// Upper bound for path MTU discovery, in bytes of UDP payload. Defaults to 6,500.
+    ///
+    /// Keep it below 6,553, because segmentation offload sends ten packets at once and is limited to 64 KiB.
     pub mtu_max: u16,
-    /// UDP socket buffers; the kernel may clamp them, which is logged. Default: 4 MiB.
+    /// Size of the UDP socket buffers, in bytes. A warning is logged if the kernel clamps it. Defaults to 4
+    /// MiB.
     pub socket_buffer_bytes: usize,
 
-    /// Connections accepted from one IPv4 address or IPv6 /64 at once. Default: 32.
+    /// Maximum number of incoming connections per IPv4 address or IPv6 /64. Defaults to 32.
     pub per_source_max: usize,
-    /// Whether loopback addresses, and those of this machine that nobody configured, are free of that limit. Default: yes.
+    /// Whether loopback and automatically detected local addresses are exempt from that limit. Defaults to
+    /// `true`.
     pub loopback_exempt: bool,
-    /// Incoming handshakes under way at once; more attempts are ignored. So they are when twice as many, the failed
-    /// ones of the last seconds included, are held in memory, at some 120 KiB each. Default: 256.
+    /// Maximum number of concurrent incoming handshakes. Further attempts are ignored. Defaults to 256.
+    ///
+    /// Attempts are also ignored while twice this number are held in memory, including recently failed ones.
+    /// Each uses about 120 KiB.
     pub half_open_max: usize,
-    /// From so many of them on, a source must first prove its address (RFC 9000 §8.1.2). Default: 32.
+    /// Number of concurrent handshakes at which address validation (RFC 9000 §8.1.2) is required. Defaults to
+    /// 32.
     pub retry_above: usize,
 
-    /// Pause after the first failed dial of a peer; doubles with each, and is drawn from half to all of it.
-    /// Default: 500 ms.
+    /// Backoff after the first failed dial. It doubles with each failure, and jitter shortens it by up to
+    /// half. Defaults to 500 ms.
     pub backoff_min: Duration,
-    /// Longest such pause. Default: 60 s.
+    /// Maximum backoff. Defaults to 60 s.
     pub backoff_max: Duration,
-    /// A peer's further addresses are tried after so long without an answer (RFC 8305 §5). Default: 250 ms.
+    /// Delay before a peer's next address is tried in parallel (RFC 8305 §5). Defaults to 250 ms.
     pub dial_stagger: Duration,
 
-    /// Where time comes from. Default: the system's.
+    /// The time source. Defaults to the system clock.
     pub clock: Arc<dyn Clock>,
-    /// Where it is counted. Default: a set of its own.
+    /// The metrics to update. Defaults to a new set.
     pub metrics: TransportMetrics,
-    /// Where it says what happens. Default: in the log alone.
+    /// The sink for operational events. By default, they are only logged.
     pub events: Events,
-    /// Lines that are cut or slow, for tests. Default: none.
+    /// Packet loss and delay to inject in tests. Defaults to none.
     #[cfg(feature = "testing")]
     pub line_faults: Option<super::LineFaults>,
-    /// A network in memory in the place of the machine's, for tests. Default: none.
+    /// An in-memory UDP network to use instead of a real socket in tests. Defaults to none.
     #[cfg(feature = "testing")]
     pub memory_udp: Option<super::MemoryUdp>,
 }
 
-/// Why a transport did not come up.
+/// Errors from binding a transport.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BindError {
-    /// Someone else listens there.
+    /// The address is already in use.
     #[error("cannot listen on {0}: the UDP port is taken by another process")]
     InUse(SocketAddr),
-    /// The system refused the socket.
+    /// The socket could not be created or bound.
     #[error("cannot listen on {addr}: {cause}")]
     Socket {
-        /// The address that was to be bound.
+        /// The listen address.
         addr: SocketAddr,
-        /// What the system said.
+        /// The I/O error.
         cause: io::Error,
     },
-    /// A setting that makes no sense.
+    /// A setting is invalid.
     #[error("transport setting `{setting}`: {rule}")]
     Config {
         /// The setting's name.
         setting: &'static str,
-        /// The rule that it breaks.
+        /// The constraint that it violates.
         rule: &'static str,
     },
     /// The trust settings cannot be used.
@@ -137,7 +150,7 @@ pub enum BindError {
     /// The TLS library refused the settings.
     #[error("TLS: {0}")]
     Tls(#[from] rustls::Error),
-    /// Not called within a tokio runtime.
+    /// The function was called outside of a tokio runtime.
     #[error("a transport can only be bound within a tokio runtime")]
     NoRuntime,
 }
@@ -152,7 +165,7 @@ impl BindError {
 }
 
 impl QuicConfig {
-    /// The defaults, for an identity and a listen address.
+    /// Creates the default settings for an identity and a listen address.
     pub fn new(identity: Identity, listen: SocketAddr) -> Self {
         Self {
             identity,

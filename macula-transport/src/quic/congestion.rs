@@ -1,8 +1,10 @@
-//! Congestion control under which a connection goes on soon after a cut line is whole again.
+//! Congestion control that recovers quickly after an outage.
 //!
-//! While nothing is acknowledged, QUIC sends its probes ever more rarely (RFC 9002 §6.2.1): what was sent into a cut of a minute would
-//! arrive up to a minute after its end. A new packet would tell sooner, but a full window holds it back. So this one lets a packet
-//! through whenever nothing was acknowledged for [`PAUSE`]. Links [ping](super::link::Link::ping_if_silent) to make use of that.
+//! QUIC backs off its probes exponentially while nothing is acknowledged (RFC 9002 §6.2.1), so data sent
+//! during a one-minute outage could arrive up to a minute after it ends. A new packet would detect recovery
+//! sooner, but a full congestion window blocks it. This controller therefore admits one packet whenever
+//! nothing has been acknowledged for [`PAUSE`], and links [send pings](super::link::Link::ping_if_silent) to
+//! use that allowance.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -11,30 +13,30 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
-/// Until a full window lets a packet through, and then the next one: less than the time between two pings.
+/// Interval at which a full window admits one packet. Must be shorter than the ping interval.
 const PAUSE: Duration = Duration::from_millis(750);
 
-/// Makes [`Probing`] controllers.
+/// A factory for [`Probing`] controllers.
 #[derive(Debug)]
 pub(crate) struct ProbingConfig {
     cubic: Arc<CubicConfig>,
     mtu_max: u16,
 }
 
-/// CUBIC (RFC 9438), whose window is never closed for long.
+/// CUBIC (RFC 9438), modified to admit an occasional packet when the window is full.
 #[derive(Clone, Debug)]
 struct Probing {
     cubic: Cubic,
     mtu: u64,
-    /// A probe of path MTU discovery may be in flight that nobody told of.
+    /// Allowance for a path MTU probe that may be in flight without having been reported.
     mtu_max: u64,
     bytes_in_flight: u64,
-    /// When something was last acknowledged, or let through.
+    /// Time of the last acknowledgement or admitted probe.
     heard: Instant,
 }
 
 impl ProbingConfig {
-    /// `mtu_max`: the largest packet that path MTU discovery tries.
+    /// Creates a factory. `mtu_max` is the largest packet size that path MTU discovery tries.
     pub(crate) fn new(mtu_max: u16) -> Self {
         Self { cubic: Arc::default(), mtu_max }
     }
@@ -69,7 +71,8 @@ impl Controller for Probing {
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest_acked: Option<u64>) {
-        (self.heard, self.bytes_in_flight) = (now, in_flight);
+        self.heard = now;
+        self.bytes_in_flight = in_flight;
         self.cubic.on_end_acks(now, in_flight, app_limited, largest_acked);
     }
 
@@ -85,7 +88,7 @@ impl Controller for Probing {
 
     fn window(&self) -> u64 {
         let window = self.cubic.window();
-        // A packet leaves if there is room for more than its own size.
+        // quinn only sends a packet if the remaining window exceeds its size.
         let for_one_more = self.bytes_in_flight + self.mtu_max + 2 * self.mtu;
         if for_one_more > window && self.is_silent(tokio::time::Instant::now().into_std()) {
             for_one_more
@@ -118,7 +121,7 @@ mod tests {
     const MTU: u16 = 1_200;
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_window_lets_one_packet_through_now_and_then() {
+    async fn full_window_allows_periodic_probe() {
         let now = || tokio::time::Instant::now().into_std();
         let mut controller = Arc::new(ProbingConfig::new(MTU)).build(now(), MTU);
         let mut in_flight = 0;
@@ -142,7 +145,7 @@ mod tests {
         assert_eq!(
             controller.window(),
             controller.initial_window(),
-            "somebody answers: it is as full as it is"
+            "an acknowledgement restores the normal window"
         );
     }
 }

@@ -1,78 +1,81 @@
-//! When two nodes dial each other at once, one of the two connections is given up before anybody uses it.
+//! Resolution of simultaneous dials, so that one of the two connections is dropped before it is used.
 //!
-//! The node with the smaller id decides, at the moment when it is about to say hello or hears one:
+//! The node with the smaller id decides when it is about to send a hello or receives one:
 //!
 //! ```text
-//!                         hears the peer's hello
+//!                       receives the peer's hello
 //!   none ──────────────────────────────────────────▶ accepting ──▶ linked
-//!    │ its own dial's TLS is done                       own dial: gives up before its hello
+//!    │ its own TLS handshake completes                  abandons its own dial before the hello
 //!    ▼
-//!   dialling ── hears the peer's hello ──▶ refuses it (CROSSED) ──▶ linked by its own dial
+//!   dialling ── receives the peer's hello ──▶ refuses it (CROSSED) ──▶ linked by its own dial
 //! ```
 //!
-//! The node with the larger id accepts in either state: its own hello is refused, then.
+//! The node with the larger id accepts in either state, because its own hello will be refused.
 
 use std::collections::BTreeMap;
 
 use macula_proto::NodeId;
 use parking_lot::Mutex;
 
-/// Which way a connection to each peer is coming about.
+/// Tracks the direction of the hello exchange in progress with each peer.
 #[derive(Debug)]
 pub(crate) struct Crossings {
     me: NodeId,
-    under_way: Mutex<BTreeMap<NodeId, Way>>,
+    pending: Mutex<BTreeMap<NodeId, Direction>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Direction {
     Dialling,
     Accepting,
 }
 
-/// One side's turn; over when dropped.
+/// A guard that marks a hello exchange as in progress.
 #[derive(Debug)]
-pub(crate) struct Turn<'a> {
+pub(crate) struct HelloGuard<'a> {
     crossings: &'a Crossings,
     peer: NodeId,
-    /// Whether dropping this ends it: not if an older turn of this node goes on.
+    /// Whether dropping this guard clears the state. False if an earlier guard for the same peer is active.
     owns: bool,
 }
 
 impl Crossings {
     pub(crate) fn new(me: NodeId) -> Self {
-        Self { me, under_way: Mutex::default() }
+        Self { me, pending: Mutex::default() }
     }
 
-    /// Whether this node may say hello to `peer`. Not while another connection comes about, or if `linked` says that
-    /// there is one.
-    pub(crate) fn begin_dialling(&self, peer: NodeId, linked: impl FnOnce() -> bool) -> Option<Turn<'_>> {
-        let mut under_way = self.under_way.lock();
-        if under_way.contains_key(&peer) || linked() {
+    /// Starts an outgoing hello. Returns `None` if another exchange is in progress or `linked` returns true.
+    pub(crate) fn begin_dialling(
+        &self,
+        peer: NodeId,
+        linked: impl FnOnce() -> bool,
+    ) -> Option<HelloGuard<'_>> {
+        let mut pending = self.pending.lock();
+        if pending.contains_key(&peer) || linked() {
             return None;
         }
-        under_way.insert(peer, Way::Dialling);
-        Some(Turn { crossings: self, peer, owns: true })
+        pending.insert(peer, Direction::Dialling);
+        Some(HelloGuard { crossings: self, peer, owns: true })
     }
 
-    /// Whether the hello of `peer` may be accepted.
-    pub(crate) fn begin_accepting(&self, peer: NodeId) -> Option<Turn<'_>> {
-        let mut under_way = self.under_way.lock();
-        match under_way.get(&peer) {
-            Some(Way::Dialling) if self.me < peer => None,
-            Some(_) => Some(Turn { crossings: self, peer, owns: false }),
+    /// Starts accepting a hello. Returns `None` if this node's own dial takes precedence.
+    pub(crate) fn begin_accepting(&self, peer: NodeId) -> Option<HelloGuard<'_>> {
+        let mut pending = self.pending.lock();
+        match pending.get(&peer) {
+            Some(Direction::Dialling) if self.me < peer => None,
+            Some(_) => Some(HelloGuard { crossings: self, peer, owns: false }),
             None => {
-                under_way.insert(peer, Way::Accepting);
-                Some(Turn { crossings: self, peer, owns: true })
+                pending.insert(peer, Direction::Accepting);
+                Some(HelloGuard { crossings: self, peer, owns: true })
             }
         }
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for HelloGuard<'_> {
     fn drop(&mut self) {
         if self.owns {
-            self.crossings.under_way.lock().remove(&self.peer);
+            self.crossings.pending.lock().remove(&self.peer);
         }
     }
 }
@@ -85,7 +88,7 @@ mod tests {
     const LARGE: NodeId = NodeId::from_bytes([2; 32]);
 
     #[test]
-    fn of_two_crossing_hellos_exactly_the_smaller_ids_is_accepted() {
+    fn smaller_id_wins_simultaneous_dial() {
         let small = Crossings::new(SMALL);
         let large = Crossings::new(LARGE);
         let _dials = small.begin_dialling(LARGE, || false).unwrap();
@@ -95,21 +98,21 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_that_came_before_ones_own_is_accepted_and_ends_ones_own_dial() {
+    fn incoming_hello_preempts_local_dial() {
         let small = Crossings::new(SMALL);
         let accepts = small.begin_accepting(LARGE).unwrap();
         assert!(small.begin_dialling(LARGE, || false).is_none());
         drop(accepts);
-        assert!(small.begin_dialling(LARGE, || true).is_none(), "linked by now");
-        assert!(small.begin_dialling(LARGE, || false).is_some(), "gone again");
+        assert!(small.begin_dialling(LARGE, || true).is_none(), "already connected");
+        assert!(small.begin_dialling(LARGE, || false).is_some(), "disconnected again");
     }
 
     #[test]
-    fn a_turn_within_a_turn_does_not_end_it() {
+    fn nested_guard_keeps_outer_state() {
         let large = Crossings::new(LARGE);
         let dials = large.begin_dialling(SMALL, || false).unwrap();
         drop(large.begin_accepting(SMALL).unwrap());
-        assert!(large.begin_dialling(SMALL, || false).is_none(), "the first dial goes on");
+        assert!(large.begin_dialling(SMALL, || false).is_none(), "the first dial is still in progress");
         drop(dials);
         assert!(large.begin_dialling(SMALL, || false).is_some());
     }

@@ -1,7 +1,8 @@
-//! Dialling: known addresses in a staggered race (after RFC 8305), each of a peer's addresses in one dial at a time.
+//! Outgoing connections. A peer's addresses are raced with staggered starts, as in RFC 8305.
 //!
-//! Who asks for a peer that is being dialled waits for that dial, unless he knows another address: a peer that was started anew
-//! elsewhere is reached there, while the old address is still silent. Whichever dial gets through ends all.
+//! Callers share a pending dial unless they bring a new address, which gets a dial of its own. A peer that
+//! restarted elsewhere is thus reached while its old address is still timing out. The first success completes
+//! all dials.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,45 +15,45 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::certificate::{key_and_subject, shown_by};
+use super::certificate::{key_and_subject, peer_chain};
 use super::codes::{ABANDONED, refusal_of};
-use super::hello::{HelloError, introduce};
+use super::hello::{HelloError, initiate_hello};
 use super::link::Link;
 use super::tls::{SERVER_NAME, Verdict};
-use super::transport::{Inner, Place};
+use super::transport::{Inner, PoolReservation};
 use crate::{Refusal, TransportError};
 
-/// What one dial is for; equal ones share a dial.
+/// The target of a dial. Callers with equal targets share a dial.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Goal {
+pub(crate) enum DialTarget {
     /// A peer whose id is known.
     Peer(NodeId),
-    /// The same, outside of the backoff. Callers with [`Goal::Peer`] do not wait for this dial.
+    /// A known peer, bypassing the backoff. Callers with [`DialTarget::Peer`] do not wait for this dial.
     Retry(NodeId),
-    /// Whoever is at an address.
+    /// Any node at this address.
     Address(SocketAddr),
 }
 
 pub(crate) type Outcome = Result<Arc<Link>, TransportError>;
 
-/// Dials to one peer that may be under way at a time.
+/// Maximum number of concurrent dials to one peer.
 const DIALS_MAX: usize = 4;
 
-/// A dial that is under way.
+/// A dial in progress.
 #[derive(Debug)]
-pub(crate) struct UnderWay {
+pub(crate) struct PendingDial {
     addrs: Vec<SocketAddr>,
     outcome: watch::Receiver<Option<Outcome>>,
 }
 
 impl Inner {
-    /// Dials, or joins a dial that is under way. The dial goes on even if all who wait for it give up.
-    pub(crate) async fn dial(self: &Arc<Self>, goal: Goal, addrs: Vec<SocketAddr>) -> Outcome {
+    /// Starts a dial or joins a pending one. The dial continues even if all callers are cancelled.
+    pub(crate) async fn dial(self: &Arc<Self>, target: DialTarget, addrs: Vec<SocketAddr>) -> Outcome {
         let asked = Instant::now();
-        let mut outcome = self.join_dial(goal, addrs);
+        let mut outcome = self.join_dial(target, addrs);
         let outcome = outcome.wait_for(Option::is_some).await.map_err(|_| TransportError::Closed)?.clone();
         outcome.unwrap_or(Err(TransportError::Closed)).map_err(|error| match error {
-            // The dial may have been under way for a while.
+            // Report only this caller's waiting time, since the dial may have started earlier.
             TransportError::Unreachable { addrs, waited } => {
                 TransportError::Unreachable { addrs, waited: waited.min(since(asked)) }
             }
@@ -60,46 +61,50 @@ impl Inner {
         })
     }
 
-    fn join_dial(self: &Arc<Self>, goal: Goal, addrs: Vec<SocketAddr>) -> watch::Receiver<Option<Outcome>> {
+    fn join_dial(
+        self: &Arc<Self>,
+        target: DialTarget,
+        addrs: Vec<SocketAddr>,
+    ) -> watch::Receiver<Option<Outcome>> {
         let mut dials = self.dials.lock();
-        let under_way = dials.entry(goal.clone()).or_default();
-        let is_new = |addr: &SocketAddr| !under_way.iter().any(|dial| dial.addrs.contains(addr));
+        let pending = dials.entry(target.clone()).or_default();
+        let is_new = |addr: &SocketAddr| !pending.iter().any(|dial| dial.addrs.contains(addr));
         let addrs: Vec<SocketAddr> = addrs.into_iter().filter(is_new).collect();
-        if let Some(latest) = under_way.last()
-            && (addrs.is_empty() || under_way.len() >= DIALS_MAX)
+        if let Some(latest) = pending.last()
+            && (addrs.is_empty() || pending.len() >= DIALS_MAX)
         {
             return latest.outcome.clone();
         }
-        let (tell, outcome) = watch::channel(None);
-        under_way.push(UnderWay { addrs: addrs.clone(), outcome: outcome.clone() });
-        let done = DialDone { inner: self.clone(), goal: goal.clone(), outcome: outcome.clone() };
+        let (sender, outcome) = watch::channel(None);
+        pending.push(PendingDial { addrs: addrs.clone(), outcome: outcome.clone() });
+        let done = DialDone { inner: self.clone(), target: target.clone(), outcome: outcome.clone() };
         let inner = self.clone();
         let dial = async move {
-            let result = inner.dial_once(&goal, addrs).await;
+            let result = inner.dial_once(&target, addrs).await;
             drop(done);
-            tell.send_replace(Some(result));
+            sender.send_replace(Some(result));
         };
         self.tasks.spawn_on(dial, &self.runtime);
         outcome
     }
 
-    async fn dial_once(self: &Arc<Self>, goal: &Goal, addrs: Vec<SocketAddr>) -> Outcome {
+    async fn dial_once(self: &Arc<Self>, target: &DialTarget, addrs: Vec<SocketAddr>) -> Outcome {
         self.may_connect()?;
-        let expected = match goal {
-            Goal::Peer(id) | Goal::Retry(id) => Some(*id),
-            Goal::Address(_) => None,
+        let expected = match target {
+            DialTarget::Peer(id) | DialTarget::Retry(id) => Some(*id),
+            DialTarget::Address(_) => None,
         };
         if let Some(link) = expected.and_then(|id| self.pool.lock().current(&id)) {
             return Ok(link);
         }
-        if let Goal::Peer(id) = goal {
+        if let DialTarget::Peer(id) = target {
             self.may_dial(id, &addrs)?;
         }
         let dialled = tokio::select! {
             dialled = self.attempt(addrs.clone(), expected) => dialled,
             () = self.stopping.cancelled() => Err(TransportError::Closed),
         };
-        if let Goal::Peer(id) = goal {
+        if let DialTarget::Peer(id) = target {
             self.note_dial(*id, &addrs, &dialled);
         }
         self.metrics.handshake(true, dialled.is_ok());
@@ -107,44 +112,47 @@ impl Inner {
     }
 
     async fn attempt(self: &Arc<Self>, addrs: Vec<SocketAddr>, expected: Option<NodeId>) -> Outcome {
-        let place = self.reserve(expected.as_ref())?;
+        let reservation = self.reserve(expected.as_ref())?;
         let waited = self.config.handshake_timeout;
         let unreachable = TransportError::Unreachable { addrs: addrs.clone(), waited };
-        timeout(waited, self.establish(place, addrs, expected)).await.unwrap_or(Err(unreachable))
+        timeout(waited, self.establish(reservation, addrs, expected)).await.unwrap_or(Err(unreachable))
     }
 
     async fn establish(
         self: &Arc<Self>,
-        place: Place,
+        reservation: PoolReservation,
         addrs: Vec<SocketAddr>,
         expected: Option<NodeId>,
     ) -> Outcome {
         let (connection, addr) = tokio::select! {
             raced = self.race(addrs, expected) => raced?,
-            // The peer may be faster. Up to here it has not heard of this dial, so giving it up hurts nobody.
+            // The peer may connect first. It has not seen a hello from this dial, so abandoning the dial is
+            // harmless.
             link = self.linked(expected) => return Ok(link),
         };
         let id = self.identify(&connection).map_err(|refusal| TransportError::Refused { addr, refusal })?;
         if id == self.id() {
             return Err(self.greet_own_key(&connection, addr).await);
         }
-        let Some(_turn) = self.crossings.begin_dialling(id, || self.pool.lock().current(&id).is_some())
+        let Some(_guard) = self.crossings.begin_dialling(id, || self.pool.lock().current(&id).is_some())
         else {
             connection.close(ABANDONED.into(), b"");
             return Ok(self.linked(Some(id)).await);
         };
-        let me = self.introduction();
+        let me = self.local_hello();
         let begun = Instant::now();
-        match introduce(&connection, &me, &self.credentials.identity(), id).await {
-            Ok(peer) => Ok(self.add(place, id, connection, peer, Some(addr), None)),
-            // The peer's own dial goes on and will arrive here.
+        match initiate_hello(&connection, &me, &self.credentials.identity(), id).await {
+            Ok(peer) => Ok(self.add(reservation, id, connection, peer, Some(addr), None)),
+            // The peer's own dial takes precedence, so wait for it.
             Err(HelloError::Refused(Refusal::Crossed)) => Ok(self.linked(Some(id)).await),
             Err(error) => Err(self.hello_failed(error, id, addr, begun)),
         }
     }
 
-    /// The first address where the TLS handshake succeeds. The next one starts when the last one failed or was given
-    /// its head start. Those that lose are closed before they say hello, so the peer never counts them.
+    /// Returns the first connection whose TLS handshake succeeds.
+    ///
+    /// Each attempt starts when the previous one fails or after `dial_stagger`. The losers are closed before
+    /// their hello, so the peer never adds them to its pool.
     pub(crate) async fn race(
         self: &Arc<Self>,
         addrs: Vec<SocketAddr>,
@@ -169,7 +177,7 @@ impl Inner {
             tokio::select! {
                 Some(done) = attempts.join_next() => match done {
                     Ok(Ok(won)) => return Ok(won),
-                    Ok(Err(error)) => worst = Some(more_telling(worst, error)),
+                    Ok(Err(error)) => worst = Some(more_informative(worst, error)),
                     Err(_panicked) => {}
                 },
                 () = head_start => {}
@@ -177,10 +185,12 @@ impl Inner {
         }
     }
 
-    /// Who the connection's certificate names; it was checked in the handshake.
+    /// Returns the node id in the peer's certificate, which the handshake has already verified.
     pub(crate) fn identify(&self, connection: &Connection) -> Result<NodeId, Refusal> {
-        let chain = shown_by(connection);
-        let leaf = chain.first().ok_or_else(|| Refusal::BadCertificate("the peer showed none".into()))?;
+        let chain = peer_chain(connection);
+        let leaf = chain
+            .first()
+            .ok_or_else(|| Refusal::BadCertificate("the peer presented no certificate".into()))?;
         key_and_subject(leaf).map(|(key, _)| key.node_id())
     }
 
@@ -243,17 +253,17 @@ async fn attempt_one(
     }
 }
 
-/// Whether packets from a socket can go to an address: one that is bound to all of IPv6 has IPv4, too.
+/// Returns whether a socket bound to `listen` can send to `addr`. An IPv6 wildcard socket is dual-stack.
 fn reaches(listen: SocketAddr, addr: SocketAddr) -> bool {
     listen.is_ipv4() == addr.is_ipv4() || listen.is_ipv6() && listen.ip().is_unspecified()
 }
 
-/// How long ago that was, to the millisecond: it is shown.
+/// Returns the elapsed time, truncated to milliseconds for display.
 fn since(moment: Instant) -> Duration {
     Duration::from_millis(u64::try_from(moment.elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
-/// What a connection attempt means that began then and broke.
+/// Converts the error of a connection attempt that started at `begun`.
 pub(super) fn failure(error: ConnectionError, addr: SocketAddr, begun: Instant) -> TransportError {
     match refusal_of(&error) {
         Some(refusal) => TransportError::Refused { addr, refusal },
@@ -264,8 +274,8 @@ pub(super) fn failure(error: ConnectionError, addr: SocketAddr, begun: Instant) 
     }
 }
 
-/// Of two failures, the one that says more: a word of a peer before silence.
-fn more_telling(known: Option<TransportError>, new: TransportError) -> TransportError {
+/// Returns the more informative of two errors, preferring a response from a peer over a timeout.
+fn more_informative(known: Option<TransportError>, new: TransportError) -> TransportError {
     let rank = |error: &TransportError| match error {
         TransportError::Refused { .. } | TransportError::Hello { .. } => 3,
         TransportError::WrongPeer { .. } => 2,
@@ -278,20 +288,20 @@ fn more_telling(known: Option<TransportError>, new: TransportError) -> Transport
     }
 }
 
-/// Takes a dial off the list when it ends, even by a panic.
+/// A guard that unregisters a dial when it ends, including by panic.
 struct DialDone {
     inner: Arc<Inner>,
-    goal: Goal,
+    target: DialTarget,
     outcome: watch::Receiver<Option<Outcome>>,
 }
 
 impl Drop for DialDone {
     fn drop(&mut self) {
         let mut dials = self.inner.dials.lock();
-        if let Some(under_way) = dials.get_mut(&self.goal) {
-            under_way.retain(|dial| !dial.outcome.same_channel(&self.outcome));
-            if under_way.is_empty() {
-                dials.remove(&self.goal);
+        if let Some(pending) = dials.get_mut(&self.target) {
+            pending.retain(|dial| !dial.outcome.same_channel(&self.outcome));
+            if pending.is_empty() {
+                dials.remove(&self.target);
             }
         }
     }

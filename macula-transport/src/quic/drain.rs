@@ -1,17 +1,17 @@
-//! Closing a connection in order: nothing that a lane accepted is lost, on either side.
+//! Graceful close, which delivers every frame that either side's lanes have accepted.
 //!
 //! ```text
 //!   this side                                     peer
 //!   no new lanes or streams
 //!   GO_AWAY on a stream of its own ─────────────▶ no new lanes or streams
 //!   lanes flushed and acknowledged                GO_AWAY, lanes flushed and acknowledged
-//!   streams over                                  streams over
+//!   streams ended                                 streams ended
 //!   end of the GO_AWAY stream ──────────────────▶
 //!                             ◀────────────────── end of its GO_AWAY stream
-//!   CONNECTION_CLOSE, by whoever is done first
+//!   CONNECTION_CLOSE, by the side that finishes first
 //! ```
 //!
-//! A node that shuts down does not wait for a peer that answers nothing: it may have just died.
+//! During shutdown, a node does not wait for an unresponsive peer, which may have just crashed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,21 +25,22 @@ use super::link::Link;
 use super::transport::Inner;
 use crate::CloseReason;
 
-/// A peer that is there has answered something by then, in most cases that it has everything.
+/// Delay before the first liveness ping. A live peer has usually acknowledged everything by then.
 const ANSWERED_MAX: Duration = Duration::from_millis(200);
 
-/// A peer that answers no ping for so long is taken for dead, later where a round trip takes longer than an eighth of it.
+/// Minimum time that a ping may go unanswered before the peer is considered dead. Slow links get
+/// [`SILENT_RTTS`] round trips instead.
 const SILENT_MIN: Duration = Duration::from_secs(1);
 const SILENT_RTTS: u32 = 8;
 
 impl Inner {
-    /// Starts closing the links that nobody has used for a while.
+    /// Starts draining the links that have reached the idle timeout.
     pub(crate) fn close_idle(self: &Arc<Self>) {
         let idle = self.pool.lock().idle(self.config.clock.now(), self.config.idle);
         idle.iter().for_each(|link| self.begin_drain(link, CloseReason::Idle));
     }
 
-    /// Starts closing a link in order. Doing so twice does nothing.
+    /// Starts a graceful close of `link`. Idempotent.
     pub(crate) fn begin_drain(self: &Arc<Self>, link: &Arc<Link>, reason: CloseReason) {
         self.pool.lock().drain(&link.id, link);
         if !link.stop_lanes() {
@@ -53,7 +54,7 @@ async fn drain(inner: Arc<Inner>, link: Arc<Link>, reason: CloseReason) {
     if reason == CloseReason::Shutdown {
         tokio::select! {
             () = flush(&inner, &link, reason) => {}
-            () = silence(&link) => tracing::debug!(peer = %link.id.short(), "a peer does not answer; not waiting for it"),
+            () = silence(&link) => tracing::debug!(peer = %link.id.short(), "peer is unresponsive; closing without waiting"),
         }
     } else {
         flush(&inner, &link, reason).await;
@@ -61,13 +62,13 @@ async fn drain(inner: Arc<Inner>, link: Arc<Link>, reason: CloseReason) {
     link.close(reason);
 }
 
-/// Ends once the peer answers nothing any more.
+/// Completes once the peer stops answering pings.
 pub(super) async fn silence(link: &Link) {
     sleep(ANSWERED_MAX).await;
-    let patience = SILENT_MIN.max(link.connection.rtt() * SILENT_RTTS);
+    let max_wait = SILENT_MIN.max(link.connection.rtt() * SILENT_RTTS);
     loop {
         let asked = Instant::now();
-        if !link.answers(patience).await && asked.elapsed() >= patience {
+        if !link.answers(max_wait).await && asked.elapsed() >= max_wait {
             return;
         }
         sleep(SILENT_MIN).await;
@@ -77,13 +78,13 @@ pub(super) async fn silence(link: &Link) {
 async fn flush(inner: &Inner, link: &Link, reason: CloseReason) {
     let deadline = inner.config.drain;
     let flushed = async {
-        let goodbye = say_goodbye(link, reason).await;
+        let go_away = send_go_away(link, reason).await;
         link.writers.wait().await;
         link.retired_acknowledged().await;
-        goodbye
+        go_away
     };
-    // A node that shuts down waits no longer than it was told to. Otherwise nothing presses: a peer that never
-    // acknowledges is found dead by QUIC itself.
+    // Only shutdown has a deadline. In other cases, QUIC's idle timeout handles a peer that never
+    // acknowledges.
     let flushed = match reason {
         CloseReason::Shutdown => timeout(deadline, flushed).await.ok().flatten(),
         _ => flushed.await,
@@ -91,20 +92,20 @@ async fn flush(inner: &Inner, link: &Link, reason: CloseReason) {
     let both_done = async {
         link.streams_ended().await;
         link.retired_acknowledged().await;
-        if let Some(mut goodbye) = flushed {
-            let _ = goodbye.finish();
+        if let Some(mut go_away) = flushed {
+            let _ = go_away.finish();
             tokio::select! {
                 () = link.peer_drained.cancelled() => {}
                 _ = link.connection.closed() => {}
             }
-            // The peer may still wait for the end of this side's stream.
-            let _ = goodbye.stopped().await;
+            // The peer may still be waiting for the end of this stream.
+            let _ = go_away.stopped().await;
         }
     };
     let _ = timeout(deadline, both_done).await;
 }
 
-async fn say_goodbye(link: &Link, reason: CloseReason) -> Option<SendStream> {
+async fn send_go_away(link: &Link, reason: CloseReason) -> Option<SendStream> {
     let mut stream = link.connection.open_uni().await.ok()?;
     let frame = Frame::new(FrameKind::GO_AWAY, &wire::GoAway { code: reason.code() }, Bytes::new())
         .expect("a header of two bytes is within the limit");

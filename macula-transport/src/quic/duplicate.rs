@@ -1,18 +1,19 @@
-//! Two processes with one key, as on a machine that was made from a copy of another one's disk. Who was there first is served.
+//! Detection of two processes that share a key, for example after cloning a disk. The older process wins.
 //!
-//! A node that was restarted, or started anew elsewhere, has its old key, too. So a peer whose key this node knows from
-//! another process is let in only if that one does not answer any more:
+//! A restarted or relocated node also reuses its key. A member that knows another process with the same key
+//! therefore admits the newcomer only if that process no longer responds:
 //!
 //! ```text
-//!   newcomer            member                    the process that was there first
+//!   newcomer            member                    original process
 //!      │───── HELLO ──────▶│ ───────── PING ──────────▶│
-//!      │◀── DUPLICATE, at ─│ ◀──── acknowledgement ────│   (silence: the newcomer is welcome)
+//!      │◀── DUPLICATE, at ─│ ◀──── acknowledgement ────│   (no response: the newcomer is admitted)
 //!      │                                               │
-//!      │───── HELLO, with how long it runs ───────────▶│   the younger of the two stands by
+//!      │───── HELLO, with its uptime ─────────────────▶│   the younger process goes on standby
 //! ```
 //!
-//! A member's word alone silences nobody: only a process that proves the key does. Whoever stands by closes its connections,
-//! makes and takes no others, and comes back when the other one was silent for a minute.
+//! A member's refusal alone never causes standby: the other process must prove possession of the key. A
+//! process on standby closes its connections and neither dials nor accepts, until the original has been
+//! unreachable for a minute.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,43 +25,51 @@ use quinn::{Connection, ConnectionError};
 use tokio::time::{sleep, timeout};
 
 use super::codes::ABANDONED;
-use super::hello::{Acquaintance, HelloError, introduce, receive_introduction};
+use super::hello::{HelloError, PeerHello, accept_hello, initiate_hello};
 use super::link::Link;
 use super::transport::Inner;
 use crate::{CloseReason, Refusal, TransportError};
 
-/// How long a process may take to show that it lives.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Of two processes whose ages differ by less, the one with the lower instance counts as the elder: their hellos take a moment.
+/// Time that a process has to show that it is alive.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Uptimes that differ by less than this are a tie, since hellos take time to travel. The lower instance then
+/// wins.
 const SAME_AGE: Duration = Duration::from_millis(500);
-/// How often a process that stands by looks whether the other one is still there.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// After so many looks in vain it is gone; a restart must not take so long.
-const LOOKS_IN_VAIN: u32 = 6;
-/// Peers whose process is remembered.
+/// Interval at which a process on standby probes the original.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// Number of consecutive failed probes before taking over. The total must exceed the time that a restart
+/// takes.
+const FAILED_PROBES_MAX: u32 = 6;
+/// Maximum number of peers whose instance is remembered.
 const INSTANCES_MAX: usize = 4_096;
 
-/// What a node knows of processes that share a key.
+/// State for detecting processes that share a key.
 #[derive(Debug)]
 pub(crate) struct Duplicates {
-    /// Since when this process serves.
+    /// When this process started serving.
     since: Timestamp,
-    /// Where the process is for which this one stands by.
-    elder: Option<SocketAddr>,
-    /// It is being looked for.
-    is_looking: bool,
-    /// The younger process that the log last spoke of.
-    told: Option<u64>,
-    /// Which process of each peer was let in last.
+    /// The address of the original process, while this one is on standby.
+    original: Option<SocketAddr>,
+    /// Whether a probe for a reported duplicate is in progress.
+    is_probing: bool,
+    /// The instance of the last younger duplicate that was reported.
+    last_reported: Option<u64>,
+    /// The most recently admitted instance of each peer.
     instances: BTreeMap<NodeId, u64>,
 }
 
 impl Duplicates {
     pub(crate) const fn new(now: Timestamp) -> Self {
-        Self { since: now, elder: None, is_looking: false, told: None, instances: BTreeMap::new() }
+        Self {
+            since: now,
+            original: None,
+            is_probing: false,
+            last_reported: None,
+            instances: BTreeMap::new(),
+        }
     }
 
-    /// This process of the peer is let in.
+    /// Records the instance that was admitted for `peer`.
     pub(crate) fn admit(&mut self, peer: NodeId, instance: u64) {
         if self.instances.len() >= INSTANCES_MAX && !self.instances.contains_key(&peer) {
             self.instances.pop_first();
@@ -70,30 +79,30 @@ impl Duplicates {
 }
 
 impl Inner {
-    /// For how long this process has served: not at all while it stands by.
+    /// Returns how long this process has been serving, or zero while it is on standby.
     pub(crate) fn age(&self) -> Duration {
         let duplicates = self.duplicates.lock();
-        match duplicates.elder {
+        match duplicates.original {
             Some(_) => Duration::ZERO,
             None => self.config.clock.now().since(duplicates.since),
         }
     }
 
-    /// Where the process is for which this one stands by, if it does.
-    pub(crate) fn elder(&self) -> Option<SocketAddr> {
-        self.duplicates.lock().elder
+    /// Returns the address of the original process, if this one is on standby.
+    pub(crate) fn original(&self) -> Option<SocketAddr> {
+        self.duplicates.lock().original
     }
 
-    /// The error of everything that needs a connection while this process stands by.
+    /// Fails while this process is on standby.
     pub(crate) fn may_connect(&self) -> Result<(), TransportError> {
-        self.elder().map_or(Ok(()), |at| Err(duplicate(at)))
+        self.original().map_or(Ok(()), |at| Err(duplicate(at)))
     }
 
-    /// Refuses a peer if another process with its key is there, and answers.
+    /// Refuses a peer if another process with the same key is still responding.
     pub(crate) async fn refuse_duplicate(
         self: &Arc<Self>,
         peer: NodeId,
-        theirs: &Acquaintance,
+        theirs: &PeerHello,
         from: SocketAddr,
     ) -> Result<(), Refusal> {
         let linked = self.pool.lock().current(&peer);
@@ -102,7 +111,7 @@ impl Inner {
             None => self.find_other(peer, theirs, from).await,
         };
         let Some(other) = other.filter(|other| other.peer.instance != theirs.instance) else { return Ok(()) };
-        if !other.answers(PATIENCE).await {
+        if !other.answers(PROBE_TIMEOUT).await {
             return Ok(());
         }
         let at = other.remote();
@@ -110,11 +119,11 @@ impl Inner {
         Err(Refusal::Duplicate(Some(at)))
     }
 
-    /// Looks for a peer at the other addresses where it is known to have been, unless it is the process that was let in last.
+    /// Dials the peer's other known addresses, unless the newcomer is the most recently admitted instance.
     async fn find_other(
         self: &Arc<Self>,
         peer: NodeId,
-        theirs: &Acquaintance,
+        theirs: &PeerHello,
         from: SocketAddr,
     ) -> Option<Arc<Link>> {
         if self.duplicates.lock().instances.get(&peer) == Some(&theirs.instance) {
@@ -125,24 +134,25 @@ impl Inner {
         if elsewhere.is_empty() {
             return None;
         }
-        timeout(PATIENCE, self.link_at(peer, elsewhere)).await.ok()?.ok()
+        timeout(PROBE_TIMEOUT, self.link_at(peer, elsewhere)).await.ok()?.ok()
     }
 
-    /// A peer refused this node because of another process with its key, which is said to be at an address.
+    /// Probes `at` in the background, after a peer reported another process with this node's key there.
     pub(crate) fn look_for_duplicate(self: &Arc<Self>, at: SocketAddr) {
-        if std::mem::replace(&mut self.duplicates.lock().is_looking, true) {
+        if std::mem::replace(&mut self.duplicates.lock().is_probing, true) {
             return;
         }
         let inner = self.clone();
-        let look = async move {
-            inner.meet(vec![at]).await;
-            inner.duplicates.lock().is_looking = false;
+        let probe = async move {
+            inner.probe_duplicate(vec![at]).await;
+            inner.duplicates.lock().is_probing = false;
         };
-        self.tasks.spawn_on(look, &self.runtime);
+        self.tasks.spawn_on(probe, &self.runtime);
     }
 
-    /// Goes to see a process with this node's key. The error says whether there is one that was there first.
-    pub(crate) async fn meet(self: &Arc<Self>, mut addrs: Vec<SocketAddr>) -> TransportError {
+    /// Contacts a process that has this node's key. The error is a `Duplicate` refusal if that process is
+    /// older.
+    pub(crate) async fn probe_duplicate(self: &Arc<Self>, mut addrs: Vec<SocketAddr>) -> TransportError {
         addrs.retain(|addr| !self.is_own(addr));
         if addrs.is_empty() {
             return TransportError::Myself;
@@ -157,63 +167,67 @@ impl Inner {
         timeout(waited, met).await.unwrap_or(TransportError::Unreachable { addrs, waited })
     }
 
-    /// This node dialled somebody with its own key: itself, or another process.
+    /// Runs the dialler's hello after reaching this node's own key, which may be this process or a duplicate.
     pub(crate) async fn greet_own_key(
         self: &Arc<Self>,
         connection: &Connection,
         at: SocketAddr,
     ) -> TransportError {
         let greeted =
-            introduce(connection, &self.introduction(), &self.credentials.identity(), self.id()).await;
-        let is_elder = match &greeted {
+            initiate_hello(connection, &self.local_hello(), &self.credentials.identity(), self.id()).await;
+        let is_older = match &greeted {
             Err(HelloError::Refused(Refusal::Duplicate(_))) => true,
-            // A version that does not compare ends the connection, and would not stand by.
+            // Older versions close the connection without comparing uptimes. They never go on standby, so
+            // this process must.
             Err(HelloError::Connection(ConnectionError::ApplicationClosed(close))) => {
                 close.error_code == ABANDONED.into()
             }
             _ => false,
         };
         connection.close(ABANDONED.into(), b"");
-        if !is_elder {
+        if !is_older {
             return TransportError::Myself;
         }
         self.stand_by(at);
         duplicate(at)
     }
 
-    /// The other side of it. The listener decides, by what both hellos say.
+    /// Runs the listener's hello for a dialler with this node's key, and decides which process goes on
+    /// standby.
     pub(crate) async fn receive_own_key(self: &Arc<Self>, connection: &Connection, from: SocketAddr) {
-        let me = self.introduction();
-        let judge = |theirs: Acquaintance| {
+        let me = self.local_hello();
+        let decide = |theirs: PeerHello| {
             let age = me.age;
             let instance = me.instance;
             async move {
                 if theirs.instance == instance {
                     return Err(Refusal::Crossed);
                 }
-                if is_elder((theirs.age, theirs.instance), (age, instance)) {
+                if (Process { age: theirs.age, instance: theirs.instance })
+                    .is_older_than(Process { age, instance })
+                {
                     self.stand_by(from);
                     return Err(Refusal::Crossed);
                 }
-                if self.duplicates.lock().told.replace(theirs.instance) != Some(theirs.instance) {
+                if self.duplicates.lock().last_reported.replace(theirs.instance) != Some(theirs.instance) {
                     let events = &self.config.events;
                     report!(
                         events,
                         Warn,
                         "key_shared",
-                        "another process uses this node's key; it started later, and stands by",
+                        "another process uses this node's key; it started later and is on standby",
                         from = from
                     );
                 }
                 Err(Refusal::Duplicate(None))
             }
         };
-        let _ = receive_introduction(connection, &me, &self.credentials.identity(), self.id(), judge).await;
+        let _ = accept_hello(connection, &me, &self.credentials.identity(), self.id(), decide).await;
     }
 
-    /// Gives way to a process that was there first, until it is gone.
+    /// Closes all connections and stays on standby until the original process is gone.
     fn stand_by(self: &Arc<Self>, at: SocketAddr) {
-        if self.duplicates.lock().elder.replace(at).is_some() {
+        if self.duplicates.lock().original.replace(at).is_some() {
             return;
         }
         report!(
@@ -221,7 +235,7 @@ impl Inner {
             Error,
             "standing_by",
             "another process uses this node's key and started first, so this one stands by. If this machine is a copy of the other one, \
-             stop the node here, remove its key file, and start it again: it then makes a key of its own",
+             stop the node here, remove its key file, and start it again to generate a new key",
             at = at
         );
         let links = self.pool.lock().every();
@@ -229,13 +243,14 @@ impl Inner {
         let inner = self.clone();
         let wait = async move {
             tokio::select! {
-                () = inner.elder_gone() => {}
+                () = inner.until_original_gone() => {}
                 () = inner.stopping.cancelled() => return,
             }
             let now = inner.config.clock.now();
             {
                 let mut duplicates = inner.duplicates.lock();
-                (duplicates.elder, duplicates.since) = (None, now);
+                duplicates.original = None;
+                duplicates.since = now;
             }
             report!(
                 inner.config.events,
@@ -247,27 +262,39 @@ impl Inner {
         self.tasks.spawn_on(wait, &self.runtime);
     }
 
-    async fn elder_gone(self: &Arc<Self>) {
-        let mut in_vain = 0;
-        while in_vain < LOOKS_IN_VAIN {
-            sleep(LOOK_INTERVAL).await;
-            let Some(at) = self.elder() else { return };
+    async fn until_original_gone(self: &Arc<Self>) {
+        let mut failures = 0;
+        while failures < FAILED_PROBES_MAX {
+            sleep(PROBE_INTERVAL).await;
+            let Some(at) = self.original() else { return };
             let is_there = matches!(
-                self.meet(vec![at]).await,
+                self.probe_duplicate(vec![at]).await,
                 TransportError::Refused { refusal: Refusal::Duplicate(_), .. }
             );
-            in_vain = if is_there { 0 } else { in_vain + 1 };
+            failures = if is_there { 0 } else { failures + 1 };
         }
     }
 }
 
-/// Whether the first of two processes, each given by age and instance, was there first. One that does not serve was not, even if
-/// the other one was only just restarted.
-fn is_elder(one: (Duration, u64), other: (Duration, u64)) -> bool {
-    if one.0.is_zero() {
-        return false;
+/// One of the processes that share a key.
+#[derive(Clone, Copy)]
+struct Process {
+    age: Duration,
+    instance: u64,
+}
+
+impl Process {
+    /// A process on standby reports a zero age and is never older, even if `other` has just restarted.
+    fn is_older_than(self, other: Self) -> bool {
+        if self.age.is_zero() {
+            return false;
+        }
+        if self.age.abs_diff(other.age) < SAME_AGE {
+            self.instance < other.instance
+        } else {
+            self.age > other.age
+        }
     }
-    if one.0.abs_diff(other.0) < SAME_AGE { one.1 < other.1 } else { one.0 > other.0 }
 }
 
 fn duplicate(at: SocketAddr) -> TransportError {

@@ -1,17 +1,17 @@
-//! Restarted, moved and copied nodes all have an old key. The first two get back in, the third does not.
+//! Tests that restarted and relocated nodes can rejoin with their key, but cloned nodes cannot.
 
 use super::*;
 use crate::quic::testing::*;
 use crate::{Identity, LineFaults, QuicConfig, Target, Transport as _};
 
-/// A process that draws this instance: of two that are equally old, the lower one stays.
+/// Returns the configuration of one process. The lower `instance` wins if uptimes are equal.
 fn process(identity: &Identity, instance: u64) -> QuicConfig {
     let mut config = config_of(identity.clone());
     config.instance = instance;
     config
 }
 
-/// As a process that is killed, or a machine without power: nothing leaves it any more, and nobody hears of that.
+/// Drops all packets to `peers`, to simulate a killed process or a power failure.
 fn silence(lines: &LineFaults, peers: &[&Node]) {
     peers.iter().for_each(|peer| lines.cut(peer.addr()));
 }
@@ -30,13 +30,13 @@ async fn a_copy_is_refused_and_stands_by_while_the_original_is_served() {
     let copy = start(process(&identity, 2));
     let error = copy.transport.connect(Target::Addr(hub.addr())).await.unwrap_err();
     assert!(refused_for(&error, &original), "{error}");
-    eventually("it stands by", || copy.transport.stands_by_for() == Some(original.addr())).await;
+    eventually("the copy is on standby", || copy.transport.stands_by_for() == Some(original.addr())).await;
     let error = copy.transport.connect(Target::Addr(hub.addr())).await.unwrap_err();
     assert!(refused_for(&error, &original), "{error}");
     assert!(original.transport.connect(Target::Addr(copy.addr())).await.is_err());
     assert_eq!(original.transport.stands_by_for(), None);
     assert_eq!(hub.transport.peers()[0].instance, 1);
-    assert_eq!(original.transport.metrics().connections(), 1, "it noticed nothing");
+    assert_eq!(original.transport.metrics().connections(), 1, "the original is unaffected");
 }
 
 #[tokio::test]
@@ -73,7 +73,7 @@ async fn a_node_that_was_killed_gets_back_in_at_another_address() {
 }
 
 #[tokio::test]
-async fn who_has_served_for_longer_stays_wherever_the_other_one_is_known() {
+async fn older_process_wins_after_partition() {
     let identity = Identity::generate();
     let here = start(config());
     let there = start(config());
@@ -81,7 +81,7 @@ async fn who_has_served_for_longer_stays_wherever_the_other_one_is_known() {
     let copy = start(process(&identity, 2));
     original.transport.connect(Target::Addr(here.addr())).await.unwrap();
     copy.transport.connect(Target::Addr(there.addr())).await.unwrap();
-    // A partition heals: the members on the other side know only the copy.
+    // Simulate a healed partition whose other side only knows the copy.
     let error = original.transport.connect(Target::Addr(there.addr())).await.unwrap_err();
     assert!(refused_for(&error, &copy), "{error}");
     there.until_down(&copy).await;
@@ -91,30 +91,30 @@ async fn who_has_served_for_longer_stays_wherever_the_other_one_is_known() {
 }
 
 #[tokio::test]
-async fn a_process_that_hears_of_another_one_with_its_key_goes_to_see_it() {
+async fn connecting_to_own_id_probes_for_duplicate() {
     let identity = Identity::generate();
     let original = start(process(&identity, 1));
     let copy = start(process(&identity, 2));
     let error = original.transport.connect(Target::Contact(copy.contact())).await.unwrap_err();
     assert!(matches!(error, TransportError::Myself), "{error}");
-    eventually("the copy gives way", || copy.transport.stands_by_for() == Some(original.addr())).await;
+    eventually("the copy is on standby", || copy.transport.stands_by_for() == Some(original.addr())).await;
     let own = original.transport.connect(Target::Contact(original.contact())).await.unwrap_err();
     assert!(matches!(own, TransportError::Myself), "{own}");
     assert_eq!(original.transport.stands_by_for(), None);
 }
 
 #[tokio::test]
-async fn who_stands_by_does_not_displace_an_original_that_was_restarted() {
+async fn standby_does_not_displace_restarted_original() {
     let identity = Identity::generate();
     let hub = start(config());
     let original = start(process(&identity, 1));
     original.transport.connect(Target::Addr(hub.addr())).await.unwrap();
     let copy = start(process(&identity, 2));
     copy.transport.connect(Target::Addr(hub.addr())).await.unwrap_err();
-    eventually("it stands by", || copy.transport.stands_by_for().is_some()).await;
+    eventually("the copy is on standby", || copy.transport.stands_by_for().is_some()).await;
     original.stop().await;
     let original = start(process(&identity, 3));
-    let met = copy.transport.inner.meet(vec![original.addr()]).await;
+    let met = copy.transport.inner.probe_duplicate(vec![original.addr()]).await;
     assert!(refused_for(&met, &original), "{met}");
     assert_eq!(original.transport.stands_by_for(), None);
 }

@@ -24,13 +24,13 @@ use super::tls::Credentials;
 use crate::hmac::MacKey;
 use crate::{Identity, LaneId, spawn_shared};
 
-/// Lanes, a goodbye, and some for what later versions may open.
+/// Enough for all lanes, a GO_AWAY stream and future extensions.
 const UNI_STREAMS_MAX: usize = LaneId::COUNT + 8;
-/// What a peer may send before its hello is accepted, in bytes: a hello, and a request for a certificate, are shorter.
-const STRANGER_WINDOW_BYTES: u32 = 64 * 1024;
-/// Datagrams waiting to be sent or read, in bytes.
+/// Receive window until the peer's hello is accepted, in bytes. It fits a hello or a certificate request.
+const PRE_HELLO_WINDOW_BYTES: u32 = 64 * 1024;
+/// Size of the datagram send and receive buffers, in bytes.
 const DATAGRAM_BUFFER_BYTES: usize = 256 * 1024;
-/// Attempts that wait for the accept loop, and what they may buffer.
+/// Limits on the connection attempts that wait for the accept loop, and on the bytes that they buffer.
 const INCOMING_MAX: usize = 1_024;
 const INCOMING_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
@@ -61,13 +61,13 @@ impl NodeSocket {
     }
 }
 
-/// As quinn does it.
+/// Wraps a socket with quinn's default implementation.
 #[cfg(any(not(unix), feature = "testing"))]
 pub(crate) fn plain_port(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     TokioRuntime.wrap_udp_socket(socket)
 }
 
-/// What holds for incoming connections. Each gets TLS settings of its own: see [`Handshake`].
+/// Builds the base server configuration. [`Handshake`] replaces its TLS settings for each connection.
 pub(crate) fn server(
     config: &QuicConfig,
     credentials: &Arc<Credentials>,
@@ -102,7 +102,7 @@ pub(crate) fn open(
         .map_err(|cause| BindError::of(config.listen, cause))
 }
 
-/// The port, of the machine or of a test's own network.
+/// Binds a real socket, or one on the configured in-memory network.
 fn port(
     config: &QuicConfig,
     wrap: impl FnOnce(UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>>,
@@ -115,10 +115,12 @@ fn port(
     wrap(socket(config).map_err(failed)?).map_err(failed)
 }
 
-/// tokio, with connections that send at once what programs give them: see [`spawn_shared`].
+/// A tokio runtime for quinn that spawns connection drivers with [`spawn_shared`], so that applications can
+/// poll them inline.
 #[derive(Debug, Default)]
 pub(crate) struct NodeRuntime {
-    /// The endpoint's own task, which comes first, receives for all connections, and stays where it is.
+    /// Whether the endpoint driver has been spawned. It comes first, and stays on the node's thread because
+    /// it receives for all connections.
     has_endpoint: AtomicBool,
 }
 
@@ -157,9 +159,10 @@ fn with_faults(_config: &QuicConfig, socket: Arc<dyn AsyncUdpSocket>) -> Arc<dyn
     socket
 }
 
-/// HMAC-SHA-256 (RFC 2104) under a key derived from the node's own. A restarted node thus makes the same stateless
-/// reset tokens (RFC 9000 §10.3.2), so that its peers notice the restart with their next packet instead of waiting for
-/// a time-out.
+/// The key for stateless reset tokens (RFC 9000 §10.3.2), derived from the node's private key.
+///
+/// A restarted node produces the same tokens, so peers detect the restart with their next packet instead of
+/// timing out.
 struct ResetKey(MacKey);
 
 impl ResetKey {
@@ -171,8 +174,8 @@ impl ResetKey {
         Self(MacKey::new(&key))
     }
 
-    /// Connection ids carry a hash, so that packets with made-up ones are dropped unanswered. Those of the former process
-    /// must still be known as real, or they would never be answered with a reset.
+    /// Derives the key that authenticates connection ids. Packets with invalid ids are silently dropped, so
+    /// the key must survive a restart for old connections to receive a reset.
     fn connection_id_key(&self) -> u64 {
         let mac = self.0.mac(&[b"macula/1 connection ids"]);
         mac.iter().take(8).fold(0, |key, byte| key << 8 | u64::from(*byte))
@@ -189,13 +192,11 @@ impl HmacKey for ResetKey {
     }
 
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
-        // Never called for reset tokens, which only ever go out; a plain comparison would leak through timing.
-        let differs = self.0.mac(&[data]).iter().zip(signature).fold(0, |differs, (a, b)| differs | (a ^ b));
-        if differs == 0 && signature.len() == self.signature_len() { Ok(()) } else { Err(CryptoError) }
+        if self.0.verify(data, signature) { Ok(()) } else { Err(CryptoError) }
     }
 }
 
-/// Connection settings, the same for both directions.
+/// Builds the connection settings for both incoming and outgoing connections.
 pub(crate) fn transport(config: &QuicConfig) -> Result<TransportConfig, BindError> {
     let idle = IdleTimeout::try_from(config.dead_after)
         .map_err(|_| BindError::Config { setting: "dead_after", rule: "is too long" })?;
@@ -206,7 +207,7 @@ pub(crate) fn transport(config: &QuicConfig) -> Result<TransportConfig, BindErro
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(config.keep_alive))
         .max_concurrent_uni_streams(VarInt::from_u32(UNI_STREAMS_MAX as u32))
-        // One more for the hello.
+        // Allow one extra stream for the hello.
         .max_concurrent_bidi_streams(VarInt::from_u32(config.streams_max.saturating_add(1)))
         .stream_receive_window(VarInt::from_u32(config.stream_window_bytes))
         .receive_window(VarInt::from_u32(config.connection_window_bytes))
@@ -218,21 +219,21 @@ pub(crate) fn transport(config: &QuicConfig) -> Result<TransportConfig, BindErro
     Ok(transport)
 }
 
-/// The same, for peers that have not said who they are: room for one exchange. [`make_room`] gives them the rest.
-pub(crate) fn transport_for_strangers(config: &QuicConfig) -> Result<TransportConfig, BindError> {
+/// Like [`transport`], but limited to a single exchange. [`raise_limits`] lifts the limits after the hello.
+pub(crate) fn transport_before_hello(config: &QuicConfig) -> Result<TransportConfig, BindError> {
     let mut transport = transport(config)?;
     transport
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
-        .receive_window(VarInt::from_u32(config.connection_window_bytes.min(STRANGER_WINDOW_BYTES)));
+        .receive_window(VarInt::from_u32(config.connection_window_bytes.min(PRE_HELLO_WINDOW_BYTES)));
     Ok(transport)
 }
 
-/// Lets a peer send as much, and open as many streams, as [`transport`] says.
-pub(crate) fn make_room(connection: &Connection, config: &QuicConfig) {
+/// Raises a connection's window and stream limits to those of [`transport`].
+pub(crate) fn raise_limits(connection: &Connection, config: &QuicConfig) {
     connection.set_receive_window(VarInt::from_u32(config.connection_window_bytes));
     connection.set_max_concurrent_uni_streams(VarInt::from_u32(UNI_STREAMS_MAX as u32));
-    // The hello's may still be open.
+    // The hello stream may still be open.
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(config.streams_max.saturating_add(1)));
 }
 
@@ -240,7 +241,7 @@ fn socket(config: &QuicConfig) -> io::Result<UdpSocket> {
     let open =
         |addr| Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP)).map(|it| (it, addr));
     let (socket, addr) = match open(config.listen) {
-        // `[::]` means every address, also to a kernel without IPv6.
+        // Fall back to the IPv4 wildcard on kernels without IPv6.
         Err(_) if config.listen.ip() == Ipv6Addr::UNSPECIFIED => {
             open((Ipv4Addr::UNSPECIFIED, config.listen.port()).into())?
         }
@@ -255,7 +256,7 @@ fn socket(config: &QuicConfig) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// Small kernel buffers lose packets in bursts, so larger ones are asked for; without them it still works.
+/// Requests larger socket buffers to avoid packet loss in bursts. Failure is only logged.
 fn enlarge_buffers(socket: &Socket, bytes: usize) {
     let receive = socket.set_recv_buffer_size(bytes).and_then(|()| socket.recv_buffer_size()).unwrap_or(0);
     let send = socket.set_send_buffer_size(bytes).and_then(|()| socket.send_buffer_size()).unwrap_or(0);
@@ -269,8 +270,8 @@ fn enlarge_buffers(socket: &Socket, bytes: usize) {
     }
 }
 
-/// An IPv4 address that arrived on an IPv6 socket, as IPv4. A link-local address keeps its interface, without which nobody can be reached
-/// at it.
+/// Converts an IPv4-mapped address to IPv4, and clears the scope id unless the address is link-local and
+/// needs it.
 pub(crate) fn canonical(addr: SocketAddr) -> SocketAddr {
     match addr {
         SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() => {

@@ -1,4 +1,5 @@
-//! Private decoders, as fuzzing calls them. Each function panics if a law is broken, and returns whether the input was accepted.
+//! Fuzzing entry points for private decoders. Each returns whether the input was accepted, and panics if an
+//! invariant is violated.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,12 +7,12 @@ use std::time::Duration;
 use macula_proto::limits::REALMS_MAX;
 use macula_proto::{Capabilities, Contact, Frame, NodeId, Realm, VersionRange};
 
-use super::hello::{Introduction, check, welcomed};
+use super::hello::{LocalHello, check, welcomed};
 
-/// The hello of `peer`, in a TLS session with this `binding`.
+/// Validates a hello from `peer` in a TLS session with the given `binding`.
 pub fn hello(frame: &Frame, peer: NodeId, binding: &[u8]) -> bool {
     let address = SocketAddr::from(([192, 0, 2, 1], 4000));
-    let me = Introduction {
+    let me = LocalHello {
         contact: Contact::new(NodeId::from_bytes([0; 32]), address),
         realms: vec![Realm::default()],
         capabilities: Capabilities(0),
@@ -28,12 +29,12 @@ pub fn hello(frame: &Frame, peer: NodeId, binding: &[u8]) -> bool {
     true
 }
 
-/// The answer to a hello.
+/// Decodes a WELCOME frame.
 pub fn welcome(frame: &Frame) -> bool {
     welcomed(frame).is_ok()
 }
 
-/// An encrypted private key, without the costly decryption.
+/// Parses an encrypted private key without running the expensive decryption.
 #[cfg(feature = "aws-lc-rs")]
 pub fn encrypted_key(der: &[u8]) -> bool {
     crate::credential::encrypted::read(der).is_some()

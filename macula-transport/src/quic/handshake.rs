@@ -1,13 +1,13 @@
-//! The listener's look at whoever dials: what it came for, and whether it may.
+//! The server side of the TLS handshake, where ALPN determines how the client's certificate is verified.
 //!
 //! ```text
-//!   ClientHello: which application protocols?   its certificate must be
-//!     the usual ones ─────────────────────────▶ believed: see Trust
-//!     macula-certify/1 alone ─────────────────▶ an authority's, expired or not, or of a key that the Issuer expects
+//!   ALPN in the ClientHello          required client certificate
+//!     a mesh protocol ─────────────▶ accepted by the configured Trust
+//!     only macula-certify/1 ───────▶ CA-issued, even if expired, or for a key that the Issuer admits
 //! ```
 //!
-//! rustls asks for this node's certificate when it has read the first message, and only later has the dialler's checked. So both
-//! questions go to one object, which lives as long as the handshake.
+//! rustls exposes the ClientHello only to the certificate resolver, and verifies the client later. One object
+//! per handshake implements both traits to carry the ALPN choice from one to the other.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) struct Handshake {
 }
 
 impl Handshake {
-    /// The TLS settings of one incoming connection, and what will be known of it.
+    /// Creates the state and the TLS configuration for one incoming connection.
     pub(crate) fn begin(
         credentials: &Arc<Credentials>,
         from: SocketAddr,
@@ -56,14 +56,15 @@ impl Handshake {
         if credentials.has_issuer() {
             tls.alpn_protocols.push(certify::ALPN.into());
         }
-        // No resumption: every connection proves its key anew.
+        // Disable resumption, so that every connection proves possession of its key.
         tls.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         tls.send_tls13_tickets = 0;
         let quic = QuicServerConfig::try_from(tls).map_err(|_| no_initial_suite())?;
         Ok((handshake, quic))
     }
 
-    /// Whether the dialler came for a certificate. Then it has passed that check alone, and may do nothing else.
+    /// Returns whether the client connected to request a certificate. Such a client must not be allowed
+    /// anything else.
     pub(crate) fn wants_certificate(&self) -> bool {
         self.wants_certificate.load(Relaxed)
     }
@@ -81,7 +82,7 @@ impl ResolvesServerCert for Handshake {
         let is_usual = self.credentials.alpn.iter().any(|own| offered.contains(&own.as_slice()));
         self.wants_certificate.store(!is_usual && offered.contains(&certify::ALPN.as_bytes()), Relaxed);
         let hints = hello.certificate_authorities().unwrap_or_default();
-        Some(self.credentials.shown_to(hints.iter().map(AsRef::as_ref)))
+        Some(self.credentials.certificate_for(hints.iter().map(AsRef::as_ref)))
     }
 }
 

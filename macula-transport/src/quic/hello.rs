@@ -1,4 +1,4 @@
-//! The first exchange on a connection: who, which version, which realms, tied to this very TLS session.
+//! The hello exchange, which negotiates version and realms and binds the peer's contact to the TLS session.
 //!
 //! ```text
 //!   dialler                         listener
@@ -10,7 +10,8 @@
 //!      │─────────── WELCOME ───────────▶│
 //! ```
 //!
-//! When a dial has returned, both sides are up. A side that refuses says so in its WELCOME and closes with the same code.
+//! Both sides have added the connection by the time a dial returns. A side that refuses sends the reason in
+//! its WELCOME and closes with the same code.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,69 +26,69 @@ use macula_proto::{
 use prost::Message as _;
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, WriteError};
 
-use super::certificate::shown_by;
+use super::certificate::peer_chain;
 use super::codes::refusal_of;
 use super::stream::FrameReader;
 use crate::{Claims, Identity, Refusal, StreamError};
 
-/// What a hello is bound by (RFC 5705, RFC 9266's idea with a label of our own).
+/// TLS exporter label for the hello's channel binding (RFC 5705), modelled on RFC 9266.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-hello";
 const BINDING_BYTES: usize = 32;
-/// Longest hello, in bytes: one with 64 realms has some 5,000.
+/// Maximum size of a hello, in bytes. A hello with 64 realms has about 5,000.
 const HELLO_BYTES_MAX: usize = 32 * 1024;
-/// Longest agent text that is kept.
+/// Length at which a peer's agent string is truncated.
 const AGENT_BYTES_MAX: usize = 64;
 /// How long a refusing side waits for its WELCOME to arrive before it closes.
-const LAST_WORDS: Duration = Duration::from_millis(250);
+const LINGER: Duration = Duration::from_millis(250);
 
-/// What this node says about itself.
+/// The contents of this node's hello.
 #[derive(Clone, Debug)]
-pub(crate) struct Introduction {
+pub(crate) struct LocalHello {
     pub(crate) contact: Contact,
     pub(crate) realms: Vec<Realm>,
     pub(crate) capabilities: Capabilities,
     pub(crate) versions: VersionRange,
     pub(crate) agent: String,
     pub(crate) instance: u64,
-    /// For how long this process has served.
+    /// How long this process has been serving.
     pub(crate) age: Duration,
-    /// Whether it believes only what an authority has certified: not said, but peers are judged by it.
+    /// Whether this node requires CA-issued certificates. Used to validate the peer's hello, and not sent.
     pub(crate) is_closed: bool,
 }
 
-/// What a peer said about itself, checked.
+/// The validated contents of a peer's hello.
 #[derive(Clone, Debug)]
-pub(crate) struct Acquaintance {
+pub(crate) struct PeerHello {
     pub(crate) contact: Contact,
     pub(crate) realms: Vec<Realm>,
     pub(crate) capabilities: Capabilities,
     pub(crate) version: Version,
     pub(crate) agent: String,
     pub(crate) instance: u64,
-    /// For how long its process has served; zero if it does not say.
+    /// How long the peer's process has been serving, or zero if it did not report that.
     pub(crate) age: Duration,
 }
 
-/// Why there was no acquaintance.
+/// Errors from the hello exchange.
 #[derive(Debug)]
 pub(crate) enum HelloError {
-    /// The peer said no.
+    /// The peer refused this node.
     Refused(Refusal),
-    /// This node said no.
+    /// This node refused the peer.
     Refusing(Refusal),
-    /// The peer sent something else than it should.
+    /// The peer violated the protocol.
     Protocol(String),
-    /// The connection broke.
+    /// The connection failed.
     Connection(ConnectionError),
 }
 
-/// The dialler's part. `peer` is who the certificate names.
-pub(crate) async fn introduce(
+/// Runs the dialler's side of the exchange. `peer` is the id in the peer's certificate.
+pub(crate) async fn initiate_hello(
     connection: &Connection,
-    me: &Introduction,
+    me: &LocalHello,
     identity: &Identity,
     peer: NodeId,
-) -> Result<Acquaintance, HelloError> {
+) -> Result<PeerHello, HelloError> {
     let (mut tx, rx) = connection.open_bi().await.map_err(broken)?;
     let mut rx = FrameReader::with_partial_max(rx, HELLO_BYTES_MAX);
     let binding = binding(connection)?;
@@ -104,14 +105,14 @@ pub(crate) async fn introduce(
     checked.map_err(HelloError::Refusing)
 }
 
-/// The listener's part. `admit` takes the peer in or refuses it; the peer is told that it is welcome only afterwards, so
-/// that whoever dialled and was welcomed is known here.
-pub(crate) async fn receive_introduction<F: Future<Output = Result<(), Refusal>>>(
+/// Runs the listener's side of the exchange. `admit` registers or refuses the peer before WELCOME is sent, so
+/// the peer is already known here when its dial returns.
+pub(crate) async fn accept_hello<F: Future<Output = Result<(), Refusal>>>(
     connection: &Connection,
-    me: &Introduction,
+    me: &LocalHello,
     identity: &Identity,
     peer: NodeId,
-    admit: impl FnOnce(Acquaintance) -> F,
+    admit: impl FnOnce(PeerHello) -> F,
 ) -> Result<(), HelloError> {
     let (mut tx, rx) = connection.accept_bi().await.map_err(broken)?;
     let mut rx = FrameReader::with_partial_max(rx, HELLO_BYTES_MAX);
@@ -132,16 +133,16 @@ pub(crate) async fn receive_introduction<F: Future<Output = Result<(), Refusal>>
     welcomed(&receive(&mut rx, FrameKind::WELCOME).await?)
 }
 
-/// 32 bytes that only the two ends of this TLS session can know.
+/// Exports the channel binding, which only the two ends of this TLS session know.
 fn binding(connection: &Connection) -> Result<[u8; BINDING_BYTES], HelloError> {
     let mut binding = [0; BINDING_BYTES];
     connection
         .export_keying_material(&mut binding, EXPORTER_LABEL, b"")
-        .map_err(|_| HelloError::Protocol("the TLS session exports no keying material".into()))?;
+        .map_err(|_| HelloError::Protocol("cannot export keying material from the TLS session".into()))?;
     Ok(binding)
 }
 
-fn hello(me: &Introduction, identity: &Identity, binding: &[u8]) -> Result<Frame, HelloError> {
+fn hello(me: &LocalHello, identity: &Identity, binding: &[u8]) -> Result<Frame, HelloError> {
     let body = wire::HelloBody {
         major: me.versions.major,
         minor_min: me.versions.minor_min,
@@ -159,7 +160,8 @@ fn hello(me: &Introduction, identity: &Identity, binding: &[u8]) -> Result<Frame
 }
 
 fn welcome(refusal: Option<&Refusal>) -> Result<Frame, HelloError> {
-    let (refusal, reason) = refusal.map(|refusal| (refusal.code(), refusal.words())).unwrap_or_default();
+    let (refusal, reason) =
+        refusal.map(|refusal| (refusal.code(), refusal.reason_text())).unwrap_or_default();
     frame(FrameKind::WELCOME, &wire::Welcome { refusal, reason })
 }
 
@@ -167,22 +169,25 @@ fn frame(kind: FrameKind, header: &impl prost::Message) -> Result<Frame, HelloEr
     Frame::new(kind, header, Bytes::new()).map_err(|cause| HelloError::Protocol(cause.to_string()))
 }
 
-/// The realms that the peer's certificate names, if it names any and an authority vouches for it.
-fn named_realms(connection: &Connection, me: &Introduction) -> Option<Vec<Realm>> {
-    let chain = shown_by(connection);
+/// Returns the realms that the peer's certificate restricts it to. Only applies when an authority is
+/// required.
+fn named_realms(connection: &Connection, me: &LocalHello) -> Option<Vec<Realm>> {
+    let chain = peer_chain(connection);
     chain.first().filter(|_| me.is_closed).and_then(Claims::of)?.realms
 }
 
-/// Judges a peer's hello. `named` are the realms that its certificate lets it into. Who is certified for others than this node's still
-/// takes part in the directory and in membership, which all realms of a mesh share.
+/// Validates a peer's hello. `named` lists the realms that its certificate allows.
+///
+/// A peer that is certified only for other realms is still accepted, because all realms of a mesh share
+/// membership and the directory.
 pub(super) fn check(
     frame: &Frame,
-    me: &Introduction,
+    me: &LocalHello,
     peer: NodeId,
     named: Option<Vec<Realm>>,
     binding: &[u8],
     remote: SocketAddr,
-) -> Result<Acquaintance, Refusal> {
+) -> Result<PeerHello, Refusal> {
     let tampered = Refusal::TamperedHello;
     let hello: wire::Hello = frame.header().map_err(|_| tampered.clone())?;
     let (signer, body) =
@@ -194,7 +199,7 @@ pub(super) fn check(
     }
     let theirs = VersionRange { major: body.major, minor_min: body.minor_min, minor_max: body.minor_max };
     let version = me.versions.agree(theirs).ok_or(Refusal::Version)?;
-    // A realm name that this version cannot read is one that this node is not in.
+    // Skip realm names that this version cannot parse, since this node cannot be in them.
     let mut realms: BTreeSet<Realm> =
         body.realms.iter().filter_map(|name| Realm::from_wire(name).ok()).collect();
     match named {
@@ -202,7 +207,7 @@ pub(super) fn check(
         None if me.realms.iter().any(|realm| realms.contains(realm)) => {}
         None => return Err(Refusal::Realm),
     }
-    Ok(Acquaintance {
+    Ok(PeerHello {
         contact: reachable(contact, remote),
         realms: realms.into_iter().collect(),
         capabilities: Capabilities(body.capabilities),
@@ -213,8 +218,8 @@ pub(super) fn check(
     })
 }
 
-/// Addresses that mean nothing elsewhere are replaced by what this node sees. A peer dials from the port on which it
-/// listens, so that where its packets come from is an address too.
+/// Removes unusable addresses, and falls back to the observed address if none remain. That address works
+/// because peers dial from their listening port.
 fn reachable(mut contact: Contact, remote: SocketAddr) -> Contact {
     contact.addrs.retain(|addr| !addr.ip().is_unspecified() && !addr.ip().is_multicast() && addr.port() != 0);
     if contact.addrs.is_empty() {
@@ -224,13 +229,13 @@ fn reachable(mut contact: Contact, remote: SocketAddr) -> Contact {
 }
 
 async fn refuse(connection: &Connection, tx: &mut SendStream, refusal: Refusal) -> HelloError {
-    if let Ok(last_words) = welcome(Some(&refusal))
-        && send(tx, &last_words).await.is_ok()
+    if let Ok(rejection) = welcome(Some(&refusal))
+        && send(tx, &rejection).await.is_ok()
         && tx.finish().is_ok()
     {
-        let _ = tokio::time::timeout(LAST_WORDS, tx.stopped()).await;
+        let _ = tokio::time::timeout(LINGER, tx.stopped()).await;
     }
-    connection.close(refusal.close_code(), refusal.words().as_bytes());
+    connection.close(refusal.close_code(), refusal.reason_text().as_bytes());
     HelloError::Refusing(refusal)
 }
 
@@ -256,8 +261,8 @@ async fn receive(rx: &mut FrameReader<RecvStream>, kind: FrameKind) -> Result<Fr
     })?;
     match frame {
         Some(frame) if frame.kind() == kind => Ok(frame),
-        Some(other) => Err(HelloError::Protocol(format!("{} where {kind} should be", other.kind()))),
-        None => Err(HelloError::Protocol(format!("the end of the stream where {kind} should be"))),
+        Some(other) => Err(HelloError::Protocol(format!("expected {kind}, received {}", other.kind()))),
+        None => Err(HelloError::Protocol(format!("expected {kind}, but the stream ended"))),
     }
 }
 

@@ -5,8 +5,8 @@ use super::*;
 const BINDING: [u8; 32] = [7; 32];
 const REMOTE: &str = "192.0.2.7:4433";
 
-fn introduction(identity: &Identity) -> Introduction {
-    Introduction {
+fn local_hello(identity: &Identity) -> LocalHello {
+    LocalHello {
         contact: Contact::new(identity.id(), "198.51.100.1:4433".parse().unwrap()),
         realms: vec![Realm::default()],
         capabilities: Capabilities(5),
@@ -25,25 +25,25 @@ fn two() -> (Identity, Identity) {
     )
 }
 
-/// What the first of two makes of the hello that the second sends after `change`.
-fn judged(change: impl FnOnce(&mut Introduction)) -> Result<Acquaintance, Refusal> {
+/// Validates a peer's hello after applying `change` to it.
+fn judged(change: impl FnOnce(&mut LocalHello)) -> Result<PeerHello, Refusal> {
     judged_with(None, change)
 }
 
-/// The same with a certificate that names these realms.
+/// Like [`judged`], for a certificate that restricts the peer to the realms in `named`.
 fn judged_with(
     named: Option<Vec<Realm>>,
-    change: impl FnOnce(&mut Introduction),
-) -> Result<Acquaintance, Refusal> {
+    change: impl FnOnce(&mut LocalHello),
+) -> Result<PeerHello, Refusal> {
     let (me, peer) = two();
-    let mut theirs = introduction(&peer);
+    let mut theirs = local_hello(&peer);
     change(&mut theirs);
     let frame = hello(&theirs, &peer, &BINDING).unwrap();
-    check(&frame, &introduction(&me), peer.id(), named, &BINDING, REMOTE.parse().unwrap())
+    check(&frame, &local_hello(&me), peer.id(), named, &BINDING, REMOTE.parse().unwrap())
 }
 
 #[test]
-fn a_good_hello_is_believed() {
+fn valid_hello_is_accepted() {
     let peer = judged(|_| {}).unwrap();
     assert_eq!((peer.version, peer.instance, peer.capabilities), (Version::CURRENT, 3, Capabilities(5)));
     assert_eq!(peer.age, Duration::from_secs(4));
@@ -52,7 +52,7 @@ fn a_good_hello_is_believed() {
 }
 
 #[test]
-fn addresses_that_mean_nothing_are_replaced_by_the_one_seen() {
+fn unusable_addresses_fall_back_to_observed_address() {
     let peer = judged(|theirs| theirs.contact.addrs = vec!["0.0.0.0:4433".parse().unwrap()]).unwrap();
     assert_eq!(peer.contact.addrs, [REMOTE.parse().unwrap()]);
 }
@@ -66,7 +66,7 @@ fn other_versions_and_realms_have_their_own_refusals() {
 }
 
 #[test]
-fn a_node_is_in_the_realms_that_its_certificate_names_and_serves_all_of_the_mesh() {
+fn certificate_restricts_realms_without_refusing_peer() {
     let default: Realm = Realm::default();
     let acme: Realm = "acme".parse().unwrap();
     let realms = |named: &Realm, said: &[&Realm]| {
@@ -76,7 +76,7 @@ fn a_node_is_in_the_realms_that_its_certificate_names_and_serves_all_of_the_mesh
     assert_eq!(
         realms(&acme, &[&default, &acme]),
         std::slice::from_ref(&acme),
-        "the other one is only claimed"
+        "the uncertified realm is dropped"
     );
     assert_eq!(realms(&acme, &[&default]), []);
 }
@@ -85,18 +85,18 @@ fn a_node_is_in_the_realms_that_its_certificate_names_and_serves_all_of_the_mesh
 fn a_hello_of_another_connection_or_node_is_tampered() {
     let (me, peer) = two();
     let remote = REMOTE.parse().unwrap();
-    let good = hello(&introduction(&peer), &peer, &BINDING).unwrap();
+    let good = hello(&local_hello(&peer), &peer, &BINDING).unwrap();
     let judge = |frame: &Frame, id, binding: &[u8]| {
-        check(frame, &introduction(&me), id, None, binding, remote).unwrap_err()
+        check(frame, &local_hello(&me), id, None, binding, remote).unwrap_err()
     };
     assert_eq!(judge(&good, peer.id(), &[8; 32]), Refusal::TamperedHello, "replayed on another connection");
+    assert_eq!(judge(&good, me.id(), &BINDING), Refusal::TamperedHello, "signed by a different node");
+    let foreign = hello(&local_hello(&me), &peer, &BINDING).unwrap();
     assert_eq!(
-        judge(&good, me.id(), &BINDING),
+        judge(&foreign, peer.id(), &BINDING),
         Refusal::TamperedHello,
-        "of someone else than the certificate"
+        "contains another node's contact"
     );
-    let foreign = hello(&introduction(&me), &peer, &BINDING).unwrap();
-    assert_eq!(judge(&foreign, peer.id(), &BINDING), Refusal::TamperedHello, "with someone else's contact");
 
     let mut envelope: wire::Hello = good.header().unwrap();
     let signed = envelope.signed.as_mut().unwrap();
@@ -104,7 +104,7 @@ fn a_hello_of_another_connection_or_node_is_tampered() {
     *body.last_mut().unwrap() ^= 1;
     signed.body = body.into();
     let tampered = frame(FrameKind::HELLO, &envelope).unwrap();
-    assert_eq!(judge(&tampered, peer.id(), &BINDING), Refusal::TamperedHello, "altered under way");
+    assert_eq!(judge(&tampered, peer.id(), &BINDING), Refusal::TamperedHello, "modified in transit");
     let empty = frame(FrameKind::HELLO, &wire::Hello { signed: None }).unwrap();
     assert_eq!(judge(&empty, peer.id(), &BINDING), Refusal::TamperedHello);
 }

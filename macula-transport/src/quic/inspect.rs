@@ -1,30 +1,30 @@
-//! What an operator may ask of a running transport.
+//! Accessors for inspecting a running transport and its certificates.
 
 use macula_proto::{NodeId, UnixMillis};
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
 use webpki::EndEntityCert;
 
-use super::certificate::{shown, validity};
+use super::certificate::{display_name, peer_chain, validity};
 use super::transport::QuicTransport;
 use crate::Identity;
 
-/// What an identity's own certificate says, for people.
+/// A human-readable summary of an identity's leaf certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateSummary {
-    /// The common name of who signed it; the node's id if it signed itself.
+    /// The issuer's common name, which is the node id for a self-signed certificate.
     pub issuer: String,
-    /// From when on it is valid, as in `2026-01-31 12:00 UTC`.
+    /// Start of the validity period, formatted like `2026-01-31 12:00 UTC`.
     pub from: String,
-    /// Until when.
+    /// End of the validity period, in the same format.
     pub until: String,
-    /// The same, to count with.
+    /// End of the validity period as a timestamp.
     pub expires: UnixMillis,
 }
 
 impl Identity {
-    /// What its certificate says; `None` if that cannot be read.
+    /// Summarises the leaf certificate, or returns `None` if it cannot be parsed.
     ///
     /// ```
     /// let identity = macula_transport::Identity::generate();
@@ -33,19 +33,19 @@ impl Identity {
     pub fn certificate(&self) -> Option<CertificateSummary> {
         let leaf: &CertificateDer<'_> = self.chain().first()?;
         let (from, until) = validity(leaf)?;
-        let issuer = shown(EndEntityCert::try_from(leaf).ok()?.issuer());
+        let issuer = display_name(EndEntityCert::try_from(leaf).ok()?.issuer());
         let expires = UnixMillis(until.unix_seconds().saturating_mul(1_000));
         Some(CertificateSummary { issuer, from: from.to_string(), until: until.to_string(), expires })
     }
 }
 
 impl QuicTransport {
-    /// What it shows to peers now.
+    /// Returns the identity that is currently presented to peers.
     pub fn identity(&self) -> Identity {
         self.inner.credentials.identity()
     }
 
-    /// The SHA-256 of each authority's key (SubjectPublicKeyInfo) that it believes now. None: it believes anyone who proves a key.
+    /// Returns the SHA-256 hash of each trusted authority's SubjectPublicKeyInfo. Empty if trust is open.
     pub fn authorities(&self) -> Vec<[u8; 32]> {
         let trust = self.inner.credentials.trust();
         trust
@@ -55,9 +55,17 @@ impl QuicTransport {
             .collect()
     }
 
-    /// Largest UDP payload that is known to get to a connected peer, in bytes. The search for it goes on for some round trips after the handshake.
+    /// Returns the largest UDP payload known to reach a connected peer, in bytes. Path MTU discovery may
+    /// raise it for several round trips after the handshake.
     pub fn path_mtu(&self, id: &NodeId) -> Option<u16> {
         let link = self.inner.pool.lock().current(id)?;
         Some(link.connection.stats().path.current_mtu)
+    }
+
+    /// Returns the certificate chain of a connected peer, leaf first, or an empty list if it is not
+    /// connected.
+    pub fn chain_of(&self, id: &NodeId) -> Vec<CertificateDer<'static>> {
+        let link = self.inner.pool.lock().current(id);
+        link.map(|link| peer_chain(&link.connection)).unwrap_or_default()
     }
 }

@@ -1,4 +1,4 @@
-//! Lanes over QUIC: a unidirectional stream each, written in batches.
+//! The lane writer. Each lane is a unidirectional QUIC stream that is written in batches.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use quinn::WriteError;
 use super::link::Link;
 use crate::{FrameBatch, LaneId, LaneQueue};
 
-/// Writes one lane until its connection ends or drains. Once it is drained, everything was acknowledged.
+/// Writes a lane until its connection closes or drains. When draining, waits until all data is acknowledged.
 pub(crate) async fn write(link: Arc<Link>, lane: LaneId, mut queue: LaneQueue) {
     if let Err(error) = write_all(&link, lane, &mut queue).await {
         tracing::debug!(peer = %link.id.short(), lane = lane.0, %error, "a lane ended early");
@@ -19,7 +19,7 @@ pub(crate) async fn write(link: Arc<Link>, lane: LaneId, mut queue: LaneQueue) {
 
 async fn write_all(link: &Link, lane: LaneId, queue: &mut LaneQueue) -> Result<(), WriteError> {
     let mut stream = link.connection.open_uni().await?;
-    // Control goes first; the others share what is left evenly.
+    // The control lane has priority, and the other lanes share the remaining bandwidth equally.
     let _ = stream.set_priority(i32::from(lane == LaneId::CONTROL));
     let open = Frame::new(FrameKind::LANE_OPEN, &wire::LaneOpen { lane: u32::from(lane.0) }, Bytes::new())
         .expect("a header of two bytes is within the limit");
@@ -47,7 +47,7 @@ async fn write_all(link: &Link, lane: LaneId, queue: &mut LaneQueue) -> Result<(
         batch.counts().iter().for_each(|count| link.count_sent_many(*count));
         stream.write_all_chunks(&mut batch.into_chunks()).await?;
     }
-    // Drained: the last frames are written; now they must arrive.
+    // The queue is drained, so wait for the peer to acknowledge the last frames.
     let _ = stream.finish();
     let _ = stream.stopped().await;
     Ok(())

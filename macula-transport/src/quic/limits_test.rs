@@ -1,4 +1,4 @@
-//! What hostile, broken and absent peers get.
+//! Tests of limits and timeouts against misbehaving and unreachable peers.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,13 @@ use quinn::ConnectionError;
 use tokio::net::UdpSocket;
 
 use super::*;
-use crate::quic::link::BRIEF_AT_ONCE;
+use crate::quic::link::CONTROL_REQUESTS_MAX;
 use crate::quic::testing::*;
 use crate::{Refusal, StreamRx as _};
 
 const SHORT: Duration = Duration::from_millis(300);
 
-fn hasty() -> QuicConfig {
+fn short_timeouts() -> QuicConfig {
     let mut config = config();
     config.handshake_timeout = SHORT;
     config.first_frame_timeout = SHORT;
@@ -23,8 +23,8 @@ fn hasty() -> QuicConfig {
 }
 
 impl Node {
-    /// TLS with `to`, and nothing more.
-    async fn mere_tls(&self, to: &Self) -> Connection {
+    /// Completes a TLS handshake with `to` without sending a hello.
+    async fn tls_only(&self, to: &Self) -> Connection {
         let inner = &self.transport.inner;
         let config = inner.client_config(None, Arc::default()).unwrap();
         inner.endpoint.connect_with(config, to.addr(), "macula").unwrap().await.unwrap()
@@ -39,7 +39,7 @@ fn frame(kind: FrameKind, header: &impl prost::Message) -> Bytes {
     Frame::new(kind, header, Bytes::new()).unwrap().to_bytes()
 }
 
-/// A socket that never answers.
+/// Binds a socket that never responds.
 async fn silent_socket() -> (UdpSocket, SocketAddr) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let addr = socket.local_addr().unwrap();
@@ -47,32 +47,32 @@ async fn silent_socket() -> (UdpSocket, SocketAddr) {
 }
 
 #[tokio::test]
-async fn a_dialler_that_says_nothing_is_cut_off() {
+async fn silent_dialler_times_out() {
     let a = start(config());
-    let b = start(hasty());
-    let connection = a.mere_tls(&b).await;
+    let b = start(short_timeouts());
+    let connection = a.tls_only(&b).await;
     connection.closed().await;
     assert!(b.transport.peers().is_empty());
 }
 
 #[tokio::test]
-async fn a_peer_without_a_hello_has_one_stream_and_says_little() {
+async fn streams_and_data_are_limited_before_hello() {
     let a = start(config());
     let b = start(config());
-    let connection = a.mere_tls(&b).await;
+    let connection = a.tls_only(&b).await;
     let (mut tx, _rx) = connection.open_bi().await.unwrap();
-    assert!(timeout(Duration::ZERO, connection.open_bi()).await.is_err(), "another stream");
-    assert!(timeout(Duration::ZERO, connection.open_uni()).await.is_err(), "a lane");
+    assert!(timeout(Duration::ZERO, connection.open_bi()).await.is_err(), "a second stream was allowed");
+    assert!(timeout(Duration::ZERO, connection.open_uni()).await.is_err(), "a lane was allowed");
     let endless = numbered(1, PAYLOAD_BYTES_MAX).to_bytes();
-    assert!(tx.write_all(&endless).await.is_err(), "all of it was taken");
+    assert!(tx.write_all(&endless).await.is_err(), "the oversized frame was accepted");
     assert_eq!(b.transport.metrics().drops(Dropped::BadFrame), 1);
 }
 
 #[tokio::test]
-async fn a_hello_that_is_not_of_this_connection_is_refused_with_its_code() {
+async fn hello_with_wrong_binding_is_refused() {
     let a = start(config());
     let b = start(config());
-    let connection = a.mere_tls(&b).await;
+    let connection = a.tls_only(&b).await;
     let (mut tx, _rx) = connection.open_bi().await.unwrap();
     let body = prost::Message::encode_to_vec(&wire::HelloBody {
         major: 1,
@@ -85,7 +85,7 @@ async fn a_hello_that_is_not_of_this_connection_is_refused_with_its_code() {
     let signed = macula_proto::seal(identity.secret(), macula_proto::Domain::HELLO, body.into());
     tx.write_all(&frame(FrameKind::HELLO, &wire::Hello { signed: Some(signed) })).await.unwrap();
     let ConnectionError::ApplicationClosed(close) = connection.closed().await else {
-        panic!("closed by code")
+        panic!("expected an application close")
     };
     assert_eq!(close.error_code, Refusal::TamperedHello.close_code());
     assert_eq!(b.transport.metrics().refusals(&Refusal::TamperedHello), 1);
@@ -94,15 +94,16 @@ async fn a_hello_that_is_not_of_this_connection_is_refused_with_its_code() {
 #[tokio::test]
 async fn silent_handshakes_neither_pile_up_nor_disturb_a_peer() {
     let mut narrow = config();
-    (narrow.half_open_max, narrow.retry_above) = (4, 2);
+    narrow.half_open_max = 4;
+    narrow.retry_above = 2;
     let a = start(config());
     let b = start(narrow);
-    let c = start(hasty());
+    let c = start(short_timeouts());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
     let mut silent = Vec::new();
     for _ in 0..4 {
-        // From the third on, a retry token is asked for first.
-        silent.push(c.mere_tls(&b).await);
+        // From the third attempt on, the listener requires a retry token.
+        silent.push(c.tls_only(&b).await);
     }
     let refused = c.transport.connect(Target::Addr(b.addr())).await.unwrap_err();
     assert!(matches!(refused, TransportError::Unreachable { .. }), "{refused}");
@@ -133,14 +134,14 @@ async fn garbage_packets_do_not_disturb_a_peer() {
 }
 
 #[tokio::test]
-async fn one_peer_has_so_many_brief_requests_served_at_a_time_and_others_do_not_wait_for_them() {
+async fn control_requests_are_limited_per_peer() {
     let a = start(config());
     let b = start(config());
     let c = start(config());
     let find = || Frame::new(FrameKind::DHT_FIND, &wire::Ping {}, Bytes::new()).unwrap();
     a.knows(&b);
     let mut served = Vec::new();
-    for _ in 0..BRIEF_AT_ONCE {
+    for _ in 0..CONTROL_REQUESTS_MAX {
         let (tx, mut rx) = a.transport.stream(b.id(), find()).await.unwrap();
         rx.recv().await.unwrap();
         served.push((tx, rx));
@@ -148,15 +149,16 @@ async fn one_peer_has_so_many_brief_requests_served_at_a_time_and_others_do_not_
     let (_tx, mut waiting) = a.transport.stream(b.id(), find()).await.unwrap();
     let (_other_tx, mut other) = c.knows(&b).transport.stream(b.id(), find()).await.unwrap();
     other.recv().await.unwrap();
-    assert!(timeout(Duration::ZERO, waiting.recv()).await.is_err(), "one more is served");
+    assert!(timeout(Duration::ZERO, waiting.recv()).await.is_err(), "the limit was exceeded");
     served.pop();
     waiting.recv().await.unwrap();
 }
 
 #[tokio::test]
-async fn a_source_has_its_share_unless_it_is_exempt() {
+async fn per_source_limit_is_enforced() {
     let mut strict = config();
-    (strict.loopback_exempt, strict.per_source_max) = (false, 1);
+    strict.loopback_exempt = false;
+    strict.per_source_max = 1;
     let a = start(strict);
     let b = start(config());
     let c = start(config());
@@ -164,21 +166,22 @@ async fn a_source_has_its_share_unless_it_is_exempt() {
     let refused = c.transport.connect(Target::Addr(a.addr())).await.unwrap_err();
     assert!(matches!(refused, TransportError::Refused { refusal: Refusal::Full, .. }), "{refused}");
     b.stop().await;
-    eventually("the share is free again", || a.transport.metrics().connections() == 0).await;
+    eventually("the source's slot is released", || a.transport.metrics().connections() == 0).await;
     c.transport.connect(Target::Addr(a.addr())).await.unwrap();
 }
 
 #[tokio::test]
-async fn neighbours_on_the_same_machine_are_no_crowd() {
+async fn local_addresses_are_exempt_from_source_limit() {
     let everywhere = |per_source_max| {
         let mut config = config();
-        (config.listen, config.per_source_max) = ("0.0.0.0:0".parse().unwrap(), per_source_max);
+        config.listen = "0.0.0.0:0".parse().unwrap();
+        config.per_source_max = per_source_max;
         start(config)
     };
     let a = everywhere(1);
     let b = everywhere(1);
     let c = everywhere(1);
-    // The address that others elsewhere would use, if this machine has one.
+    // Use the externally reachable address, if this machine has one.
     let reachable = Target::Addr(a.contact().addrs[0]);
     b.transport.connect(reachable.clone()).await.unwrap();
     c.transport.connect(reachable).await.unwrap();
@@ -201,7 +204,7 @@ async fn a_lane_opened_twice_or_beyond_the_last_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_frames_end_the_connection() {
+async fn malformed_frame_closes_connection() {
     let a = start(config());
     let b = start(config());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
@@ -212,7 +215,7 @@ async fn bytes_that_are_no_frames_end_the_connection() {
 }
 
 #[tokio::test]
-async fn a_datagram_that_is_no_frame_is_counted_and_dropped() {
+async fn malformed_datagram_is_counted_and_dropped() {
     let a = start(config());
     let b = start(config());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
@@ -222,20 +225,20 @@ async fn a_datagram_that_is_no_frame_is_counted_and_dropped() {
 }
 
 #[tokio::test]
-async fn a_stream_whose_first_frame_does_not_come_is_given_up_alone() {
+async fn first_frame_timeout_closes_only_the_stream() {
     let a = start(config());
-    let b = start(hasty());
+    let b = start(short_timeouts());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
     let (mut tx, _rx) = a.link(&b).connection.open_bi().await.unwrap();
     tx.write_all(&[40]).await.unwrap();
-    assert!(tx.stopped().await.unwrap().is_some(), "the peer reads no more");
+    assert!(tx.stopped().await.unwrap().is_some(), "the peer stopped the stream");
     assert_eq!(b.transport.metrics().drops(Dropped::SilentStream), 1);
     assert_eq!(b.transport.peers().len(), 1);
 }
 
 #[tokio::test]
-async fn after_a_failed_dial_there_is_a_pause_which_an_address_dial_ignores_and_ends() {
-    let a = start(hasty());
+async fn dial_by_address_bypasses_and_clears_backoff() {
+    let a = start(short_timeouts());
     let b = start(config());
     let (_socket, nowhere) = silent_socket().await;
     let absent = Target::Contact(Contact::new(b.id(), nowhere));
@@ -244,12 +247,12 @@ async fn after_a_failed_dial_there_is_a_pause_which_an_address_dial_ignores_and_
     let second = a.transport.connect(absent).await.unwrap_err();
     assert!(matches!(second, TransportError::BackingOff { .. }), "{second}");
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
-    assert!(a.transport.inner.may_dial(&b.id(), &[]).is_ok(), "connected: no reason to wait any more");
+    assert!(a.transport.inner.may_dial(&b.id(), &[]).is_ok(), "connecting clears the backoff");
 }
 
 #[tokio::test]
-async fn who_is_said_to_be_back_is_dialled_at_once() {
-    let a = start(hasty());
+async fn is_back_clears_backoff() {
+    let a = start(short_timeouts());
     let (_socket, nowhere) = silent_socket().await;
     let absent = Contact::new(start(config()).id(), nowhere);
     for _ in 0..2 {
@@ -260,12 +263,12 @@ async fn who_is_said_to_be_back_is_dialled_at_once() {
 }
 
 #[tokio::test]
-async fn whoever_joins_a_dial_is_told_how_long_he_waited() {
-    let a = start(hasty());
+async fn joined_dial_reports_own_wait_time() {
+    let a = start(short_timeouts());
     let (_socket, nowhere) = silent_socket().await;
     let half = a.transport.inner.config.handshake_timeout / 2;
     let first = timeout(half, a.transport.connect(Target::Addr(nowhere))).await;
-    assert!(first.is_err(), "the dial goes on without whoever gave it up");
+    assert!(first.is_err(), "the dial is still pending when its first caller times out");
     let asked = Instant::now();
     let late = a.transport.connect(Target::Addr(nowhere)).await.unwrap_err();
     let spent = asked.elapsed();
@@ -290,16 +293,12 @@ async fn a_peer_that_moved_is_reached_while_its_old_address_is_still_being_tried
     let (_socket, nowhere) = silent_socket().await;
     let old = a.transport.connect(Target::Contact(Contact::new(b.id(), nowhere)));
     let new = async {
-        // Behind the dial to the old address, which has begun by then.
+        // Let the dial to the old address start first.
         tokio::task::yield_now().await;
         a.transport.connect(Target::Contact(Contact::new(b.id(), b.addr()))).await
     };
     let (old, new) = tokio::join!(old, new);
-    assert_eq!(
-        (old.unwrap().id, new.unwrap().id),
-        (b.id(), b.id()),
-        "whoever waited has the connection, too"
-    );
+    assert_eq!((old.unwrap().id, new.unwrap().id), (b.id(), b.id()), "both callers get the connection");
     assert!(a.transport.inner.dials.lock().is_empty());
 }
 
@@ -311,7 +310,7 @@ async fn an_address_that_does_not_answer_does_not_hold_up_the_next() {
     let contact = Contact { id: b.id(), addrs: vec![nowhere, b.addr()] };
     let info = a.transport.connect(Target::Contact(contact)).await.unwrap();
     assert_eq!(info.remote, b.addr());
-    assert_eq!(a.book.addrs(&b.id())[0], b.addr(), "what worked comes first");
+    assert_eq!(a.book.addrs(&b.id())[0], b.addr(), "the working address comes first");
 }
 
 #[tokio::test]
@@ -333,7 +332,7 @@ async fn one_port_serves_ipv4_and_ipv6() {
     let remotes: Vec<SocketAddr> = both.transport.peers().iter().map(|info| info.remote).collect();
     assert!(remotes.contains(&four.addr()) && remotes.contains(&six.addr()), "{remotes:?}");
     assert!(both.contact().addrs.iter().all(|addr| !addr.ip().is_unspecified()));
-    // And it dials either family itself.
+    // A dual-stack node can also dial IPv4.
     let again = start(config());
     both.transport.connect(Target::Addr(again.addr())).await.unwrap();
     let unreachable = again.transport.connect(Target::Contact(six.contact())).await.unwrap_err();
@@ -351,7 +350,7 @@ async fn an_evicted_connection_delivers_what_its_lanes_had_accepted() {
     for n in 0..100 {
         lane.send(numbered(n, 2_000)).await.unwrap();
     }
-    // Until all is acknowledged the connection may not go.
+    // The connection cannot be evicted until all frames are acknowledged.
     while let Err(error) = a.transport.connect(Target::Contact(c.contact())).await {
         assert!(matches!(error, TransportError::PoolFull(1)), "{error}");
         // tidy: allow(sleep): acknowledgements give no event
@@ -365,12 +364,12 @@ async fn an_evicted_connection_delivers_what_its_lanes_had_accepted() {
 }
 
 #[tokio::test]
-async fn nonsense_settings_are_named() {
-    let mut hasty = config();
+async fn config_error_names_the_setting() {
+    let mut short_timeouts = config();
     let mut nameless = config();
-    hasty.dead_after = hasty.keep_alive;
+    short_timeouts.dead_after = short_timeouts.keep_alive;
     nameless.alpn = vec![String::new()];
-    for (name, config) in [("`dead_after`", hasty), ("`alpn`", nameless)] {
+    for (name, config) in [("`dead_after`", short_timeouts), ("`alpn`", nameless)] {
         let error = QuicTransport::bind(config, Arc::new(AddressBook::new(1))).unwrap_err();
         assert!(error.to_string().contains(name), "{error}");
     }
@@ -391,7 +390,7 @@ async fn a_peer_that_was_killed_and_restarted_is_noticed_with_the_next_packet() 
                 let connected = transport.connect(target);
                 connected.await.map(|_| transport)
             });
-            // Nothing says goodbye: the tasks are gone before anything else is dropped.
+            // Drop the runtime first, so that no task can send a close frame.
             drop(runtime);
             (identity, transport.unwrap().local_addr())
         }

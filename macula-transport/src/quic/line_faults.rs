@@ -1,4 +1,4 @@
-//! A socket whose lines to chosen addresses are cut, or slow: for tests between processes.
+//! A socket wrapper that drops or delays packets to selected addresses, for tests over real sockets.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -16,12 +16,12 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Packets that are late, at most; what comes beyond is lost, as in a router.
+/// Capacity of the queue of delayed packets. Further packets are dropped, as in a router.
 const LATE_MAX: usize = 4_096;
 
-/// What happens to packets on their way out. Clones are the same lines; nothing is wrong with them at first.
+/// Faults to apply to outgoing packets, initially none. Clones share the same state.
 ///
-/// A line is cut at the side that sends: cut at one side, it is cut one way.
+/// Faults only affect the sending side. Configure both nodes to block both directions.
 #[derive(Clone, Debug, Default)]
 pub struct LineFaults(Arc<Shared>);
 
@@ -39,27 +39,27 @@ enum Fault {
 }
 
 impl LineFaults {
-    /// Nothing that is sent to this address arrives.
+    /// Drops all packets sent to `to`.
     pub fn cut(&self, to: SocketAddr) {
         self.0.lines.lock().insert(to, Fault::Cut);
     }
 
-    /// What is sent to this address arrives so much later.
+    /// Delays all packets sent to `to` by `by`.
     pub fn slow(&self, to: SocketAddr, by: Duration) {
         self.0.lines.lock().insert(to, Fault::Slow(by));
     }
 
-    /// Nothing is wrong any more. What is late comes late.
+    /// Removes all faults. Packets that are already delayed keep their delay.
     pub fn heal(&self) {
         self.0.lines.lock().clear();
     }
 
-    /// Packets that were lost so far: sends, which may hold several packets each.
+    /// Returns the number of dropped sends, each of which may contain several packets.
     pub fn lost(&self) -> u64 {
         self.0.lost.load(Relaxed)
     }
 
-    /// The same of packets that were late.
+    /// Returns the number of delayed sends.
     pub fn late(&self) -> u64 {
         self.0.late.load(Relaxed)
     }
@@ -68,7 +68,8 @@ impl LineFaults {
         self.0.lines.lock().get(&super::endpoint::canonical(to)).copied()
     }
 
-    /// Puts the faults on a socket. Late packets are sent by a task of the current runtime, for as long as the socket is open.
+    /// Wraps `socket`, and spawns a task on the current runtime that sends delayed packets until the socket
+    /// is dropped.
     pub(crate) fn on(&self, socket: Arc<dyn AsyncUdpSocket>) -> Arc<dyn AsyncUdpSocket> {
         let (late, waiting) = mpsc::channel(LATE_MAX);
         tokio::spawn(send_late(socket.clone(), waiting));
@@ -98,7 +99,7 @@ async fn send_late(socket: Arc<dyn AsyncUdpSocket>, mut waiting: mpsc::Receiver<
             },
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
                 let Some((_, Late { to, contents, segment_size, .. })) = late.pop_first() else { continue };
-                // A full socket loses it.
+                // The packet is dropped if the socket buffer is full.
                 let _ = socket.try_send(&Transmit {
                     destination: to,
                     ecn: None,
@@ -179,20 +180,20 @@ mod tests {
     use crate::{Target, Transport as _};
 
     #[tokio::test]
-    async fn a_cut_line_loses_and_a_slow_one_delays() {
+    async fn faults_drop_and_delay_packets() {
         let faults = LineFaults::default();
-        let patience = Duration::from_millis(300);
+        let delay = Duration::from_millis(300);
         let mut lossy = config();
         lossy.line_faults = Some(faults.clone());
         let a = start(lossy);
         let b = start(config());
         faults.cut(b.addr());
-        let dialled = tokio::time::timeout(patience, a.transport.connect(Target::Addr(b.addr()))).await;
+        let dialled = tokio::time::timeout(delay, a.transport.connect(Target::Addr(b.addr()))).await;
         assert!(dialled.is_err() && faults.lost() > 0, "{dialled:?}");
         faults.heal();
-        faults.slow(b.addr(), patience);
+        faults.slow(b.addr(), delay);
         let begun = Instant::now();
         a.transport.connect(Target::Contact(b.contact())).await.unwrap();
-        assert!(begun.elapsed() >= patience && faults.late() > 0, "{:?}", begun.elapsed());
+        assert!(begun.elapsed() >= delay && faults.late() > 0, "{:?}", begun.elapsed());
     }
 }

@@ -18,42 +18,42 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::accept::SourceSlot;
-use super::certificate::{shown_by, validity};
+use super::certificate::{peer_chain, validity};
 use super::endpoint::canonical;
-use super::hello::Acquaintance;
+use super::hello::PeerHello;
 use super::lane;
-use super::order::{LanesRead, Older};
+use super::order::{LanesRead, OlderLinks};
 use super::pool::Pooled;
 use super::stream::is_acknowledged;
 use crate::batch::Count;
 use crate::transport::is_overdue;
 use crate::{CloseReason, Identity, LaneId, LaneSender, PeerInfo, TransportMetrics, lane_queue};
 
-/// Finished streams that are remembered until they are acknowledged. QUIC's own stream limit keeps the number near
-/// this anyway.
+/// Maximum number of finished streams that are tracked until they are acknowledged. QUIC's stream limit
+/// normally keeps the count within this.
 const RETIRED_MAX: usize = 4_096;
-/// Requests of one peer to the directory and to membership that are served at a time; further ones wait. So a peer that asks as much as it
-/// can, with a thousand streams, does not keep out the others, who ask now and then.
-pub(crate) const BRIEF_AT_ONCE: usize = 64;
-/// After writing to a lane, its data may be unacknowledged for so many round trips.
+/// Maximum number of concurrent directory and membership requests per peer. Further requests wait, so that a
+/// peer with a thousand streams cannot starve the others.
+pub(crate) const CONTROL_REQUESTS_MAX: usize = 64;
+/// Number of round trips after a lane write during which its data is assumed to be unacknowledged.
 const ACKNOWLEDGED_AFTER_RTTS: u32 = 4;
 const ACKNOWLEDGED_AFTER_MIN: Duration = Duration::from_millis(200);
-/// How often it is looked whether a ping was acknowledged.
-const ANSWER_LOOK_INTERVAL: Duration = Duration::from_millis(5);
-/// How often it is looked, while much is sent, whether anything was acknowledged.
-const OWED_LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// Interval for polling whether a ping has been acknowledged.
+const PING_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Minimum interval between checks for acknowledgements while sending.
+const ACK_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A connection whose hello is done.
+/// A connection that has completed its hello exchange.
 pub(crate) struct Link {
     pub(crate) id: NodeId,
     pub(crate) connection: Connection,
-    pub(crate) peer: Acquaintance,
-    /// Where this side dialled, if it did.
+    pub(crate) peer: PeerHello,
+    /// The dialled address, or `None` for an incoming connection.
     pub(crate) dialled: Option<SocketAddr>,
     pub(crate) metrics: TransportMetrics,
-    /// Cancelled when no new lane or stream may begin and the lanes flush.
+    /// Cancelled when the link starts draining: lanes flush, and no new lane or stream may open.
     pub(crate) draining: CancellationToken,
-    /// Whether its end in order has a time limit.
+    /// Whether a deadline has been set for the graceful close.
     pub(crate) ends_soon: AtomicBool,
     /// Cancelled when the peer has flushed, too.
     pub(crate) peer_drained: CancellationToken,
@@ -62,10 +62,10 @@ pub(crate) struct Link {
     /// Lanes that the peer has opened, one bit each.
     pub(crate) lanes_in: AtomicU8,
     pub(crate) lanes_read: LanesRead,
-    pub(crate) older: Older,
-    pub(crate) goodbye_seen: AtomicBool,
-    /// Turns of the peer's brief requests: see [`BRIEF_AT_ONCE`].
-    pub(crate) turns: Semaphore,
+    pub(crate) older: OlderLinks,
+    pub(crate) go_away_seen: AtomicBool,
+    /// Enforces [`CONTROL_REQUESTS_MAX`].
+    pub(crate) control_permits: Semaphore,
     lanes: Mutex<[Option<LaneSender>; LaneId::COUNT]>,
     lane_bytes: usize,
     halves_open: AtomicUsize,
@@ -73,14 +73,14 @@ pub(crate) struct Link {
     retired: Mutex<VecDeque<SendStream>>,
     sent: AtomicU64,
     received: AtomicU64,
-    used: Moment,
-    lane_used: Moment,
-    owed: Mutex<Option<Owed>>,
-    /// What was owed when it was last looked whether to ping.
-    pinged: Mutex<Option<Owed>>,
-    /// When the certificates end that the peer showed, in Unix seconds.
+    used: AtomicTimestamp,
+    lane_used: AtomicTimestamp,
+    pending_ack: Mutex<Option<PendingAck>>,
+    /// The acknowledgement state at the last call to `ping_if_silent`.
+    pinged: Mutex<Option<PendingAck>>,
+    /// Expiry times of the certificates in the peer's chain, in Unix seconds.
     pub(crate) expiries: Vec<u64>,
-    /// What this node showed.
+    /// The identity that this node presented.
     pub(crate) shown: Identity,
     reason: OnceLock<CloseReason>,
     clock: Arc<dyn Clock>,
@@ -88,11 +88,11 @@ pub(crate) struct Link {
     _source: Option<SourceSlot>,
 }
 
-/// What a link is made of.
+/// The arguments of [`Link::new`].
 pub(crate) struct NewLink {
     pub(crate) id: NodeId,
     pub(crate) connection: Connection,
-    pub(crate) peer: Acquaintance,
+    pub(crate) peer: PeerHello,
     pub(crate) dialled: Option<SocketAddr>,
     pub(crate) metrics: TransportMetrics,
     pub(crate) lane_bytes: usize,
@@ -100,13 +100,13 @@ pub(crate) struct NewLink {
     pub(crate) runtime: Handle,
     pub(crate) source: Option<SourceSlot>,
     pub(crate) shown: Identity,
-    pub(crate) older: Older,
+    pub(crate) older: OlderLinks,
 }
 
 impl Link {
     pub(crate) fn new(new: NewLink) -> Arc<Self> {
         let now = new.clock.now();
-        let chain = shown_by(&new.connection);
+        let chain = peer_chain(&new.connection);
         let expiries = chain.iter().filter_map(validity).map(|(_, until)| until.unix_seconds()).collect();
         Arc::new(Self {
             id: new.id,
@@ -121,8 +121,8 @@ impl Link {
             lanes_in: AtomicU8::new(0),
             lanes_read: LanesRead::default(),
             older: new.older,
-            goodbye_seen: AtomicBool::new(false),
-            turns: Semaphore::new(BRIEF_AT_ONCE),
+            go_away_seen: AtomicBool::new(false),
+            control_permits: Semaphore::new(CONTROL_REQUESTS_MAX),
             lanes: Mutex::default(),
             lane_bytes: new.lane_bytes,
             halves_open: AtomicUsize::new(0),
@@ -130,9 +130,9 @@ impl Link {
             retired: Mutex::default(),
             sent: AtomicU64::new(0),
             received: AtomicU64::new(0),
-            used: Moment::at(now),
-            lane_used: Moment::at(Timestamp::ZERO),
-            owed: Mutex::default(),
+            used: AtomicTimestamp::at(now),
+            lane_used: AtomicTimestamp::at(Timestamp::ZERO),
+            pending_ack: Mutex::default(),
             pinged: Mutex::default(),
             expiries,
             shown: new.shown,
@@ -143,7 +143,8 @@ impl Link {
         })
     }
 
-    /// The lane's queue, whose writer is started on first use. `None` once the link drains or is closed.
+    /// Returns a lane's sender, spawning its writer on first use. Returns `None` if the link is draining or
+    /// closed.
     pub(crate) fn lane(self: &Arc<Self>, id: LaneId) -> Option<LaneSender> {
         let mut lanes = self.lanes.lock();
         if self.draining.is_cancelled() || self.is_closed() {
@@ -154,7 +155,7 @@ impl Link {
             return Some(open.clone());
         }
         if slot.is_some() {
-            // Its writer failed, so the connection is failing; a lane is opened once only.
+            // The writer failed, so the connection is failing too. A lane cannot be reopened.
             return None;
         }
         let (sender, queue) = lane_queue(self.lane_bytes);
@@ -162,14 +163,14 @@ impl Link {
         Some(slot.insert(sender).clone())
     }
 
-    /// Whether this side has opened the lane.
+    /// Returns whether this side has opened the lane.
     pub(crate) fn has_lane(&self, id: LaneId) -> bool {
         self.lanes.lock().get(usize::from(id.0)).is_some_and(Option::is_some)
     }
 
     /// Stops new lanes and streams and lets the lanes flush. Returns whether this was the first call.
     pub(crate) fn stop_lanes(&self) -> bool {
-        // Under the lock, so that no lane begins unnoticed.
+        // Hold the lock, so that no lane can be opened concurrently.
         let _lanes = self.lanes.lock();
         let first = !self.draining.is_cancelled();
         self.draining.cancel();
@@ -198,18 +199,18 @@ impl Link {
         }
     }
 
-    /// Closes at once. The first reason counts.
+    /// Closes the connection immediately. Only the first reason is recorded.
     pub(crate) fn close(&self, reason: CloseReason) {
-        self.close_saying(reason, "");
+        self.close_with_reason(reason, "");
     }
 
-    /// The same, with words for the peer.
-    pub(crate) fn close_saying(&self, reason: CloseReason, words: &str) {
+    /// Like [`close`](Self::close), with an explanation for the peer.
+    pub(crate) fn close_with_reason(&self, reason: CloseReason, reason_text: &str) {
         let reason = *self.reason.get_or_init(|| reason);
-        self.connection.close(VarInt::from_u32(reason.code()), words.as_bytes());
+        self.connection.close(VarInt::from_u32(reason.code()), reason_text.as_bytes());
     }
 
-    /// Why this side closed it, or what the connection ended of.
+    /// Returns the local close reason, or else the one derived from the connection's error.
     pub(crate) fn close_reason(&self) -> CloseReason {
         self.reason.get().copied().unwrap_or_else(|| {
             self.connection.close_reason().map_or(CloseReason::Lost, |error| CloseReason::of(&error))
@@ -228,7 +229,8 @@ impl Link {
         self.touch();
     }
 
-    /// Counts frames that go with one look at the clock: see [`lane_written`](Self::lane_written).
+    /// Counts sent frames without reading the clock. Call [`lane_written`](Self::lane_written) once per
+    /// batch.
     pub(crate) fn count_sent_many(&self, count: Count) {
         let Count { kind, frames, bytes } = count;
         tracing::trace!(peer = %self.id.short(), %kind, frames, bytes, "sent");
@@ -236,14 +238,14 @@ impl Link {
         self.metrics.sent_many(count.kind, count.frames, count.bytes);
     }
 
-    /// The same for what is received: see [`touch`](Self::touch).
+    /// Counts a received frame without reading the clock. Call [`touch`](Self::touch) once per batch.
     pub(crate) fn count_received_untouched(&self, frame: &Frame) {
         tracing::trace!(peer = %self.id.short(), kind = %frame.kind(), bytes = frame.wire_len(), "received");
         self.received.fetch_add(1, Relaxed);
         self.metrics.received(frame.kind(), frame.wire_len());
     }
 
-    /// It is in use.
+    /// Resets the idle timer.
     pub(crate) fn touch(&self) {
         self.used.set(self.clock.now());
     }
@@ -255,23 +257,26 @@ impl Link {
         self.expect_answer(now);
     }
 
-    /// Something is about to be sent, which the peer acknowledges if it gets it.
+    /// Records that data is about to be sent, which the peer is expected to acknowledge.
     pub(crate) fn expect_answer(&self, now: Timestamp) {
-        let mut owed = self.owed.lock();
-        if owed.as_ref().is_some_and(|owed| now.since(owed.looked) < OWED_LOOK_INTERVAL) {
+        let mut pending_ack = self.pending_ack.lock();
+        if pending_ack
+            .as_ref()
+            .is_some_and(|pending_ack| now.since(pending_ack.checked_at) < ACK_CHECK_INTERVAL)
+        {
             return;
         }
-        match &mut *owed {
-            Some(owed) if owed.is_open(&self.connection) => owed.looked = now,
-            over => *over = Some(Owed::new(now, &self.connection)),
+        match &mut *pending_ack {
+            Some(pending_ack) if pending_ack.is_open(&self.connection) => pending_ack.checked_at = now,
+            over => *over = Some(PendingAck::new(now, &self.connection)),
         }
     }
 
     /// See [`Transport::silent_for`](crate::Transport::silent_for).
     pub(crate) fn silent_for(&self) -> Option<Duration> {
-        let owed = *self.owed.lock();
-        let owed = owed.filter(|owed| owed.is_open(&self.connection))?;
-        let waited = self.clock.now().since(owed.since);
+        let pending_ack = *self.pending_ack.lock();
+        let pending_ack = pending_ack.filter(|pending_ack| pending_ack.is_open(&self.connection))?;
+        let waited = self.clock.now().since(pending_ack.since);
         is_overdue(waited, self.connection.rtt()).then_some(waited)
     }
 
@@ -298,7 +303,7 @@ impl Link {
         }
     }
 
-    /// Keeps a finished stream until the peer has acknowledged it.
+    /// Tracks a finished stream until the peer has acknowledged it.
     pub(crate) fn retire(&self, stream: SendStream) {
         let mut retired = self.retired.lock();
         while retired.front().is_some_and(is_acknowledged) || retired.len() >= RETIRED_MAX {
@@ -315,8 +320,8 @@ impl Link {
         }
     }
 
-    /// Whether the peer still answers: it is sent a packet that it must acknowledge.
-    pub(crate) async fn answers(&self, patience: Duration) -> bool {
+    /// Pings the peer, and returns whether an acknowledgement arrives within `max_wait`.
+    pub(crate) async fn answers(&self, max_wait: Duration) -> bool {
         let acknowledged = || self.connection.stats().frame_rx.acks;
         let before = acknowledged();
         if !self.ping() {
@@ -324,27 +329,32 @@ impl Link {
         }
         let answered = async {
             while acknowledged() == before && !self.is_closed() {
-                sleep(ANSWER_LOOK_INTERVAL).await;
+                sleep(PING_POLL_INTERVAL).await;
             }
         };
-        timeout(patience, answered).await.is_ok() && !self.is_closed()
+        timeout(max_wait, answered).await.is_ok() && !self.is_closed()
     }
 
-    /// Pings the peer if it has acknowledged nothing since the last call, though something was sent: its answer shows that a cut line is
-    /// whole again.
+    /// Pings the peer if data sent since the last call is unacknowledged, to detect the end of an outage
+    /// quickly.
     pub(crate) fn ping_if_silent(&self) {
         let mut pinged = self.pinged.lock();
-        if pinged.as_ref().is_some_and(|owed| owed.is_open(&self.connection)) {
+        if pinged.as_ref().is_some_and(|pending_ack| pending_ack.is_open(&self.connection)) {
             self.ping();
         } else {
-            *pinged = Some(Owed::new(self.clock.now(), &self.connection));
+            *pinged = Some(PendingAck::new(self.clock.now(), &self.connection));
         }
     }
 
-    /// Sends a packet that the peer must acknowledge. Returns whether that was possible.
+    /// Sends a datagram that the peer must acknowledge, and returns whether it was queued.
     fn ping(&self) -> bool {
         let ping = Frame::new(FrameKind::PING, &wire::Ping {}, Bytes::new());
         ping.is_ok_and(|ping| self.connection.send_datagram(ping.to_bytes()).is_ok())
+    }
+
+    /// Returns whether the connection is closed.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.reason.get().is_some() || self.connection.close_reason().is_some()
     }
 
     fn has_unacknowledged(&self, now: Timestamp) -> bool {
@@ -374,52 +384,50 @@ impl Pooled for Arc<Link> {
     }
 }
 
-impl Link {
-    /// Whether the connection has ended.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.reason.get().is_some() || self.connection.close_reason().is_some()
-    }
-}
-
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Link(to {} at {})", self.id.short(), self.remote())
     }
 }
 
-/// An acknowledgement that is waited for.
+/// A snapshot of the connection's counters, used to detect missing acknowledgements.
 #[derive(Clone, Copy, Debug)]
-struct Owed {
+struct PendingAck {
     since: Timestamp,
-    looked: Timestamp,
-    /// How many acknowledgements had come by then, and how much had gone that wants one.
+    checked_at: Timestamp,
+    /// The number of ACK frames received, and of ack-eliciting frames sent, at the time of the snapshot.
     answers: u64,
-    asked: u64,
+    ack_eliciting: u64,
 }
 
-impl Owed {
+impl PendingAck {
     fn new(now: Timestamp, connection: &Connection) -> Self {
         let stats = connection.stats();
-        Self { since: now, looked: now, answers: stats.frame_rx.acks, asked: asked(&stats) }
+        Self {
+            since: now,
+            checked_at: now,
+            answers: stats.frame_rx.acks,
+            ack_eliciting: ack_eliciting(&stats),
+        }
     }
 
-    /// Whether something has gone since, and nothing was acknowledged.
+    /// Returns whether frames have been sent since the snapshot without any acknowledgement arriving.
     fn is_open(&self, connection: &Connection) -> bool {
         let stats = connection.stats();
-        stats.frame_rx.acks == self.answers && asked(&stats) > self.asked
+        stats.frame_rx.acks == self.answers && ack_eliciting(&stats) > self.ack_eliciting
     }
 }
 
-fn asked(stats: &ConnectionStats) -> u64 {
+fn ack_eliciting(stats: &ConnectionStats) -> u64 {
     let sent = &stats.frame_tx;
     sent.stream + sent.datagram + sent.ping
 }
 
-/// A timestamp that many may set. Zero stands for never.
+/// A timestamp that can be updated concurrently. Zero means never.
 #[derive(Debug)]
-struct Moment(AtomicU64);
+struct AtomicTimestamp(AtomicU64);
 
-impl Moment {
+impl AtomicTimestamp {
     fn at(now: Timestamp) -> Self {
         let moment = Self(AtomicU64::new(0));
         moment.set(now);

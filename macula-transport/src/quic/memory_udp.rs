@@ -1,4 +1,4 @@
-//! A UDP network inside of one process, for tests that need no port of the machine.
+//! An in-process UDP network, so that tests need no real ports.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
-/// Packets that a socket holds until they are read. Further ones are lost, as in a kernel.
+/// Maximum number of unread packets per socket. Further packets are dropped, as in a kernel.
 const UNREAD_MAX: usize = 4_096;
-/// The first port of those that a system gives to who does not ask for one (RFC 6335 §6).
+/// Start of the dynamic port range (RFC 6335 §6).
 const FIRST_DYNAMIC_PORT: u16 = 49_152;
 
-/// A network of its own, in memory. Its clones are the same network; nodes on others, and on real ones, cannot be reached.
+/// An isolated in-memory UDP network. Clones refer to the same network.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryUdp(Arc<Mutex<BTreeMap<SocketAddr, Arc<Inbox>>>>);
 
@@ -45,7 +45,7 @@ struct MemorySocket {
 }
 
 impl MemoryUdp {
-    /// Opens a port. Port 0 is any that is free.
+    /// Binds a socket. Port 0 selects a free port.
     pub(crate) fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let addr = reachable(addr);
         let ports = if addr.port() == 0 { FIRST_DYNAMIC_PORT..=u16::MAX } else { addr.port()..=addr.port() };
@@ -61,7 +61,7 @@ impl MemoryUdp {
     }
 }
 
-/// Whoever listens at all addresses is found at the loopback's.
+/// Maps a wildcard address to loopback.
 fn reachable(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip().to_canonical() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -129,7 +129,7 @@ impl Drop for MemorySocket {
     }
 }
 
-/// What finds no room is lost, so that nobody waits for any.
+/// A poller that is always writable, because overflowing packets are dropped instead of blocking.
 #[derive(Debug)]
 struct AlwaysRoom;
 
@@ -146,7 +146,7 @@ mod tests {
     use crate::{BindError, QuicTransport, Target, Transport as _};
 
     #[tokio::test]
-    async fn nodes_meet_on_a_network_of_their_own_and_leave_their_port() {
+    async fn memory_network_is_isolated() {
         let network = MemoryUdp::default();
         let on = |network: &MemoryUdp| {
             let mut config = config();
@@ -156,13 +156,13 @@ mod tests {
         let a = start(on(&network));
         let b = start(on(&network));
         a.transport.connect(Target::Contact(b.contact())).await.unwrap();
-        assert!(std::net::UdpSocket::bind(b.addr()).is_ok(), "the machine's port is free");
+        assert!(std::net::UdpSocket::bind(b.addr()).is_ok(), "no real port is bound");
 
         let mut taken = on(&network);
         taken.listen = b.addr();
         let refused = QuicTransport::bind(taken, a.book.clone());
         assert!(matches!(refused, Err(BindError::InUse(addr)) if addr == b.addr()));
         let elsewhere = start(on(&MemoryUdp::default()));
-        assert_eq!(elsewhere.addr(), a.addr(), "another network has the same ports again");
+        assert_eq!(elsewhere.addr(), a.addr(), "each network allocates its own ports");
     }
 }

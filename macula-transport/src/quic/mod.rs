@@ -1,18 +1,19 @@
-//! The transport over QUIC: one UDP port, mutual TLS 1.3, one connection a peer.
+//! The QUIC transport: one UDP port, mutual TLS 1.3 and one connection per peer.
 //!
 //! ```text
-//!            QuicTransport ── pool (who is linked, who must go) ── backoff (whom not to dial yet)
-//!     accept ─┐    │   ┌─ dial                    upkeep: idle, expired, silent
+//!            QuicTransport ── pool (live links, eviction) ── backoff (failed dials)
+//!     accept ─┐    │   ┌─ dial                    maintenance: idle, expired and silent links
 //!   handshake │    │   │
-//!   certify ◀─┤    │   │     (who came for a certificate gets that, and no connection)
+//!   certify ◀─┤    │   │     (certificate requests never become links)
 //!             ▼    ▼   ▼
 //!             hello: certificate ↔ contact, realms, version, bound to the TLS session
 //!                  │
 //!                link ── lane writers (queue → stream)      drain: flush, go away, close
-//!                  └──── receive (streams, lanes, datagrams → Inbound)   order: one connection after another
+//!                  └──── receive (streams, lanes, datagrams → Inbound)   order: lanes across reconnects
 //! ```
 
 mod accept;
+mod advertised_addrs;
 mod backoff;
 #[cfg(feature = "testing")]
 mod bare;
@@ -27,38 +28,36 @@ mod dial;
 mod drain;
 mod duplicate;
 mod endpoint;
-#[cfg(feature = "aws-lc-rs")]
-mod exchange;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
 mod handshake;
+mod handshake_limit;
 mod hello;
 mod inspect;
+#[cfg(feature = "aws-lc-rs")]
+mod key_exchange;
 mod lane;
 #[cfg(feature = "testing")]
 mod line_faults;
 mod link;
+mod liveness;
+mod maintenance;
 #[cfg(feature = "testing")]
 mod memory_udp;
 mod order;
-mod pace;
+mod peer_refusals;
 mod pool;
 mod receive;
 mod refusal_log;
-mod refusers;
 mod reload;
 mod revocation;
-mod shown;
-mod silence;
 #[cfg(unix)]
 mod socket;
 mod stream;
 mod tls;
 mod transport;
 mod trust;
-mod upkeep;
 mod warning;
-mod whereabouts;
 
 #[cfg(feature = "testing")]
 pub use bare::BareQuic;

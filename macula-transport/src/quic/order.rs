@@ -1,4 +1,5 @@
-//! Frames of a lane stay in order when one connection takes over from another, as while a mesh is closed.
+//! Preserves the order of a lane's frames when one connection replaces another, for example after a change of
+//! trust.
 //!
 //! ```text
 //!   older connection   LANE_OPEN  a  b ………… c  end
@@ -6,9 +7,10 @@
 //!   handler                   a  b  c  d  e
 //! ```
 //!
-//! Packets of two connections arrive in any order, and one connection may be read faster than the other. So whoever opens a lane that
-//! an older connection has as well says so, and the peer reads that one to its end first. Nobody says so of a connection that was lost: of that,
-//! the peer hands over what it has, and waits for nothing more.
+//! The two connections deliver independently. If an older connection also carries the lane, the sender
+//! therefore writes LANE_FOLLOWS, and the receiver reads the older lane to its end first. LANE_FOLLOWS is not
+//! sent for a lost connection: the receiver delivers the frames that it already has and does not wait for
+//! more.
 
 use std::sync::{Arc, Weak};
 
@@ -18,27 +20,28 @@ use super::drain::silence;
 use super::link::Link;
 use crate::LaneId;
 
-/// The connections to the same peer that were there before this one.
+/// The earlier connections to the same peer.
 #[derive(Debug, Default)]
-pub(crate) struct Older(Vec<Weak<Link>>);
+pub(crate) struct OlderLinks(Vec<Weak<Link>>);
 
-/// Which of the peer's lanes have been read to their end, one bit each.
+/// A bit set of the peer's lanes that have been read to their end.
 #[derive(Debug, Default)]
 pub(crate) struct LanesRead(watch::Sender<u8>);
 
-impl Older {
+impl OlderLinks {
     pub(crate) fn new(links: &[Arc<Link>]) -> Self {
         Self(links.iter().map(Arc::downgrade).collect())
     }
 
-    /// Whether frames that were sent on this lane of one of them may still be on their way. What a lost connection had is gone.
+    /// Returns whether frames on `lane` of an older connection may still be in flight. Lost connections do
+    /// not count.
     pub(crate) fn have(&self, lane: LaneId) -> bool {
         let is_lost = |older: &Link| older.is_closed() && !older.draining.is_cancelled();
         self.0.iter().filter_map(Weak::upgrade).any(|older| older.has_lane(lane) && !is_lost(&older))
     }
 
-    /// Waits until all that came on this lane of those that have ended was handed over; if the lane follows theirs, also until the others have
-    /// brought all. One that does not answer any more is not waited for.
+    /// Waits until the closed older connections have delivered their frames on `lane`. If `follows` is set,
+    /// also waits for the open ones, unless they stop responding.
     pub(crate) async fn are_read(&self, lane: LaneId, follows: bool) {
         for older in self.0.iter().filter_map(Weak::upgrade) {
             if !follows && !older.is_closed() {
@@ -46,7 +49,7 @@ impl Older {
             }
             tokio::select! {
                 () = older.lanes_read.wait_for(lane) => {}
-                () = silence(&older) => tracing::debug!(peer = %older.id.short(), "an older connection is dead; not waiting for it"),
+                () = silence(&older) => tracing::debug!(peer = %older.id.short(), "previous connection is unresponsive; not waiting for its frames"),
             }
         }
     }
@@ -57,14 +60,14 @@ impl LanesRead {
         self.0.send_modify(|read| *read |= 1 << lane.0);
     }
 
-    /// The connection has ended, and what came on it was handed over.
+    /// Marks all lanes as read, after the connection has closed and its frames have been delivered.
     pub(crate) fn add_all(&self) {
         self.0.send_replace(u8::MAX);
     }
 
     async fn wait_for(&self, lane: LaneId) {
         let is_read = |read: &u8| read & (1 << lane.0) != 0;
-        // It fails only without a sender, which is here.
+        // This cannot fail, because `self` holds the sender.
         let _ = self.0.subscribe().wait_for(is_read).await;
     }
 }

@@ -14,7 +14,7 @@ async fn send(from: &Node, to: &Node, n: u32) {
 
 #[tokio::test]
 async fn frames_on_a_new_connection_come_after_those_on_the_one_before() {
-    // It still handles the first connection's frames when the next ones arrive.
+    // The slow receiver is still handling the old connection's frames when the new ones arrive.
     let a = start(config());
     let b = start_slow(config(), Duration::from_millis(5));
     a.knows(&b);
@@ -42,7 +42,7 @@ async fn a_dead_connection_does_not_hold_up_the_next_one_for_long() {
     send(before.knows(&b), &b, 1).await;
     assert_eq!(b.until_lane_number().await, 1);
 
-    // As if the same process had another address by now.
+    // Simulate the same process moving to another address.
     lines.cut(b.addr());
     let after = start(config_after);
     let lane = after.knows(&b).transport.lane(b.id(), LaneId::DATA).await.unwrap();

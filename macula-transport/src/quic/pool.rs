@@ -1,28 +1,28 @@
-//! Who is linked, through which connection, and who must go: decisions without IO.
+//! Sans-IO bookkeeping for the connection pool.
 //!
-//! Each peer has at most one connection in use: the newest. Dials that cross are sorted out before (`crossing`), so a
-//! second connection means that the peer has lost the first. The node with the smaller id lets the older one go in
-//! order; the other side uses the newest that is not on its way out. A peer that was restarted (another instance) is a
-//! case of its own: what its former process held is dead.
+//! Only the newest connection to a peer is used. The `crossing` module resolves simultaneous dials earlier,
+//! so a second connection means that the peer has lost the first. The node with the smaller id then drains
+//! the older one, and the other node uses the newest that is not draining. If the peer's instance has
+//! changed, it was restarted, and its old connections are closed immediately.
 
 use std::collections::BTreeMap;
 
 use macula_proto::{NodeId, Timestamp};
 
-/// Connections to one peer at once, those on their way out included; a peer that piles up more loses its oldest.
+/// Maximum number of connections per peer, including draining ones. The oldest are closed beyond this.
 const LINKS_MAX: usize = 4;
-/// Connections being closed in order at once; beyond it nobody else is evicted.
+/// Maximum number of draining connections. No further connections are evicted at this limit.
 const DRAINING_MAX: usize = 32;
 
-/// What the pool wants to know of a connection.
+/// The pool's view of a connection.
 pub(crate) trait Pooled: Clone {
-    /// Whether it has ended.
+    /// Returns whether the connection is closed.
     fn is_closed(&self) -> bool;
-    /// When it last carried an application frame.
+    /// Returns when the connection last carried an application frame.
     fn last_used(&self) -> Timestamp;
-    /// Whether it has open streams or unacknowledged lane data.
+    /// Returns whether the connection has open streams or unacknowledged lane data.
     fn is_busy(&self, now: Timestamp) -> bool;
-    /// Whether both are the same connection.
+    /// Returns whether both handles refer to the same connection.
     fn is_same(&self, other: &Self) -> bool;
 }
 
@@ -48,27 +48,27 @@ struct Slot<L> {
     draining: bool,
 }
 
-/// What became of a new connection.
+/// The effects of adding a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Added<L> {
-    /// Whether the peer was not linked before, as far as others were told.
+    /// Whether this is the peer's first connection.
     pub(crate) is_new: bool,
-    /// Whether the peer was restarted: those who were told that it is up must hear that it went.
+    /// Whether the peer was restarted, in which case it must be reported down before it is reported up again.
     pub(crate) restarted: bool,
-    /// To be closed in order.
+    /// Connections to close gracefully.
     pub(crate) superseded: Vec<L>,
-    /// To be closed at once.
+    /// Connections to close immediately.
     pub(crate) dead: Vec<L>,
 }
 
-/// Whether there is room for one more connection.
+/// The result of reserving capacity for a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Room<L> {
-    /// A place is reserved.
+    /// Capacity was reserved.
     Yes,
-    /// A place is reserved, and this connection must go in order.
+    /// Capacity was reserved, and the caller must drain this connection.
     Evict(L),
-    /// None, and nobody can go.
+    /// The pool is full and nothing can be evicted.
     Full,
 }
 
@@ -77,35 +77,36 @@ impl<L: Pooled> Pool<L> {
         Self { me, connections_max, reserved: 0, peers: BTreeMap::new() }
     }
 
-    /// The connection to use for a peer.
+    /// Returns the connection to use for a peer.
     pub(crate) fn current(&self, id: &NodeId) -> Option<L> {
         let slots = &self.peers.get(id)?.slots;
         slots.iter().rev().find(|slot| slot.is_usable()).map(|slot| slot.link.clone())
     }
 
-    /// All connections in use, one a peer.
+    /// Returns the current connection of each peer.
     pub(crate) fn all(&self) -> Vec<L> {
         self.peers.keys().filter_map(|id| self.current(id)).collect()
     }
 
-    /// All connections, those on their way out included.
+    /// Returns all connections, including draining ones.
     pub(crate) fn every(&self) -> Vec<L> {
         self.peers.values().flat_map(|peer| &peer.slots).map(|slot| slot.link.clone()).collect()
     }
 
-    /// How many there are, those on their way out included.
+    /// Returns the number of connections, including draining ones.
     pub(crate) fn len(&self) -> usize {
         self.peers.values().map(|peer| peer.slots.len()).sum()
     }
 
-    /// All connections with one peer, those on their way out included.
+    /// Returns all connections to one peer, including draining ones.
     pub(crate) fn with(&self, id: &NodeId) -> Vec<L> {
         let slots = self.peers.get(id).into_iter().flat_map(|peer| &peer.slots);
         slots.map(|slot| slot.link.clone()).collect()
     }
 
-    /// Reserves a place for a connection to come; give it back with [`add`](Self::add) or
-    /// [`release`](Self::release). A peer that is linked already takes no further place for long.
+    /// Reserves capacity for a new connection, to be followed by [`add`](Self::add) or
+    /// [`release`](Self::release). Always succeeds for a connected peer, whose new connection will replace
+    /// the old one.
     pub(crate) fn reserve(&mut self, id: Option<&NodeId>, now: Timestamp) -> Room<L> {
         if id.is_some_and(|id| self.current(id).is_some()) {
             self.reserved += 1;
@@ -125,12 +126,12 @@ impl<L: Pooled> Pool<L> {
         }
     }
 
-    /// Gives a reserved place back.
+    /// Cancels a reservation.
     pub(crate) fn release(&mut self) {
         self.reserved = self.reserved.saturating_sub(1);
     }
 
-    /// Takes a connection in, on a reserved place.
+    /// Adds a connection, consuming a reservation.
     pub(crate) fn add(&mut self, id: NodeId, instance: u64, link: L) -> Added<L> {
         self.release();
         let decides = self.me < id;
@@ -154,7 +155,7 @@ impl<L: Pooled> Pool<L> {
         Added { is_new, restarted, superseded, dead }
     }
 
-    /// The connection will be used no more.
+    /// Marks a connection as draining, so that it is no longer selected.
     pub(crate) fn drain(&mut self, id: &NodeId, link: &L) {
         let slots = self.peers.get_mut(id).map(|peer| &mut peer.slots);
         if let Some(slot) = slots.and_then(|slots| slots.iter_mut().find(|slot| slot.link.is_same(link))) {
@@ -162,7 +163,7 @@ impl<L: Pooled> Pool<L> {
         }
     }
 
-    /// The connection is gone. Returns whether it was the peer's last.
+    /// Removes a connection, and returns whether it was the peer's last.
     pub(crate) fn remove(&mut self, id: &NodeId, link: &L) -> bool {
         let Some(peer) = self.peers.get_mut(id) else { return false };
         peer.slots.retain(|slot| !slot.link.is_same(link));
@@ -173,7 +174,7 @@ impl<L: Pooled> Pool<L> {
         last
     }
 
-    /// Connections that carried no application frame for `idle`, and have nothing under way.
+    /// Returns the connections that are not busy and have carried no application frame for `idle`.
     pub(crate) fn idle(&self, now: Timestamp, idle: std::time::Duration) -> Vec<L> {
         let slots = self.peers.values().flat_map(|peer| &peer.slots);
         let idle = slots.filter(|slot| {
@@ -182,7 +183,7 @@ impl<L: Pooled> Pool<L> {
         idle.map(|slot| slot.link.clone()).collect()
     }
 
-    /// Picks the connection that was not used for the longest time, among those with nothing under way.
+    /// Marks the least recently used connection that is not busy as draining, and returns it.
     fn evict(&mut self, now: Timestamp) -> Option<L> {
         let slots = || self.peers.values().flat_map(|peer| &peer.slots);
         if slots().filter(|slot| slot.draining).count() >= DRAINING_MAX {

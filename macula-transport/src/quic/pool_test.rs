@@ -44,7 +44,7 @@ fn busy(n: u32, used: u64) -> Fake {
     Fake { busy: true, ..fake(n, used) }
 }
 
-/// A pool of the node `me` with these peers linked.
+/// Creates the pool of node `me` with the given connections.
 fn pool(me: u8, max: usize, links: Vec<(u8, Fake)>) -> Pool<Fake> {
     let mut pool = Pool::new(id(me), max);
     for (peer, link) in links {
@@ -55,7 +55,7 @@ fn pool(me: u8, max: usize, links: Vec<(u8, Fake)>) -> Pool<Fake> {
 }
 
 #[test]
-fn the_smaller_id_lets_the_older_of_two_connections_go_and_the_larger_waits() {
+fn smaller_id_drains_older_connection() {
     let mut small = pool(1, 9, vec![(2, fake(1, 0))]);
     let added = small.add(id(2), 1, fake(2, 0));
     assert_eq!((added.superseded, added.is_new), (vec![fake(1, 0)], false));
@@ -64,9 +64,9 @@ fn the_smaller_id_lets_the_older_of_two_connections_go_and_the_larger_waits() {
     let mut large = pool(3, 9, vec![(2, fake(1, 0))]);
     assert_eq!(large.add(id(2), 1, fake(2, 0)).superseded, []);
     large.drain(&id(2), &fake(2, 0));
-    assert_eq!(large.current(&id(2)), Some(fake(1, 0)), "the newest that is not on its way out");
+    assert_eq!(large.current(&id(2)), Some(fake(1, 0)), "the newest connection that is not draining");
     assert!(!large.remove(&id(2), &fake(2, 0)));
-    assert!(large.remove(&id(2), &fake(1, 0)), "only the last one's end is the peer's");
+    assert!(large.remove(&id(2), &fake(1, 0)), "the peer is down after its last connection");
 }
 
 #[test]
@@ -85,18 +85,18 @@ fn a_peer_that_piles_up_connections_loses_its_oldest() {
 }
 
 #[test]
-fn the_least_recently_used_goes_but_never_one_in_use() {
+fn eviction_is_lru_and_skips_busy_connections() {
     let mut full = pool(1, 3, vec![(2, busy(1, 1)), (3, fake(2, 5)), (4, fake(3, 2))]);
     assert_eq!(full.reserve(None, at(9)), Room::Evict(fake(3, 2)));
     assert_eq!(full.reserve(None, at(9)), Room::Evict(fake(2, 5)));
     assert_eq!(full.reserve(None, at(9)), Room::Full);
     full.release();
-    assert_eq!(full.reserve(None, at(9)), Room::Yes, "a place that was given back");
-    assert_eq!(full.reserve(Some(&id(2)), at(9)), Room::Yes, "a peer that has its place already");
+    assert_eq!(full.reserve(None, at(9)), Room::Yes, "a released reservation is reusable");
+    assert_eq!(full.reserve(Some(&id(2)), at(9)), Room::Yes, "a connected peer needs no extra capacity");
 }
 
 #[test]
-fn idle_is_who_was_not_used_and_has_nothing_under_way() {
+fn idle_excludes_busy_and_recent_connections() {
     let pool = pool(1, 9, vec![(2, busy(1, 0)), (3, fake(2, 0)), (4, fake(3, 8))]);
     assert_eq!(pool.idle(at(10), Duration::from_secs(5)), [fake(2, 0)]);
 }

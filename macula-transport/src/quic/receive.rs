@@ -1,4 +1,4 @@
-//! What arrives on a link goes to the handler.
+//! Delivery of a link's incoming traffic to the handler.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -18,13 +18,13 @@ use super::transport::{Inner, QuicTransport};
 use crate::metrics::Dropped;
 use crate::{CloseReason, Inbound, LaneId, LaneMemory, PeerEvent, ResetCode};
 
-/// A handler without its type: one boxed future a link, none a frame.
+/// A type-erased handler. It costs one boxed future per link instead of one per frame.
 pub(crate) trait Receiver: Send + Sync {
     fn on_peer(&self, event: PeerEvent);
     fn run(self: Arc<Self>, inner: Arc<Inner>, link: Arc<Link>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
-/// See [`Receiver`].
+/// Adapts an [`Inbound`] handler to [`Receiver`].
 pub(crate) struct Handler<H>(pub(crate) H);
 
 impl<H: Inbound<QuicTransport>> Receiver for Handler<H> {
@@ -37,7 +37,8 @@ impl<H: Inbound<QuicTransport>> Receiver for Handler<H> {
     }
 }
 
-/// Serves one link until its connection ends. What was acknowledged to the peer is handed over even then.
+/// Reads from a link until it closes. Lane frames that were already acknowledged are still delivered after
+/// that.
 async fn receive<H: Inbound<QuicTransport>>(handler: Arc<Handler<H>>, inner: Arc<Inner>, link: Arc<Link>) {
     let mut lanes = JoinSet::new();
     let mut streams = JoinSet::new();
@@ -51,7 +52,7 @@ async fn receive<H: Inbound<QuicTransport>>(handler: Arc<Handler<H>>, inner: Arc
                 Err(_ended) => break,
             },
             bi = connection.accept_bi() => match bi {
-                // Boxed, so that its state is not moved about on its way into a task.
+                // Box the large future, to avoid copying it repeatedly while spawning.
                 Ok(halves) => { streams.spawn(Box::pin(stream(halves))); }
                 Err(_ended) => break,
             },
@@ -63,7 +64,7 @@ async fn receive<H: Inbound<QuicTransport>>(handler: Arc<Handler<H>>, inner: Arc
             Some(done) = streams.join_next() => note_panic(&link, done),
         }
     }
-    // The connection has ended, so these return at once: first what is buffered, then the error.
+    // The connection is closed, so these calls return any buffered items and then fail without waiting.
     while let Ok(bytes) = connection.read_datagram().await {
         on_datagram(&handler.0, &link, bytes);
     }
@@ -73,7 +74,7 @@ async fn receive<H: Inbound<QuicTransport>>(handler: Arc<Handler<H>>, inner: Arc
     streams.abort_all();
     let handed_over = async { while lanes.join_next().await.is_some() {} };
     if timeout(inner.config.drain, handed_over).await.is_err() {
-        tracing::warn!(peer = %link.id.short(), "dropped frames of a closed connection, as their handler is too slow");
+        tracing::warn!(peer = %link.id.short(), "dropped frames of a closed connection because their handler is too slow");
     }
 }
 
@@ -91,7 +92,7 @@ fn on_datagram<H: Inbound<QuicTransport>>(handler: &H, link: &Link, bytes: Bytes
     }
 }
 
-/// Frames that are for no layer above are skipped, and counted.
+/// Returns whether the frame belongs to a higher layer. Other frames, except pings, are counted as dropped.
 fn is_deliverable(link: &Link, frame: &Frame) -> bool {
     let known = !matches!(frame.kind().service(), Service::Unknown | Service::Transport);
     if !known && frame.kind() != FrameKind::PING {
@@ -100,7 +101,7 @@ fn is_deliverable(link: &Link, frame: &Frame) -> bool {
     known
 }
 
-/// A unidirectional stream: a lane, or the peer's goodbye.
+/// Reads a unidirectional stream, which is either a lane or the peer's GO_AWAY.
 async fn read_uni<H: Inbound<QuicTransport>>(
     handler: Arc<Handler<H>>,
     inner: Arc<Inner>,
@@ -116,9 +117,9 @@ async fn read_uni<H: Inbound<QuicTransport>>(
                 read_lane(&handler.0, &link, lane, reader).await;
                 link.lanes_read.add(lane);
             }
-            None => broken(&link, "a lane that does not exist, or is open already"),
+            None => broken(&link, "invalid or duplicate lane"),
         },
-        FrameKind::GO_AWAY => read_goodbye(&inner, &link, &first, reader).await,
+        FrameKind::GO_AWAY => read_go_away(&inner, &link, &first, reader).await,
         _ => {
             link.metrics.dropped(Dropped::UnknownKind);
             let _ = reader.source.stop(code(ResetCode::UNKNOWN));
@@ -152,7 +153,7 @@ async fn read_lane<H: Inbound<QuicTransport>>(
                 if is_deliverable(link, &frame) {
                     handler.on_lane_with(link.id, lane, frame, &mut memory).await;
                 }
-                // Other connections have a turn, however much has come on this one.
+                // Yield periodically, so that a busy lane cannot starve other connections.
                 consume_budget().await;
             }
             Ok(None) | Err(FrameReadError::Read(_)) => return,
@@ -161,7 +162,7 @@ async fn read_lane<H: Inbound<QuicTransport>>(
     }
 }
 
-/// Tells the handler whenever a lane pauses, and in any case when it ends.
+/// Calls `on_lane_pause` on request, and once more on drop.
 struct Pause<'a, H: Inbound<QuicTransport>> {
     handler: &'a H,
     link: &'a Link,
@@ -181,7 +182,7 @@ impl<H: Inbound<QuicTransport>> Drop for Pause<'_, H> {
     }
 }
 
-/// Each lane is opened once.
+/// Marks a lane as open. Returns `None` if the lane is invalid or was already opened.
 fn claim_lane(link: &Link, first: &Frame) -> Option<LaneId> {
     let lane = first.header::<wire::LaneOpen>().ok()?.lane;
     let lane = u8::try_from(lane).ok().filter(|lane| usize::from(*lane) < LaneId::COUNT)?;
@@ -190,23 +191,23 @@ fn claim_lane(link: &Link, first: &Frame) -> Option<LaneId> {
     (!taken).then_some(LaneId(lane))
 }
 
-async fn read_goodbye(
+async fn read_go_away(
     inner: &Arc<Inner>,
     link: &Arc<Link>,
     first: &Frame,
     mut reader: FrameReader<RecvStream>,
 ) {
-    let Ok(goodbye) = first.header::<wire::GoAway>() else { return broken(link, "a goodbye that is none") };
-    if link.goodbye_seen.swap(true, Relaxed) {
-        return broken(link, "a second goodbye");
+    let Ok(go_away) = first.header::<wire::GoAway>() else { return broken(link, "malformed GO_AWAY frame") };
+    if link.go_away_seen.swap(true, Relaxed) {
+        return broken(link, "duplicate GO_AWAY frame");
     }
-    inner.begin_drain(link, CloseReason::from_code(u64::from(goodbye.code)));
+    inner.begin_drain(link, CloseReason::from_code(u64::from(go_away.code)));
     // The stream ends when the peer has flushed.
     while let Ok(Some(_)) = reader.next().await {}
     link.peer_drained.cancel();
 }
 
-/// A bidirectional stream: the handler's, from its first frame on.
+/// Reads the first frame of a bidirectional stream, and passes the stream to the handler.
 async fn read_bi<H: Inbound<QuicTransport>>(
     handler: Arc<Handler<H>>,
     inner: Arc<Inner>,
@@ -224,7 +225,7 @@ async fn read_bi<H: Inbound<QuicTransport>>(
             crate::StreamRx::stop(&mut rx, ResetCode::UNKNOWN);
         }
         Service::Membership | Service::Directory => {
-            let _turn = link.turns.acquire().await;
+            let _permit = link.control_permits.acquire().await;
             handler.0.on_stream(link.id, first, tx, rx).await;
         }
         _ => handler.0.on_stream(link.id, first, tx, rx).await,
@@ -242,12 +243,13 @@ async fn first_frame(inner: &Inner, link: &Link, reader: &mut FrameReader<RecvSt
 }
 
 fn broken(link: &Link, what: &str) {
-    tracing::info!(peer = %link.id.short(), what, "closing a connection whose peer breaks the protocol");
+    tracing::info!(peer = %link.id.short(), what, "closing a connection after a protocol violation");
     link.metrics.dropped(Dropped::BadFrame);
     link.close(CloseReason::Protocol);
 }
 
-/// A lane without a reader would fill up for ever; a new connection brings new lanes.
+/// Closes the link if a lane reader panicked, since its lane would block forever. Reconnecting creates new
+/// lanes.
 fn close_if_panicked(link: &Link, done: Result<(), JoinError>) {
     if done.as_ref().is_err_and(JoinError::is_panic) {
         link.close(CloseReason::Lost);

@@ -1,4 +1,4 @@
-//! Which refused peers the log has named: each of them once in a while, however often it comes back.
+//! Rate-limited logging of refused peers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,52 +9,53 @@ use parking_lot::Mutex;
 
 use crate::Refusal;
 
-/// How soon the log names the same peer for the same cause again.
+/// Minimum interval between reports for the same peer and reason.
 const PAUSE: Duration = Duration::from_secs(15 * 60);
-/// Peers that it names in that time. Keys cost nothing, and the log is not to grow by them.
+/// Maximum number of reports per interval. Keys are free to generate, so the limit cannot be per peer only.
 const PEERS_MAX: usize = 64;
 
-/// See the module.
+/// Reports each refused peer at most once per reason and [`PAUSE`].
 #[derive(Debug, Default)]
 pub(crate) struct RefusalLog {
     clock: SystemClock,
     events: Events,
-    named: Mutex<BTreeMap<(Option<NodeId>, &'static str), Timestamp>>,
+    logged_at: Mutex<BTreeMap<(Option<NodeId>, &'static str), Timestamp>>,
 }
 
 impl RefusalLog {
-    /// Tells them here, too.
-    pub(crate) fn telling(events: Events) -> Self {
+    /// Creates a log that reports to `events`.
+    pub(crate) fn new(events: Events) -> Self {
         Self { events, ..Self::default() }
     }
 
-    /// This node refused a dialler for its certificate, which names `peer`.
+    /// Reports that a dialler's certificate was refused. `peer` is the id in the certificate, if it could be
+    /// parsed.
     pub(crate) fn note(&self, peer: Option<NodeId>, from: SocketAddr, refusal: &Refusal) {
         let peer_id = peer.map(|peer| peer.to_string()).unwrap_or_default();
-        if self.is_news(peer, refusal, self.clock.now()) {
+        if self.should_log(peer, refusal, self.clock.now()) {
             report!(
                 self.events,
                 Info,
                 "peer_refused",
-                "refused a peer for its certificate",
+                "refused a peer's certificate",
                 peer = peer_id,
                 from = from,
                 refusal = refusal
             );
         } else {
-            tracing::debug!(peer = peer_id, %from, %refusal, "refused a peer for its certificate again");
+            tracing::debug!(peer = peer_id, %from, %refusal, "refused a peer's certificate again");
         }
     }
 
-    fn is_news(&self, peer: Option<NodeId>, refusal: &Refusal, now: Timestamp) -> bool {
+    fn should_log(&self, peer: Option<NodeId>, refusal: &Refusal, now: Timestamp) -> bool {
         let key = (peer, refusal.label());
-        let mut named = self.named.lock();
-        named.retain(|_, at| now.since(*at) < PAUSE);
-        let is_news = named.len() < PEERS_MAX && !named.contains_key(&key);
-        if is_news {
-            named.insert(key, now);
+        let mut logged_at = self.logged_at.lock();
+        logged_at.retain(|_, at| now.since(*at) < PAUSE);
+        let should_log = logged_at.len() < PEERS_MAX && !logged_at.contains_key(&key);
+        if should_log {
+            logged_at.insert(key, now);
         }
-        is_news
+        should_log
     }
 }
 
@@ -63,15 +64,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_named_once_for_each_cause_and_not_everybody_is() {
+    fn refusals_are_deduplicated_and_bounded() {
         let log = RefusalLog::default();
         let peer = |n: u8| Some(NodeId::from_bytes([n; 32]));
         let at = |since_start| Timestamp::from_start(since_start);
-        let is_news = |n, refusal, moment| log.is_news(peer(n), &refusal, at(moment));
-        assert!(is_news(0, Refusal::Revoked, Duration::ZERO) && !is_news(0, Refusal::Revoked, PAUSE / 2));
-        assert!(is_news(0, Refusal::Expired, Duration::ZERO));
-        let others = (1..=200).filter(|n| is_news(*n, Refusal::Revoked, PAUSE / 2));
+        let should_log = |n, refusal, moment| log.should_log(peer(n), &refusal, at(moment));
+        assert!(
+            should_log(0, Refusal::Revoked, Duration::ZERO) && !should_log(0, Refusal::Revoked, PAUSE / 2)
+        );
+        assert!(should_log(0, Refusal::Expired, Duration::ZERO));
+        let others = (1..=200).filter(|n| should_log(*n, Refusal::Revoked, PAUSE / 2));
         assert_eq!(others.count(), PEERS_MAX - 2);
-        assert!(is_news(0, Refusal::Revoked, PAUSE));
+        assert!(should_log(0, Refusal::Revoked, PAUSE));
     }
 }

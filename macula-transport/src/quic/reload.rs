@@ -1,4 +1,4 @@
-//! Certificates, authorities and revocation lists that change while the node runs.
+//! Reloading of certificates, authorities and revocation lists at runtime.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use rustls::pki_types::UnixTime;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::certificate::{is_self_signed, shown_by};
+use super::certificate::{is_self_signed, peer_chain};
 use super::codes::refusal_of;
 use super::link::Link;
 use super::transport::{Inner, QuicTransport};
@@ -18,8 +18,11 @@ use super::warning::CertificateWarning;
 use crate::{CloseReason, Identity, IdentityError, Refusal};
 
 impl QuicTransport {
-    /// Shows another certificate from the next handshake on. Its key must be the old one: another key is another node. If it is the first
-    /// one that an authority issued, connections are replaced in order, so that peers know it before they believe nothing else.
+    /// Presents `identity` in all future handshakes. Its key must be unchanged, because the key determines
+    /// the node id.
+    ///
+    /// If it replaces a self-signed certificate with a CA-issued one, existing connections are gracefully
+    /// replaced, so that peers see the new certificate before they start to require it.
     ///
     /// # Errors
     /// [`IdentityError::OtherKey`].
@@ -31,7 +34,7 @@ impl QuicTransport {
         let is_certified = !is_self_signed(&identity.chain()[0]);
         self.inner.credentials.set_identity(identity);
         if is_new {
-            self.inner.refusers.forget();
+            self.inner.peer_refusals.forget();
             self.inner.backoff.lock().forget();
         }
         if is_certified {
@@ -42,51 +45,56 @@ impl QuicTransport {
         Ok(())
     }
 
-    /// The [`certificate_warnings`](Self::certificate_warnings), for people.
+    /// Returns the [`certificate_warnings`](Self::certificate_warnings) as text.
     pub fn warnings(&self) -> Vec<String> {
         self.certificate_warnings().iter().map(ToString::to_string).collect()
     }
 
-    /// What is wrong with certificates and lists that can be used all the same: peers with the same authorities refuse this node,
-    /// because its certificate has expired for instance, or a revocation list is out of date.
+    /// Returns non-fatal problems with this node's certificate and revocation lists, such as an expired
+    /// certificate that peers will refuse, or an overdue list.
     pub fn certificate_warnings(&self) -> Vec<CertificateWarning> {
         self.inner.credentials.warnings()
     }
 
-    /// That a peer refuses this node's certificate, by its own word: it may know of a revocation that this node has not heard of.
-    /// `None` once the peers that said so let this node in, or it shows another certificate.
+    /// Returns a warning if a peer has refused this node's certificate, perhaps due to a revocation that is
+    /// unknown here.
+    ///
+    /// The warning clears once those peers accept this node, or its certificate changes.
     pub fn refused_by_peers(&self) -> Option<CertificateWarning> {
-        self.inner.refusers.first()
+        self.inner.peer_refusals.first()
     }
 
-    /// Records that `peer` refused this node's certificate on another connection, such as one of [`ask_issuer`](crate::ask_issuer).
-    /// [`refused_by_peers`](Self::refused_by_peers) then reports it.
+    /// Records that `peer` refused this node's certificate on another connection, such as one of
+    /// [`ask_issuer`](crate::ask_issuer). [`refused_by_peers`](Self::refused_by_peers) then reports it.
     pub fn record_refusal(&self, peer: NodeId, refusal: Refusal) {
         self.inner.note_refusal(peer, refusal);
     }
 
-    /// Returns a receiver that is notified when a handshake suggests that this node's credentials are out of date: a peer presented a
-    /// certificate of an unknown authority, or refused this node's certificate because of its dates.
+    /// Returns a receiver that is notified when a handshake suggests that this node's credentials are out of
+    /// date: a peer presented a certificate of an unknown authority, or refused this node's certificate
+    /// because of its dates.
     ///
     /// Any host can cause a notification, so it is only a hint.
     pub fn trust_mismatches(&self) -> watch::Receiver<()> {
         self.inner.credentials.mismatches.subscribe()
     }
 
-    /// Believes others from now on. Live connections to those who are revoked close with [`CloseReason::Revoked`]. Those whose peer showed
-    /// a certificate that does not lead to an authority are replaced in order, without losing messages, if the peer has a better one to
-    /// show by now; a stranger is refused when it dials again.
+    /// Replaces the trust settings and re-verifies all connected peers.
+    ///
+    /// Revoked peers are closed with [`CloseReason::Revoked`]. Connections whose certificate no longer chains
+    /// to an authority are drained without losing messages, since the peer may have a new certificate by now.
+    /// If it does not, it is refused when it reconnects.
     ///
     /// # Errors
-    /// [`TrustError`]; the old trust then stays.
+    /// [`TrustError`] if `trust` is unusable. The previous settings then stay in effect.
     pub fn reload_trust(&self, trust: &Trust) -> Result<(), TrustError> {
         self.inner.credentials.set_trust(trust)?;
         self.inner.recheck();
         Ok(())
     }
 
-    /// Believes no certificate of these keys that was issued up to the given time, whoever signed it, and closes their connections at
-    /// once. Replaces what was said before.
+    /// Revokes each key's certificates issued up to the given time, regardless of issuer, and closes their
+    /// connections immediately. Replaces the previous set.
     pub fn revoke(&self, revoked: HashMap<NodeId, UnixMillis>) {
         self.inner.credentials.set_revoked(revoked);
         self.inner.recheck();
@@ -94,26 +102,27 @@ impl QuicTransport {
 }
 
 impl Inner {
-    /// Closes connections to those who are not believed any more.
+    /// Closes the connections of peers that are no longer trusted.
     fn recheck(self: &Arc<Self>) {
         let links = self.pool.lock().every();
         loop {
             links.iter().for_each(|link| self.recheck_peer(link, UnixTime::now()));
-            // The last of them may have shown who signed the revocation list that the first is on.
-            if !self.credentials.trust().take_news() {
+            // A later peer's chain may have revealed the signer of a list that revokes an earlier peer.
+            if !self.credentials.trust().take_new_signer() {
                 return;
             }
         }
     }
 
-    /// Does so if a handshake since the last time showed who signed a revocation list: only then that list counts.
-    pub(super) fn recheck_on_news(self: &Arc<Self>) {
-        if self.credentials.trust().take_news() {
+    /// Re-verifies all peers if a handshake has revealed the signer of a revocation list, which activates
+    /// that list.
+    pub(super) fn recheck_on_new_signer(self: &Arc<Self>) {
+        if self.credentials.trust().take_new_signer() {
             self.recheck();
         }
     }
 
-    /// Closes connections to those whose certificates expired between two moments.
+    /// Re-verifies the peers whose certificates expired between `since` and `now`.
     pub(super) fn recheck_expired(self: &Arc<Self>, since: UnixTime, now: UnixTime) {
         let passed = since.as_secs()..now.as_secs();
         let links = self.pool.lock().every();
@@ -121,14 +130,14 @@ impl Inner {
         expired.for_each(|link| self.recheck_peer(link, now));
     }
 
-    /// Closes one connection if its peer is not believed any more. One whose handshake was going on while the trust changed is missing
-    /// among those that were checked then.
+    /// Closes `link` if its peer is no longer trusted. New links need this too, because trust may have
+    /// changed during their handshake.
     pub(super) fn recheck_peer(self: &Arc<Self>, link: &Arc<Link>, now: UnixTime) {
         let side = if link.dialled.is_some() { Side::Listener } else { Side::Dialler };
-        let chain = shown_by(&link.connection);
+        let chain = peer_chain(&link.connection);
         let Some((leaf, intermediates)) = chain.split_first() else { return };
         let Err(refusal) = self.credentials.check(leaf, intermediates, side, now) else { return };
-        // The peer may have a better certificate by now.
+        // The peer may have obtained a new certificate since it connected.
         let is_replaceable = matches!(refusal, Refusal::Expired | Refusal::UnknownAuthority);
         if link.is_closed() || is_replaceable && link.ends_soon.load(Relaxed) {
             return;
@@ -138,10 +147,10 @@ impl Inner {
             return self.replace(link);
         }
         self.metrics.refused(&refusal);
-        link.close_saying(CloseReason::Revoked, &refusal.words());
+        link.close_with_reason(CloseReason::Revoked, &refusal.reason_text());
     }
 
-    /// Closes a connection in order, but soon: whoever has a newer certificate than it saw, on either side, shows that one at the next
+    /// Drains a connection with a deadline, so that both sides present their current certificates on the next
     /// dial.
     fn replace(self: &Arc<Self>, link: &Arc<Link>) {
         if link.ends_soon.swap(true, Relaxed) {
@@ -149,23 +158,23 @@ impl Inner {
         }
         self.begin_drain(link, CloseReason::Evicted);
         let link = link.clone();
-        let patience = self.config.drain * 2;
+        let max_wait = self.config.drain * 2;
         let close = async move {
-            let _ = timeout(patience, link.connection.closed()).await;
+            let _ = timeout(max_wait, link.connection.closed()).await;
             link.close(CloseReason::Evicted);
         };
         self.tasks.spawn_on(close, &self.runtime);
     }
 
-    /// Notes that a peer refused this node, in case that was for its certificate.
+    /// Records a peer's refusal of this node, if it concerns the certificate.
     pub(super) fn note_refusal(&self, peer: NodeId, refusal: Refusal) {
         if refusal == Refusal::Expired {
             self.credentials.mismatches.send_replace(());
         }
-        self.refusers.refused(peer, refusal, self.config.clock.now());
+        self.peer_refusals.refused(peer, refusal, self.config.clock.now());
     }
 
-    /// Notes why a peer ended a connection, unless this node has replaced the certificate that it showed there.
+    /// Records a refusal that closed `link`, unless this node's certificate has changed since the handshake.
     pub(super) fn note_end(&self, link: &Link) {
         let is_current = link.shown.chain() == self.credentials.identity().chain();
         if is_current

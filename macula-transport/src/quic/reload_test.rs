@@ -1,4 +1,4 @@
-//! Trust and certificates that change under live connections and handshakes.
+//! Tests of changing trust and certificates during live connections and handshakes.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use macula_proto::Signer as _;
 use rcgen::date_time_ymd;
 
 use super::*;
-use crate::quic::hello::receive_introduction;
+use crate::quic::hello::accept_hello;
 use crate::quic::testing::*;
 use crate::{AddressBook, Authority, Claims, LaneError, LaneId, Target, Transport as _, TransportError};
 
 #[tokio::test]
-async fn a_peer_that_is_revoked_between_its_handshake_and_its_hello_goes() {
+async fn peer_revoked_before_hello_is_disconnected() {
     let authority = TestAuthority::new(7);
     let a = start(config_under(&authority));
     let config = config_under(&authority);
     let identity = config.identity.clone();
-    // It is not served: the test does its part.
+    // This peer is not served, because the test drives its handshake manually.
     let peer = QuicTransport::bind(config, Arc::new(AddressBook::new(1))).unwrap();
     let dialler = a.transport.clone();
     let addr = peer.local_addr();
@@ -24,9 +24,9 @@ async fn a_peer_that_is_revoked_between_its_handshake_and_its_hello_goes() {
     let connection = peer.inner.endpoint.accept().await.unwrap().await.unwrap();
 
     a.transport.reload_trust(&authority.trust(&[&identity])).unwrap();
-    let me = peer.inner.introduction();
-    // It may be closed before the last word of the hello is there.
-    let _ = receive_introduction(&connection, &me, &identity, a.id(), |_| async { Ok(()) }).await;
+    let me = peer.inner.local_hello();
+    // The connection may close before the hello exchange completes.
+    let _ = accept_hello(&connection, &me, &identity, a.id(), |_| async { Ok(()) }).await;
     let end = a.until(|seen| match seen {
         Seen::Down(id, reason) if id == identity.id() => Some(reason),
         _ => None,
@@ -37,7 +37,7 @@ async fn a_peer_that_is_revoked_between_its_handshake_and_its_hello_goes() {
 }
 
 #[tokio::test]
-async fn a_peer_goes_once_another_one_shows_who_signed_the_list_that_it_is_on() {
+async fn revocation_applies_once_crl_signer_is_known() {
     let root = TestAuthority::new(7);
     let old = root.below(8, 8, |_| {});
     let new = root.below(8, 9, |_| {});
@@ -53,17 +53,17 @@ async fn a_peer_goes_once_another_one_shows_who_signed_the_list_that_it_is_on() 
     let b = node(revoked, Vec::new());
     let c = node(new.issue(Dates::Good), Vec::new());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
-    a.transport.inner.recheck_on_news();
+    a.transport.inner.recheck_on_new_signer();
     assert!(a.transport.is_connected(&b.id()));
     a.transport.connect(Target::Addr(c.addr())).await.unwrap();
-    // As the endpoint does every few seconds.
-    a.transport.inner.recheck_on_news();
+    // The maintenance task normally calls this periodically.
+    a.transport.inner.recheck_on_new_signer();
     assert_eq!(a.until_down(&b).await, CloseReason::Revoked);
     assert!(a.transport.is_connected(&c.id()));
 }
 
 #[tokio::test]
-async fn a_node_that_is_refused_knows_it_until_it_shows_another_certificate() {
+async fn refusal_is_reported_until_certificate_changes() {
     let authority = TestAuthority::new(7);
     let config = config_under(&authority);
     let identity = config.identity.clone();
@@ -102,7 +102,7 @@ async fn a_node_is_not_warned_of_a_certificate_that_it_has_replaced() {
 }
 
 #[tokio::test]
-async fn a_node_that_shows_no_certificate_of_the_authority_learns_it_when_it_dials() {
+async fn uncertified_node_records_refusal() {
     let authority = TestAuthority::new(7);
     let mut outsider = config();
     outsider.trust = authority.trust(&[]);
@@ -114,7 +114,7 @@ async fn a_node_that_shows_no_certificate_of_the_authority_learns_it_when_it_dia
 }
 
 #[tokio::test]
-async fn a_peer_goes_when_its_certificate_expires_and_comes_back_with_a_new_one() {
+async fn expired_peer_is_disconnected_and_can_reconnect() {
     let authority = TestAuthority::new(7);
     let start_until = |year| {
         let mut config =
@@ -133,7 +133,7 @@ async fn a_peer_goes_when_its_certificate_expires_and_comes_back_with_a_new_one(
 }
 
 #[tokio::test]
-async fn a_peer_stays_when_its_certificate_expires_where_anybody_is_believed() {
+async fn open_trust_keeps_expired_peer() {
     let a = start(config());
     let b = start(config());
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
@@ -143,7 +143,7 @@ async fn a_peer_stays_when_its_certificate_expires_where_anybody_is_believed() {
     assert!(!link.draining.is_cancelled() && !link.is_closed());
 }
 
-/// What an authority says of a node from the given second on.
+/// Issues a certificate for `node` that is valid from the Unix second `from`.
 fn certify(authority: &Authority, node: &Node, from: u64) -> Identity {
     let secret = node.transport.inner.credentials.identity().secret().clone();
     let from = UnixMillis(from * 1_000);
@@ -156,7 +156,7 @@ fn trust_in(authority: &Authority) -> Trust {
     Trust::Authority { roots: vec![authority.certificate().clone()], crls: Vec::new() }
 }
 
-/// Sends a number on whatever lane there is.
+/// Sends a numbered frame, retrying on a new lane if the current one closes.
 async fn send_number(from: &QuicTransport, to: NodeId, n: u32) {
     let mut frame = numbered(n, 5_000);
     while let Err(LaneError::Closed(back) | LaneError::Full(back)) =
@@ -197,7 +197,7 @@ async fn a_mesh_is_closed_under_full_lanes_without_losing_anything() {
     sending_back.await.unwrap();
     for node in [&a, &b] {
         for n in 0..COUNT {
-            assert_eq!(node.until_lane_number().await, n, "each comes once, in order");
+            assert_eq!(node.until_lane_number().await, n, "each frame arrives once, in order");
         }
     }
     eventually("the stranger is gone", || !a.transport.is_connected(&stranger.id())).await;
@@ -210,7 +210,7 @@ async fn a_mesh_is_closed_under_full_lanes_without_losing_anything() {
 }
 
 #[tokio::test]
-async fn a_revoked_key_is_out_at_once_until_the_authority_certifies_it_anew() {
+async fn revoked_key_is_refused_until_recertified() {
     let authority = Authority::generate("home");
     let a = start(config());
     let b = start(config());

@@ -1,7 +1,8 @@
-//! The UDP port, as the system wakes us up for it.
+//! A UDP socket for quinn that avoids unnecessary wake-ups.
 //!
-//! quinn's own socket is told whenever there is room for a packet, that is, each time one has left: a wake-up for each packet that is sent.
-//! This one waits for room only after there was none. Nor does it ask for more packets when it just got all there were.
+//! quinn's default socket is always registered for writability, which causes a wake-up for every packet sent.
+//! This one only registers after a send would have blocked. It also skips the extra receive call after a
+//! partial batch.
 
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -16,14 +17,14 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// A port that is read by quinn.
+/// The UDP socket of an endpoint.
 #[derive(Debug)]
 pub(super) struct Port {
     /// Registered for readability only. `None` after [`close`](Self::close).
     socket: RwLock<Option<AsyncFd<UdpSocket>>>,
     local_addr: SocketAddr,
     state: UdpSocketState,
-    /// There was no room for a packet.
+    /// Whether a send has failed because the socket buffer was full.
     is_full: AtomicBool,
 }
 
@@ -35,7 +36,8 @@ impl Port {
         Ok(Arc::new(Self { socket, local_addr, state, is_full: AtomicBool::new(false) }))
     }
 
-    /// Closes the socket now; quinn would keep it until the last handle to the endpoint or to a connection is dropped.
+    /// Closes the socket now; quinn would keep it until the last handle to the endpoint or to a connection is
+    /// dropped.
     ///
     /// Afterwards, packets are discarded and none arrive.
     pub(super) fn close(&self) {
@@ -49,7 +51,7 @@ impl Port {
 
 #[expect(
     deprecated,
-    reason = "what replaces it is unsafe, for the sake of types that do not own what they name; a socket does"
+    reason = "the replacement is unsafe to allow for types that do not own their descriptor, but a socket owns it"
 )]
 fn watched(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
     AsyncFd::with_interest(socket, interest)
@@ -57,7 +59,7 @@ fn watched(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocke
 
 impl AsyncUdpSocket for Port {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Room { port: self, waiting: None })
+        Box::pin(WritePoller { port: self, waiting: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -80,7 +82,7 @@ impl AsyncUdpSocket for Port {
             let mut ready = ready!(socket.poll_read_ready(cx))?;
             let received = self.state.recv(socket.get_ref().into(), buffers, metas);
             match &received {
-                // The system says when the next one comes.
+                // A partial batch means that the socket is drained, so wait for the next readiness event.
                 Ok(count) if *count < buffers.len() => ready.clear_ready(),
                 Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => {
                     ready.clear_ready();
@@ -109,15 +111,15 @@ impl AsyncUdpSocket for Port {
     }
 }
 
-/// Waits for room, for one connection.
+/// Waits for the socket to become writable, on behalf of one connection.
 #[derive(Debug)]
-struct Room {
+struct WritePoller {
     port: Arc<Port>,
-    /// The port once more, while there is none.
+    /// A duplicate of the socket, registered for writability only while the buffer is full.
     waiting: Option<AsyncFd<UdpSocket>>,
 }
 
-impl UdpPoller for Room {
+impl UdpPoller for WritePoller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.port.is_full.load(Relaxed) {
             if self.waiting.is_none() {
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_comes_is_read_whether_it_was_there_before_or_comes_one_by_one() {
+    async fn bursts_of_any_size_are_received() {
         let from = Port::open(socket()).unwrap();
         let to = Port::open(socket()).unwrap();
         let addr = to.local_addr().unwrap();
@@ -169,12 +171,12 @@ mod tests {
         }
     }
 
-    /// Sockets of one machine always have room for each other, so that there is none is only said here.
+    /// Loopback sends never block, so this test sets the flag directly.
     #[tokio::test]
-    async fn who_found_no_room_is_told_that_there_is() {
+    async fn blocked_sender_is_woken_when_writable() {
         let port = Port::open(socket()).unwrap();
         port.is_full.store(true, Relaxed);
-        let mut room = Room { port: port.clone(), waiting: None };
+        let mut room = WritePoller { port: port.clone(), waiting: None };
         poll_fn(|cx| Pin::new(&mut room).poll_writable(cx)).await.unwrap();
         assert!(!port.is_full.load(Relaxed) && room.waiting.is_none());
     }

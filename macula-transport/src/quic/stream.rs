@@ -19,20 +19,20 @@ use crate::{FrameBatch, ResetCode, StreamError, StreamRx, StreamTx};
 /// The sending half of a QUIC stream.
 pub struct QuicTx {
     link: Arc<Link>,
-    /// `None` once finished: the link then keeps the stream until it is acknowledged.
+    /// `None` once finished or reset. The link tracks a finished stream until it is acknowledged.
     stream: Option<SendStream>,
-    /// What a cancelled `send` left unwritten. It must go out before anything else, or the peer would read half a
+    /// Data left over from a cancelled `send`. It must be written first, or the peer would read a partial
     /// frame.
     unwritten: Vec<Bytes>,
     finished: Option<Acknowledgement>,
     open: OpenHalf,
 }
 
-/// Resolves when the peer has everything, or stops reading.
+/// Resolves when the peer has acknowledged all data or stopped reading.
 type Acknowledgement = Pin<Box<dyn Future<Output = Result<Option<VarInt>, StoppedError>> + Send + Sync>>;
 
-/// The receiving half of a QUIC stream. When it is dropped before the end, quinn tells the peer to stop with code 0,
-/// which is [`ResetCode::CANCELLED`].
+/// The receiving half of a QUIC stream. When it is dropped before the end, quinn tells the peer to stop with
+/// code 0, which is [`ResetCode::CANCELLED`].
 #[derive(Debug)]
 pub struct QuicRx {
     link: Arc<Link>,
@@ -59,7 +59,7 @@ impl Drop for OpenStream {
     }
 }
 
-/// Counts one half of a stream as open, until its end.
+/// Counts one half of a stream as open until it ends.
 #[derive(Debug)]
 struct OpenHalf(Option<Arc<OpenStream>>);
 
@@ -88,7 +88,7 @@ impl QuicRx {
     }
 }
 
-/// Both halves, counted as open until they are dropped.
+/// Wraps both halves of a stream, counting them as open until they end.
 pub(crate) fn halves(link: &Arc<Link>, tx: SendStream, rx: FrameReader<RecvStream>) -> (QuicTx, QuicRx) {
     let stream = OpenStream::new(link);
     let tx_open = OpenHalf::new(&stream);
@@ -103,7 +103,7 @@ impl QuicTx {
     async fn write(&mut self) -> Result<(), StreamError> {
         let stream = self.stream.as_mut().ok_or(StreamError::Finished)?;
         self.unwritten.retain(|chunk| !chunk.is_empty());
-        // Advances `unwritten` as it goes, so that being dropped half way loses nothing.
+        // This advances `unwritten` as it writes, which makes it cancel-safe.
         stream.write_all_chunks(&mut self.unwritten).await.map_err(write_error)?;
         self.unwritten.clear();
         Ok(())
@@ -141,7 +141,8 @@ impl StreamTx for QuicTx {
     fn finish(&mut self) -> Result<(), StreamError> {
         let mut stream = self.stream.take().ok_or(StreamError::Finished)?;
         if self.unwritten.iter().any(|chunk| !chunk.is_empty()) {
-            // A send was cancelled half way: an orderly end would pass half a frame off as a whole stream.
+            // A send was cancelled partway. Reset the stream, because finishing it would leave a truncated
+            // frame.
             let _ = stream.reset(code(ResetCode::CANCELLED));
             return Err(StreamError::Finished);
         }
@@ -154,7 +155,7 @@ impl StreamTx for QuicTx {
     }
 
     fn reset(&mut self, reason: ResetCode) {
-        // After `finish` it does nothing: what was sent is left to arrive.
+        // After `finish`, this has no effect and the sent data is still delivered.
         if let Some(mut stream) = self.stream.take() {
             let _ = stream.reset(code(reason));
             self.open.end();
@@ -167,10 +168,10 @@ impl StreamTx for QuicTx {
             (None, Some(finished)) => finished.await,
             (None, None) => return Err(StreamError::Finished),
         };
-        // A finished future must not be polled again; what it said stays true.
+        // A completed future must not be polled again, so replace it with one that repeats the result.
         if self.finished.is_some() {
-            let said = end.clone();
-            self.finished = Some(Box::pin(async move { said }));
+            let result = end.clone();
+            self.finished = Some(Box::pin(async move { result }));
         }
         match end {
             Ok(None) => Ok(()),
@@ -198,7 +199,7 @@ impl StreamRx for QuicRx {
             let next = match self.reader.buffered() {
                 Ok(None) => {
                     let next = self.reader.next().await;
-                    // Not read for each frame of many that came together.
+                    // Read the clock once per network read instead of once per frame.
                     self.link.touch();
                     next
                 }
@@ -232,23 +233,23 @@ impl Drop for QuicRx {
     }
 }
 
-/// Frames out of a QUIC stream.
+/// Decodes frames from a QUIC stream.
 #[derive(Debug)]
 pub(crate) struct FrameReader<S> {
     pub(crate) source: S,
     decoder: FrameDecoder,
-    /// Where chunks are read into: so many at once.
+    /// Buffer for reading several chunks at once. Empty until `widen` is called.
     space: Box<[Bytes]>,
-    /// Read, and not decoded yet: these of `space`.
+    /// The range of `space` that has been read but not decoded.
     filled: Range<usize>,
-    /// Bytes that are kept of a frame of which the rest has not come.
+    /// Maximum number of bytes buffered for an incomplete frame.
     partial_max: usize,
 }
 
-/// Chunks of a lane that are read at once: as many packets, at most.
+/// Maximum number of chunks, roughly one per packet, that a lane reads at once.
 const LANE_CHUNKS: usize = 32;
 
-/// Why there is no next frame.
+/// Errors from reading a frame.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameReadError {
     #[error(transparent)]
@@ -273,28 +274,30 @@ impl FrameReader<RecvStream> {
         Self::with_partial_max(source, usize::MAX)
     }
 
-    /// For a peer that is not to send long frames.
+    /// Creates a reader that fails if an incomplete frame exceeds `partial_max` bytes.
     pub(crate) fn with_partial_max(source: RecvStream, partial_max: usize) -> Self {
         Self { source, decoder: FrameDecoder::default(), space: Box::default(), filled: 0..0, partial_max }
     }
 
-    /// Reads much at once from now on, as befits a lane.
+    /// Switches to reading many chunks at once, which suits lanes.
     pub(crate) fn widen(&mut self) {
         if self.filled.is_empty() {
             self.space = vec![Bytes::new(); LANE_CHUNKS].into();
         }
     }
 
-    /// Reads the end, if that is all that is left and it is here. Whoever has the last frame seldom waits for the end, and quinn
-    /// would ask the peer to stop sending what it has long sent: a packet for each call.
+    /// Consumes the end of the stream if it has already arrived.
+    ///
+    /// Callers rarely read past the last frame. Without this, quinn would send a needless STOP_SENDING packet
+    /// per call.
     fn take_end(&mut self) {
         let mut end = pin!(self.source.read_chunk(1, true));
-        let mut nobody = Context::from_waker(Waker::noop());
-        // Anything but the end is left as it is: then the peer is told to stop.
-        let _ = end.as_mut().poll(&mut nobody);
+        let mut context = Context::from_waker(Waker::noop());
+        // If the stream has not ended, dropping it still asks the peer to stop.
+        let _ = end.as_mut().poll(&mut context);
     }
 
-    /// The next frame that was read already.
+    /// Returns the next frame from data that has already been read.
     pub(crate) fn buffered(&mut self) -> Result<Option<Frame>, ProtoError> {
         loop {
             if let Some(frame) = self.decoder.next_frame()? {
@@ -305,7 +308,7 @@ impl FrameReader<RecvStream> {
         }
     }
 
-    /// The next frame, or `None` at an orderly end. Cancel-safe.
+    /// Returns the next frame, or `None` at the end of the stream. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Frame>, FrameReadError> {
         loop {
             if let Some(frame) = self.buffered()? {
@@ -324,7 +327,7 @@ impl FrameReader<RecvStream> {
             match more {
                 Some(()) => {}
                 None if self.decoder.pending_bytes() > 0 => {
-                    // The end, in the middle of a frame. Reported once.
+                    // The stream ended inside a frame. Reset the decoder, so that the error is reported once.
                     self.decoder = FrameDecoder::default();
                     return Err(ProtoError::Malformed.into());
                 }
@@ -347,13 +350,13 @@ pub(crate) fn code(code: ResetCode) -> VarInt {
 }
 
 fn reset_code(code: VarInt) -> ResetCode {
-    // Codes past 32 bits are none of ours.
+    // Macula never sends codes larger than 32 bits.
     ResetCode(u32::try_from(code.into_inner()).unwrap_or(u32::MAX))
 }
 
-/// Whether the peer has acknowledged everything (or does not care any more).
+/// Returns whether the peer has acknowledged all data or stopped reading.
 pub(crate) fn is_acknowledged(stream: &SendStream) -> bool {
     let mut end = pin!(stream.stopped());
-    let mut nobody = Context::from_waker(Waker::noop());
-    end.as_mut().poll(&mut nobody).is_ready()
+    let mut context = Context::from_waker(Waker::noop());
+    end.as_mut().poll(&mut context).is_ready()
 }

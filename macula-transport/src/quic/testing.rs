@@ -23,11 +23,10 @@ use crate::{
     QuicTx, ResetCode, StreamError, StreamRx as _, StreamTx as _, Transport as _, Trust,
 };
 
-/// Longer than anything in these tests takes; only a broken test waits for it.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for all waits, long enough that only a failing test reaches it.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a node's handler saw.
-/// More than any test makes a node see.
+/// Capacity of a node's event channel, larger than any test needs.
 const SEEN_MAX: usize = 65_536;
 
 #[derive(Debug)]
@@ -100,7 +99,7 @@ pub(crate) fn start(config: QuicConfig) -> Node {
     start_slow(config, Duration::ZERO)
 }
 
-/// A node whose handler takes a while over each lane frame.
+/// Starts a node whose handler sleeps for `lane_pause` on each lane frame.
 pub(crate) fn start_slow(config: QuicConfig, lane_pause: Duration) -> Node {
     let book = Arc::new(AddressBook::new(100));
     let transport = QuicTransport::bind(config, book.clone()).unwrap();
@@ -132,15 +131,15 @@ impl Node {
         self
     }
 
-    /// The next thing that the handler sees.
+    /// Waits for the handler's next event.
     pub(crate) async fn next(&self) -> Seen {
-        timeout(PATIENCE, self.seen.lock().await.recv())
+        timeout(TIMEOUT, self.seen.lock().await.recv())
             .await
-            .expect("something is seen in time")
+            .expect("an event arrives before the timeout")
             .expect("serving")
     }
 
-    /// Skips what the handler sees until `pick` picks something.
+    /// Skips events until `pick` returns a value.
     pub(crate) async fn until<T>(&self, pick: impl Fn(Seen) -> Option<T>) -> T {
         loop {
             if let Some(picked) = pick(self.next().await) {
@@ -173,7 +172,7 @@ impl Node {
 
     pub(crate) async fn stop(self) -> Vec<Seen> {
         self.stop.cancel();
-        timeout(PATIENCE, self.serving).await.expect("it stops in time").expect("no panic");
+        timeout(TIMEOUT, self.serving).await.expect("it stops in time").expect("no panic");
         let mut rest = Vec::new();
         let mut seen = self.seen.into_inner();
         while let Ok(one) = seen.try_recv() {
@@ -183,7 +182,7 @@ impl Node {
     }
 }
 
-/// A frame that carries a number.
+/// Creates a frame that carries the number `n`.
 pub(crate) fn numbered(n: u32, payload_bytes: usize) -> Frame {
     Frame::new(FrameKind::PUBLISH, &wire::LaneOpen { lane: n }, Bytes::from(vec![n as u8; payload_bytes]))
         .unwrap()
@@ -193,28 +192,28 @@ pub(crate) fn number_of(frame: &Frame) -> u32 {
     frame.header::<wire::LaneOpen>().unwrap().lane
 }
 
-/// Polls until something that no event announces holds.
+/// Polls a condition that produces no event until it holds.
 pub(crate) async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let polled = async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    assert!(timeout(PATIENCE, polled).await.is_ok(), "never: {what}");
+    assert!(timeout(TIMEOUT, polled).await.is_ok(), "timed out waiting until {what}");
 }
 
 pub(crate) const CANCELLED: StreamError = StreamError::Reset(ResetCode::CANCELLED);
 
-/// An authority that issues and revokes.
+/// A certificate authority that can also issue revocation lists.
 pub(crate) struct TestAuthority {
     secret: SecretKey,
     params: CertificateParams,
     pub(crate) root: CertificateDer<'static>,
-    /// What its nodes show behind their own certificate.
+    /// The intermediates that follow the leaf in issued chains.
     between: Vec<CertificateDer<'static>>,
 }
 
-/// A certificate's dates.
+/// Whether a test certificate is valid or expired.
 pub(crate) enum Dates {
     Good,
     Past,
@@ -225,14 +224,14 @@ impl TestAuthority {
         Self::named_as(seed, seed)
     }
 
-    /// An authority with its own key and the name of another one, as after a renewal.
+    /// Creates an authority with a new key and an existing name, as after a key rotation.
     pub(crate) fn named_as(name: u8, seed: u8) -> Self {
         let (secret, params) = Self::parts(name, seed);
         let root = params.self_signed(&CertificateKey::new(&secret)).unwrap().der().clone();
         Self { secret, params, root, between: Vec::new() }
     }
 
-    /// An authority that this one has certified.
+    /// Creates an intermediate authority signed by this one.
     pub(crate) fn below(&self, name: u8, seed: u8, change: impl FnOnce(&mut CertificateParams)) -> Self {
         let (secret, mut params) = Self::parts(name, seed);
         change(&mut params);
@@ -265,7 +264,7 @@ impl TestAuthority {
         self.certify(SecretKey::generate(&mut rand::rng()), change)
     }
 
-    /// Another certificate for a key, which no revocation list has.
+    /// Issues a certificate for an existing key, with a serial number that is never revoked.
     pub(crate) fn renew(&self, secret: &SecretKey) -> Identity {
         self.certify(secret.clone(), |params| params.serial_number = Some(SerialNumber::from(7)))
     }
@@ -278,12 +277,12 @@ impl TestAuthority {
         Identity::from_parts(secret, chain.collect())
     }
 
-    /// Trust in this authority, except for those revoked.
+    /// Returns settings that trust this authority and revoke the given identities.
     pub(crate) fn trust(&self, revoked: &[&Identity]) -> Trust {
         Trust::Authority { roots: vec![self.root.clone()], crls: vec![self.list(2020, revoked)] }
     }
 
-    /// The revocation list of a year.
+    /// Issues a revocation list dated 1 January of `year`.
     pub(crate) fn list(&self, year: i32, revoked: &[&Identity]) -> CertificateRevocationListDer<'static> {
         let revoked_certs = revoked.iter().map(|identity| RevokedCertParams {
             serial_number: certificate_params(&identity.id()).serial_number.unwrap(),
@@ -303,7 +302,7 @@ impl TestAuthority {
     }
 }
 
-/// A node that trusts the authority and has its certificate.
+/// Returns the configuration of a node that trusts `authority` and is certified by it.
 pub(crate) fn config_under(authority: &TestAuthority) -> QuicConfig {
     let mut config = config_of(authority.issue(Dates::Good));
     config.trust = authority.trust(&[]);

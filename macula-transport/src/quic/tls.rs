@@ -18,7 +18,7 @@ use rustls::{
 use tokio::sync::watch;
 
 use super::certificate::{key_and_subject, validity};
-use super::certify::Issuing;
+use super::certify::IssuerState;
 use super::codes::certificate_error;
 use super::config::QuicConfig;
 use super::refusal_log::RefusalLog;
@@ -26,27 +26,28 @@ use super::trust::{Side, Trust, TrustError, TrustStore};
 use super::warning::CertificateWarning;
 use crate::{Identity, Refusal, TransportMetrics};
 
-/// Carried in no packet (SNI is off), but the API wants one.
+/// A placeholder that the API requires. It is never sent, because SNI is disabled.
 pub(crate) const SERVER_NAME: &str = "macula";
 
-/// The name of an authority (RFC 5280 §4.1.2.4, without its outer SEQUENCE) that a node names among those that it accepts if it looks at
-/// more than self-signed certificates while it believes anyone: `CN=macula`. The first release does not, and names none.
+/// The CA hint `CN=macula` (RFC 5280 §4.1.2.4, without its outer SEQUENCE). It signals that a node with open
+/// trust also accepts CA-issued certificates. The first release accepts only self-signed ones, and sends no
+/// hints.
 const ANY_AUTHORITY: &[u8] = b"\x31\x0f\x30\x0d\x06\x03\x55\x04\x03\x0c\x06macula";
 
-/// What this node shows and whom it believes; both can change while it runs.
+/// This node's identity and trust settings, both of which can be replaced at runtime.
 #[derive(Debug)]
 pub(crate) struct Credentials {
     identity: RwLock<Identity>,
     shown: RwLock<Arc<CertifiedKey>>,
-    /// The same key, vouched for by nobody.
+    /// A self-signed certificate for the same key.
     self_signed: Arc<CertifiedKey>,
     trust: RwLock<Arc<TrustStore>>,
-    /// Certificates of these keys do not count that were issued up to then.
+    /// For each revoked key, the latest issue time of the certificates that are rejected.
     revoked: RwLock<HashMap<NodeId, UnixMillis>>,
-    pub(super) issuing: RwLock<Option<Arc<Issuing>>>,
+    pub(super) issuing: RwLock<Option<Arc<IssuerState>>>,
     pub(super) provider: Arc<CryptoProvider>,
     pub(super) alpn: Vec<Vec<u8>>,
-    /// The authorities that peers are told of.
+    /// The CA hints sent to peers.
     pub(super) hints: Vec<DistinguishedName>,
     pub(super) refusals: RefusalLog,
     /// See [`QuicTransport::trust_mismatches`](super::QuicTransport::trust_mismatches).
@@ -54,7 +55,7 @@ pub(crate) struct Credentials {
     metrics: TransportMetrics,
 }
 
-/// What a dial's certificate check found, more exact than a TLS alert.
+/// The result of a dial's certificate check, which is more precise than the TLS alert.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Refused(Refusal),
@@ -76,7 +77,7 @@ impl Credentials {
             provider,
             alpn: config.alpn.iter().map(|name| name.clone().into_bytes()).collect(),
             hints: vec![DistinguishedName::in_sequence(ANY_AUTHORITY)],
-            refusals: RefusalLog::telling(config.events.clone()),
+            refusals: RefusalLog::new(config.events.clone()),
             mismatches: watch::Sender::default(),
             metrics: config.metrics.clone(),
         }))
@@ -100,7 +101,8 @@ impl Credentials {
         warnings
     }
 
-    /// Whose certificate this is, if it is to be believed and not revoked. That its key was proven is checked elsewhere.
+    /// Verifies a chain against the trust settings and revocations, and returns its node id. Proof of key
+    /// possession is checked separately.
     pub(crate) fn check(
         &self,
         leaf: &CertificateDer<'_>,
@@ -129,9 +131,9 @@ impl Credentials {
         self.issuing.read().is_some()
     }
 
-    /// What this node shows to a peer that accepts these authorities. In an open mesh, nodes of the first release believe self-signed
-    /// certificates alone.
-    pub(super) fn shown_to<'a>(&self, mut hints: impl Iterator<Item = &'a [u8]>) -> Arc<CertifiedKey> {
+    /// Selects the certificate for a peer that sent `hints`. In an open mesh, first-release peers get the
+    /// self-signed one, because they accept nothing else.
+    pub(super) fn certificate_for<'a>(&self, mut hints: impl Iterator<Item = &'a [u8]>) -> Arc<CertifiedKey> {
         let takes_any = hints.any(|hint| self.hints.iter().any(|own| own.as_ref() == hint));
         if takes_any || !self.trust().is_open() {
             self.shown.read().clone()
@@ -152,18 +154,18 @@ impl Credentials {
         Ok(())
     }
 
-    /// The configuration of one dial; `verdict` tells afterwards what its certificate check found.
+    /// Builds the client configuration for one dial. A failed certificate check is stored in `verdict`.
     pub(crate) fn client(
         self: &Arc<Self>,
         expected: Option<NodeId>,
         verdict: Arc<Mutex<Option<Verdict>>>,
     ) -> Result<quinn::ClientConfig, Error> {
-        let check = ListenerCheck { credentials: self.clone(), expected, verdict };
+        let check = ServerVerifier { credentials: self.clone(), expected, verdict };
         let mut tls = rustls::ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(check))
-            .with_client_cert_resolver(Arc::new(Shown(self.clone())));
+            .with_client_cert_resolver(Arc::new(ClientCertResolver(self.clone())));
         tls.alpn_protocols = self.alpn.clone();
         tls.resumption = rustls::client::Resumption::disabled();
         tls.enable_sni = false;
@@ -195,27 +197,27 @@ impl Credentials {
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     #[cfg(feature = "aws-lc-rs")]
-    let provider = super::exchange::provider();
+    let provider = super::key_exchange::provider();
     #[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
     let provider = rustls::crypto::ring::default_provider();
     Arc::new(provider)
 }
 
 pub(super) fn no_initial_suite() -> Error {
-    Error::General("the TLS provider has no AES-128-GCM, which QUIC begins with".into())
+    Error::General("the TLS provider has no AES-128-GCM, which QUIC requires for Initial packets".into())
 }
 
 fn certified(identity: &Identity) -> CertifiedKey {
     CertifiedKey::new(identity.chain().to_vec(), Arc::new(TlsKey::new(identity.secret().clone())))
 }
 
-/// Shows the node's current certificate to listeners.
+/// Presents the node's current certificate when dialling.
 #[derive(Debug)]
-struct Shown(Arc<Credentials>);
+struct ClientCertResolver(Arc<Credentials>);
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for ClientCertResolver {
     fn resolve(&self, hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.shown_to(hints.iter().copied()))
+        Some(self.0.certificate_for(hints.iter().copied()))
     }
 
     fn has_certs(&self) -> bool {
@@ -223,7 +225,7 @@ impl ResolvesClientCert for Shown {
     }
 }
 
-/// The node's key in the shape that rustls signs with.
+/// Adapts the node's key to the signing traits of rustls.
 #[derive(Clone, Debug)]
 pub(crate) struct TlsKey {
     secret: SecretKey,
@@ -261,15 +263,15 @@ impl Signer for TlsKey {
     }
 }
 
-/// The dialler's look at whoever answered.
+/// Verifies the listener's certificate and, if known, its expected id.
 #[derive(Debug)]
-struct ListenerCheck {
+struct ServerVerifier {
     credentials: Arc<Credentials>,
     expected: Option<NodeId>,
     verdict: Arc<Mutex<Option<Verdict>>>,
 }
 
-impl ListenerCheck {
+impl ServerVerifier {
     fn refuse(&self, refusal: Refusal) -> Error {
         let error = self.credentials.refuse(&refusal);
         *self.verdict.lock() = Some(Verdict::Refused(refusal));
@@ -277,7 +279,7 @@ impl ListenerCheck {
     }
 }
 
-impl ServerCertVerifier for ListenerCheck {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! The endpoint: what its parts share, and the [`Transport`] verbs on top of them.
+//! The QUIC implementation of [`Transport`], and the state shared by its components.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -20,21 +20,21 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::accept::{SourceSlot, Sources};
+use super::advertised_addrs::AdvertisedAddrs;
 use super::backoff::Backoff;
 use super::config::{BindError, QuicConfig};
 use super::crossing::Crossings;
-use super::dial::{Goal, Outcome, UnderWay};
+use super::dial::{DialTarget, Outcome, PendingDial};
 use super::duplicate::Duplicates;
 use super::endpoint::{self, NodeRuntime, NodeSocket, canonical};
-use super::hello::{Acquaintance, Introduction};
+use super::hello::{LocalHello, PeerHello};
 use super::link::{Link, NewLink};
-use super::order::Older;
+use super::order::OlderLinks;
+use super::peer_refusals::PeerRefusals;
 use super::pool::{Pool, Room};
 use super::receive::{Handler, Receiver};
-use super::refusers::Refusers;
 use super::stream::{FrameReader, QuicRx, QuicTx, halves};
 use super::tls::{Credentials, Verdict};
-use super::whereabouts::Whereabouts;
 use crate::metrics::Dropped;
 use crate::{
     AddressBook, CloseReason, HangUp, Inbound, LaneId, LaneSender, PeerEvent, PeerInfo, StreamError,
@@ -43,9 +43,9 @@ use crate::{
 
 /// A [`Transport`] over QUIC: one UDP port, mutual TLS 1.3.
 ///
-/// It keeps to the tokio runtime on which it was bound, wherever its methods are called from. Its connections live
-/// until [`serve`](Transport::serve) is told to stop; dropping the future of `serve` instead closes them at once, as lost,
-/// and it may then be served again.
+/// Its tasks run on the tokio runtime where it was bound, whichever thread calls its methods. Connections
+/// close gracefully when [`serve`](Transport::serve) is stopped. If the `serve` future is dropped instead,
+/// they close immediately as lost, and the transport can be served again.
 ///
 /// ```no_run
 /// use std::sync::Arc;
@@ -62,7 +62,7 @@ pub struct QuicTransport {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// What all parts of one endpoint share.
+/// The shared state of one endpoint.
 pub(crate) struct Inner {
     pub(crate) endpoint: Endpoint,
     socket: NodeSocket,
@@ -71,48 +71,49 @@ pub(crate) struct Inner {
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) metrics: TransportMetrics,
     pub(crate) pool: Mutex<Pool<Arc<Link>>>,
-    pub(crate) dials: Mutex<BTreeMap<Goal, Vec<UnderWay>>>,
+    pub(crate) dials: Mutex<BTreeMap<DialTarget, Vec<PendingDial>>>,
     pub(crate) crossings: Crossings,
     pub(crate) duplicates: Mutex<Duplicates>,
     pub(crate) sources: Arc<Sources>,
-    pub(crate) refusers: Refusers,
+    pub(crate) peer_refusals: PeerRefusals,
     pub(crate) backoff: Mutex<Backoff>,
     pub(crate) runtime: Handle,
-    /// Everything that is spawned.
+    /// Tracks all spawned tasks.
     pub(crate) tasks: TaskTracker,
-    /// Cancelled when nothing new may begin.
+    /// Cancelled when shutdown starts.
     pub(crate) stopping: CancellationToken,
     id: NodeId,
     bound: SocketAddr,
-    pub(crate) whereabouts: Whereabouts,
+    pub(crate) advertised_addrs: AdvertisedAddrs,
     transport_config: Arc<TransportConfig>,
     book: Arc<AddressBook>,
     rng: Mutex<StdRng>,
     receiver: watch::Sender<Option<Arc<dyn Receiver>>>,
-    /// Not yet told to the receiver; filled under the pool's lock, so that the order is the pool's.
+    /// Events awaiting delivery. They are queued under the pool's lock, so their order matches the pool's
+    /// changes.
     events: Mutex<VecDeque<PeerEvent>>,
-    telling: Mutex<()>,
-    /// A link was added.
+    delivery_lock: Mutex<()>,
+    /// Signalled when a link is added.
     added: Notify,
 }
 
 impl QuicTransport {
-    /// Opens the socket. Connections can be dialled from now on, and are accepted once it is served.
+    /// Binds the socket. The transport can dial immediately, and accepts connections once it is served.
     ///
     /// # Errors
-    /// [`BindError`]: the port is taken, a setting makes no sense, or there is no tokio runtime.
+    /// [`BindError`] if the port is in use, a setting is invalid, or there is no tokio runtime.
     pub fn bind(config: QuicConfig, book: Arc<AddressBook>) -> Result<Self, BindError> {
         config.validate()?;
         let runtime = Handle::try_current().map_err(|_| BindError::NoRuntime)?;
         let credentials = Credentials::new(&config)?;
-        let transport_config = Arc::new(endpoint::transport_for_strangers(&config)?);
+        let transport_config = Arc::new(endpoint::transport_before_hello(&config)?);
         let server = endpoint::server(&config, &credentials, transport_config.clone())?;
         let socket = NodeSocket::default();
         let wrap = |bound| socket.wrap(bound);
         let endpoint = endpoint::open(&config, server.clone(), wrap, Arc::new(NodeRuntime::default()))?;
         let bound =
             endpoint.local_addr().map_err(|cause| BindError::Socket { addr: config.listen, cause })?;
-        let whereabouts = Whereabouts::new(&config, bound);
+        let advertised_addrs = AdvertisedAddrs::new(&config, bound);
         let id = config.identity.id();
         let inner = Inner {
             endpoint,
@@ -125,47 +126,49 @@ impl QuicTransport {
             crossings: Crossings::new(id),
             duplicates: Mutex::new(Duplicates::new(config.clock.now())),
             sources: Arc::default(),
-            refusers: Refusers::default(),
+            peer_refusals: PeerRefusals::default(),
             runtime,
             tasks: TaskTracker::new(),
             stopping: CancellationToken::new(),
             id,
             bound,
-            whereabouts,
+            advertised_addrs,
             transport_config,
             book,
             backoff: Mutex::new(Backoff::new(config.backoff_min, config.backoff_max)),
             rng: Mutex::new(StdRng::from_rng(&mut rand::rng())),
             receiver: watch::Sender::new(None),
             events: Mutex::default(),
-            telling: Mutex::default(),
+            delivery_lock: Mutex::default(),
             added: Notify::new(),
             config,
         };
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// The address the socket is bound to, with the real port.
+    /// Returns the address that the socket is bound to, including the assigned port.
     pub fn local_addr(&self) -> SocketAddr {
         self.inner.bound
     }
 
     /// Closes the UDP socket, so that its port can be bound again while clones of this transport still exist.
     ///
-    /// Call this after the transport has stopped: it sends and receives nothing afterwards, so peers are not notified.
+    /// Call this after the transport has stopped: it sends and receives nothing afterwards, so peers are not
+    /// notified.
     pub fn release_socket(&self) {
         self.inner.socket.close();
     }
 
-    /// The counters.
+    /// Returns the transport's metrics.
     pub fn metrics(&self) -> &TransportMetrics {
         &self.inner.metrics
     }
 
-    /// Where another process is that uses this node's key and was there first: until it is gone, this one stands by, without
-    /// connections. So it goes on a machine that was made from a copy of another one's disk.
+    /// Returns the address of an older process that uses this node's key, for example on a cloned machine.
+    ///
+    /// While that process is alive, this one stays on standby and has no connections.
     pub fn stands_by_for(&self) -> Option<SocketAddr> {
-        self.inner.elder()
+        self.inner.original()
     }
 }
 
@@ -180,7 +183,7 @@ impl Transport for QuicTransport {
     async fn serve<H: Inbound<Self>>(&self, handler: H, stop: CancellationToken) {
         let mut serving = Serving { inner: &self.inner, ends_in_order: false };
         self.inner.begin(Arc::new(Handler(handler)));
-        let mut upkeep = pin!(self.inner.upkeep());
+        let mut maintenance = pin!(self.inner.maintenance());
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -188,7 +191,7 @@ impl Transport for QuicTransport {
                     Some(incoming) => self.inner.on_incoming(incoming),
                     None => break,
                 },
-                () = &mut upkeep => {}
+                () = &mut maintenance => {}
             }
         }
         self.inner.end().await;
@@ -198,18 +201,18 @@ impl Transport for QuicTransport {
     async fn connect(&self, target: Target) -> Result<PeerInfo, TransportError> {
         let link = match target {
             Target::Id(id) => self.inner.link_to(id).await?,
-            // Somebody heard of another process with this node's key.
+            // A contact with this node's id may be another process that uses the same key.
             Target::Contact(contact) if contact.id == self.inner.id => {
-                return Err(self.inner.meet(contact.addrs).await);
+                return Err(self.inner.probe_duplicate(contact.addrs).await);
             }
             Target::Contact(contact) => self.inner.link_at(contact.id, contact.addrs).await?,
-            Target::Addr(addr) => self.inner.link_to_whoever(addr).await?,
+            Target::Addr(addr) => self.inner.link_to_addr(addr).await?,
         };
         Ok(link.info())
     }
 
     async fn reconnect(&self, contact: Contact) -> Result<PeerInfo, TransportError> {
-        let link = self.inner.link_for(Goal::Retry, contact.id, contact.addrs).await?;
+        let link = self.inner.link_for(DialTarget::Retry, contact.id, contact.addrs).await?;
         Ok(link.info())
     }
 
@@ -237,7 +240,7 @@ impl Transport for QuicTransport {
         if usize::from(lane.0) >= LaneId::COUNT {
             return Err(TransportError::NoSuchLane(lane));
         }
-        // A link may begin to drain between being found and being used; its successor is then looked for once.
+        // The link may start draining between lookup and use, so retry once with its successor.
         for _ in 0..2 {
             if let Some(sender) = self.inner.link_to(to).await?.lane(lane) {
                 return Ok(sender);
@@ -252,7 +255,7 @@ impl Transport for QuicTransport {
         let (mut tx, rx) = halves(&link, tx, FrameReader::new(rx));
         match tx.send(first).await {
             Err(StreamError::Lost) => Err(TransportError::NotConnected(to)),
-            // A peer that wants none of it says so on the stream, where the caller looks.
+            // If the peer rejected the stream, the caller sees the error when it uses the stream.
             _ => Ok((tx, rx)),
         }
     }
@@ -278,7 +281,7 @@ impl fmt::Debug for QuicTransport {
     }
 }
 
-/// Serving. If its future is dropped, all connections are lost, here and at the peers; whoever serves again begins anew.
+/// A guard that closes all connections as lost if the `serve` future is dropped before a graceful shutdown.
 struct Serving<'a> {
     inner: &'a Inner,
     ends_in_order: bool,
@@ -293,13 +296,13 @@ impl Drop for Serving<'_> {
     }
 }
 
-/// A place in the pool, reserved for a handshake under way.
-pub(crate) struct Place {
+/// Pool capacity reserved for a handshake in progress. Released on drop unless it was used.
+pub(crate) struct PoolReservation {
     inner: Arc<Inner>,
     taken: bool,
 }
 
-impl Drop for Place {
+impl Drop for PoolReservation {
     fn drop(&mut self) {
         if !self.taken {
             self.inner.pool.lock().release();
@@ -328,11 +331,11 @@ impl Inner {
     }
 
     fn contact(&self) -> Contact {
-        Contact { id: self.id, addrs: self.whereabouts.addrs() }
+        Contact { id: self.id, addrs: self.advertised_addrs.addrs() }
     }
 
-    pub(crate) fn introduction(&self) -> Introduction {
-        Introduction {
+    pub(crate) fn local_hello(&self) -> LocalHello {
+        LocalHello {
             contact: self.contact(),
             realms: self.config.realms.clone(),
             capabilities: self.config.capabilities,
@@ -348,9 +351,9 @@ impl Inner {
         self.book.addrs(id)
     }
 
-    /// Whether it is one of those where this node is reached.
+    /// Returns whether `addr` is this node's bound address or one of its advertised addresses.
     pub(crate) fn is_own(&self, addr: &SocketAddr) -> bool {
-        *addr == self.bound || self.whereabouts.any(|own| own == addr)
+        *addr == self.bound || self.advertised_addrs.any(|own| own == addr)
     }
 
     pub(crate) fn client_config(
@@ -367,17 +370,17 @@ impl Inner {
         if let Some(link) = self.pool.lock().current(&id) {
             return Ok(link);
         }
-        // Boxed, so that who is connected does not carry the state of a dial.
+        // Box the dial, to keep this future small in the common case of an existing connection.
         Box::pin(self.link_at(id, self.book.addrs(&id))).await
     }
 
     pub(crate) async fn link_at(self: &Arc<Self>, id: NodeId, addrs: Vec<SocketAddr>) -> Outcome {
-        self.link_for(Goal::Peer, id, addrs).await
+        self.link_for(DialTarget::Peer, id, addrs).await
     }
 
     async fn link_for(
         self: &Arc<Self>,
-        goal: fn(NodeId) -> Goal,
+        target: fn(NodeId) -> DialTarget,
         id: NodeId,
         addrs: Vec<SocketAddr>,
     ) -> Outcome {
@@ -387,27 +390,27 @@ impl Inner {
         if let Some(link) = self.pool.lock().current(&id) {
             return Ok(link);
         }
-        // A socket of one family reaches that family only.
+        // An IPv4 socket cannot reach IPv6 addresses.
         let addrs: Vec<SocketAddr> =
             addrs.into_iter().filter(|addr| self.bound.is_ipv6() || addr.is_ipv4()).collect();
-        let goal = goal(id);
-        if addrs.is_empty() && !self.dials.lock().contains_key(&goal) {
+        let target = target(id);
+        if addrs.is_empty() && !self.dials.lock().contains_key(&target) {
             return Err(TransportError::NoAddress(id));
         }
-        self.dial(goal, addrs).await
+        self.dial(target, addrs).await
     }
 
-    async fn link_to_whoever(self: &Arc<Self>, addr: SocketAddr) -> Outcome {
+    async fn link_to_addr(self: &Arc<Self>, addr: SocketAddr) -> Outcome {
         let addr = canonical(addr);
         let links = self.pool.lock().all();
         let known = links.into_iter().find(|link| link.dialled == Some(addr) || link.remote() == addr);
         match known {
             Some(link) => Ok(link),
-            None => self.dial(Goal::Address(addr), vec![addr]).await,
+            None => self.dial(DialTarget::Address(addr), vec![addr]).await,
         }
     }
 
-    /// Waits until the peer is linked, by whomever; for ever if there is no peer in question.
+    /// Waits until either side has established a link. Never returns if `id` is `None`.
     pub(crate) async fn linked(&self, id: Option<NodeId>) -> Arc<Link> {
         let Some(id) = id else { return std::future::pending().await };
         loop {
@@ -421,7 +424,7 @@ impl Inner {
         }
     }
 
-    /// Whether to try these addresses of a peer now.
+    /// Fails if these addresses of the peer are in backoff.
     pub(crate) fn may_dial(&self, id: &NodeId, addrs: &[SocketAddr]) -> Result<(), TransportError> {
         match self.backoff.lock().wait(id, addrs, self.config.clock.now()) {
             Some((retry_in, cause)) => Err(TransportError::BackingOff { id: *id, retry_in, cause }),
@@ -433,7 +436,7 @@ impl Inner {
         let mut backoff = self.backoff.lock();
         match outcome {
             Ok(_) => backoff.succeeded(&id),
-            // This node's own state says nothing about the peer.
+            // Local conditions must not put the peer in backoff.
             Err(TransportError::PoolFull(_) | TransportError::Closed) => {}
             Err(error) => {
                 let cause = error.to_string();
@@ -443,8 +446,8 @@ impl Inner {
         }
     }
 
-    /// Reserves a place in the pool, making one if somebody can go.
-    pub(crate) fn reserve(self: &Arc<Self>, id: Option<&NodeId>) -> Result<Place, TransportError> {
+    /// Reserves pool capacity, evicting a connection if necessary.
+    pub(crate) fn reserve(self: &Arc<Self>, id: Option<&NodeId>) -> Result<PoolReservation, TransportError> {
         if self.stopping.is_cancelled() {
             return Err(TransportError::Closed);
         }
@@ -454,25 +457,25 @@ impl Inner {
             Room::Evict(link) => self.begin_drain(&link, CloseReason::Evicted),
             Room::Full => return Err(TransportError::PoolFull(self.config.connections_max)),
         }
-        Ok(Place { inner: self.clone(), taken: false })
+        Ok(PoolReservation { inner: self.clone(), taken: false })
     }
 
-    /// Takes a connection in whose hello is done.
+    /// Adds a connection that has completed its hello to the pool.
     pub(crate) fn add(
         self: &Arc<Self>,
-        mut place: Place,
+        mut reservation: PoolReservation,
         id: NodeId,
         connection: Connection,
-        peer: Acquaintance,
+        peer: PeerHello,
         dialled: Option<SocketAddr>,
         source: Option<SourceSlot>,
     ) -> Arc<Link> {
         self.book.learn(&peer.contact);
         if let Some(addr) = dialled {
-            // Known to work from here, whatever the peer says of itself.
+            // Record the address that worked, even if the peer does not advertise it.
             self.book.learn(&Contact::new(id, addr));
         }
-        endpoint::make_room(&connection, &self.config);
+        endpoint::raise_limits(&connection, &self.config);
         let instance = peer.instance;
         let link = Link::new(NewLink {
             id,
@@ -485,36 +488,36 @@ impl Inner {
             runtime: self.runtime.clone(),
             source,
             shown: self.credentials.identity(),
-            older: Older::new(&self.pool.lock().with(&id)),
+            older: OlderLinks::new(&self.pool.lock().with(&id)),
         });
-        place.taken = true;
+        reservation.taken = true;
         let added = {
             let mut pool = self.pool.lock();
             self.duplicates.lock().admit(id, instance);
             let added = pool.add(id, instance, link.clone());
             if added.restarted {
-                self.note(PeerEvent::Down { id, reason: CloseReason::Lost });
+                self.queue_event(PeerEvent::Down { id, reason: CloseReason::Lost });
             }
             if added.is_new || added.restarted {
-                self.note(PeerEvent::Up(link.info()));
+                self.queue_event(PeerEvent::Up(link.info()));
             }
             added
         };
         self.metrics.opened();
         self.backoff.lock().succeeded(&id);
-        self.sources.pace.lock().know(link.remote().ip());
-        self.refusers.accepted(&id, self.config.clock.now());
+        self.sources.handshake_limit.lock().remember_peer(link.remote().ip());
+        self.peer_refusals.accepted(&id, self.config.clock.now());
         self.tasks.spawn_on(run(self.clone(), link.clone()), &self.runtime);
         added.dead.iter().for_each(|link| link.close(CloseReason::Lost));
         added.superseded.iter().for_each(|link| self.begin_drain(link, CloseReason::Evicted));
         if self.stopping.is_cancelled() {
             self.begin_drain(&link, CloseReason::Shutdown);
         }
-        if self.elder().is_some() {
+        if self.original().is_some() {
             link.close(CloseReason::Lost);
         }
         self.recheck_peer(&link, UnixTime::now());
-        self.tell();
+        self.deliver_events();
         self.added.notify_waiters();
         link
     }
@@ -522,22 +525,24 @@ impl Inner {
     fn begin(&self, receiver: Arc<dyn Receiver>) {
         let pool = self.pool.lock();
         self.receiver.send_replace(Some(receiver));
-        pool.all().iter().for_each(|link| self.note(PeerEvent::Up(link.info())));
+        pool.all().iter().for_each(|link| self.queue_event(PeerEvent::Up(link.info())));
         drop(pool);
-        self.tell();
+        self.deliver_events();
     }
 
-    /// Queues an event; only under the pool's lock. Nobody is told what happened before serving began.
-    fn note(&self, event: PeerEvent) {
+    /// Queues an event. The caller must hold the pool's lock. Events are discarded while the transport is not
+    /// served.
+    fn queue_event(&self, event: PeerEvent) {
         if self.receiver.borrow().is_some() {
             self.events.lock().push_back(event);
         }
     }
 
-    /// Tells the receiver all queued events; when this returns it has heard them, whichever task told.
-    fn tell(&self) {
+    /// Delivers all queued events in order. On return, they have been delivered by this task or a concurrent
+    /// one.
+    fn deliver_events(&self) {
         let Some(receiver) = self.receiver.borrow().clone() else { return };
-        let _in_order = self.telling.lock();
+        let _in_order = self.delivery_lock.lock();
         loop {
             let event = self.events.lock().pop_front();
             match event {
@@ -547,26 +552,26 @@ impl Inner {
         }
     }
 
-    /// Whether `ip` is this machine's, so that whoever sends from there runs on it.
+    /// Returns whether `ip` is an automatically detected address of this machine.
     pub(crate) fn is_own_address(&self, ip: IpAddr) -> bool {
-        self.config.advertise.is_empty() && self.whereabouts.any(|own| own.ip() == ip)
+        self.config.advertise.is_empty() && self.advertised_addrs.any(|own| own.ip() == ip)
     }
 
-    /// Closes every connection at once, and says so.
+    /// Closes all connections immediately and reports their peers as down.
     fn lose_all(&self) {
         {
             let mut pool = self.pool.lock();
             for link in pool.every() {
                 link.close(CloseReason::Lost);
                 if pool.remove(&link.id, &link) {
-                    self.note(PeerEvent::Down { id: link.id, reason: CloseReason::Lost });
+                    self.queue_event(PeerEvent::Down { id: link.id, reason: CloseReason::Lost });
                 }
             }
         }
-        self.tell();
+        self.deliver_events();
     }
 
-    /// Nothing new begins; everything under way drains; then the endpoint closes.
+    /// Shuts down gracefully: refuses new connections, drains the existing ones and closes the endpoint.
     async fn end(self: &Arc<Self>) {
         self.stopping.cancel();
         let links = self.pool.lock().every();
@@ -577,7 +582,7 @@ impl Inner {
                 incoming.refuse();
             }
         };
-        // Flushing, streams and goodbye, and handing over what arrived, each have one `drain`.
+        // Allow one `drain` period each for flushing lanes, finishing streams and delivering received frames.
         let deadline = self.config.drain * 3 + Duration::from_millis(100);
         tokio::select! {
             _ = timeout(deadline, self.tasks.wait()) => {}
@@ -589,7 +594,7 @@ impl Inner {
     }
 }
 
-/// One link's life, from hello to end.
+/// Serves a link until it closes, then removes it from the pool.
 async fn run(inner: Arc<Inner>, link: Arc<Link>) {
     let mut receiver = inner.receiver.subscribe();
     let receiver = tokio::select! {
@@ -597,8 +602,8 @@ async fn run(inner: Arc<Inner>, link: Arc<Link>) {
         _ = link.connection.closed() => None,
     };
     if let Some(receiver) = receiver {
-        // The peer's frames come after the word that it is up.
-        inner.tell();
+        // Deliver the `Up` event before any of the peer's frames.
+        inner.deliver_events();
         receiver.run(inner.clone(), link.clone()).await;
     }
     link.lanes_read.add_all();
@@ -608,11 +613,11 @@ async fn run(inner: Arc<Inner>, link: Arc<Link>) {
     {
         let mut pool = inner.pool.lock();
         if pool.remove(&link.id, &link) {
-            inner.note(PeerEvent::Down { id: link.id, reason });
+            inner.queue_event(PeerEvent::Down { id: link.id, reason });
         }
     }
     inner.metrics.closed(reason);
-    inner.tell();
+    inner.deliver_events();
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The verbs, over real sockets.
+//! Tests of connections, lanes, streams and datagrams over real sockets.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -19,7 +19,7 @@ async fn a_dial_returns_after_the_hello_and_both_sides_know_each_other() {
     assert_eq!((back.id, back.remote, back.dialled), (a.id(), a.addr(), false));
     assert_eq!(back.contact, a.contact());
     assert_eq!(a.book.addrs(&b.id()), [b.addr()], "the hello's contact was learned");
-    // Again, by id: the same connection.
+    // Connecting again by id reuses the connection.
     assert_eq!(a.transport.connect(Target::Id(b.id())).await.unwrap().instance, info.instance);
     assert_eq!(a.transport.metrics().connections(), 1);
 }
@@ -31,7 +31,7 @@ async fn lanes_keep_order_and_do_not_wait_for_each_other() {
     a.knows(&b);
     let data = a.transport.lane(b.id(), LaneId::DATA).await.unwrap();
     for n in 0..2_000 {
-        // Small ones are batched, large ones go uncopied.
+        // Mix small frames, which are batched, with large ones, which are not copied.
         data.send(numbered(n, if n % 100 == 0 { 20_000 } else { 16 })).await.unwrap();
     }
     for n in 0..2_000 {
@@ -47,7 +47,7 @@ async fn lanes_keep_order_and_do_not_wait_for_each_other() {
     assert_eq!(a.transport.peers()[0].frames_sent, 2_001);
 }
 
-/// A clock that is put forward.
+/// A clock that tests can advance.
 #[derive(Default)]
 struct Ahead {
     clock: SystemClock,
@@ -79,7 +79,7 @@ async fn a_peer_that_acknowledges_nothing_is_silent_until_it_does() {
     lane.send(numbered(0, 16)).await.unwrap();
     assert_eq!(b.until_lane_number().await, 0);
     lines.cut(b.addr());
-    // Acknowledgements may still be on their way.
+    // Earlier acknowledgements may still be in flight.
     eventually("b is silent", || {
         lane.try_send(numbered(1, 16)).unwrap();
         clock.secs.fetch_add(1, Relaxed);
@@ -180,7 +180,7 @@ async fn a_graceful_close_loses_nothing_in_either_direction() {
 }
 
 #[tokio::test]
-async fn a_node_keeps_to_its_own_runtime_wherever_it_is_called_from() {
+async fn transport_can_be_called_from_another_runtime() {
     let (tell, told) = tokio::sync::oneshot::channel();
     let stop = CancellationToken::new();
     let until = stop.clone();

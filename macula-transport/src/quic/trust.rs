@@ -1,4 +1,4 @@
-//! Whom to believe: anyone who proves a key, or only those whom an authority vouches for.
+//! Trust settings: accept any authenticated key, or only certificates from configured authorities.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -16,19 +16,25 @@ use super::warning::CertificateWarning;
 use crate::credential::{self, CredentialError};
 use crate::{Identity, Refusal};
 
-/// Whom this node connects with.
+/// The policy for accepting a peer's certificate.
 ///
-/// In both modes a peer's certificate must carry the node id of its key as common name, and the peer must prove that key.
+/// In both modes, the certificate's common name must be the node id of its key, and the peer must prove
+/// possession of that key.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub enum Trust {
-    /// Anyone. An id can then be had for free; it only cannot be stolen. It does not matter who signed the certificate, so that a mesh
-    /// can be closed while it works, nor what its dates are: many devices start with a wrong clock.
+    /// Accepts any peer. Node ids are free to create, but cannot be impersonated.
+    ///
+    /// The issuer is ignored, so that a running mesh can migrate to an authority. The validity period is
+    /// ignored too, because many devices boot with a wrong clock.
     #[default]
     Open,
-    /// Only those whose certificate is within its dates, leads to one of `roots` and is on none of `crls`. Of the lists that
-    /// were signed with one key the newest counts. A certificate that no list covers counts as good; a list that is past
-    /// its next update is still used, so that a forgotten update locks nobody out and frees nobody either.
+    /// Accepts only certificates that are currently valid, chain to one of `roots` and are not revoked by
+    /// `crls`.
+    ///
+    /// Of the lists signed with one key, only the newest applies. A certificate that no list covers is
+    /// accepted. An overdue list stays in effect, so a missed update neither locks out valid nodes nor
+    /// readmits revoked ones.
     Authority {
         /// The authorities' certificates (DER).
         roots: Vec<CertificateDer<'static>>,
@@ -37,57 +43,57 @@ pub enum Trust {
     },
 }
 
-/// Why a [`Trust`] cannot be used.
+/// Errors from loading or applying a [`Trust`].
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum TrustError {
-    /// No authority at all would let nobody in.
+    /// No authority is configured, so no peer could connect.
     #[error("at least one authority certificate is needed")]
     NoRoots,
-    /// A root certificate is none.
+    /// A root certificate is invalid.
     #[error("authority certificate {index}: {cause}")]
     Root {
-        /// Which one, from 0.
+        /// The zero-based index of the certificate.
         index: usize,
-        /// What is wrong with it.
+        /// A description of the problem.
         cause: String,
     },
-    /// A revocation list is none.
+    /// A revocation list is invalid.
     #[error("revocation list {index}: {cause}")]
     Crl {
-        /// Which one, from 0.
+        /// The zero-based index of the list.
         index: usize,
-        /// What is wrong with it.
+        /// A description of the problem.
         cause: String,
     },
-    /// Lists that say nothing about anybody who could connect.
+    /// None of the revocation lists was signed by a known authority.
     #[error(
         "no configured authority signed the revocation list of `{issuer}`. If an intermediate authority did, add its certificate to the \
          authorities"
     )]
     Foreign {
-        /// Who issued the first of them.
+        /// The issuer of the first list.
         issuer: String,
     },
-    /// What should be authorities or lists is something else.
+    /// The input does not contain the expected certificates or lists.
     #[error("{0}")]
     Content(#[from] CredentialError),
     /// A file cannot be read or used.
     #[error("{}: {cause}", path.display())]
     File {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Why not.
+        /// A description of the problem.
         cause: String,
     },
 }
 
 impl Trust {
-    /// Reads authorities and revocation lists from files: PEM or DER, as tools and editors save them. `own` is what this
-    /// node shows: the authorities in its chain may have signed lists, too.
+    /// Loads authorities and revocation lists from PEM or DER files. `own` is this node's identity, whose
+    /// intermediates may also have signed lists.
     ///
     /// # Errors
-    /// [`TrustError::File`]. A file that holds none of what it should hold is an error.
+    /// [`TrustError::File`] if a file is unreadable, is invalid, or contains none of the expected items.
     pub fn load(authorities: &Path, revoked: Option<&Path>, own: &Identity) -> Result<Self, TrustError> {
         let read = |path: &Path| credential::read(path).map_err(|cause| named(path, &cause));
         let bundle = read(authorities)?;
@@ -108,22 +114,21 @@ impl Trust {
         Ok(trust)
     }
 
-    /// Reads authority certificates and revocation lists from PEM or DER. `crls` may have no bytes at all: then nobody is
-    /// revoked.
+    /// Parses authority certificates and revocation lists from PEM or DER. `crls` may be empty.
     ///
     /// # Errors
-    /// Which item is wrong, or what is there instead.
+    /// [`TrustError::Content`] if an input is malformed or contains none of the expected items.
     pub fn authority_from_pem(roots: &[u8], crls: &[u8]) -> Result<Self, TrustError> {
         let roots = credential::certificates(roots)?;
         let crls = if crls.is_empty() { Vec::new() } else { credential::revocation_lists(crls)? };
         Ok(Self::Authority { roots, crls })
     }
 
-    /// What the operator of a node should know that shows `own`: whether peers refuse it that have the same authorities and
-    /// revocation lists, or soon will, and which lists are out of date or of nobody known.
+    /// Returns warnings for a node with the identity `own`: whether peers with these settings refuse it now
+    /// or soon will, and which revocation lists are overdue or have an unknown signer.
     ///
     /// # Errors
-    /// [`TrustError`]: a node does not start with this.
+    /// [`TrustError`] if these settings would prevent the node from starting.
     pub fn warnings(&self, own: &Identity) -> Result<Vec<CertificateWarning>, TrustError> {
         Ok(self.store(own)?.warnings(own.chain(), UnixTime::now()))
     }
@@ -137,14 +142,14 @@ fn named(path: &Path, cause: &dyn std::fmt::Display) -> TrustError {
     TrustError::File { path: path.to_owned(), cause: cause.to_string() }
 }
 
-/// A [`Trust`] made ready for checking certificates.
+/// A parsed [`Trust`], ready to verify certificates.
 #[derive(Debug)]
 pub(crate) struct TrustStore {
-    /// `None`: open.
+    /// `None` if trust is open.
     authority: Option<Authority>,
     algorithms: &'static [&'static dyn SignatureVerificationAlgorithm],
-    /// A revocation list counts that did not when others were checked.
-    has_news: AtomicBool,
+    /// Whether a revocation list has been activated since peers were last re-verified.
+    has_new_signer: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -153,7 +158,7 @@ struct Authority {
     lists: Vec<RevocationList>,
 }
 
-/// On which side of the connection the certificate's owner is.
+/// The role of a certificate's owner in the connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Side {
     Listener,
@@ -161,7 +166,7 @@ pub(crate) enum Side {
 }
 
 impl TrustStore {
-    /// `own` is the chain that this node shows.
+    /// Parses `trust`. `own` is this node's chain, whose intermediates may have signed revocation lists.
     pub(crate) fn new(
         trust: &Trust,
         own: &[CertificateDer<'_>],
@@ -169,21 +174,22 @@ impl TrustStore {
     ) -> Result<Self, TrustError> {
         let store = Self::with_any_lists(trust, own, algorithms)?;
         let lists = store.lists();
-        match lists.first().filter(|_| !lists.iter().any(RevocationList::is_known)) {
+        match lists.first().filter(|_| !lists.iter().any(RevocationList::has_signer)) {
             Some(first) => Err(TrustError::Foreign { issuer: first.issuer() }),
             None => Ok(store),
         }
     }
 
-    /// The same, although nobody may be known yet who signed the lists: the chains to be checked will tell.
+    /// Like [`new`](Self::new), but succeeds even if no list has a known signer, since later chains may
+    /// reveal one.
     pub(crate) fn with_any_lists(
         trust: &Trust,
         own: &[CertificateDer<'_>],
         algorithms: &'static [&'static dyn SignatureVerificationAlgorithm],
     ) -> Result<Self, TrustError> {
-        let has_news = AtomicBool::new(false);
+        let has_new_signer = AtomicBool::new(false);
         let Trust::Authority { roots, crls } = trust else {
-            return Ok(Self { authority: None, algorithms, has_news });
+            return Ok(Self { authority: None, algorithms, has_new_signer });
         };
         if roots.is_empty() {
             return Err(TrustError::NoRoots);
@@ -201,22 +207,22 @@ impl TrustStore {
         let lists = lists.collect::<Result<Vec<_>, _>>()?;
         let may_have_signed = |issuer: &TrustAnchor<'_>| {
             for list in &lists {
-                list.meet(issuer.into(), algorithms);
+                list.try_signer(issuer.into(), algorithms);
             }
         };
         anchors.iter().for_each(may_have_signed);
         for issuer in own.iter().skip(1).filter_map(|issuer| anchor_from_trusted_cert(issuer).ok()) {
             may_have_signed(&issuer);
         }
-        Ok(Self { authority: Some(Authority { anchors, lists }), algorithms, has_news })
+        Ok(Self { authority: Some(Authority { anchors, lists }), algorithms, has_new_signer })
     }
 
-    /// Whether anyone is believed who proves a key.
+    /// Returns whether any authenticated key is accepted.
     pub(crate) const fn is_open(&self) -> bool {
         self.authority.is_none()
     }
 
-    /// The configured authorities; none if anyone is believed who proves a key.
+    /// Returns the configured authorities, which are empty if trust is open.
     pub(crate) fn authorities(&self) -> &[TrustAnchor<'static>] {
         match &self.authority {
             Some(authority) => &authority.anchors,
@@ -231,13 +237,13 @@ impl TrustStore {
         }
     }
 
-    /// Whether peers that were believed may be revoked after all, because the check of another one made the signer of a revocation
-    /// list known. Says so once.
-    pub(crate) fn take_news(&self) -> bool {
-        self.has_news.swap(false, Relaxed)
+    /// Returns and clears the flag that a revocation list was activated, after which peers must be
+    /// re-verified.
+    pub(crate) fn take_new_signer(&self) -> bool {
+        self.has_new_signer.swap(false, Relaxed)
     }
 
-    /// Whose certificate this is, if it is to be believed. That its key was proven is checked elsewhere.
+    /// Verifies a chain and returns its node id. Proof of key possession is checked separately.
     pub(crate) fn check(
         &self,
         leaf: &CertificateDer<'_>,
@@ -245,8 +251,8 @@ impl TrustStore {
         side: Side,
         now: UnixTime,
     ) -> Result<NodeId, Refusal> {
-        let (key, names_it) = key_and_subject(leaf)?;
-        if !names_it {
+        let (key, subject_matches) = key_and_subject(leaf)?;
+        if !subject_matches {
             return Err(Refusal::SubjectMismatch);
         }
         if let Some(authority) = &self.authority {
@@ -270,7 +276,7 @@ impl TrustStore {
         };
         let not_revoked = |path: &VerifiedPath<'_>| {
             if note_signers(path, lists, self.algorithms) {
-                self.has_news.store(true, Relaxed);
+                self.has_new_signer.store(true, Relaxed);
             }
             if is_revoked(path, lists) { Err(webpki::Error::CertRevoked) } else { Ok(()) }
         };
@@ -289,7 +295,7 @@ fn refusal(cause: &webpki::Error) -> Refusal {
         webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. } => Refusal::Expired,
         webpki::Error::CertRevoked => Refusal::Revoked,
         webpki::Error::UnknownIssuer => Refusal::UnknownAuthority,
-        // Signed by someone else under the authority's name: not that authority's word either.
+        // The issuer name matches a trusted authority, but a different key signed the certificate.
         webpki::Error::InvalidSignatureForPublicKey => Refusal::UnknownAuthority,
         other => bad(other),
     }

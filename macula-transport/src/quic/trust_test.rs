@@ -1,16 +1,15 @@
-//! Each way in which authentication fails, on each side of a real connection.
+//! Tests of each authentication failure, on both sides of a real connection.
 
 use macula_proto::{NodeId, SecretKey};
 
 use super::*;
 use crate::identity::{CertificateKey, certificate_params};
-use crate::quic::certificate::shown_by;
+use crate::quic::certificate::peer_chain;
 use crate::quic::testing::*;
 use crate::quic::tls::Credentials;
 use crate::{CloseReason, Identity, QuicConfig, Target, Transport as _, TransportError};
 
-/// Dials a good node from a bad one, and the other way round. Both times the dial must fail as the refusal says, and
-/// the good node must count it.
+/// Dials in both directions, and asserts that each dial fails with `refusal` and is counted by the good node.
 async fn refused_both_ways(good: QuicConfig, bad: QuicConfig, refusal: Refusal) {
     let good = start(good);
     let bad = start(bad);
@@ -56,7 +55,7 @@ async fn another_node_at_the_address_is_a_wrong_peer() {
 #[tokio::test]
 async fn a_certificate_without_its_key_is_refused() {
     let victim = Identity::generate();
-    // Shows the victim's certificate, but has only its own key.
+    // The thief presents the victim's certificate but signs with its own key.
     let thief = Identity::from_parts(SecretKey::from_seed([9; 32]), victim.chain().to_vec());
     refused_both_ways(config(), config_of(thief), Refusal::KeyNotProven).await;
 }
@@ -69,7 +68,7 @@ async fn a_subject_that_names_another_id_is_refused() {
 }
 
 #[tokio::test]
-async fn the_dates_of_a_self_signed_certificate_mean_nothing() {
+async fn open_trust_ignores_validity_period() {
     let secret = SecretKey::from_seed([9; 32]);
     let a = start(config());
     let late = start(config_of(signed_by(&secret, secret.node_id(), true)));
@@ -79,7 +78,7 @@ async fn the_dates_of_a_self_signed_certificate_mean_nothing() {
 }
 
 #[tokio::test]
-async fn nodes_that_believe_anyone_take_those_in_whom_an_authority_certified() {
+async fn open_trust_accepts_ca_signed_certificates() {
     let certified = config_of(TestAuthority::new(8).issue(Dates::Past));
     let open = start(config());
     let certified = start(certified);
@@ -89,16 +88,21 @@ async fn nodes_that_believe_anyone_take_those_in_whom_an_authority_certified() {
     let link = |node: &Node, peer: &Node| node.transport.inner.pool.lock().current(&peer.id()).unwrap();
     let chain = certified.transport.inner.credentials.identity().chain().to_vec();
     for node in [&open, &other] {
-        assert_eq!(shown_by(&link(node, &certified).connection), chain, "its certificate is what it shows");
+        assert_eq!(
+            peer_chain(&link(node, &certified).connection),
+            chain,
+            "the node presents its CA-issued certificate"
+        );
     }
 }
 
 #[test]
-fn an_open_node_shows_released_ones_what_they_believe_and_a_closed_one_its_certificate() {
+fn legacy_peers_get_self_signed_certificate_only_in_open_mesh() {
     let authority = TestAuthority::new(7);
     let mut config = config_under(&authority);
     let chain = config.identity.chain().to_vec();
-    let shown = |config: &QuicConfig| Credentials::new(config).unwrap().shown_to([].into_iter()).cert.clone();
+    let shown =
+        |config: &QuicConfig| Credentials::new(config).unwrap().certificate_for([].into_iter()).cert.clone();
     assert_eq!(shown(&config), chain);
     config.trust = Trust::Open;
     assert_eq!(shown(&config), Identity::from_secret(config.identity.secret().clone()).chain());
@@ -115,7 +119,7 @@ async fn nodes_under_one_authority_connect() {
 #[tokio::test]
 async fn a_self_signed_node_does_not_get_in_under_an_authority() {
     let authority = TestAuthority::new(7);
-    // It would believe anyone of the authority; nobody believes it.
+    // The outsider trusts the authority, but is not certified by it.
     let mut outsider = config();
     outsider.trust = authority.trust(&[]);
     refused_both_ways(config_under(&authority), outsider, Refusal::UnknownAuthority).await;
@@ -139,7 +143,7 @@ async fn a_revoked_certificate_is_refused() {
 }
 
 #[tokio::test]
-async fn a_peer_that_is_revoked_while_connected_goes_and_the_others_stay() {
+async fn revocation_disconnects_only_that_peer() {
     let authority = TestAuthority::new(7);
     let bad = config_under(&authority);
     let identity = bad.identity.clone();
@@ -174,7 +178,7 @@ async fn a_renewed_certificate_is_shown_without_a_restart_and_another_key_is_not
     assert!(b.transport.reload_identity(Identity::generate()).is_err());
 }
 
-/// Whether a trust with these authorities and lists, in either order, lets `peer` in.
+/// Returns whether `peer` is accepted, and asserts that the order of `lists` does not matter.
 fn lets_in(
     authorities: &[&TestAuthority],
     lists: &[&CertificateRevocationListDer<'static>],
@@ -194,12 +198,12 @@ fn lets_in(
         verdict(lists.iter().copied().cloned().collect()),
         verdict(lists.iter().rev().copied().cloned().collect()),
     ];
-    assert_eq!(verdicts[0], verdicts[1], "the order of lists means nothing");
+    assert_eq!(verdicts[0], verdicts[1], "the order of lists does not matter");
     verdicts[0]
 }
 
 #[test]
-fn the_newest_list_of_a_key_counts_wherever_it_stands() {
+fn newest_crl_wins_in_any_order() {
     let authority = TestAuthority::new(7);
     let peer = authority.issue(Dates::Good);
     let old = authority.list(2020, &[]);
@@ -210,7 +214,7 @@ fn the_newest_list_of_a_key_counts_wherever_it_stands() {
 }
 
 #[test]
-fn an_authority_that_renewed_its_key_locks_nobody_out_and_lets_nobody_back_in() {
+fn ca_key_rotation_preserves_access_and_revocations() {
     let old = TestAuthority::new(7);
     let new = TestAuthority::named_as(7, 8);
     let before = old.issue(Dates::Good);
@@ -221,13 +225,13 @@ fn an_authority_that_renewed_its_key_locks_nobody_out_and_lets_nobody_back_in() 
         assert!(lets_in(&[&old, &new], &lists, peer));
     }
     assert!(!lets_in(&[&old, &new], &lists, &revoked));
-    assert!(lets_in(&[&new], &lists, &after), "the old key's certificate is gone, its list is still there");
+    assert!(lets_in(&[&new], &lists, &after), "the old CA is removed but its list remains");
     let late = [&old.list(2020, &[]), &new.list(2021, &[&revoked])];
     assert!(!lets_in(&[&old, &new], &late, &revoked), "the new key revokes what the old one signed");
 }
 
 #[test]
-fn a_list_of_nobody_who_certifies_is_an_error() {
+fn crl_from_unknown_issuer_is_an_error() {
     let authority = TestAuthority::new(7);
     let stranger = TestAuthority::new(8);
     let trust = Trust::Authority { roots: vec![authority.root], crls: vec![stranger.list(2020, &[])] };
@@ -236,7 +240,7 @@ fn a_list_of_nobody_who_certifies_is_an_error() {
 }
 
 #[test]
-fn an_authority_below_revokes_with_its_new_key_what_its_old_one_certified() {
+fn rotated_intermediate_revokes_older_certificates() {
     let root = TestAuthority::new(7);
     let old = root.below(8, 8, |_| {});
     let new = root.below(8, 9, |_| {});
@@ -255,16 +259,16 @@ fn an_authority_below_revokes_with_its_new_key_what_its_old_one_certified() {
     assert_eq!(check(&store(&after), &revoked), Err(Refusal::Revoked), "the new key is in this node's chain");
 
     let late = store(&before);
-    assert_eq!(check(&late, &revoked), Ok(()), "nobody has shown the new key");
-    assert!(!late.take_news());
+    assert_eq!(check(&late, &revoked), Ok(()), "the new key is not known yet");
+    assert!(!late.take_new_signer());
     assert_eq!(check(&late, &after), Ok(()));
-    assert!(late.take_news() && !late.take_news());
-    assert_eq!(check(&late, &revoked), Err(Refusal::Revoked), "a peer has");
+    assert!(late.take_new_signer() && !late.take_new_signer());
+    assert_eq!(check(&late, &revoked), Err(Refusal::Revoked), "a peer's chain revealed the new key");
     assert_eq!(check(&late, &before), Ok(()));
 }
 
 #[test]
-fn chains_are_checked_with_the_list_of_an_authority_that_they_alone_name() {
+fn crl_signer_is_learned_from_checked_chain() {
     let root = TestAuthority::new(7);
     let below = root.below(8, 8, |_| {});
     let peer = below.issue(Dates::Good);
@@ -306,7 +310,7 @@ fn files_that_cannot_be_used_are_named() {
 }
 
 #[test]
-fn trust_that_cannot_work_says_why() {
+fn invalid_trust_returns_specific_errors() {
     let algorithms: &'static [&'static dyn SignatureVerificationAlgorithm] = &[];
     let none = Trust::Authority { roots: Vec::new(), crls: Vec::new() };
     assert!(matches!(TrustStore::new(&none, &[], algorithms), Err(TrustError::NoRoots)));

@@ -1,7 +1,7 @@
-//! What the operator of a node should know of its certificate before its peers do, and of revocation lists.
+//! Operator warnings about this node's certificate and revocation lists.
 //!
-//! The node's own certificate goes through the check that peers' certificates go through, once as a dialler's and once as a
-//! listener's, against the authorities and lists that the node itself has.
+//! The node verifies its own chain as a peer would, both as a client and as a server, using its own trust
+//! settings.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,80 +10,80 @@ use macula_proto::NodeId;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::EndEntityCert;
 
-use super::certificate::{shown, validity};
+use super::certificate::{display_name, validity};
 use super::trust::{Side, TrustStore};
 use crate::{Refusal, credential};
 
-/// Longest notice of a certificate's end.
-const NOTICE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// Shorter-lived ones are said to end when this part of their life is left.
-const NOTICE_PART: u64 = 10;
-/// Authorities that are named in one message.
+/// Maximum time before expiry at which the warning starts.
+const WARNING_PERIOD_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// Short-lived certificates trigger the warning when their lifetime divided by this remains.
+const LIFETIME_DIVISOR: u64 = 10;
+/// Maximum number of authorities listed in one message.
 const NAMES_MAX: usize = 3;
 
-/// Something about certificates or revocation lists that an operator should put right.
+/// A problem with certificates or revocation lists that an operator should fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateWarning {
-    /// This node gets into no mesh whose nodes have the same authorities and revocation lists as it has, or as `by` has.
-    #[error("peers refuse this node's certificate{}: {why}", for_one(by))]
+    /// Peers refuse this node's certificate, according to its own trust settings or to the peer in `by`.
+    #[error("peers refuse this node's certificate{}: {why}", example_peer(by))]
     Refused {
-        /// What peers say.
+        /// The reason that peers give.
         refusal: Refusal,
-        /// What is wrong, and what to do about it.
+        /// An explanation, with advice on how to fix it.
         why: String,
-        /// A peer that said so; `None` if this node found out by itself.
+        /// A peer that refused the certificate, or `None` if this node detected the problem itself.
         by: Option<NodeId>,
     },
-    /// Its certificate, or that of an authority in its chain, is about to expire.
-    #[error("this node's certificate is valid until {0}, and peers refuse it from then on. Renew it")]
+    /// A certificate in this node's chain is about to expire.
+    #[error("this node's certificate is valid until {0}, after which peers will refuse it. Renew it")]
     Expiring(String),
-    /// The successor of a revocation list should be there. The list stays in force.
+    /// A revocation list is past its next update. It stays in effect.
     #[error(
         "the next revocation list of `{issuer}` was due on {due}. The old one stays in force, but nodes that were revoked since then \
-         still get in: issue a new one"
+         can still connect: issue a new one"
     )]
     Overdue {
-        /// Whose list.
+        /// The issuer of the list.
         issuer: String,
-        /// Since when.
+        /// When the next update was due.
         due: String,
     },
-    /// Nobody in any chain that this node knows signed the list.
+    /// A revocation list was not signed by any known authority.
     #[error(
-        "the revocation list of `{issuer}` revokes nobody: no authority that this node knows signed it. If an intermediate authority \
+        "the revocation list of `{issuer}` has no effect: no known authority signed it. If an intermediate authority \
          did, add its certificate to the configured ones"
     )]
     Foreign {
-        /// Whose list it says that it is.
+        /// The issuer named in the list.
         issuer: String,
     },
 }
 
-fn for_one(by: &Option<NodeId>) -> String {
-    by.map(|peer| format!(", node {} for one", peer.short())).unwrap_or_default()
+fn example_peer(by: &Option<NodeId>) -> String {
+    by.map(|peer| format!(", node {} for example", peer.short())).unwrap_or_default()
 }
 
 impl CertificateWarning {
-    /// That all peers refuse this node's certificate, as it knows itself.
+    /// Creates a warning for a refusal that this node detected itself.
     pub(crate) fn refused(refusal: Refusal) -> Self {
         Self::Refused { why: advice(&refusal), refusal, by: None }
     }
 
-    /// What a peer says of this node's certificate.
+    /// Creates a warning for a refusal reported by `peer`.
     pub(crate) fn by_peer(peer: NodeId, refusal: Refusal) -> Self {
         Self::Refused { why: advice(&refusal), refusal, by: Some(peer) }
     }
 }
 
 impl TrustStore {
-    /// What is wrong with the chain `own`, which this node shows, and with the lists.
+    /// Returns the warnings for this node's chain `own` and for the revocation lists.
     pub(crate) fn warnings(&self, own: &[CertificateDer<'_>], now: UnixTime) -> Vec<CertificateWarning> {
-        let mut warnings: Vec<CertificateWarning> = self.judge(own, now).into_iter().collect();
+        let mut warnings: Vec<CertificateWarning> = self.check_own_chain(own, now).into_iter().collect();
         let lists = self.lists();
         for list in lists {
             let issuer = list.issuer();
-            if !list.is_known() {
+            if !list.has_signer() {
                 warnings.push(CertificateWarning::Foreign { issuer });
             } else if let Some(due) = list.overdue(now.as_secs())
                 && !lists.iter().any(|other| list.is_replaced_by(other))
@@ -94,8 +94,8 @@ impl TrustStore {
         warnings
     }
 
-    /// What peers make of the node's own chain, today and in a while.
-    fn judge(&self, own: &[CertificateDer<'_>], now: UnixTime) -> Option<CertificateWarning> {
+    /// Checks whether peers refuse the chain now, or will within the warning period.
+    fn check_own_chain(&self, own: &[CertificateDer<'_>], now: UnixTime) -> Option<CertificateWarning> {
         let (leaf, others) = own.split_first()?;
         let refused = |at: UnixTime| {
             let sides = [Side::Dialler, Side::Listener];
@@ -104,63 +104,65 @@ impl TrustStore {
         if let Some(refusal) = refused(now) {
             let why = match refusal {
                 Refusal::Expired => out_of_date(own, now.as_secs()),
-                Refusal::UnknownAuthority => self.stranger(own),
+                Refusal::UnknownAuthority => self.unknown_authority_advice(own),
                 _ => advice(&refusal),
             };
             return Some(CertificateWarning::Refused { refusal, why, by: None });
         }
-        let later = Duration::from_secs(now.as_secs()) + notice(leaf);
+        let later = Duration::from_secs(now.as_secs()) + warning_period(leaf);
         refused(UnixTime::since_unix_epoch(later))?;
         let ends = own.iter().filter_map(validity).map(|(_, until)| until);
         let next = ends.filter(|until| until.unix_seconds() >= now.as_secs()).min()?;
         Some(CertificateWarning::Expiring(next.to_string()))
     }
 
-    /// Why a chain leads to none of the configured authorities.
-    fn stranger(&self, own: &[CertificateDer<'_>]) -> String {
+    /// Explains why a chain does not lead to a configured authority.
+    fn unknown_authority_advice(&self, own: &[CertificateDer<'_>]) -> String {
         let top = own.last().and_then(|top| EndEntityCert::try_from(top).ok());
-        let signer = top.map(|top| shown(top.issuer())).unwrap_or_default();
-        let known: Vec<String> = self.authorities().iter().map(|known| shown(&known.subject)).collect();
+        let signer = top.map(|top| display_name(top.issuer())).unwrap_or_default();
+        let known: Vec<String> =
+            self.authorities().iter().map(|known| display_name(&known.subject)).collect();
         let is_node = |name: &String| name.parse::<NodeId>().is_ok();
         if known.contains(&signer) {
             return format!(
-                "`{signer}` signed it with another key than that of the configured authority. Have it signed with that key, or add the \
+                "`{signer}` signed it with another key, which does not belong to the configured authority. Have it signed with that key, or add the \
                  certificate of the other key to the authorities"
             );
         }
         if known.iter().all(is_node) {
             return format!(
-                "`{signer}` signed it, and what is configured as authority is a node's certificate. Configure that of `{signer}`"
+                "`{signer}` signed it, but the configured authority is a node's certificate. Configure the certificate of `{signer}` instead"
             );
         }
         format!(
-            "`{signer}` signed it, and not `{}`. Have a configured authority sign it, or add `{signer}` to them. If `{signer}` is an \
+            "`{signer}` signed it, not `{}`. Have a configured authority sign it, or add `{signer}` to them. If `{signer}` is an \
              intermediate authority, append its certificate to the node's certificate file",
             known[..known.len().min(NAMES_MAX)].join("`, `")
         )
     }
 }
 
-/// What a refusal means for the node that is refused, and what to do about it.
+/// Explains a refusal to the refused node's operator, with advice on how to fix it.
 fn advice(refusal: &Refusal) -> String {
     match refusal {
         Refusal::Expired => {
             "it has expired, or is not valid yet. Renew it, or set the clock of the machine where it is wrong".into()
         }
         Refusal::Revoked => {
-            "it is revoked. Have the authority certify this node anew, with a new key if anybody else may have the old one"
+            "it is revoked. Have the authority issue a new certificate, with a new key if the old one may be compromised"
                 .into()
         }
         Refusal::UnknownAuthority => {
-            "it leads to none of their authorities. Have one of those sign it, or add its authority to theirs".into()
+            "it does not chain to any of their authorities. Have one of those sign it, or add its authority to theirs".into()
         }
-        Refusal::BadCertificate(flaw) => format!("{flaw}. Make one as docs/CERTIFICATES.md shows"),
-        other => format!("{other}. Make one as docs/CERTIFICATES.md shows"),
+        Refusal::BadCertificate(flaw) => format!("{flaw}. See docs/CERTIFICATES.md for how to create one"),
+        other => format!("{other}. See docs/CERTIFICATES.md for how to create one"),
     }
 }
 
-/// What is wrong, or will be soon, with the dates of the certificates in a file, which a port shows to clients. `None`: nothing, or they cannot
-/// be read.
+/// Returns a warning if a server certificate in `file` is outside its validity period or expires soon.
+///
+/// Returns `None` if the dates are fine or the file cannot be read.
 pub fn dates_warning(file: &Path) -> Option<String> {
     let chain = credential::certificates(&credential::read(file).ok()?).ok()?;
     let now = UnixTime::now().as_secs();
@@ -169,30 +171,32 @@ pub fn dates_warning(file: &Path) -> Option<String> {
         return Some(out_of_date(&chain, now));
     }
     let next = dates.into_iter().map(|(_, until)| until).min()?;
-    let is_near = next.unix_seconds() < now + notice(chain.first()?).as_secs();
-    is_near.then(|| format!("clients refuse it from {next} on"))
+    let is_near = next.unix_seconds() < now + warning_period(chain.first()?).as_secs();
+    is_near.then(|| format!("clients will refuse it after {next}"))
 }
 
-/// Which certificate of a chain is outside of its dates.
+/// Describes the first certificate in a chain that is outside its validity period.
 fn out_of_date(own: &[CertificateDer<'_>], now: u64) -> String {
     let flaw = own.iter().enumerate().find_map(|(at, certificate)| {
         let (from, until) = validity(certificate)?;
-        let name = EndEntityCert::try_from(certificate).map(|it| shown(it.subject())).unwrap_or_default();
+        let name =
+            EndEntityCert::try_from(certificate).map(|it| display_name(it.subject())).unwrap_or_default();
         let whose = if at == 0 { "it".into() } else { format!("the certificate of its authority `{name}`") };
         if now < from.unix_seconds() {
             return Some(format!("{whose} is not valid before {from}"));
         }
         (now > until.unix_seconds()).then(|| format!("{whose} expired on {until}"))
     });
-    let flaw = flaw.unwrap_or_else(|| "it is outside of its dates".into());
+    let flaw = flaw.unwrap_or_else(|| "it is outside its validity period".into());
     format!("{flaw}. Renew it, or set this machine's clock if that is wrong")
 }
 
-/// For how long before its end a certificate is said to expire: one that lives for a day is not always about to.
-fn notice(certificate: &CertificateDer<'_>) -> Duration {
-    let life = validity(certificate)
+/// Returns how long before expiry to warn. The period scales with the lifetime, so that short-lived
+/// certificates do not warn constantly.
+fn warning_period(certificate: &CertificateDer<'_>) -> Duration {
+    let lifetime = validity(certificate)
         .map_or(0, |(from, until)| until.unix_seconds().saturating_sub(from.unix_seconds()));
-    Duration::from_secs(life / NOTICE_PART).min(NOTICE_MAX)
+    Duration::from_secs(lifetime / LIFETIME_DIVISOR).min(WARNING_PERIOD_MAX)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::quic::testing::*;
 use crate::quic::tls::provider;
 use crate::{Identity, Trust};
 
-/// What a node is told on the first day of 2026.
+/// Returns the warnings for `own` as of 1 January 2026.
 fn warnings(trust: &Trust, own: &Identity) -> Vec<String> {
     let now = UnixTime::since_unix_epoch(Duration::from_secs(1_767_225_600));
     let store =
@@ -18,7 +18,7 @@ fn trust(authority: &TestAuthority) -> Trust {
 }
 
 #[test]
-fn what_peers_refuse_is_explained() {
+fn warnings_explain_refused_certificates() {
     let authority = TestAuthority::new(7);
     let other = TestAuthority::new(8);
     let own = |change: fn(&mut CertificateParams)| authority.issue_with(change);
@@ -47,9 +47,9 @@ fn what_peers_refuse_is_explained() {
             late.issue(Dates::Good),
             "the certificate of its authority `Authority 9` expired on 2025-12-31",
         ),
-        (&usual, other.issue(Dates::Good), "`Authority 8` signed it, and not `Authority 7`"),
+        (&usual, other.issue(Dates::Good), "`Authority 8` signed it, not `Authority 7`"),
         (&usual, TestAuthority::named_as(7, 8).issue(Dates::Good), "with another key"),
-        (&of_node, good.clone(), "what is configured as authority is a node's certificate"),
+        (&of_node, good.clone(), "the configured authority is a node's certificate"),
         (&revoked, good.clone(), "it is revoked"),
         (
             &usual,
@@ -70,7 +70,7 @@ fn what_peers_refuse_is_explained() {
 }
 
 #[test]
-fn an_end_is_announced_a_week_before_or_for_a_tenth_of_a_short_life() {
+fn expiry_warning_starts_a_week_or_a_tenth_of_lifetime_ahead() {
     let authority = TestAuthority::new(7);
     let below = authority.below(9, 9, |params| params.not_after = date_time_ymd(2026, 1, 4));
     let lives = |from: (i32, u8, u8), until: (i32, u8, u8)| {
@@ -94,7 +94,7 @@ fn an_end_is_announced_a_week_before_or_for_a_tenth_of_a_short_life() {
 }
 
 #[test]
-fn lists_that_are_late_or_of_nobody_known_are_named_unless_they_are_replaced() {
+fn overdue_and_foreign_crls_warn_unless_superseded() {
     let authority = TestAuthority::new(7);
     let stranger = TestAuthority::new(8);
     let lists = |years: &[i32]| {
@@ -106,7 +106,7 @@ fn lists_that_are_late_or_of_nobody_known_are_named_unless_they_are_replaced() {
         )
     };
     let late = lists(&[2020, 2021]);
-    assert!(late.len() == 2 && late[0].contains("list of `Authority 8` revokes nobody"), "{late:?}");
+    assert!(late.len() == 2 && late[0].contains("list of `Authority 8` has no effect"), "{late:?}");
     assert!(late[1].contains("list of `Authority 7` was due on 2022-01-01"), "{late:?}");
     assert_eq!(lists(&[2020, 2026]).len(), 1);
 }

@@ -1,4 +1,5 @@
-//! Where others reach this node. Its machine may get an address after the node has started, and others later on.
+//! The addresses that a node advertises. They follow the machine's addresses, which may appear or change
+//! after startup.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -8,34 +9,34 @@ use parking_lot::{Mutex, RwLock};
 
 use super::config::QuicConfig;
 
-/// How often the addresses of the machine are looked at.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks of the machine's addresses.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The addresses that others are told.
+/// The addresses that are currently advertised to peers.
 #[derive(Debug)]
-pub(crate) struct Whereabouts {
-    /// Where the socket is bound; `None` if the addresses do not depend on the machine's.
+pub(crate) struct AdvertisedAddrs {
+    /// The wildcard address of the socket, or `None` if the advertised addresses are fixed.
     bound: Option<SocketAddr>,
     addrs: RwLock<Vec<SocketAddr>>,
-    looked: Mutex<Instant>,
+    refreshed_at: Mutex<Instant>,
 }
 
-impl Whereabouts {
+impl AdvertisedAddrs {
     pub(crate) fn new(config: &QuicConfig, bound: SocketAddr) -> Self {
         let follows = config.is_reachable && config.advertise.is_empty() && bound.ip().is_unspecified();
         let addrs = match config.is_reachable {
-            true if follows => of_machine(bound),
+            true if follows => local_addrs(bound),
             true if config.advertise.is_empty() => vec![bound],
             true => config.advertise.clone(),
             false => Vec::new(),
         };
-        // Without any network, only processes of this machine reach the node.
+        // Without a network, the node is only reachable over loopback.
         let is_cut_off = follows && addrs.is_empty();
         let addrs = if is_cut_off { vec![(Ipv4Addr::LOCALHOST, bound.port()).into()] } else { addrs };
         Self {
             bound: follows.then_some(bound),
             addrs: RwLock::new(addrs),
-            looked: Mutex::new(Instant::now()),
+            refreshed_at: Mutex::new(Instant::now()),
         }
     }
 
@@ -43,51 +44,54 @@ impl Whereabouts {
         self.addrs.read().clone()
     }
 
-    pub(crate) fn any(&self, is_meant: impl FnMut(&SocketAddr) -> bool) -> bool {
-        self.addrs.read().iter().any(is_meant)
+    pub(crate) fn any(&self, predicate: impl FnMut(&SocketAddr) -> bool) -> bool {
+        self.addrs.read().iter().any(predicate)
     }
 
-    /// Looks at the machine's addresses now and then.
-    pub(crate) fn follow(&self) {
+    /// Updates the addresses, at most once per [`REFRESH_INTERVAL`].
+    pub(crate) fn refresh(&self) {
         let Some(bound) = self.bound else { return };
         {
-            let mut looked = self.looked.lock();
-            if looked.elapsed() < LOOK_INTERVAL {
+            let mut refreshed_at = self.refreshed_at.lock();
+            if refreshed_at.elapsed() < REFRESH_INTERVAL {
                 return;
             }
-            *looked = Instant::now();
+            *refreshed_at = Instant::now();
         }
-        let next = next(of_machine(bound), &self.addrs(), |ip| UdpSocket::bind((ip, 0)).is_ok());
+        let next = next(local_addrs(bound), &self.addrs(), |ip| UdpSocket::bind((ip, 0)).is_ok());
         if let Some(next) = next {
-            tracing::info!(addrs = ?next, "this machine has other addresses; telling the mesh");
+            tracing::info!(addrs = ?next, "this machine's addresses changed; advertising the new ones");
             *self.addrs.write() = next;
         }
     }
 }
 
-/// What to tell instead of `told`, if that has changed. `found` are the addresses from which the machine reaches others now. Those from before
-/// stay while it has them: a VPN that comes up takes the way to far networks, and near nodes still need the other one.
+/// Returns the new list of addresses if it differs from `current`. `found` holds the machine's outgoing
+/// addresses.
+///
+/// Earlier addresses are kept while they are still assigned: a VPN may take over the default route while
+/// local peers still need the LAN address.
 fn next(
     found: Vec<SocketAddr>,
-    told: &[SocketAddr],
-    is_here: impl Fn(IpAddr) -> bool,
+    current: &[SocketAddr],
+    is_local: impl Fn(IpAddr) -> bool,
 ) -> Option<Vec<SocketAddr>> {
-    // While there is no network, the last addresses are the best guess.
+    // While the network is down, the previous addresses are the best guess.
     if found.is_empty() {
         return None;
     }
     let is_former =
-        |addr: &&SocketAddr| !found.contains(addr) && !addr.ip().is_loopback() && is_here(addr.ip());
-    let former: Vec<SocketAddr> = told.iter().filter(is_former).copied().collect();
+        |addr: &&SocketAddr| !found.contains(addr) && !addr.ip().is_loopback() && is_local(addr.ip());
+    let former: Vec<SocketAddr> = current.iter().filter(is_former).copied().collect();
     let mut next = found;
     next.extend(former);
     next.truncate(CONTACT_ADDRS_MAX);
-    (next != told).then_some(next)
+    (next != current).then_some(next)
 }
 
-/// Where a socket is reached from elsewhere that is bound to all addresses of this machine: where it sends from towards far networks, or
-/// else towards near ones.
-fn of_machine(bound: SocketAddr) -> Vec<SocketAddr> {
+/// Returns the addresses at which a wildcard socket is reachable: the source addresses of the default routes,
+/// or else those of the directly connected networks.
+fn local_addrs(bound: SocketAddr) -> Vec<SocketAddr> {
     let far_v4 = Ipv4Addr::new(192, 0, 2, 1).into();
     let far_v6 = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into();
     let far = if bound.is_ipv6() { vec![far_v4, far_v6] } else { vec![far_v4] };
@@ -102,7 +106,7 @@ fn of_machine(bound: SocketAddr) -> Vec<SocketAddr> {
     found.into_iter().map(|ip| (ip, bound.port()).into()).collect()
 }
 
-/// The address that the system would send from towards `to`. Connecting a UDP socket sends nothing.
+/// Returns the source address that the kernel would use for `to`. Connecting a UDP socket sends no packets.
 fn source(to: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
@@ -110,13 +114,13 @@ fn source(to: IpAddr) -> Option<IpAddr> {
     socket.local_addr().ok().map(|addr| addr.ip()).filter(|ip| !ip.is_unspecified())
 }
 
-/// An address in the network of a route that needs no router, such as `eth0 0000A8C0 00000000 0001 …`: the numbers are as the processor
-/// stores them.
+/// Returns a host address in the network of a direct route, given a line of `/proc/net/route` such as
+/// `eth0 0000A8C0 00000000 0001 …`. The numbers are in native byte order.
 fn neighbour(route: &str) -> Option<Ipv4Addr> {
-    let mut words = route.split_whitespace().skip(1);
+    let mut reason_text = route.split_whitespace().skip(1);
     let number = |word: Option<&str>| u32::from_str_radix(word?, 16).ok();
-    let network = number(words.next())?;
-    let router = number(words.next())?;
+    let network = number(reason_text.next())?;
+    let router = number(reason_text.next())?;
     let first = u32::from_be_bytes(network.to_ne_bytes()) | 1;
     (router == 0 && network != 0).then(|| first.into())
 }
@@ -139,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_told_for_as_long_as_the_machine_has_them() {
+    fn addresses_are_advertised_while_assigned() {
         let addrs = |last: &[u8]| -> Vec<SocketAddr> {
             last.iter().map(|n| SocketAddr::from(([192, 0, 2, *n], 4000))).collect()
         };
@@ -151,17 +155,21 @@ mod tests {
         assert_eq!(next(addrs(&[lan]), &addrs(&[vpn, lan]), here(&[1])), Some(addrs(&[lan])));
         assert_eq!(next(Vec::new(), &addrs(&[lan]), here(&[])), None, "there is no network");
         let loopback = [SocketAddr::from((Ipv4Addr::LOCALHOST, 4000))];
-        assert_eq!(next(addrs(&[lan]), &loopback, |_| true), Some(addrs(&[lan])), "it was not up yet");
+        assert_eq!(
+            next(addrs(&[lan]), &loopback, |_| true),
+            Some(addrs(&[lan])),
+            "loopback is replaced once the network is up"
+        );
     }
 
     #[test]
-    fn a_node_that_listens_everywhere_is_never_told_to_be_at_no_address() {
+    fn wildcard_listener_advertises_concrete_address() {
         let bound = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 4000));
         let config = QuicConfig::new(crate::Identity::generate(), bound);
-        let whereabouts = Whereabouts::new(&config, bound);
+        let advertised_addrs = AdvertisedAddrs::new(&config, bound);
         let is_one = |addr: &SocketAddr| !addr.ip().is_unspecified() && addr.port() == 4000;
-        assert!(!whereabouts.addrs().is_empty() && whereabouts.addrs().iter().all(is_one));
+        assert!(!advertised_addrs.addrs().is_empty() && advertised_addrs.addrs().iter().all(is_one));
         let chosen = QuicConfig { advertise: vec!["192.0.2.7:1".parse().unwrap()], ..config };
-        assert_eq!(Whereabouts::new(&chosen, bound).addrs(), chosen.advertise);
+        assert_eq!(AdvertisedAddrs::new(&chosen, bound).addrs(), chosen.advertise);
     }
 }

@@ -1,4 +1,4 @@
-//! Lines that are cut for a while, and connections that are dead, over real sockets with paused time.
+//! Tests of temporary outages and dead connections, using real sockets with paused time.
 
 use std::net::SocketAddr;
 
@@ -9,8 +9,8 @@ use super::*;
 use crate::quic::testing::*;
 use crate::{HangUp as _, LaneId, LineFaults, Target, TokioClock, Transport as _};
 
-/// Paused time jumps to the next timer even if a packet has just arrived: this one is never far.
-fn walk() {
+/// Keeps a 1 ms timer running, because paused time jumps to the next timer even if a packet has just arrived.
+fn limit_clock_jumps() {
     tokio::spawn(async {
         loop {
             sleep(Duration::from_millis(1)).await;
@@ -27,8 +27,8 @@ fn start_with(faults: &LineFaults, listen: &str) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_sent_into_a_cut_arrives_once_and_in_order_soon_after_it() {
-    walk();
+async fn frames_arrive_in_order_soon_after_outage() {
+    limit_clock_jumps();
     for cut_secs in [12, 40] {
         let lines = [LineFaults::default(), LineFaults::default()];
         let [a, b] = [0, 1].map(|at: usize| start_with(&lines[at], "127.0.0.1:0"));
@@ -41,7 +41,7 @@ async fn what_is_sent_into_a_cut_arrives_once_and_in_order_soon_after_it() {
         for n in 1..=sent {
             lane.send(numbered(n, 1_000)).await.unwrap();
             if n % 50 == 0 {
-                // Whoever needs the peer loses patience.
+                // Simulate a caller that suspects the peer has failed.
                 a.transport.hang_up_if_dead(&b.id());
             }
             sleep(Duration::from_millis(100)).await;
@@ -53,19 +53,23 @@ async fn what_is_sent_into_a_cut_arrives_once_and_in_order_soon_after_it() {
         for n in 2..=sent {
             assert_eq!(b.until_lane_number().await, n);
         }
-        assert_eq!(a.transport.peers()[0].frames_sent, u64::from(sent) + 1, "over the connection of before");
+        assert_eq!(
+            a.transport.peers()[0].frames_sent,
+            u64::from(sent) + 1,
+            "the original connection was kept"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_connection_to_an_address_that_its_peer_has_left_is_given_up() {
-    walk();
+    limit_clock_jumps();
     let lines = LineFaults::default();
     let a = start_with(&lines, "[::]:0");
     let b = start_with(&LineFaults::default(), "[::]:0");
     let [old, new] = ["127.0.0.1", "::1"].map(|ip| SocketAddr::new(ip.parse().unwrap(), b.addr().port()));
     a.transport.connect(Target::Addr(old)).await.unwrap();
-    // By then everything is acknowledged.
+    // Wait until everything is acknowledged.
     sleep(Duration::from_secs(1)).await;
     lines.cut(old);
     a.book.learn(&Contact::new(b.id(), new));
@@ -76,7 +80,7 @@ async fn a_connection_to_an_address_that_its_peer_has_left_is_given_up() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_shuts_down_does_not_wait_for_a_peer_that_has_just_died() {
-    walk();
+    limit_clock_jumps();
     let lines = [LineFaults::default(), LineFaults::default()];
     let [a, b] = [0, 1].map(|at: usize| start_with(&lines[at], "127.0.0.1:0"));
     let lane = a.knows(&b).transport.lane(b.id(), LaneId::DATA).await.unwrap();

@@ -1,5 +1,5 @@
-//! Links whose peer acknowledges nothing: mostly their line is cut, and they go on once it is whole. Some are dead, because the peer has
-//! another address by now.
+//! Handling of links whose peer has stopped acknowledging. Most recover after a network outage, but some are
+//! dead because the peer's address has changed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,31 +11,33 @@ use super::codes::ABANDONED;
 use super::transport::Inner;
 use crate::CloseReason;
 
-/// How long a connection may take to answer once its peer was reached by another one. It is pinged several times meanwhile.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// Time that a link has to respond after a new handshake reached its peer. It is pinged several times
+/// meanwhile.
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Inner {
-    /// Pings every peer that owes an acknowledgement.
+    /// Pings every peer with an outstanding acknowledgement.
     pub(crate) fn ping_silent(&self) {
         let links = self.pool.lock().every();
         links.iter().for_each(|link| link.ping_if_silent());
     }
 
-    /// Gives up the connection to a peer that can be reached without it, and does not answer over it.
+    /// Closes a peer's link if it is unresponsive although a new handshake succeeds.
     pub(crate) fn hang_up_if_dead(self: &Arc<Self>, id: NodeId) {
         let Some(link) = self.pool.lock().current(&id) else { return };
         let inner = self.clone();
-        let look = async move {
-            if inner.is_reached_anew(id).await && !link.answers(PATIENCE).await {
+        let probe = async move {
+            if inner.is_reachable_by_handshake(id).await && !link.answers(PING_TIMEOUT).await {
                 tracing::info!(peer = %id.short(), "closing a dead connection: the peer answers over a new one");
                 link.close(CloseReason::GivenUp);
             }
         };
-        self.tasks.spawn_on(look, &self.runtime);
+        self.tasks.spawn_on(probe, &self.runtime);
     }
 
-    /// Whether a handshake with the peer succeeds. That connection is given up before its hello, so that the peer never counts it.
-    async fn is_reached_anew(self: &Arc<Self>, id: NodeId) -> bool {
+    /// Returns whether a new TLS handshake succeeds. The connection is closed before its hello, so the peer
+    /// never adds it to its pool.
+    async fn is_reachable_by_handshake(self: &Arc<Self>, id: NodeId) -> bool {
         let race = self.race(self.addresses_of(&id), Some(id));
         let raced = tokio::select! {
             raced = timeout(self.config.handshake_timeout, race) => raced,
@@ -48,5 +50,5 @@ impl Inner {
 }
 
 #[cfg(test)]
-#[path = "silence_test.rs"]
+#[path = "liveness_test.rs"]
 mod tests;

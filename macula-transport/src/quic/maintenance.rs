@@ -1,4 +1,4 @@
-//! What an endpoint looks after all the time, whatever its links carry.
+//! Periodic maintenance of an endpoint's links and addresses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +8,12 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::transport::Inner;
 
-/// Peers that do not answer are pinged so often, and expired ones go so soon.
+/// Maximum interval between pings to silent peers, and between checks for expired certificates.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 impl Inner {
-    /// Looks after the links, for ever.
-    pub(crate) async fn upkeep(self: &Arc<Self>) {
+    /// Runs the maintenance loop. Never returns.
+    pub(crate) async fn maintenance(self: &Arc<Self>) {
         let pause = (self.config.idle / 4).clamp(Duration::from_millis(10), INTERVAL_MAX);
         let mut ticks = interval(pause);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -23,8 +23,8 @@ impl Inner {
             let now = UnixTime::now();
             self.recheck_expired(checked, now);
             checked = now;
-            self.recheck_on_news();
-            self.whereabouts.follow();
+            self.recheck_on_new_signer();
+            self.advertised_addrs.refresh();
             self.close_idle();
             self.ping_silent();
         }

@@ -1,7 +1,8 @@
-//! Random numbers for TLS from the operating system.
+//! An aws-lc-rs TLS provider that takes its randomness from the operating system.
 //!
-//! aws-lc would draw its own first seed from the jitter of the CPU: 45 ms of computing at the first connection of each process, three
-//! quarters of what it costs a node to start and join. So nothing that a usual handshake needs is drawn there.
+//! aws-lc seeds its own generator from CPU jitter, which costs 45 ms on a process's first connection: three
+//! quarters of the CPU time needed to start and join. This provider avoids that generator in normal
+//! handshakes.
 
 use std::fmt;
 
@@ -13,10 +14,10 @@ use rustls::crypto::{
 };
 use rustls::{Error, NamedGroup, PeerMisbehaved};
 
-/// A private or public key of X25519.
+/// Length of an X25519 private or public key.
 const KEY_BYTES: usize = 32;
 
-/// The provider of aws-lc-rs. Where its peer has no X25519, it draws after all.
+/// Returns the provider. Key exchange groups other than X25519 still use aws-lc's generator.
 pub(super) fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     provider.secure_random = &System;
@@ -45,7 +46,7 @@ impl SupportedKxGroup for X25519 {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
         let mut seed = [0; KEY_BYTES];
         System.fill(&mut seed)?;
-        // It takes any 32 bytes.
+        // Any 32 bytes form a valid private key.
         let refused = |cause: &dyn fmt::Display| Error::General(format!("X25519: {cause}"));
         let private =
             PrivateKey::from_private_key(&agreement::X25519, &seed).map_err(|cause| refused(&cause))?;
@@ -66,7 +67,7 @@ struct Exchange {
 impl ActiveKeyExchange for Exchange {
     fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
         let refused = Error::PeerMisbehaved(PeerMisbehaved::InvalidKeyShare);
-        // aws-lc-rs would take other encodings of a key as well.
+        // aws-lc-rs would also accept other key encodings, which TLS does not allow.
         if peer.len() != KEY_BYTES {
             return Err(refused);
         }
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_sides_get_one_secret_and_so_does_the_group_that_it_stands_for() {
+    fn shared_secret_matches_default_x25519() {
         let usual = rustls::crypto::aws_lc_rs::kx_group::X25519;
         for other in [&X25519 as &dyn SupportedKxGroup, usual] {
             let one = X25519.start().unwrap();

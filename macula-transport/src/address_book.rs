@@ -1,4 +1,4 @@
-//! Where nodes can be reached, as far as this node has heard.
+//! The known addresses of other nodes.
 
 use std::net::SocketAddr;
 
@@ -6,10 +6,11 @@ use dashmap::DashMap;
 use macula_proto::limits::CONTACT_ADDRS_MAX;
 use macula_proto::{Contact, NodeId};
 
-/// Addresses by node, fed by hellos, membership and directory answers; read when dialling by id.
+/// A map from node id to addresses, used when dialling by id. Hellos, membership and directory lookups fill
+/// it.
 ///
-/// Bounded: at most `nodes_max` nodes with [`CONTACT_ADDRS_MAX`] addresses each. When full, new nodes are not
-/// remembered until others are forgotten.
+/// It holds at most `nodes_max` nodes with [`CONTACT_ADDRS_MAX`] addresses each. When it is full, new nodes
+/// are ignored until others are removed.
 #[derive(Debug)]
 pub struct AddressBook {
     entries: DashMap<NodeId, Vec<SocketAddr>>,
@@ -17,12 +18,12 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// An empty book for at most `nodes_max` nodes.
+    /// Creates an empty address book for at most `nodes_max` nodes.
     pub fn new(nodes_max: usize) -> Self {
         Self { entries: DashMap::new(), nodes_max }
     }
 
-    /// Remembers where a node can be reached; the newest word comes first when dialling.
+    /// Records a node's addresses. They are dialled before any addresses learned earlier.
     pub fn learn(&self, contact: &Contact) {
         if contact.addrs.is_empty() {
             return;
@@ -37,22 +38,22 @@ impl AddressBook {
         *known = addrs;
     }
 
-    /// The addresses of a node, most recently learned first.
+    /// Returns the addresses of a node, most recently learned first.
     pub fn addrs(&self, id: &NodeId) -> Vec<SocketAddr> {
         self.entries.get(id).map(|addrs| addrs.clone()).unwrap_or_default()
     }
 
-    /// Forgets a node.
+    /// Removes a node.
     pub fn forget(&self, id: &NodeId) {
         self.entries.remove(id);
     }
 
-    /// How many nodes are known.
+    /// Returns the number of nodes.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether no node is known.
+    /// Returns whether the address book is empty.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_word_comes_first_and_the_count_is_bounded() {
+    fn addresses_are_newest_first_and_bounded() {
         let book = AddressBook::new(10);
         for port in 1..=20 {
             book.learn(&contact(1, port));

@@ -1,0 +1,151 @@
+//! Borrowed views of DER documents, built on the `der` crate.
+//!
+//! webpki exposes only some fields of a certificate or revocation list, and rejects version 1 certificates.
+//! These functions reach the other fields without validating the rest of the document.
+
+use std::fmt;
+
+use der::asn1::{AnyRef, ObjectIdentifier};
+use der::{Decode as _, Tag, TagNumber, Tagged as _};
+use time::OffsetDateTime;
+use yasna::models::{GeneralizedTime, UTCTime};
+
+/// The constructed context-specific tag `[0]`.
+pub(crate) const CONTEXT_0: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
+/// The constructed context-specific tag `[3]`.
+pub(crate) const CONTEXT_3: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
+
+/// A DER value together with its original encoding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Element<'a> {
+    pub(crate) tag: Tag,
+    pub(crate) content: &'a [u8],
+    /// The complete encoding, including tag and length.
+    pub(crate) whole: &'a [u8],
+}
+
+impl Element<'_> {
+    pub(crate) fn is_oid(&self, oid: ObjectIdentifier) -> bool {
+        self.tag == Tag::ObjectIdentifier && self.content == oid.as_bytes()
+    }
+}
+
+/// Decodes the first element, and returns it with the remaining bytes.
+pub(crate) fn split(bytes: &[u8]) -> Option<(Element<'_>, &[u8])> {
+    let (value, rest) = AnyRef::from_der_partial(bytes).ok()?;
+    let whole = &bytes[..bytes.len() - rest.len()];
+    Some((Element { tag: value.tag(), content: value.value(), whole }, rest))
+}
+
+/// Iterates over consecutive elements, stopping at the first malformed one.
+pub(crate) fn elements(mut bytes: &[u8]) -> impl Iterator<Item = Element<'_>> {
+    std::iter::from_fn(move || {
+        let (element, rest) = split(bytes)?;
+        bytes = rest;
+        Some(element)
+    })
+}
+
+/// Iterates over the fields of the signed part of a certificate or revocation list (RFC 5280 §4.1, §5.1).
+pub(crate) fn signed_fields(document: &[u8]) -> Option<impl Iterator<Item = Element<'_>>> {
+    let (outer, _) = split(document)?;
+    let (signed, _) = split(outer.content)?;
+    Some(elements(signed.content))
+}
+
+/// Returns the first common name in a distinguished name (RFC 5280 §4.1.2.4) without its outer SEQUENCE.
+pub(crate) fn common_name(name: &[u8]) -> Option<&[u8]> {
+    const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+    let mut attributes = elements(name).filter_map(|set| elements(set.content).next());
+    attributes.find_map(|attribute| {
+        let mut parts = elements(attribute.content);
+        parts.next().filter(|kind| kind.is_oid(COMMON_NAME))?;
+        parts.next().map(|text| text.content)
+    })
+}
+
+/// A timestamp in a certificate or revocation list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Date(OffsetDateTime);
+
+impl Date {
+    /// Parses a UTCTime or GeneralizedTime in the form that RFC 5280 §4.1.2.5 requires: UTC, with whole
+    /// seconds.
+    pub(crate) fn read(time: Element<'_>) -> Option<Self> {
+        // The time types of `der` reject dates before 1970, which certificates may contain.
+        let digits = time.content.strip_suffix(b"Z")?;
+        if !digits.iter().all(u8::is_ascii_digit) {
+            return None;
+        }
+        match (time.tag, digits.len()) {
+            (Tag::UtcTime, 12) => Some(Self(*UTCTime::parse(time.content)?.datetime())),
+            (Tag::GeneralizedTime, 14) => Some(Self(*GeneralizedTime::parse(time.content)?.datetime())),
+            _ => None,
+        }
+    }
+
+    /// Returns the seconds since the Unix epoch, or 0 for earlier dates.
+    pub(crate) fn unix_seconds(self) -> u64 {
+        u64::try_from(self.0.unix_timestamp()).unwrap_or(0)
+    }
+}
+
+impl fmt::Display for Date {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {:02}:{:02} UTC", self.0.date(), self.0.hour(), self.0.minute())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn date(tag: Tag, text: &str) -> Option<Date> {
+        Date::read(Element { tag, content: text.as_bytes(), whole: &[] })
+    }
+
+    #[test]
+    fn dates_are_read_in_both_forms() {
+        for (tag, text, shown, seconds) in [
+            (Tag::UtcTime, "700101000000Z", "1970-01-01 00:00 UTC", 0),
+            (Tag::UtcTime, "691231235959Z", "1969-12-31 23:59 UTC", 0),
+            (Tag::UtcTime, "000229120000Z", "2000-02-29 12:00 UTC", 951_825_600),
+            (Tag::UtcTime, "260301000001Z", "2026-03-01 00:00 UTC", 1_772_323_201),
+            (Tag::GeneralizedTime, "21000301000000Z", "2100-03-01 00:00 UTC", 4_107_542_400),
+            (Tag::GeneralizedTime, "40960101000000Z", "4096-01-01 00:00 UTC", 67_090_118_400),
+        ] {
+            let date = date(tag, text).unwrap();
+            assert_eq!((date.to_string().as_str(), date.unix_seconds()), (shown, seconds), "{text}");
+        }
+        for none in ["", "Z", "700101000000", "701301000000Z", "7001010000+0Z"] {
+            assert_eq!(date(Tag::UtcTime, none), None, "{none}");
+        }
+    }
+
+    #[test]
+    fn other_attributes_before_the_common_name_are_skipped() {
+        // O=x, CN=ab
+        let subject = [
+            &[0x31, 0x0a, 0x30, 0x08, 0x06, 0x03, 0x55, 0x04, 0x0a, 0x0c, 0x01, b'x'][..],
+            &[0x31, 0x0b, 0x30, 0x09, 0x06, 0x03, 0x55, 0x04, 0x03, 0x0c, 0x02, b'a', b'b'],
+        ]
+        .concat();
+        assert_eq!(common_name(&subject), Some(&b"ab"[..]));
+    }
+
+    proptest! {
+        #[test]
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>, tag in prop_oneof![Just(Tag::UtcTime), Just(Tag::GeneralizedTime)]) {
+            let _ = common_name(&bytes);
+            let _ = elements(&bytes).count();
+            let _ = Date::read(Element { tag, content: &bytes, whole: &bytes }).map(Date::unix_seconds);
+        }
+
+        #[test]
+        fn arbitrary_digits_do_not_panic(text in "[0-9]{14}Z") {
+            let _ = date(Tag::GeneralizedTime, &text).map(Date::unix_seconds);
+        }
+    }
+}

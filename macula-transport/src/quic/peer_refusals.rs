@@ -1,0 +1,137 @@
+//! Tracks peers that refuse this node's certificate. They may know of a revocation that this node has missed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula_proto::{NodeId, Timestamp};
+use parking_lot::Mutex;
+
+use super::warning::CertificateWarning;
+use crate::Refusal;
+
+/// Maximum number of tracked peers.
+const PEERS_MAX: usize = 64;
+/// Age at which a refusal is discarded once another peer accepts this node. Refusals are kept while no peer
+/// does.
+const STALE_AFTER: Duration = Duration::from_secs(15 * 60);
+
+#[derive(Debug, Default)]
+pub(crate) struct PeerRefusals(Mutex<RefusalTable>);
+
+#[derive(Debug, Default)]
+struct RefusalTable {
+    by_peer: BTreeMap<NodeId, RefusalRecord>,
+    /// When each kind of refusal was last logged.
+    logged: BTreeMap<&'static str, Timestamp>,
+}
+
+#[derive(Debug)]
+struct RefusalRecord {
+    refusal: Refusal,
+    since: Timestamp,
+}
+
+impl PeerRefusals {
+    /// Records a refusal if it concerns the certificate. Each kind is logged once, and again only after
+    /// [`STALE_AFTER`] if no refusal of that kind is still recorded.
+    pub(crate) fn refused(&self, peer: NodeId, refusal: Refusal, now: Timestamp) {
+        if !refusal.is_of_certificate() {
+            return;
+        }
+        if self.0.lock().note(peer, &refusal, now) {
+            tracing::warn!("{}", CertificateWarning::by_peer(peer, refusal));
+        }
+    }
+
+    /// Records that `peer` accepted this node.
+    pub(crate) fn accepted(&self, peer: &NodeId, now: Timestamp) {
+        self.0
+            .lock()
+            .by_peer
+            .retain(|refuser, record| refuser != peer && now.since(record.since) < STALE_AFTER);
+    }
+
+    /// Clears all refusals after this node's certificate has changed.
+    pub(crate) fn forget(&self) {
+        *self.0.lock() = RefusalTable::default();
+    }
+
+    /// Returns the oldest refusal. A revocation takes precedence, because no renewal fixes it.
+    pub(crate) fn first(&self) -> Option<CertificateWarning> {
+        let table = self.0.lock();
+        let (peer, record) = table
+            .by_peer
+            .iter()
+            .min_by_key(|(_, record)| (record.refusal != Refusal::Revoked, record.since))?;
+        Some(CertificateWarning::by_peer(*peer, record.refusal.clone()))
+    }
+}
+
+impl RefusalTable {
+    /// Records a refusal if there is capacity, and returns whether it should be logged.
+    fn note(&mut self, peer: NodeId, refusal: &Refusal, now: Timestamp) -> bool {
+        let kind = refusal.label();
+        let is_known = self.by_peer.values().any(|record| record.refusal.label() == kind);
+        if self.by_peer.len() < PEERS_MAX || self.by_peer.contains_key(&peer) {
+            let record = self
+                .by_peer
+                .entry(peer)
+                .or_insert_with(|| RefusalRecord { refusal: refusal.clone(), since: now });
+            record.refusal = refusal.clone();
+        }
+        let is_fresh = |at: &Timestamp| now.since(*at) < STALE_AFTER;
+        let should_log = !is_known && !self.logged.get(kind).is_some_and(is_fresh);
+        if should_log {
+            self.logged.insert(kind, now);
+        }
+        should_log
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use macula_proto::SecretKey;
+
+    use super::*;
+
+    fn at(minutes: u64) -> Timestamp {
+        Timestamp::from_start(Duration::from_secs(minutes * 60))
+    }
+
+    #[test]
+    fn refusal_is_cleared_by_acceptance_or_age() {
+        let [one, two, three] = [1, 2, 3].map(|seed| SecretKey::from_seed([seed; 32]).node_id());
+        let peer_refusals = PeerRefusals::default();
+        peer_refusals.refused(one, Refusal::Realm, at(0));
+        assert_eq!(peer_refusals.first(), None, "realm refusals are ignored");
+        peer_refusals.refused(one, Refusal::Revoked, at(0));
+        peer_refusals.refused(two, Refusal::Revoked, at(1));
+        assert_eq!(peer_refusals.first(), Some(CertificateWarning::by_peer(one, Refusal::Revoked)));
+        peer_refusals.accepted(&one, at(2));
+        peer_refusals.accepted(&three, at(15));
+        assert_eq!(peer_refusals.first(), Some(CertificateWarning::by_peer(two, Refusal::Revoked)));
+        peer_refusals.accepted(&three, at(16));
+        assert_eq!(peer_refusals.first(), None);
+    }
+
+    #[test]
+    fn each_refusal_kind_is_logged_once() {
+        let peer = |n: usize| {
+            let mut bytes = [0; 32];
+            bytes[..8].copy_from_slice(&n.to_be_bytes());
+            NodeId::from_bytes(bytes)
+        };
+        let mut table = RefusalTable::default();
+        let mut logged = |n: usize, refusal, minutes| table.note(peer(n), &refusal, at(minutes));
+        let all = (0..PEERS_MAX * 2).filter(|n| logged(*n, Refusal::Revoked, 0)).count();
+        let beyond = (0..PEERS_MAX).filter(|n| logged(PEERS_MAX * 2 + n, Refusal::Expired, 1)).count();
+        assert_eq!((all, beyond), (1, 1));
+        let changes = (0..100).filter(|n| {
+            let refusal = if n % 2 == 0 { Refusal::UnknownAuthority } else { Refusal::Expired };
+            logged(0, refusal, 2)
+        });
+        assert_eq!(changes.count(), 1);
+        assert!(!logged(PEERS_MAX * 4, Refusal::Revoked, 60), "the earlier refusal is still recorded");
+        assert!(logged(PEERS_MAX * 4, Refusal::UnknownAuthority, 60));
+    }
+}
