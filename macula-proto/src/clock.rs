@@ -1,29 +1,29 @@
-//! Time as the state machines see it: a parameter, never a global.
+//! Timestamps and the injectable clock. State machines take time as a parameter.
 
 use std::ops::{Add, Sub};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A point on a clock that never goes back, counted from that clock's own start.
+/// A point on a monotonic clock, measured from the start of that clock.
 ///
-/// Only meaningful against other timestamps of the same [`Clock`].
+/// Only comparable with other timestamps from the same [`Clock`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Timestamp(Duration);
 
 impl Timestamp {
-    /// The clock's start.
+    /// The start of the clock.
     pub const ZERO: Self = Self(Duration::ZERO);
 
-    /// The point `since_start` after the clock's start.
+    /// Creates the timestamp that lies `since_start` after the start of the clock.
     pub const fn from_start(since_start: Duration) -> Self {
         Self(since_start)
     }
 
-    /// Time since the clock's start.
+    /// Returns the time elapsed since the start of the clock.
     pub const fn since_start(self) -> Duration {
         self.0
     }
 
-    /// Time from `earlier` until here; zero if `earlier` is in fact later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
@@ -45,26 +45,27 @@ impl Sub for Timestamp {
     }
 }
 
-/// Wall-clock time: milliseconds since 1970-01-01 UTC. It may jump; use it only where another process reads it.
+/// Wall-clock time in milliseconds since the Unix epoch. It can jump, so use it only for values that another
+/// process reads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct UnixMillis(pub u64);
 
-/// Where time comes from. Injected, so that tests and the simulator can turn the hands.
+/// A source of time. It is injected so that tests and the simulator can control time.
 pub trait Clock: Send + Sync + 'static {
-    /// Now, on the clock that never goes back.
+    /// Returns the current monotonic time.
     fn now(&self) -> Timestamp;
 
-    /// Now, on the wall clock.
+    /// Returns the current wall-clock time.
     fn unix(&self) -> UnixMillis;
 }
 
-/// The machine's own clock.
+/// The operating system's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {
     start: Instant,
 }
 
-// The one place where time is asked from the machine.
+// This is the only code in the crate that reads the system time.
 #[allow(clippy::disallowed_methods)]
 impl Default for SystemClock {
     fn default() -> Self {

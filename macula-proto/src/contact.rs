@@ -1,4 +1,4 @@
-//! A node and where it can be reached.
+//! Node contact information and its wire encoding.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,47 +7,47 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::limits::CONTACT_ADDRS_MAX;
 use crate::{IdError, NodeId, varint, wire};
 
-/// A node and the addresses at which it may be reached, best first.
+/// A node id with the node's addresses, in order of preference.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Contact {
     /// The node's id.
     pub id: NodeId,
-    /// Where; at most [`CONTACT_ADDRS_MAX`].
+    /// The node's addresses, at most [`CONTACT_ADDRS_MAX`].
     pub addrs: Vec<SocketAddr>,
 }
 
-/// Why a contact from the wire is refused.
+/// An error from decoding a contact.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ContactError {
-    /// The message holds no contact where one is required.
+    /// A required contact is absent.
     #[error("the contact is missing")]
     Missing,
-    /// The id is no id.
+    /// The node id is invalid.
     #[error("contact: {0}")]
     Id(#[from] IdError),
-    /// More addresses than allowed.
+    /// The contact has too many addresses.
     #[error("a contact has at most {CONTACT_ADDRS_MAX} addresses")]
     TooManyAddrs,
-    /// The addresses do not read as addresses.
-    #[error("a contact's addresses are cut short, or of an unknown IP version")]
+    /// The address list is malformed.
+    #[error("a contact's address is truncated or has an unknown IP version")]
     Addrs,
 }
 
 impl Contact {
-    /// A contact with one address.
+    /// Creates a contact with a single address.
     pub fn new(id: NodeId, addr: SocketAddr) -> Self {
         Self { id, addrs: vec![addr] }
     }
 
-    /// The wire form; addresses past the limit are left out.
+    /// Converts to the wire form, omitting addresses beyond [`CONTACT_ADDRS_MAX`].
     pub fn to_wire(&self) -> wire::Contact {
         let mut addrs = BytesMut::with_capacity(self.addrs.len().min(CONTACT_ADDRS_MAX) * ADDR_BYTES_MAX);
         self.addrs.iter().take(CONTACT_ADDRS_MAX).for_each(|addr| put_addr(&mut addrs, addr));
         wire::Contact { id: Bytes::copy_from_slice(self.id.as_bytes()), addrs: addrs.freeze() }
     }
 
-    /// The size of the [wire form](Self::to_wire), in bytes.
+    /// Returns the size of the [wire form](Self::to_wire) in bytes.
     pub fn wire_len(&self) -> usize {
         let addr_len = |addr: &SocketAddr| if addr.is_ipv4() { 1 + 4 + 2 } else { ADDR_BYTES_MAX };
         let addrs: usize = self.addrs.iter().take(CONTACT_ADDRS_MAX).map(addr_len).sum();
@@ -55,10 +55,10 @@ impl Contact {
         2 + self.id.as_bytes().len() + if addrs == 0 { 0 } else { 1 + varint::len(addrs as u64) + addrs }
     }
 
-    /// Reads the wire form.
+    /// Parses the wire form.
     ///
     /// # Errors
-    /// The first rule that the message breaks.
+    /// Returns the first validation error.
     pub fn from_wire(message: Option<&wire::Contact>) -> Result<Self, ContactError> {
         let message = message.ok_or(ContactError::Missing)?;
         let id = NodeId::try_from(message.id.as_ref())?;
@@ -74,7 +74,7 @@ impl Contact {
     }
 }
 
-/// An IPv6 address on the wire: version, address, port.
+/// Encoded size of an IPv6 address: version, address and port.
 const ADDR_BYTES_MAX: usize = 1 + 16 + 2;
 
 fn put_addr(out: &mut BytesMut, addr: &SocketAddr) {
@@ -112,7 +112,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn each_rule_has_its_error() {
+    fn invalid_input_reports_the_violated_rule() {
         let good = Contact::new(NodeId::from_bytes([1; 32]), "127.0.0.1:4000".parse().unwrap()).to_wire();
         assert_eq!(Contact::from_wire(None), Err(ContactError::Missing));
 
@@ -139,8 +139,8 @@ mod tests {
     fn addresses_past_the_limit_are_left_out() {
         let addr = SocketAddr::from(([127, 0, 0, 1], 4000));
         let crowded = Contact { id: NodeId::from_bytes([1; 32]), addrs: vec![addr; 9] };
-        let kept = Contact::from_wire(Some(&crowded.to_wire()));
-        assert_eq!(kept.map(|contact| contact.addrs.len()), Ok(8));
+        let decoded = Contact::from_wire(Some(&crowded.to_wire()));
+        assert_eq!(decoded.map(|contact| contact.addrs.len()), Ok(8));
     }
 
     proptest! {

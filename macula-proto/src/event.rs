@@ -1,21 +1,21 @@
-//! What happens in a layer, for whoever looks at its node. Counters say how often, the log says it to whoever reads the process's, and these
-//! events belong to one node: several may run in a process.
+//! Structured events that a layer reports to its node.
 //!
-//! Each layer has an [`Events`], as it has its metrics. [`report!`](crate::report) writes an event to the log and hands it to the listener.
+//! The log is shared by all nodes in a process, whereas events belong to a single node. Each layer owns an
+//! [`Events`] alongside its metrics. [`report!`](crate::report) logs an event and passes it to the listener.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-/// How much an event matters.
+/// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// Part of a healthy mesh's life.
+    /// Routine activity in a healthy mesh.
     Debug,
-    /// Worth knowing, and nothing to act on.
+    /// Noteworthy, but no action is needed.
     Info,
-    /// Something does not work as it should, or for a while.
+    /// Something is degraded or temporarily not working.
     Warn,
-    /// Something failed.
+    /// An operation failed.
     Error,
 }
 
@@ -30,22 +30,22 @@ impl fmt::Display for Severity {
     }
 }
 
-/// Something that happened in a layer.
+/// An event reported by a layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LayerEvent {
-    /// How much it matters.
+    /// The severity of the event.
     pub severity: Severity,
-    /// What programs know it by, as in `lookup_completed`. It stays the same in later releases.
+    /// Machine-readable name, such as `lookup_completed`. Stable across releases.
     pub name: &'static str,
-    /// The same for people.
+    /// Human-readable description.
     pub text: &'static str,
-    /// What it is about, by name.
+    /// Details as name-value pairs.
     pub fields: Vec<(&'static str, String)>,
 }
 
 impl LayerEvent {
-    /// For [`report!`](crate::report), which also writes to the log.
+    /// Creates an event. Prefer [`report!`](crate::report), which also logs it.
     pub const fn new(
         severity: Severity,
         name: &'static str,
@@ -58,33 +58,42 @@ impl LayerEvent {
 
 type Listener = Box<dyn Fn(LayerEvent) + Send + Sync>;
 
-/// The events of one node's layer. Clones are the same. Until somebody listens, they go to the log alone.
+/// The event sink of one layer of a node. Clones share the listener. Without a listener, events are only
+/// logged.
 ///
 /// ```
 /// use std::sync::mpsc;
 /// use macula_proto::{Events, report};
 ///
-/// let (events, (heard, hears)) = (Events::default(), mpsc::channel());
-/// events.listen(move |event| heard.send(event).expect("somebody receives"));
-/// report!(events, Info, "door_opened", "a door was opened", door = "kitchen", times = 2);
+/// let (sender, receiver) = mpsc::channel();
+/// let events = Events::default();
+/// events.listen(move |event| sender.send(event).expect("the receiver is alive"));
+/// report!(events, Info, "job_started", "a job was started", job = "backup", attempt = 2);
 ///
-/// let event = hears.recv().expect("it was reported");
-/// assert_eq!((event.name, event.text), ("door_opened", "a door was opened"));
-/// assert_eq!(event.fields, [("door", "kitchen".to_owned()), ("times", "2".to_owned())]);
+/// let event = receiver.recv().expect("an event was reported");
+/// assert_eq!((event.name, event.text), ("job_started", "a job was started"));
+/// assert_eq!(event.fields, [("job", "backup".to_owned()), ("attempt", "2".to_owned())]);
 /// ```
 #[derive(Clone, Default)]
 pub struct Events(Arc<OnceLock<Listener>>);
 
 impl Events {
-    /// Has all that happens from now on told to `listener`, on whatever thread it happens: it must not block. There is one listener: the
-    /// first.
+    /// Sets the listener for all future events. Only the first call has an effect.
+    ///
+    /// The listener runs on the thread that reports the event, so it must not block.
     pub fn listen(&self, listener: impl Fn(LayerEvent) + Send + Sync + 'static) {
-        // A second one changes nothing.
         let _ = self.0.set(Box::new(listener));
     }
 
-    /// Tells the listener, if there is one.
+    /// Renamed to [`emit`](Self::emit).
+    #[deprecated(since = "0.2.0", note = "renamed to `emit`")]
+    #[doc(hidden)]
     pub fn tell(&self, event: impl FnOnce() -> LayerEvent) {
+        self.emit(event);
+    }
+
+    /// Builds the event and passes it to the listener, if one is set.
+    pub fn emit(&self, event: impl FnOnce() -> LayerEvent) {
         if let Some(listener) = self.0.get() {
             listener(event());
         }
@@ -97,9 +106,11 @@ impl fmt::Debug for Events {
     }
 }
 
-/// Writes an event to the log, and tells the listener of an [`Events`]: its [`Severity`], name, text, and fields that can be displayed.
+/// Logs an event and passes it to the listener of an [`Events`].
 ///
-/// The crate that uses it needs `tracing`. A field's expression is evaluated for the log and for the listener, so it must have no effects.
+/// The arguments are the `Events`, a [`Severity`], the event's name and text, and fields that implement
+/// `Display`. The calling crate must depend on `tracing`. Each field expression may be evaluated twice, so it
+/// must not have side effects.
 #[macro_export]
 macro_rules! report {
     (@level Debug) => { tracing::Level::DEBUG };
@@ -108,7 +119,7 @@ macro_rules! report {
     (@level Error) => { tracing::Level::ERROR };
     ($events:expr, $severity:ident, $name:literal, $text:literal $(, $field:ident = $value:expr)* $(,)?) => {{
         tracing::event!($crate::report!(@level $severity), $($field = %$value,)* $text);
-        $events.tell(|| {
+        $events.emit(|| {
             let fields = vec![$((stringify!($field), $value.to_string())),*];
             $crate::LayerEvent::new($crate::Severity::$severity, $name, $text, fields)
         });

@@ -1,12 +1,12 @@
-//! The frame: what travels on lanes, streams and in datagrams.
+//! Frames, the unit of data on lanes, streams and datagrams.
 //!
 //! ```text
 //!   length (varint) │ kind (varint) │ header length (varint) │ header │ payload
 //!                   └──────────────── `length` bytes ────────────────────────┘
 //! ```
 //!
-//! Integers are RFC 9000 §16 varints; the header is one protobuf message; the payload is whatever the
-//! application gave, untouched.
+//! Integers are varints as defined in RFC 9000 §16. The header is a single protobuf message, and the payload
+//! is opaque application data.
 
 use std::fmt;
 
@@ -17,33 +17,33 @@ use crate::limits::{FRAME_BYTES_MAX, FRAME_PENDING_FACTOR, HEADER_BYTES_MAX, PAY
 use crate::message::{MessageError, decode};
 use crate::varint;
 
-/// Why bytes are not a frame, or a frame not the message it should be.
+/// An error from encoding or decoding a frame.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProtoError {
-    /// The frame says that it is longer than any may be.
+    /// The declared frame length exceeds the limit.
     #[error("a frame of {0} bytes: at most {FRAME_BYTES_MAX} are allowed")]
     FrameTooLong(u64),
-    /// The header is longer than any may be.
+    /// The header exceeds the size limit.
     #[error("a frame header of {0} bytes: at most {HEADER_BYTES_MAX} are allowed")]
     HeaderTooLong(u64),
-    /// The payload is longer than any may be.
+    /// The payload exceeds the size limit.
     #[error("a payload of {0} bytes: at most {PAYLOAD_BYTES_MAX} are allowed")]
     PayloadTooLong(usize),
-    /// The parts of the frame do not fit into its length.
-    #[error("a frame whose parts do not fit its length")]
+    /// The frame's fields extend beyond its declared length.
+    #[error("malformed frame: its fields extend beyond its declared length")]
     Malformed,
-    /// The header is not the protobuf message that the frame's kind asks for.
+    /// The header is not a valid message of the type that the frame kind requires.
     #[error("kind {kind}: {cause}")]
     Header {
         /// The frame's kind.
         kind: FrameKind,
-        /// What is wrong with the message.
+        /// The decoding error.
         cause: MessageError,
     },
 }
 
-/// Which layer a frame is for. Eight kinds each: `kind >> 3`.
+/// The layer that handles a frame. Kinds are assigned in blocks of eight (`kind >> 3`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum Service {
@@ -63,11 +63,11 @@ pub enum Service {
     Mesh,
     /// Kinds 64–71.
     Trace,
-    /// Everything else: skipped and counted.
+    /// Any other kind. Such frames are skipped and counted.
     Unknown,
 }
 
-/// What a frame's header is.
+/// The type of a frame, which determines the message in its header.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FrameKind(pub u32);
 
@@ -76,7 +76,7 @@ macro_rules! kinds {
         impl FrameKind {
             $($(#[$doc])* pub const $name: Self = Self($value);)*
 
-            /// The kind's name, or `None` where this version knows none.
+            /// Returns the name of the kind, or `None` if this version does not know it.
             pub const fn name(self) -> Option<&'static str> {
                 match self.0 {
                     $($value => Some(stringify!($name)),)*
@@ -98,102 +98,102 @@ kinds! {
     GO_AWAY = 3;
     /// [`wire::Ping`](crate::wire::Ping).
     PING = 4;
-    /// The lane goes on where the same one of an older connection ends.
+    /// Marks a lane as the continuation of the same lane on an older connection.
     LANE_FOLLOWS = 5;
     /// SWIM direct probe.
     SWIM_PING = 8;
-    /// SWIM answer to a probe.
+    /// SWIM acknowledgement of a probe.
     SWIM_ACK = 9;
-    /// SWIM request to probe someone else.
+    /// SWIM request for an indirect probe.
     SWIM_PING_REQ = 10;
     /// SWIM gossip without a probe.
     SWIM_GOSSIP = 11;
-    /// SWIM anti-entropy: request and answer, on a stream.
+    /// SWIM anti-entropy exchange, on a stream.
     SWIM_SYNC = 12;
-    /// SWIM answer of a helper that could not reach the target.
+    /// SWIM response when an indirect probe did not reach its target.
     SWIM_NACK = 13;
-    /// Directory request: closest nodes, and records if held.
+    /// Directory request for the closest nodes to a key and, optionally, its records.
     DHT_FIND = 16;
-    /// Directory answer to a find.
+    /// Response to [`DHT_FIND`](Self::DHT_FIND).
     DHT_FOUND = 17;
-    /// Directory request: store records.
+    /// Directory request to store records.
     DHT_STORE = 18;
-    /// Directory answer to a store.
+    /// Response to [`DHT_STORE`](Self::DHT_STORE).
     DHT_STORED = 19;
-    /// Directory push: records at a watched key changed.
+    /// Notification that records at a watched key have changed.
     DHT_NOTIFY = 20;
-    /// Directory acknowledgement of a push.
+    /// Acknowledgement of [`DHT_NOTIFY`](Self::DHT_NOTIFY).
     DHT_NOTIFIED = 21;
     /// A published message.
     PUBLISH = 24;
-    /// What became of published messages that are to be acknowledged.
+    /// Delivery outcomes of published messages that requested an acknowledgement.
     PUBLISHED = 25;
-    /// A published message on its way through a tree of subscribers.
+    /// A published message forwarded through a broadcast tree.
     TREE_MESSAGE = 26;
-    /// Messages of a tree that can be asked for.
+    /// Announces messages that a tree neighbour can request.
     TREE_HAVE = 27;
-    /// Asks for messages of a tree.
+    /// Requests messages from a tree neighbour.
     TREE_WANT = 28;
-    /// Makes and ends links between the nodes of a tree.
+    /// Creates or removes a link in a broadcast tree.
     TREE_LINK = 29;
-    /// Several published messages that differ in number and payload.
+    /// A batch of published messages that differ only in sequence number and payload.
     PUBLISH_SERIES = 30;
-    /// A call.
+    /// The request that starts a call.
     CALL = 32;
-    /// A call's result, or one part of it.
+    /// A call's reply or one part of a streamed response.
     RESULT = 33;
     /// A call's failure.
     ERROR = 34;
     /// One part of a streamed request.
     CALL_PART = 35;
-    /// Opens a stream that many small calls share.
+    /// Opens a stream that multiplexes small calls.
     CALLS = 36;
-    /// One of these calls, or its cancellation.
+    /// A call on a multiplexed stream, or its cancellation.
     NUMBERED_CALL = 37;
-    /// The answer to one of them.
+    /// The response to a multiplexed call.
     NUMBERED_ANSWER = 38;
-    /// Raft: entries of the log, or a heartbeat.
+    /// Raft log entries or a heartbeat.
     RAFT_APPEND = 40;
-    /// Raft: what became of them, or of an image or a transfer.
+    /// Raft response to an append, a snapshot or a leadership transfer.
     RAFT_APPENDED = 41;
-    /// Raft: a candidate asks for a vote.
+    /// Raft vote request.
     RAFT_VOTE = 42;
-    /// Raft: the answer to it.
+    /// Raft vote response.
     RAFT_VOTED = 43;
-    /// Raft: an image of the objects follows.
+    /// Starts a Raft snapshot transfer.
     RAFT_SNAPSHOT = 44;
-    /// Raft: a part of an image.
+    /// One chunk of a Raft snapshot.
     RAFT_SNAPSHOT_PART = 45;
-    /// Raft: the leader asks a follower to take over.
+    /// Raft leadership transfer request.
     RAFT_TRANSFER = 46;
-    /// A question about the group of a realm.
+    /// A request concerning a realm's consensus group.
     GROUP_ASK = 47;
-    /// The answer to it.
+    /// Response to [`GROUP_ASK`](Self::GROUP_ASK).
     GROUP_TOLD = 48;
-    /// Says what to watch of a group's objects.
+    /// Subscribes to changes of a group's objects.
     GROUP_WATCH = 49;
-    /// Something that is watched has changed.
+    /// Notification that a watched object has changed.
     GROUP_CHANGE = 50;
-    /// Raft: how much a follower has of an application's log.
+    /// Asks or reports how much of an application log a Raft follower already has.
     RAFT_HELD = 51;
-    /// Shared state, on its own lane.
+    /// A shared-state message, sent on a dedicated lane.
     STATE = 52;
-    /// What a node knows of certificates and of the authority's statements, in short.
+    /// A digest of the certificates and authority statements that a node knows.
     NOTICE_DIGEST = 56;
-    /// A certificate, or a statement of the authority.
+    /// A certificate or an authority statement.
     NOTICE = 57;
-    /// Asks for a certificate.
+    /// A certificate request.
     CERTIFY = 58;
-    /// The answer to it.
+    /// Response to [`CERTIFY`](Self::CERTIFY).
     CERTIFIED = 59;
-    /// Asks what a node has of a name.
+    /// Asks a node for its subscriptions or procedures that match a name.
     TRACE_ASK = 64;
-    /// The answer to it.
+    /// Response to [`TRACE_ASK`](Self::TRACE_ASK).
     TRACE_TOLD = 65;
 }
 
 impl FrameKind {
-    /// Which layer this kind belongs to.
+    /// Returns the layer that handles this kind.
     pub const fn service(self) -> Service {
         match self.0 >> 3 {
             0 => Service::Transport,
@@ -224,15 +224,15 @@ impl fmt::Debug for FrameKind {
     }
 }
 
-/// What stands before the header.
-struct Start {
+/// The varint fields that precede the header.
+struct Prefix {
     kind: FrameKind,
     header_len: usize,
-    /// Bytes behind the length.
+    /// Number of bytes after the length field.
     body: u64,
 }
 
-impl Start {
+impl Prefix {
     fn of(kind: FrameKind, header_len: usize, payload_len: usize) -> Result<Self, ProtoError> {
         if header_len > HEADER_BYTES_MAX {
             return Err(ProtoError::HeaderTooLong(header_len as u64));
@@ -243,13 +243,13 @@ impl Start {
         Ok(Self::unchecked(kind, header_len, payload_len))
     }
 
-    /// The same for lengths that nothing is made of.
+    /// Computes the prefix without checking the limits, for size calculations only.
     const fn unchecked(kind: FrameKind, header_len: usize, payload_len: usize) -> Self {
         let prefix = varint::len(kind.0 as u64) + varint::len(header_len as u64);
         Self { kind, header_len, body: (prefix + header_len + payload_len) as u64 }
     }
 
-    /// Of the whole frame.
+    /// Returns the size of the whole frame.
     const fn wire_len(&self) -> usize {
         varint::len(self.body) + self.body as usize
     }
@@ -265,30 +265,31 @@ impl Start {
     }
 }
 
-/// One frame, encoded. Cloning it shares its bytes: it is encoded once and sent to any number of peers.
+/// An encoded frame. Clones share the bytes, so a frame is encoded once and can be sent to any number of
+/// peers.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Frame {
     kind: FrameKind,
     /// Everything before the payload.
     head: Bytes,
-    /// Where the protobuf header begins in `head`.
+    /// Offset of the protobuf header in `head`.
     header_at: usize,
     payload: Bytes,
 }
 
 impl Frame {
-    /// Encodes `header` in front of `payload`.
+    /// Creates a frame by encoding `header` in front of `payload`.
     ///
     /// # Errors
-    /// [`ProtoError::HeaderTooLong`] or [`ProtoError::PayloadTooLong`] past the limits.
+    /// Returns [`ProtoError::HeaderTooLong`] or [`ProtoError::PayloadTooLong`] if a limit is exceeded.
     pub fn new(kind: FrameKind, header: &impl Message, payload: Bytes) -> Result<Self, ProtoError> {
         Self::encode(kind, header.encoded_len(), payload, |head| header.encode_raw(head))
     }
 
-    /// The same, of a header that is encoded already and given in parts.
+    /// Creates a frame whose header is the concatenation of the already encoded `parts`.
     ///
     /// # Errors
-    /// The same.
+    /// Fails under the same conditions as [`new`](Self::new).
     pub fn with_header(kind: FrameKind, parts: &[&[u8]], payload: Bytes) -> Result<Self, ProtoError> {
         let header_len = parts.iter().map(|part| part.len()).sum();
         Self::encode(kind, header_len, payload, |head| parts.iter().for_each(|part| head.put_slice(part)))
@@ -300,7 +301,7 @@ impl Frame {
         payload: Bytes,
         put_header: impl FnOnce(&mut BytesMut),
     ) -> Result<Self, ProtoError> {
-        let start = Start::of(kind, header_len, payload.len())?;
+        let start = Prefix::of(kind, header_len, payload.len())?;
         let header_at = start.len();
         let mut head = BytesMut::with_capacity(header_at + header_len);
         start.put(&mut head);
@@ -308,18 +309,20 @@ impl Frame {
         Ok(Self { kind, head: head.freeze(), header_at, payload })
     }
 
-    /// Appends a frame that nobody needs otherwise: what [`new`](Self::new) makes, without the copy in between. `room` is told its size
-    /// and says where it goes. Returns the size.
+    /// Encodes a frame directly into a buffer, avoiding the copy that [`new`](Self::new) would need, and
+    /// returns its size.
+    ///
+    /// `room` receives the size of the frame and returns the buffer to append to.
     ///
     /// # Errors
-    /// The same; nothing is appended then.
+    /// Fails under the same conditions as [`new`](Self::new), without appending anything.
     pub fn put<'o>(
         kind: FrameKind,
         header: &impl Message,
         payload: &[u8],
         room: impl FnOnce(usize) -> &'o mut BytesMut,
     ) -> Result<usize, ProtoError> {
-        let start = Start::of(kind, header.encoded_len(), payload.len())?;
+        let start = Prefix::of(kind, header.encoded_len(), payload.len())?;
         let wire_len = start.wire_len();
         let out = room(wire_len);
         start.put(out);
@@ -328,56 +331,56 @@ impl Frame {
         Ok(wire_len)
     }
 
-    /// What the header is.
+    /// Returns the frame's kind.
     pub const fn kind(&self) -> FrameKind {
         self.kind
     }
 
-    /// The payload tail.
+    /// Returns the payload.
     pub const fn payload(&self) -> &Bytes {
         &self.payload
     }
 
-    /// Takes the payload tail.
+    /// Consumes the frame and returns its payload.
     pub fn into_payload(self) -> Bytes {
         self.payload
     }
 
-    /// Everything that goes before the payload on the wire, and the payload.
+    /// Splits the frame into its [head](Self::head) and its payload.
     pub fn into_parts(self) -> (Bytes, Bytes) {
         (self.head, self.payload)
     }
 
-    /// The header's bytes, exactly as sent.
+    /// Returns the header bytes exactly as they were sent.
     pub fn header_bytes(&self) -> Bytes {
         self.head.slice(self.header_at..)
     }
 
-    /// The same, borrowed.
+    /// Borrows the header bytes.
     pub fn header_slice(&self) -> &[u8] {
         &self.head[self.header_at..]
     }
 
-    /// Everything that goes before the payload on the wire.
+    /// Returns the bytes that precede the payload on the wire.
     pub const fn head(&self) -> &Bytes {
         &self.head
     }
 
-    /// The size on the wire, in bytes, of a frame that is not made: its header would have `header_len` bytes, its payload
-    /// `payload_len`.
+    /// Returns the encoded size of a frame with the given header and payload lengths, without building it.
     pub const fn wire_len_with(kind: FrameKind, header_len: usize, payload_len: usize) -> usize {
-        Start::unchecked(kind, header_len, payload_len).wire_len()
+        Prefix::unchecked(kind, header_len, payload_len).wire_len()
     }
 
-    /// Size on the wire, in bytes.
+    /// Returns the encoded size in bytes.
     pub fn wire_len(&self) -> usize {
         self.head.len() + self.payload.len()
     }
 
-    /// Decodes the header as `M`. Unknown fields are skipped, as in any protobuf.
+    /// Decodes the header as `M`, skipping unknown fields.
     ///
     /// # Errors
-    /// [`ProtoError::Header`] if the bytes are no `M`, or if decoding them would allocate out of proportion.
+    /// Returns [`ProtoError::Header`] if the bytes are not a valid `M` or would need too much memory to
+    /// decode.
     pub fn header<M: Message + Default>(&self) -> Result<M, ProtoError> {
         decode(self.header_bytes()).map_err(|cause| ProtoError::Header { kind: self.kind, cause })
     }
@@ -388,7 +391,7 @@ impl Frame {
         out.put_slice(&self.payload);
     }
 
-    /// The whole frame as one buffer.
+    /// Copies the whole frame into one buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(self.wire_len());
         self.write_to(&mut out);
@@ -412,7 +415,7 @@ impl Frame {
             return Err(ProtoError::PayloadTooLong(frame.len() - payload_at));
         }
         Ok(Self {
-            // Kinds past 32 bits are as unknown as any other that this version has no name for.
+            // A kind that overflows 32 bits is treated like any other unknown kind.
             kind: FrameKind(u32::try_from(kind).unwrap_or(u32::MAX)),
             head: frame.split_to(payload_at),
             header_at,
@@ -428,39 +431,38 @@ impl fmt::Debug for Frame {
     }
 }
 
-/// Cuts a byte stream into frames.
+/// Splits a byte stream into frames.
 ///
-/// Feed it chunks as they arrive and take frames until there are none. A frame that lies within one chunk
-/// shares that chunk's memory; only a frame that spans chunks is copied, once. Holds at most one incomplete frame,
-/// so at most [`FRAME_BYTES_MAX`] bytes besides the chunk being read.
+/// Feed it each chunk as it arrives, then take frames until none is left. A frame within a single chunk
+/// shares that chunk's memory, and a frame that spans chunks is copied once. The decoder buffers at most one
+/// incomplete frame, which is at most [`FRAME_BYTES_MAX`] bytes in addition to the current chunk.
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
     /// The beginning of a frame that spans chunks.
     partial: BytesMut,
-    /// What has not been looked at yet.
+    /// The unread part of the current chunk.
     chunk: Bytes,
 }
 
-/// Longest varint.
+/// Maximum size of a varint.
 const VARINT_BYTES_MAX: usize = 8;
 
-/// The beginning of a frame from this size on is left where it came until more comes.
-const KEPT_BYTES_MIN: usize = 4 * 1024;
+/// An incomplete frame of at least this size stays in its chunk until more data arrives.
+const DEFER_COPY_BYTES_MIN: usize = 4 * 1024;
 
 impl FrameDecoder {
-    /// Adds the next chunk. Take all frames before feeding again: what is left of the previous chunk is copied
-    /// otherwise.
+    /// Adds the next chunk. Take all frames first, or the remainder of the previous chunk has to be copied.
     pub fn feed(&mut self, chunk: Bytes) {
         if !self.chunk.is_empty() {
-            self.keep_chunk(chunk.len());
+            self.buffer_chunk(chunk.len());
         }
         self.chunk = chunk;
     }
 
-    /// The next whole frame, or `None` until more is fed.
+    /// Returns the next complete frame, or `None` if more data is needed.
     ///
     /// # Errors
-    /// What is wrong with the frame. The stream cannot be resynchronised after that: close it.
+    /// Fails if the frame is invalid. The decoder cannot resynchronise afterwards, so close the stream.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, ProtoError> {
         if self.partial.is_empty() {
             return self.next_in_chunk();
@@ -476,7 +478,7 @@ impl FrameDecoder {
         Frame::parse(frame, length_bytes).map(Some)
     }
 
-    /// Bytes held that do not make a whole frame yet.
+    /// Returns the number of buffered bytes that have not been returned as frames.
     pub fn pending_bytes(&self) -> usize {
         self.partial.len() + self.chunk.len()
     }
@@ -488,19 +490,21 @@ impl FrameDecoder {
             let frame = self.chunk.split_to(total);
             return Frame::parse(frame, length_bytes).map(Some);
         }
-        // A few bytes do not keep the whole packet that they came with. Many wait for the next chunk, and are copied once.
-        if self.chunk.len() < KEPT_BYTES_MIN {
-            self.keep_chunk(0);
+        // Copy a short remainder so that it does not keep the whole packet alive. A long one waits for the
+        // next chunk, so that it is copied only once.
+        if self.chunk.len() < DEFER_COPY_BYTES_MIN {
+            self.buffer_chunk(0);
         }
         Ok(None)
     }
 
-    /// Copies the chunk behind what is kept already. So many bytes have come besides.
-    fn keep_chunk(&mut self, next: usize) {
+    /// Appends the current chunk to `partial`. `next` is the size of the chunk that has just arrived.
+    fn buffer_chunk(&mut self, next: usize) {
         if self.partial.is_empty()
             && let Ok(Some((total, _))) = frame_len(&self.chunk)
         {
-            // Room for all of it at once, as far as what has come vouches for what is claimed.
+            // Reserve space for the whole frame, but only in proportion to the bytes received, because the
+            // declared length is untrusted.
             self.partial.reserve(total.min(FRAME_PENDING_FACTOR * (self.chunk.len() + next)));
         }
         self.partial.extend_from_slice(&self.chunk);
@@ -513,7 +517,7 @@ impl FrameDecoder {
         self.partial.extend_from_slice(&self.chunk.split_to(missing));
     }
 
-    /// After a short frame, `partial` may hold the beginning of the next one.
+    /// Moves any bytes that were read past the end of a short frame from `partial` back to the chunk.
     fn return_rest(&mut self) {
         if self.partial.is_empty() {
             return;
@@ -521,7 +525,7 @@ impl FrameDecoder {
         if self.chunk.is_empty() {
             self.chunk = self.partial.split().freeze();
         } else {
-            // Rare: at most VARINT_BYTES_MAX bytes were taken ahead. They stay at the front.
+            // This is rare. At most `VARINT_BYTES_MAX` bytes were read ahead, and they must stay in front.
             let rest = self.partial.split();
             let mut joined = BytesMut::with_capacity(rest.len() + self.chunk.len());
             joined.extend_from_slice(&rest);
@@ -531,7 +535,8 @@ impl FrameDecoder {
     }
 }
 
-/// Length of the whole frame at the front of `bytes`, and of its length field; `None` while that is incomplete.
+/// Returns the total length of the first frame in `bytes` and the size of its length field, or `None` if that
+/// field is incomplete.
 fn frame_len(bytes: &[u8]) -> Result<Option<(usize, usize)>, ProtoError> {
     let Some((body, length_bytes)) = varint::get(bytes) else { return Ok(None) };
     if body > FRAME_BYTES_MAX as u64 {

@@ -32,7 +32,7 @@ fn coalesced_frames_decode_at_every_split_point() {
 }
 
 #[test]
-fn byte_by_byte_is_fine_too() {
+fn frame_decodes_byte_by_byte() {
     let sent = frame(5, &[1; 100]);
     let mut decoder = FrameDecoder::default();
     let mut seen = Vec::new();
@@ -77,7 +77,7 @@ fn a_header_longer_than_its_frame_is_malformed() {
 }
 
 #[test]
-fn a_swarm_of_empty_elements_is_refused() {
+fn too_many_empty_elements_are_rejected() {
     let hello = HelloBody { realms: vec![String::new(); 1000], ..HelloBody::default() };
     let frame = Frame::new(FrameKind::HELLO, &hello, Bytes::new()).unwrap();
     let refused = frame.header::<HelloBody>();

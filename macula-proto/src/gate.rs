@@ -1,4 +1,4 @@
-//! Where authorization hooks in: one question, asked on receipt by every layer.
+//! The authorization hook that every layer consults when it receives a request.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,31 +7,34 @@ use bytes::Bytes;
 
 use crate::{Key, Name, NodeId, Realm};
 
-/// What a peer wants to do.
+/// An action that requires authorization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Action<'a> {
     /// Publish to a topic.
     Publish(&'a Name),
-    /// Subscribe to a pattern (given as text, because only pub/sub knows patterns).
+    /// Subscribe to a pattern. It is passed as text because the pattern type belongs to the pub/sub crate.
     Subscribe(&'a str),
     /// Call a procedure.
     Call(&'a Name),
-    /// Offer a procedure.
+    /// Register a procedure.
     Register(&'a Name),
-    /// Store a record at a directory key. A key does not tell its realm, and whoever holds its records need not be in that
-    /// realm: [`Access::realm`] is the default one and means nothing here. Who may use what is announced is asked again
-    /// by pub/sub and calls, with the realm.
+    /// Store a record at a directory key.
+    ///
+    /// A key does not reveal its realm, and the nodes that store the record may be outside that realm.
+    /// [`Access::realm`] is therefore the default realm and carries no meaning here. Pub/sub and RPC check
+    /// again, with the realm, before they use a record.
     Announce(Key),
     /// Use the realm's elections, locks, logs and sessions.
     Coordinate,
     /// Read or change a shared object.
     Share(&'a Name),
-    /// Be a member of the realm's group, or have its members changed.
+    /// Be a member of the realm's consensus group, or change its membership.
     Govern,
-    /// Be in the realm at all. Only [`Gate::check_further`] is asked this.
+    /// Take part in the realm. Only passed to [`Gate::check_further`].
     Enter,
-    /// Keep the realm's shared objects and retained values for others, whatever their names. Only [`Gate::check_further`] is asked this.
+    /// Store replicas of any of the realm's shared objects and retained values. Only passed to
+    /// [`Gate::check_further`].
     Keep,
 }
 
@@ -52,15 +55,15 @@ impl fmt::Display for Action<'_> {
     }
 }
 
-/// An object of a realm's group.
+/// An object managed by a realm's consensus group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Object<'a> {
-    /// An election: to stand in it.
+    /// An election to campaign in.
     Election(&'a str),
-    /// A lock: to take it.
+    /// A lock to acquire.
     Lock(&'a str),
-    /// A log: to append to it, read or delete it.
+    /// A log to append to, read or delete.
     Log(&'a str),
 }
 
@@ -74,115 +77,125 @@ impl fmt::Display for Object<'_> {
     }
 }
 
-/// A question to a [`Gate`].
+/// An access request for a [`Gate`] to decide.
 #[derive(Clone, Copy, Debug)]
 pub struct Access<'a> {
-    /// Who asks: the authenticated peer, or this node itself.
+    /// The requester: an authenticated peer or the local node.
     pub peer: NodeId,
-    /// In which realm.
+    /// The realm of the request.
     pub realm: &'a Realm,
-    /// What the peer wants to do.
+    /// The requested action.
     pub action: Action<'a>,
 }
 
-/// The answer "no", with what was asked.
+/// The error returned when access is denied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("node {} may not {action} in realm `{realm}`", peer.short())]
 pub struct Forbidden {
-    /// Who asked.
+    /// The requester.
     pub peer: NodeId,
-    /// In which realm.
+    /// The realm of the request.
     pub realm: Realm,
-    /// What was asked, in words.
+    /// Human-readable description of the denied action.
     pub action: String,
 }
 
-/// See [`Gate::generation`].
+/// The lowest [`Gate::generation`] that disables caching of decisions.
 pub const UNCOUNTED: u64 = 1 << 63;
 
-/// Decides whether a peer may do something. Called on receipt, on the hot path: it must not block.
+/// Decides whether a peer may perform an action. It is called on the receive path and must not block.
 pub trait Gate: Send + Sync + 'static {
-    /// Lets the access through, or says no.
+    /// Allows or denies an access.
     ///
     /// # Errors
-    /// [`Forbidden`] when policy does not allow it.
+    /// Returns [`Forbidden`] if the policy denies it.
     fn check(&self, access: Access<'_>) -> Result<(), Forbidden>;
 
-    /// The same for one object of a group. It is asked after [`check`](Self::check) has allowed [`Action::Coordinate`].
+    /// Allows or denies access to a single group object. Called after [`check`](Self::check) has allowed
+    /// [`Action::Coordinate`].
     ///
     /// # Errors
-    /// [`Forbidden`] when policy does not allow it.
+    /// Returns [`Forbidden`] if the policy denies it.
     fn check_object(&self, _peer: NodeId, _realm: &Realm, _object: Object<'_>) -> Result<(), Forbidden> {
         Ok(())
     }
 
-    /// Whether a peer, or this node, may do something where gates of the first release are not asked, so that these keep their meaning:
-    /// this node is about to call, or to rely on what a peer offers, announced or may read at a keeper.
+    /// Performs the checks that were added after the first release.
+    ///
+    /// It is called before the local node makes a call, and before it relies on a peer's offer, announcement
+    /// or right to read from a replica. These checks are separate from [`check`](Self::check) so that gates
+    /// written for the first release keep their meaning.
     ///
     /// # Errors
-    /// [`Forbidden`] when policy does not allow it.
+    /// Returns [`Forbidden`] if the policy denies the access.
     fn check_further(&self, _access: Access<'_>) -> Result<(), Forbidden> {
         Ok(())
     }
 
-    /// Seals what this node leaves in the directory at `key` for the members of a realm: the nodes that keep it may be in others. Equal
-    /// values stay equal, and none grows by more than [`SEAL_BYTES_MAX`](crate::limits::SEAL_BYTES_MAX) bytes. By default, a value stays as it is.
+    /// Encrypts a directory value at `key` for the members of a realm, since the nodes that store it may
+    /// belong to other realms.
+    ///
+    /// Equal values must give equal results, at most [`SEAL_BYTES_MAX`](crate::limits::SEAL_BYTES_MAX) bytes
+    /// longer than the input. The default returns the value unchanged.
     fn seal(&self, _realm: &Realm, _key: &Key, value: Bytes) -> Bytes {
         value
     }
 
-    /// Reads what a member of the realm left there, sealed or not; `None` if this node does not have the key.
+    /// Returns the plain text of a directory value, which may or may not be sealed. Returns `None` if this
+    /// node lacks the realm's key.
     fn unseal(&self, _realm: &Realm, _key: &Key, value: &Bytes) -> Option<Bytes> {
         Some(value.clone())
     }
 
-    /// A number from 1 on that grows whenever an answer may have changed. Answers may be remembered until then, but not from [`UNCOUNTED`]
-    /// on: a gate that does not notice all changes is asked each time.
+    /// Returns a counter that starts at 1 and increases whenever a decision may have changed.
+    ///
+    /// Callers may cache decisions while it stays the same. A gate that cannot detect every change returns
+    /// [`UNCOUNTED`] or more, and is then consulted for every access.
     fn generation(&self) -> u64 {
         UNCOUNTED
     }
 
-    /// Is told that a peer wanted something that it may not, and did not get it: for the log and for counters.
+    /// Called after a peer's request was denied, so that the gate can log and count it.
     fn refused(&self, _forbidden: &Forbidden) {}
 }
 
-/// Questions about what a peer has just asked for: a refusal is [told](Gate::refused).
+/// Checks for incoming requests, which report each denial to [`Gate::refused`].
 impl dyn Gate + '_ {
-    /// Whether its answers may be remembered, see [`Gate::generation`].
+    /// Returns whether decisions may be cached. See [`Gate::generation`].
     pub fn is_counting(&self) -> bool {
         self.generation() < UNCOUNTED
     }
 
-    /// See [`Gate::check`].
+    /// Calls [`Gate::check`] and reports a denial to [`Gate::refused`].
     ///
     /// # Errors
-    /// The same.
+    /// Returns [`Forbidden`] if the policy denies the access.
     pub fn admit(&self, access: Access<'_>) -> Result<(), Forbidden> {
         self.check(access).inspect_err(|forbidden| self.refused(forbidden))
     }
 
-    /// See [`Gate::check_further`].
+    /// Calls [`Gate::check_further`] and reports a denial to [`Gate::refused`].
     ///
     /// # Errors
-    /// The same.
+    /// Returns [`Forbidden`] if the policy denies the access.
     pub fn admit_further(&self, access: Access<'_>) -> Result<(), Forbidden> {
         self.check_further(access).inspect_err(|forbidden| self.refused(forbidden))
     }
 }
 
-/// That a [`Gate`] has allowed something, for as long as it says the same.
+/// A cached approval from a [`Gate`], valid until the gate's generation changes.
 ///
-/// Whoever asks the same question with each message pays one comparison for it.
+/// It reduces a check that is repeated for every message to a single comparison.
 #[derive(Debug, Default)]
 pub struct Permit(AtomicU64);
 
 impl Permit {
-    /// Asks, unless the answer was yes and is the same.
+    /// Runs `ask` unless it has already succeeded in the gate's current generation.
     ///
     /// # Errors
-    /// The refusal. It is not remembered.
+    /// Returns the error from `ask`. Denials are not cached.
     pub fn check<E>(&self, gate: &dyn Gate, ask: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
-        // Read first: a change in between makes the answer old at once.
+        // Read the generation first, so that a concurrent policy change invalidates the result.
         let generation = gate.generation();
         if generation >= UNCOUNTED || self.0.load(Ordering::Relaxed) != generation {
             ask()?;
@@ -192,7 +205,7 @@ impl Permit {
     }
 }
 
-/// The gate of a mesh without a policy: everything is allowed.
+/// A gate that allows everything, for meshes without a policy.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AllowAll;
 
@@ -207,7 +220,7 @@ impl Gate for AllowAll {
 }
 
 impl Access<'_> {
-    /// The refusal of this access.
+    /// Returns the error that denies this access.
     pub fn forbidden(&self) -> Forbidden {
         Forbidden { peer: self.peer, realm: self.realm.clone(), action: self.action.to_string() }
     }
@@ -230,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_stands_until_the_gate_may_answer_differently() {
+    fn permit_is_cached_until_the_generation_changes() {
         let gate = Counting(AtomicU64::new(7));
         let permit = Permit::default();
         let asked = |answer: Result<(), ()>| {
@@ -242,15 +255,15 @@ mod tests {
             (was_asked, outcome)
         };
         assert_eq!(asked(Err(())), (true, Err(())));
-        assert_eq!(asked(Ok(())), (true, Ok(())), "a refusal is not remembered");
+        assert_eq!(asked(Ok(())), (true, Ok(())), "denials are not cached");
         assert_eq!(asked(Err(())), (false, Ok(())));
         gate.0.store(8, Ordering::Relaxed);
-        assert_eq!(asked(Err(())), (true, Err(())), "from the next question on");
+        assert_eq!(asked(Err(())), (true, Err(())), "a new generation invalidates the permit");
         gate.0.store(UNCOUNTED + 8, Ordering::Relaxed);
         assert_eq!(
             (asked(Ok(())), asked(Ok(()))),
             ((true, Ok(())), (true, Ok(()))),
-            "it does not notice all changes"
+            "an uncounted gate is consulted every time"
         );
     }
 }

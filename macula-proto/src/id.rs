@@ -1,4 +1,4 @@
-//! 256-bit identifiers: of nodes, and of places in the directory.
+//! 256-bit identifiers for nodes and directory keys.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,17 +14,18 @@ const ID_BYTES: usize = 32;
 /// Length of an id as base32 text.
 const TEXT_BYTES: usize = 52;
 
-/// Why bytes or text are not an id.
+/// An error from parsing an id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdError {
-    /// The binary form has another length than 32 bytes.
+    /// The binary form is not 32 bytes long.
     #[error("an id has 32 bytes, not {0}")]
     Length(usize),
     /// The text form is not 52 base32 characters.
     #[error("`{0}` is not an id: an id is written as 52 characters a-z, 2-7 (base32)")]
     Text(String),
-    /// The text form has a last character that no id ends with: 52 characters have four bits more than an id.
+    /// The last character is invalid. 52 characters encode four more bits than an id has, and these must be
+    /// zero.
     #[error("`{0}` is not an id: an id ends with `a` or `q`, so at least the last character is wrong")]
     End(String),
 }
@@ -41,12 +42,13 @@ macro_rules! id {
                 Self(bytes)
             }
 
-            /// The raw bytes.
+            /// Returns the raw bytes.
             pub const fn as_bytes(&self) -> &[u8; ID_BYTES] {
                 &self.0
             }
 
-            /// The first ten characters of the text form: enough for people to tell ids apart.
+            /// Returns the first ten characters of the text form, which is enough to distinguish ids in logs
+            /// and messages.
             pub fn short(&self) -> String {
                 let mut text = self.to_string();
                 text.truncate(10);
@@ -94,9 +96,9 @@ macro_rules! id {
 }
 
 id! {
-    /// Who a node is: the SHA-256 of its public key (as DER SubjectPublicKeyInfo).
+    /// The identity of a node: the SHA-256 hash of its public key as a DER SubjectPublicKeyInfo.
     ///
-    /// Written as base32 in lower case, which fits a DNS label.
+    /// The text form is lower-case base32, which fits in a DNS label.
     ///
     /// ```
     /// use macula_proto::NodeId;
@@ -108,15 +110,15 @@ id! {
 }
 
 id! {
-    /// A place in the directory. Keys and node ids share one 256-bit space with the XOR metric
-    /// (Maymounkov & Mazières 2002, §2.1).
+    /// A directory key. Keys and node ids share one 256-bit space with the XOR metric (Maymounkov & Mazières
+    /// 2002, §2.1).
     Key
 }
 
 impl Key {
-    /// The key of `name` in `realm`, for one kind of thing (`"topic"`, `"procedure"`, …).
+    /// Derives the key for `name` in `realm`. `kind` is a namespace such as `"topic"` or `"procedure"`.
     ///
-    /// Each part is preceded by its length, so that no two different inputs collide by concatenation.
+    /// Each part is length-prefixed, so that different inputs cannot collide through concatenation.
     pub fn derive(kind: &str, realm: &Realm, name: &str) -> Self {
         let mut hash = Sha256::new();
         for part in [kind, realm.as_str(), name] {
@@ -126,7 +128,7 @@ impl Key {
         Self(hash.finalize().into())
     }
 
-    /// How far `self` is from `other`.
+    /// Returns the XOR distance to `other`.
     pub fn distance(&self, other: &Self) -> Distance {
         Distance(std::array::from_fn(|i| self.0[i] ^ other.0[i]))
     }
@@ -143,7 +145,7 @@ impl From<NodeId> for Key {
 pub struct Distance([u8; ID_BYTES]);
 
 impl Distance {
-    /// How many leading bits both ends share: 256 for equal keys.
+    /// Returns the number of leading bits that the two keys share, which is 256 for equal keys.
     pub fn leading_zeros(&self) -> u32 {
         let zero_bytes = self.0.iter().take_while(|byte| **byte == 0).count();
         let bits = self.0.get(zero_bytes).map_or(0, |byte| byte.leading_zeros());

@@ -12,7 +12,7 @@ use crate::{NodeId, wire};
 /// DER prefix of an Ed25519 SubjectPublicKeyInfo (RFC 8410 §4); the 32 key bytes follow.
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// Why bytes are not a usable key.
+/// An error from parsing a key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
@@ -22,55 +22,55 @@ pub enum KeyError {
     /// Not an Ed25519 private key in PKCS#8 form.
     #[error("not an Ed25519 private key in PKCS#8 form")]
     Private,
-    /// Another kind of key in a SubjectPublicKeyInfo.
+    /// The SubjectPublicKeyInfo contains a key of another algorithm.
     #[error("the certificate's key is not Ed25519")]
     Spki,
 }
 
-/// Why a signed envelope is refused.
+/// An error from verifying a signed envelope.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SignedError {
-    /// The envelope is missing where one is required.
+    /// A required envelope is absent.
     #[error("the signed envelope is missing")]
     Missing,
-    /// The key in the envelope is no key.
+    /// The envelope's public key is invalid.
     #[error("signed envelope: {0}")]
     Key(#[from] KeyError),
-    /// The signature has another length than 64 bytes.
+    /// The signature is not 64 bytes long.
     #[error("a signature has 64 bytes, not {0}")]
     Length(usize),
-    /// The signature does not fit the bytes, the key or the domain.
+    /// The signature is not valid for this body, key and domain.
     #[error("the signature does not match")]
     Mismatch,
 }
 
-/// What a signature is for. The tag is part of what is signed, so that a signature made for one purpose
-/// is worthless for any other.
+/// A domain separation tag. It is signed along with the data, so that a signature made for one purpose is
+/// invalid for any other.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Domain(&'static str);
 
 impl Domain {
     /// A hello, bound to its connection.
     pub const HELLO: Self = Self("macula/1 hello");
-    /// A member's own word that it is alive, with its tags.
+    /// A member's statement that it is alive, including its tags.
     pub const ALIVE: Self = Self("macula/1 alive");
-    /// A member's own word that it leaves.
+    /// A member's statement that it is leaving.
     pub const LEAVE: Self = Self("macula/1 leave");
-    /// A member's word that another does not answer.
+    /// A member's report that another member is not responding.
     pub const SUSPECT: Self = Self("macula/1 suspect");
-    /// A directory record, by its announcer.
+    /// A directory record, signed by its announcer.
     pub const RECORD: Self = Self("macula/1 record");
-    /// A published message that others forward, by its publisher.
+    /// A message forwarded through a broadcast tree, signed by its publisher.
     pub const TREE: Self = Self("macula/1 tree");
-    /// A retained value that shared state keeps, by its publisher.
+    /// A retained value in shared state, signed by its publisher.
     pub const RETAINED: Self = Self("macula/1 retained");
     /// An authority's statement to the nodes of its mesh.
     pub const STATEMENT: Self = Self("macula/1 statement");
-    /// A request for a certificate, by the key to be certified.
+    /// A certificate request, signed with the key to be certified.
     pub const CERTIFY: Self = Self("macula/1 certify");
 
-    /// What is really signed: tag, zero byte, bytes.
+    /// Returns the input to the signature: the tag, a zero byte and `bytes`.
     fn message(self, bytes: &[u8]) -> Vec<u8> {
         let mut message = Vec::with_capacity(self.0.len() + 1 + bytes.len());
         message.extend_from_slice(self.0.as_bytes());
@@ -85,36 +85,36 @@ impl Domain {
 pub struct PublicKey([u8; 32]);
 
 impl PublicKey {
-    /// Takes the 32 bytes of RFC 8032 §5.1.5.
+    /// Parses the 32-byte encoding defined in RFC 8032 §5.1.5.
     ///
     /// # Errors
-    /// [`KeyError::Public`] for another length or a point that is not on the curve.
+    /// Returns [`KeyError::Public`] if the length is wrong or the point is not on the curve.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, KeyError> {
         let bytes: [u8; 32] = bytes.try_into().map_err(|_| KeyError::Public)?;
         VerifyingKey::from_bytes(&bytes).map_err(|_| KeyError::Public)?;
         Ok(Self(bytes))
     }
 
-    /// Takes a DER SubjectPublicKeyInfo, as a certificate holds it.
+    /// Parses a DER SubjectPublicKeyInfo, as found in a certificate.
     ///
     /// # Errors
-    /// [`KeyError::Spki`] for another algorithm, [`KeyError::Public`] for a bad point.
+    /// Returns [`KeyError::Spki`] for another algorithm and [`KeyError::Public`] for an invalid point.
     pub fn from_spki(der: &[u8]) -> Result<Self, KeyError> {
         Self::from_bytes(der.strip_prefix(&SPKI_PREFIX).ok_or(KeyError::Spki)?)
     }
 
-    /// The raw 32 bytes.
+    /// Returns the raw 32 bytes.
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// The DER SubjectPublicKeyInfo.
+    /// Encodes the key as a DER SubjectPublicKeyInfo.
     pub fn to_spki(&self) -> Vec<u8> {
         [SPKI_PREFIX.as_slice(), &self.0].concat()
     }
 
-    /// Whose key this is: the SHA-256 of the SubjectPublicKeyInfo, which is what
-    /// `openssl pkey -pubin -outform DER | sha256sum` prints.
+    /// Returns the node id of this key, the SHA-256 hash of its SubjectPublicKeyInfo.
+    /// `openssl pkey -pubin -outform DER | sha256sum` prints the same hash.
     pub fn node_id(&self) -> NodeId {
         NodeId::from_bytes(Sha256::digest(self.to_spki()).into())
     }
@@ -131,12 +131,12 @@ impl fmt::Debug for PublicKey {
 pub struct Signature([u8; 64]);
 
 impl Signature {
-    /// Takes 64 raw bytes.
+    /// Wraps 64 raw bytes.
     pub const fn from_bytes(bytes: [u8; 64]) -> Self {
         Self(bytes)
     }
 
-    /// The raw bytes.
+    /// Returns the raw bytes.
     pub const fn as_bytes(&self) -> &[u8; 64] {
         &self.0
     }
@@ -148,42 +148,44 @@ impl fmt::Debug for Signature {
     }
 }
 
-/// Signs in a node's name. Injected into the state machines, which never hold a key themselves.
+/// Signs on behalf of a node. State machines receive a signer and never hold a private key.
 pub trait Signer: Send + Sync + 'static {
-    /// The key that verifies this signer's signatures.
+    /// Returns the key that verifies this signer's signatures.
     fn public_key(&self) -> PublicKey;
 
     /// Signs `bytes` for `domain`.
     fn sign(&self, domain: Domain, bytes: &[u8]) -> Signature;
 }
 
-/// Bytes with the signature over them.
+/// A message and its signature, for batch verification.
 #[derive(Clone, Copy, Debug)]
 pub struct SignedBytes<'a> {
-    /// Whose signature it is.
+    /// The signer's public key.
     pub key: PublicKey,
-    /// What it is for.
+    /// The domain of the signature.
     pub domain: Domain,
-    /// What was signed.
+    /// The signed message.
     pub bytes: &'a [u8],
     /// The signature.
     pub signature: Signature,
 }
 
-/// Checks signatures. Injected, so that a simulation of thousands of nodes may use a cheaper scheme.
+/// Verifies signatures. It is injected so that a simulation of thousands of nodes can use a cheaper scheme.
 pub trait Verifier: Send + Sync + 'static {
-    /// Whether `signature` was made by `key` over `bytes` for `domain`.
+    /// Returns whether `signature` was made by `key` over `bytes` for `domain`.
     fn verify(&self, key: &PublicKey, domain: Domain, bytes: &[u8], signature: &Signature) -> bool;
 
-    /// Whether all of these signatures are good: for hundreds of them, a third of the work.
+    /// Returns whether all signatures are valid. For hundreds of signatures, batch verification takes about a
+    /// third of the time.
     ///
-    /// Whoever has a key can make signatures with it that only one of both methods accepts. Nobody else can make any.
+    /// The holder of a private key can craft signatures on which this method and [`verify`](Self::verify)
+    /// disagree. Neither accepts a forgery.
     fn verify_all(&self, signed: &[SignedBytes<'_>]) -> bool {
         signed.iter().all(|one| self.verify(&one.key, one.domain, one.bytes, &one.signature))
     }
 }
 
-/// The verifier that production uses: strict Ed25519, no malleable or small-order keys.
+/// The production verifier: strict Ed25519, which rejects malleable signatures and small-order keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ed25519Verifier;
 
@@ -211,27 +213,27 @@ impl Verifier for Ed25519Verifier {
     }
 }
 
-/// A node's private key. Wiped from memory when dropped; its `Debug` shows only whose it is.
+/// A node's private key. It is zeroed when dropped, and its `Debug` output shows only the node id.
 #[derive(Clone)]
 pub struct SecretKey(SigningKey);
 
 impl SecretKey {
-    /// Draws a new key.
+    /// Generates a random key.
     pub fn generate(rng: &mut impl rand::CryptoRng) -> Self {
         let mut seed = [0; 32];
         rng.fill_bytes(&mut seed);
         Self::from_seed(seed)
     }
 
-    /// The key of a given 32-byte seed (RFC 8032 §5.1.5).
+    /// Creates the key from a 32-byte seed (RFC 8032 §5.1.5).
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self(SigningKey::from_bytes(&seed))
     }
 
-    /// Reads a PKCS#8 DER document.
+    /// Parses a PKCS#8 DER document.
     ///
     /// # Errors
-    /// [`KeyError::Private`] for anything but an Ed25519 key.
+    /// Returns [`KeyError::Private`] unless it contains an Ed25519 key.
     pub fn from_pkcs8(der: &[u8]) -> Result<Self, KeyError> {
         SigningKey::from_pkcs8_der(der).map(Self).map_err(|_| KeyError::Private)
     }
@@ -243,12 +245,12 @@ impl SecretKey {
         without_public.to_pkcs8_der().expect("32 bytes always encode").as_bytes().to_vec()
     }
 
-    /// Whose key this is.
+    /// Returns the node id of this key.
     pub fn node_id(&self) -> NodeId {
         self.public_key().node_id()
     }
 
-    /// Signs without a domain tag: for TLS, which brings its own.
+    /// Signs without a domain tag. This is meant for TLS, which has its own domain separation.
     pub fn sign_raw(&self, bytes: &[u8]) -> Signature {
         Signature(self.0.sign(bytes).to_bytes())
     }
@@ -280,10 +282,10 @@ pub fn seal(signer: &dyn Signer, domain: Domain, body: Bytes) -> wire::Signed {
     }
 }
 
-/// Checks a signed envelope over the exact bytes received; returns its signer and its body.
+/// Verifies a signed envelope against the exact bytes received, and returns the signer and the body.
 ///
 /// # Errors
-/// The first rule that the envelope breaks.
+/// Returns the first validation error.
 pub fn open(
     verifier: &dyn Verifier,
     domain: Domain,
@@ -319,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn signatures_are_good_together_if_each_of_them_is() {
+    fn batch_is_valid_only_if_every_signature_is() {
         let keys = [key(1), key(2)];
         let bodies = (0..200).map(|n| [n; 50]).collect::<Vec<_>>();
         let signed = |(n, bytes)| {

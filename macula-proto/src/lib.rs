@@ -1,4 +1,4 @@
-//! The vocabulary of the Macula mesh: ids, keys, names, wire messages and the frame codec.
+//! Core types of the Macula mesh: ids, keys, names, wire messages and the frame codec.
 //!
 //! ```text
 //!   NodeId  = SHA-256(public key)          Name   = "be.cortexiq.home.kitchen"
@@ -7,8 +7,8 @@
 //!   Frame   = length · kind · header length · header (protobuf) · payload (raw bytes)
 //! ```
 //!
-//! Everything here is synchronous and pure: bytes in, values or a named error out. Decoding allocates at most
-//! a small multiple of the frame it was given (see [`limits`]).
+//! This crate is synchronous and performs no I/O. Decoding allocates at most a small multiple of the size of
+//! the input (see [`limits`]).
 //!
 //! ```
 //! use bytes::Bytes;
@@ -24,7 +24,7 @@
 //! # Ok::<(), macula_proto::ProtoError>(())
 //! ```
 //!
-//! This crate must not know about sockets, tasks or policy.
+//! This crate must not depend on sockets, tasks or any particular policy.
 
 mod clock;
 mod contact;
@@ -43,8 +43,10 @@ mod timers;
 mod varint;
 mod version;
 
-/// The wire messages, generated from `proto/*.proto` by `cargo xtask wire`. What each field means is written down there
-/// and in `docs/PROTOCOL.md`. Messages get fields as the protocol grows: build one with `..Default::default()`.
+/// Wire messages, generated from `proto/*.proto` by `cargo xtask wire`.
+///
+/// The fields are documented in those files and in `docs/PROTOCOL.md`. Later versions may add fields, so
+/// construct messages with `..Default::default()`.
 #[allow(missing_docs, clippy::all, clippy::use_self, unused_qualifications, unreachable_pub)]
 pub mod wire {
     include!("wire/macula.v1.rs");

@@ -1,57 +1,60 @@
-//! Sizes that every node enforces. A length is compared with its limit *before* anything is allocated.
+//! Size limits that every node enforces. Lengths are checked *before* any memory is allocated.
 //!
-//! What a peer can make a node hold for one frame follows from them: the frame itself, at most [`FRAME_BYTES_MAX`], of
-//! which the payload is shared and never copied, and its decoded header, at most
-//! [`DECODED_BYTES_PER_BYTE`] · header + [`DECODED_BYTES_FREE`].
+//! These limits bound the memory that a peer can tie up with one frame. The frame itself takes at most
+//! [`FRAME_BYTES_MAX`], and its payload is shared without copying. The decoded header takes at most
+//! [`DECODED_BYTES_PER_BYTE`] · header size + [`DECODED_BYTES_FREE`].
 
-/// Largest frame header (the protobuf part), in bytes.
+/// Maximum size of a frame's protobuf header, in bytes.
 pub const HEADER_BYTES_MAX: usize = 64 * 1024;
 
-/// Largest payload tail of a frame, in bytes. Larger data goes as several frames on a stream.
+/// Maximum size of a frame's payload, in bytes. Larger data is sent as several frames on a stream.
 pub const PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
 
-/// Largest frame, in bytes, all parts included.
+/// Maximum size of a frame, in bytes, excluding its length field.
 pub const FRAME_BYTES_MAX: usize = HEADER_BYTES_MAX + PAYLOAD_BYTES_MAX + 32;
 
-/// Largest frame that holds several messages, in bytes: what comes with it is handled in one go.
+/// Maximum size of a frame that batches several messages, in bytes. The receiver processes a batch in one go.
 pub const SERIES_BYTES_MAX: usize = 16 * 1024;
 
-/// Most addresses in a [`Contact`](crate::Contact).
+/// Maximum number of addresses in a [`Contact`](crate::Contact).
 pub const CONTACT_ADDRS_MAX: usize = 8;
 
-/// Longest topic or procedure name, in bytes.
+/// Maximum length of a topic or procedure name, in bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// Most segments in a topic or procedure name.
+/// Maximum number of segments in a topic or procedure name.
 pub const NAME_SEGMENTS_MAX: usize = 16;
 
-/// Longest realm name, in bytes.
+/// Maximum length of a realm name, in bytes.
 pub const REALM_BYTES_MAX: usize = 63;
 
-/// Most realms that one node is in.
+/// Maximum number of realms that a node can join.
 pub const REALMS_MAX: usize = 64;
 
-/// Length-delimited fields that any message may hold, whatever its size.
+/// Number of length-delimited fields that any message may contain, regardless of its size.
 pub const MESSAGE_ELEMENTS_FREE: usize = 256;
 
-/// Beyond [`MESSAGE_ELEMENTS_FREE`], one further length-delimited field is allowed for each so many bytes of the
-/// message. A repeated field of empty messages would otherwise decode to far more memory than it took on the wire.
+/// Number of message bytes required for each length-delimited field beyond [`MESSAGE_ELEMENTS_FREE`].
+///
+/// Without this limit, a repeated field of empty messages would take far more memory than its encoding.
 pub const MESSAGE_BYTES_PER_ELEMENT: usize = 32;
 
-/// Decoding a message of `n` bytes holds at most `n` times this plus [`DECODED_BYTES_FREE`] bytes of heap at any
-/// moment, whatever the bytes are; the payload of a frame is not copied and costs nothing.
+/// Decoding a message of `n` bytes uses at most `n` times this value plus [`DECODED_BYTES_FREE`] bytes of
+/// heap, for any input. A frame's payload is not copied and does not count.
 ///
-/// It follows from the two limits on elements: the largest element of a repeated field takes about 300 bytes in memory,
-/// and a vector that grows holds its old and its new room, at most three times what it needs. The bound is measured for
-/// all messages in `tests/allocation.rs`.
+/// The bound follows from the two element limits. The largest element of a repeated field takes about 300
+/// bytes in memory, and a growing vector briefly holds both its old and its new allocation, up to three times
+/// the size it needs. `tests/allocation.rs` measures the bound for every message.
 pub const DECODED_BYTES_PER_BYTE: usize = 32;
 
-/// The constant part of [`DECODED_BYTES_PER_BYTE`]'s bound, in bytes.
+/// The constant term of the bound described at [`DECODED_BYTES_PER_BYTE`], in bytes.
 pub const DECODED_BYTES_FREE: usize = 256 * 1024;
 
-/// A frame that has come in part takes at most this many times the bytes that have come, and never more than this many
-/// times [`FRAME_BYTES_MAX`]: room grows as bytes come, never by a claimed length.
+/// Maximum ratio of allocated to received bytes for an incomplete frame.
+///
+/// The buffer grows with the received data and not with the declared length, so it never exceeds this
+/// multiple of [`FRAME_BYTES_MAX`].
 pub const FRAME_PENDING_FACTOR: usize = 3;
 
-/// Bytes by which a value of the directory may grow when it is [sealed](crate::Gate::seal).
+/// Maximum number of bytes that [sealing](crate::Gate::seal) adds to a directory value.
 pub const SEAL_BYTES_MAX: usize = 40;

@@ -1,31 +1,36 @@
-//! Where the knowledge of who is gone hooks in: layers that send to others ask it, and do not keep lists of their own.
+//! The failure detector's interface to other layers, so that they do not track node liveness themselves.
 
 use crate::NodeId;
 
-/// Knows who is gone, as far as anybody watches over the nodes. Called from tasks that send: it must not block for long.
+/// Reports which nodes are dead or suspected. It is called from sending tasks and must not block for long.
 pub trait Liveness: Send + Sync + 'static {
-    /// Whether `id` is known to be dead or to have left. A node that nobody has heard of is not gone.
+    /// Returns whether `id` is known to be dead or to have left. Returns `false` for an unknown node.
     fn is_gone(&self, id: &NodeId) -> bool;
 
-    /// Whether `id` is gone because it said so: nothing is to be asked of it, even if it still answers.
+    /// Returns whether `id` announced that it was leaving. Such a node must not be sent requests, even if it
+    /// still responds.
     fn has_left(&self, id: &NodeId) -> bool {
         let _ = id;
         false
     }
 
-    /// Whether `id` is known to be there, or nobody can tell: of who was forgotten long ago, nothing else is known either.
+    /// Returns whether `id` is known to be present, or presence cannot be determined at all.
+    ///
+    /// This can differ from `!is_gone(id)`, because a node that was forgotten long ago is neither present nor
+    /// known to be gone.
     fn is_present(&self, id: &NodeId) -> bool {
         !self.is_gone(id)
     }
 
-    /// Whether `id` may be dead: it did not answer lately, and can still show that it lives. Others are to be preferred.
+    /// Returns whether `id` has recently failed to respond but can still refute the suspicion. Callers should
+    /// prefer other nodes.
     fn is_suspect(&self, id: &NodeId) -> bool {
         let _ = id;
         false
     }
 }
 
-/// Where nobody watches over the nodes: nobody is known to be gone.
+/// A [`Liveness`] for setups without a failure detector. It never reports a node as gone.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unwatched;
 

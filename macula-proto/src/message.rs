@@ -1,32 +1,32 @@
-//! Decoding protobuf messages from peers without allocating out of proportion.
+//! Decoding of untrusted protobuf messages with bounded memory use.
 
 use bytes::{Buf, Bytes};
 use prost::Message;
 
 use crate::limits::{MESSAGE_BYTES_PER_ELEMENT, MESSAGE_ELEMENTS_FREE};
 
-/// Why bytes are not the message they should be.
+/// An error from decoding a protobuf message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MessageError {
-    /// The protobuf decoder refuses them.
-    #[error("not the message it should be: {0}")]
+    /// The bytes are not valid protobuf for this message type.
+    #[error("invalid message: {0}")]
     Decode(#[from] prost::DecodeError),
-    /// The message holds more fields than its size justifies.
+    /// The message has too many fields for its size.
     #[error("{elements} fields in a message of {message_bytes} bytes")]
     TooManyElements {
-        /// Length-delimited fields at the top level.
+        /// Number of length-delimited fields at the top level.
         elements: usize,
-        /// The message's size.
+        /// Size of the message in bytes.
         message_bytes: usize,
     },
 }
 
-/// Decodes a message that came from elsewhere: a frame's header, the body of a signed envelope, a record's value.
-/// Unknown fields are skipped, as in any protobuf.
+/// Decodes an untrusted message, such as a frame header, a signed body or a record value. Unknown fields are
+/// skipped.
 ///
-/// The memory that it takes is bounded: see [`DECODED_BYTES_PER_BYTE`](crate::limits::DECODED_BYTES_PER_BYTE). Depth is
-/// bounded as well: what is nested deeper than 100 levels is refused.
+/// Memory use is bounded as described at [`DECODED_BYTES_PER_BYTE`](crate::limits::DECODED_BYTES_PER_BYTE).
+/// Nesting deeper than 100 levels is rejected.
 ///
 /// ```
 /// use macula_proto::{decode, wire};
@@ -38,7 +38,8 @@ pub enum MessageError {
 /// ```
 ///
 /// # Errors
-/// [`MessageError::TooManyElements`] before anything is allocated, [`MessageError::Decode`] for all that is no `M`.
+/// Returns [`MessageError::TooManyElements`] before allocating anything, or [`MessageError::Decode`] if the
+/// bytes are not a valid `M`.
 pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, MessageError> {
     let elements = count_elements(&message);
     if elements > MESSAGE_ELEMENTS_FREE + message.len() / MESSAGE_BYTES_PER_ELEMENT {
@@ -47,11 +48,11 @@ pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, MessageError> {
     Ok(M::decode(message)?)
 }
 
-/// Counts the length-delimited fields at the top level of a protobuf message, without allocating. That is enough,
-/// because no message that is nested in another has repeated fields (`tests/proto_rules.rs` sees to it).
+/// Counts the top-level length-delimited fields of a protobuf message without allocating. The top level is
+/// sufficient because nested messages have no repeated fields, which `tests/proto_rules.rs` enforces.
 ///
-/// The fields of a group count as if they stood outside: the real decoder skips groups, and so goes on behind them.
-/// Whatever is malformed ends the count; the real decoder then reports it.
+/// Fields inside a group count as top-level fields, because the decoder skips the group and continues after
+/// it. Counting stops at malformed input, which the decoder then reports.
 fn count_elements(mut message: &[u8]) -> usize {
     const VARINT: u64 = 0;
     const FIXED64: u64 = 1;
@@ -60,7 +61,7 @@ fn count_elements(mut message: &[u8]) -> usize {
     const GROUP_END: u64 = 4;
     const FIXED32: u64 = 5;
     let mut elements = 0;
-    // At the end of the input the decoder would allocate its error; so it is not asked.
+    // Check for the end first, because `decode_varint` would allocate an error there.
     while !message.is_empty()
         && let Ok(key) = prost::encoding::decode_varint(&mut message)
     {
@@ -93,14 +94,14 @@ mod tests {
     }
 
     #[test]
-    fn many_elements_need_many_bytes() {
+    fn element_limit_depends_on_message_size() {
         assert_eq!(decode::<HelloBody>(hello(256).into()).map(|hello| hello.realms.len()), Ok(256));
         let refused = decode::<HelloBody>(hello(1000).into());
         assert_eq!(refused, Err(MessageError::TooManyElements { elements: 1000, message_bytes: 3000 }));
     }
 
     #[test]
-    fn a_group_does_not_hide_what_follows() {
+    fn fields_after_a_group_are_counted() {
         const GROUP_OF_FIELD_99: [u8; 4] = [0x9b, 0x06, 0x9c, 0x06];
         let message = [&GROUP_OF_FIELD_99[..], &hello(1000)].concat();
         assert!(HelloBody::decode(message.as_slice()).is_ok(), "the group is skipped as an unknown field");

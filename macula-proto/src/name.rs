@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use crate::limits::{NAME_BYTES_MAX, NAME_SEGMENTS_MAX};
 
-/// A topic or procedure name: 1–255 bytes, at most 16 segments of `[A-Za-z0-9_-]` with dots between them,
-/// case-sensitive.
+/// A case-sensitive topic or procedure name of 1–255 bytes, with at most 16 dot-separated segments of
+/// `[A-Za-z0-9_-]`.
 ///
 /// ```
 /// use macula_proto::Name;
@@ -19,7 +19,7 @@ use crate::limits::{NAME_BYTES_MAX, NAME_SEGMENTS_MAX};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
 
-/// Which rule a name breaks.
+/// An error from parsing a name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
@@ -31,14 +31,14 @@ pub enum NameError {
     Segments {
         /// The name as given.
         name: String,
-        /// How many segments it has.
+        /// The number of segments.
         segments: usize,
     },
-    /// Two dots in a row, or a dot at an end.
+    /// The name has consecutive dots, or starts or ends with a dot.
     #[error("`{0}` has an empty segment (a dot at an end, or two in a row)")]
     EmptySegment(String),
-    /// A character outside the alphabet.
-    #[error("`{}` holds {found:?}: a segment is made of A-Z, a-z, 0-9, `_` and `-`", name.escape_debug())]
+    /// The name contains an invalid character.
+    #[error("`{}` contains {found:?}: a segment is made of A-Z, a-z, 0-9, `_` and `-`", name.escape_debug())]
     Character {
         /// The name as given.
         name: String,
@@ -48,17 +48,17 @@ pub enum NameError {
 }
 
 impl Name {
-    /// The name.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Its segments, from the left.
+    /// Returns the segments from left to right.
     pub fn segments(&self) -> std::str::Split<'_, char> {
         self.0.split('.')
     }
 
-    /// Whether `c` may stand in a segment.
+    /// Returns whether `c` is valid in a segment.
     pub fn allows(c: char) -> bool {
         c.is_ascii_alphanumeric() || matches!(c, '_' | '-')
     }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_has_its_error() {
+    fn invalid_input_reports_the_violated_rule() {
         assert_eq!("".parse::<Name>(), Err(NameError::Length(0)));
         assert_eq!("a".repeat(256).parse::<Name>(), Err(NameError::Length(256)));
         for bad in [".", "a.", ".a", "a..b"] {

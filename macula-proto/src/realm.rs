@@ -1,4 +1,4 @@
-//! Realms: separate worlds on one mesh.
+//! Realms, the isolated namespaces within a mesh.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,23 +8,24 @@ use crate::limits::REALM_BYTES_MAX;
 
 const DEFAULT: &str = "default";
 
-/// A realm isolates topics, procedures, groups and state. Those who need none are in `default`.
+/// A namespace that isolates topics, procedures, groups and state. Applications that need no isolation use
+/// `default`.
 ///
-/// A name has 1–63 bytes of `[a-z0-9_-]`, with dots between segments. On the wire the default realm is the
-/// empty string, so it costs nothing.
+/// A realm name has 1–63 bytes and consists of dot-separated segments of `[a-z0-9_-]`. The default realm is
+/// encoded as the empty string, so it takes no space on the wire.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Realm(Arc<str>);
 
-/// Which rule a realm name breaks.
+/// An error from parsing a realm name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RealmError {
     /// Empty, or longer than 63 bytes.
     #[error("a realm name has 1 to {REALM_BYTES_MAX} bytes, not {0}")]
     Length(usize),
-    /// A character outside the alphabet.
+    /// The name contains an invalid character.
     #[error(
-        "realm `{}` holds {found:?}: only a-z, 0-9, `_`, `-` and dots between segments are allowed",
+        "realm `{}` contains {found:?}: only a-z, 0-9, `_`, `-` and dots between segments are allowed",
         name.escape_debug()
     )]
     Character {
@@ -39,20 +40,20 @@ pub enum RealmError {
 }
 
 impl Realm {
-    /// The name.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The name as it goes on the wire: empty for the default realm.
+    /// Returns the wire form of the name, which is empty for the default realm.
     pub fn to_wire(&self) -> String {
         if &*self.0 == DEFAULT { String::new() } else { self.0.to_string() }
     }
 
-    /// Reads [`Realm::to_wire`]'s form.
+    /// Parses the form produced by [`Realm::to_wire`].
     ///
     /// # Errors
-    /// The rule that the name breaks.
+    /// Fails if the name is invalid.
     pub fn from_wire(name: &str) -> Result<Self, RealmError> {
         if name.is_empty() { Ok(Self::default()) } else { name.parse() }
     }
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_has_its_error() {
+    fn invalid_input_reports_the_violated_rule() {
         assert_eq!("".parse::<Realm>(), Err(RealmError::Length(0)));
         assert_eq!("x".repeat(64).parse::<Realm>(), Err(RealmError::Length(64)));
         assert!(matches!("Home".parse::<Realm>(), Err(RealmError::Character { found: 'H', .. })));

@@ -1,11 +1,11 @@
-//! Series: messages whose headers differ in nothing but a number that grows by one, many of them in one frame.
+//! Batching of messages whose headers differ only in a consecutive sequence number.
 //!
 //! ```text
 //!   length │ kind │ header length │ header of the first │ ( length │ payload )*
 //! ```
 //!
-//! Whoever sends them encodes the header once, whoever reads them looks at it once; each further message costs its payload
-//! and one to four bytes.
+//! The sender encodes the header once and the receiver decodes it once. Each additional message costs its
+//! payload plus one to four bytes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use crate::limits::{HEADER_BYTES_MAX, PAYLOAD_BYTES_MAX, SERIES_BYTES_MAX};
 use crate::{Frame, FrameKind, ProtoError, varint};
 
-/// The tag of the number's field, and the longest varint of protobuf.
+/// Maximum size of the sequence number field: its tag and the longest protobuf varint.
 const NUMBER_BYTES_MAX: usize = 11;
 
-/// The length field of a frame that grows has room for any.
+/// Size of the length field of a growing frame, which is enough for any length.
 const LENGTH_BYTES: usize = 4;
 
-/// What messages of a series have in common. Cheap to clone.
+/// The header shared by the messages of a series. Cheap to clone.
 ///
 /// ```
 /// use bytes::Bytes;
@@ -36,22 +36,22 @@ const LENGTH_BYTES: usize = 4;
 /// # Ok::<(), macula_proto::ProtoError>(())
 /// ```
 #[derive(Clone, Debug)]
-pub struct Series(Arc<Common>);
+pub struct Series(Arc<SharedHeader>);
 
 #[derive(Debug)]
-struct Common {
+struct SharedHeader {
     kinds: SeriesKinds,
-    /// The encoded header up to the number's value.
+    /// The encoded header up to the value of the sequence number.
     before: Box<[u8]>,
     after: Box<[u8]>,
 }
 
-/// How frames of a series are called.
+/// The frame kinds that a series uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeriesKinds {
-    /// One with a single message, without a length before its payload.
+    /// Kind of a frame with a single message, whose payload has no length prefix.
     pub one: FrameKind,
-    /// One with any number of them.
+    /// Kind of a frame with any number of length-prefixed payloads.
     pub many: FrameKind,
 }
 
@@ -63,7 +63,7 @@ pub struct Part<'a> {
     payload: &'a Bytes,
 }
 
-/// A frame of [many](SeriesKinds::many) messages on its way, to be shared by all whom it goes to.
+/// Builder for a [batch frame](SeriesKinds::many) that can be shared by all recipients.
 #[derive(Debug)]
 pub struct SeriesBuilder<'a> {
     series: &'a Series,
@@ -71,20 +71,21 @@ pub struct SeriesBuilder<'a> {
     payloads: BytesMut,
 }
 
-/// A frame that takes further messages, at the end of a buffer.
+/// A batch frame at the end of a buffer, to which more messages can be appended.
 #[derive(Debug)]
 pub struct OpenSeries {
     series: Series,
-    /// Where the frame begins.
+    /// Offset of the frame in the buffer.
     at: usize,
     next: u64,
 }
 
 impl Series {
-    /// A series whose header has a varint field with this number between encoded fields `before` and `after`.
+    /// Creates a series whose header consists of the encoded fields `before`, the sequence number as varint
+    /// field number `field`, and the encoded fields `after`.
     ///
     /// # Errors
-    /// [`ProtoError::HeaderTooLong`].
+    /// Returns [`ProtoError::HeaderTooLong`] if the header could exceed the limit.
     pub fn new(kinds: SeriesKinds, before: &[u8], field: u8, after: &[u8]) -> Result<Self, ProtoError> {
         let bytes = before.len() + NUMBER_BYTES_MAX + after.len();
         if bytes > HEADER_BYTES_MAX {
@@ -92,28 +93,29 @@ impl Series {
         }
         // Wire type 0 is a varint.
         let before = [before, &[field << 3]].concat().into();
-        Ok(Self(Arc::new(Common { kinds, before, after: after.into() })))
+        Ok(Self(Arc::new(SharedHeader { kinds, before, after: after.into() })))
     }
 
-    /// A frame of [many](SeriesKinds::many) messages from this number on; `payloads` are those of a [built](SeriesBuilder::finish) one.
+    /// Creates a [batch frame](SeriesKinds::many) whose sequence numbers start at `first`. `payloads` must be
+    /// the payload of a frame from [`SeriesBuilder::finish`].
     ///
     /// # Errors
-    /// [`ProtoError::PayloadTooLong`].
+    /// Returns [`ProtoError::PayloadTooLong`] if `payloads` exceeds the limit.
     pub fn frame(&self, first: u64, payloads: Bytes) -> Result<Frame, ProtoError> {
-        let Common { kinds, before, after } = &*self.0;
+        let SharedHeader { kinds, before, after } = &*self.0;
         let (number, bytes) = protobuf_varint(first);
         Frame::with_header(kinds.many, &[before, &number[..bytes], after], payloads)
     }
 
-    /// A frame for messages from this number on, whose payloads have some `bytes` in all.
+    /// Starts a batch frame at sequence number `first`. `bytes` is the expected total size of the payloads.
     pub fn builder(&self, first: u64, bytes: usize) -> SeriesBuilder<'_> {
         SeriesBuilder { series: self, first, payloads: BytesMut::with_capacity(bytes.min(SERIES_BYTES_MAX)) }
     }
 
-    /// One of its messages.
+    /// Creates the message with the given sequence number and payload.
     ///
     /// # Errors
-    /// [`ProtoError::PayloadTooLong`].
+    /// Returns [`ProtoError::PayloadTooLong`] if `payload` exceeds the limit.
     pub fn part<'a>(&'a self, number: u64, payload: &'a Bytes) -> Result<Part<'a>, ProtoError> {
         if payload.len() > PAYLOAD_BYTES_MAX {
             return Err(ProtoError::PayloadTooLong(payload.len()));
@@ -123,20 +125,20 @@ impl Series {
 }
 
 impl SeriesBuilder<'_> {
-    /// Whether there is room for a payload of so many bytes.
+    /// Returns whether a payload of `bytes` bytes still fits.
     pub fn takes(&self, bytes: usize) -> bool {
-        let Common { before, after, .. } = &*self.series.0;
+        let SharedHeader { before, after, .. } = &*self.series.0;
         let head = 3 * LENGTH_BYTES + before.len() + NUMBER_BYTES_MAX + after.len();
         head + self.payloads.len() + LENGTH_BYTES + bytes <= SERIES_BYTES_MAX
     }
 
-    /// Adds the next message, for which there [is room](Self::takes).
+    /// Appends the next message. Check with [`takes`](Self::takes) that it fits.
     pub fn push(&mut self, payload: &[u8]) {
         varint::put(&mut self.payloads, payload.len() as u64);
         self.payloads.put_slice(payload);
     }
 
-    /// The frame.
+    /// Builds the frame.
     pub fn finish(self) -> Frame {
         let frame = self.series.frame(self.first, self.payloads.freeze());
         frame.expect("lengths were checked when the series was made, and for each payload")
@@ -144,26 +146,27 @@ impl SeriesBuilder<'_> {
 }
 
 impl Part<'_> {
-    /// What the message is about.
+    /// Returns the message's payload.
     pub const fn payload(&self) -> &Bytes {
         self.payload
     }
 
-    /// The kind of frame that it shares with others.
+    /// Returns the kind of the batch frames of this series.
     pub fn kind(&self) -> FrameKind {
         self.series.0.kinds.many
     }
 
-    /// The most bytes that it takes in a frame with others, or as the first of one.
+    /// Returns an upper bound on the bytes that this message adds to a batch frame, even as its first
+    /// message.
     pub fn bytes_max(&self) -> usize {
-        let Common { before, after, .. } = &*self.series.0;
+        let SharedHeader { before, after, .. } = &*self.series.0;
         // Length, kind and header length of the frame, and the length of the payload.
         4 * LENGTH_BYTES + before.len() + NUMBER_BYTES_MAX + after.len() + self.payload.len()
     }
 
-    /// Begins a frame for this message and those that follow it, at the end of `out`.
+    /// Starts a batch frame with this message at the end of `out`.
     pub fn begin(&self, out: &mut BytesMut) -> OpenSeries {
-        let Common { kinds, before, after } = &*self.series.0;
+        let SharedHeader { kinds, before, after } = &*self.series.0;
         let at = out.len();
         let (number, number_bytes) = protobuf_varint(self.number);
         out.put_bytes(0, LENGTH_BYTES);
@@ -178,10 +181,10 @@ impl Part<'_> {
     }
 }
 
-/// The message by itself.
+/// Encodes the message as a frame of its own.
 impl From<Part<'_>> for Frame {
     fn from(part: Part<'_>) -> Self {
-        let Common { kinds, before, after } = &*part.series.0;
+        let SharedHeader { kinds, before, after } = &*part.series.0;
         let (number, bytes) = protobuf_varint(part.number);
         Self::with_header(kinds.one, &[before, &number[..bytes], after], part.payload.clone())
             .expect("lengths were checked when series and part were made")
@@ -189,27 +192,28 @@ impl From<Part<'_>> for Frame {
 }
 
 impl OpenSeries {
-    /// Whether this message is the next one of the frame, and there is room for it.
+    /// Returns whether `part` is the next message of this series and fits in the frame.
     pub fn takes(&self, part: &Part<'_>, out: &BytesMut) -> bool {
         part.number == self.next
             && Arc::ptr_eq(&self.series.0, &part.series.0)
             && out.len() - self.at + part.bytes_max() <= SERIES_BYTES_MAX
     }
 
-    /// Adds a message that it [takes](Self::takes). `out` is the buffer in which the frame was begun, and the frame is the last
-    /// thing there.
+    /// Appends a message that [`takes`](Self::takes) has accepted. `out` must be the buffer in which the
+    /// frame was started, and the frame must still be at its end.
     pub fn push(&mut self, part: &Part<'_>, out: &mut BytesMut) {
         varint::put(out, part.payload.len() as u64);
         out.put_slice(part.payload);
         self.next = part.number.wrapping_add(1);
         let body = out.len() - self.at - LENGTH_BYTES;
-        // RFC 9000 §16 allows more bytes than a number needs.
+        // RFC 9000 §16 permits a varint to be longer than necessary.
         let length = 0x8000_0000 | u32::try_from(body).expect("a series is far shorter than 2^30 bytes");
         out[self.at..self.at + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
     }
 }
 
-/// Takes the next message's payload from those of a frame of [many](SeriesKinds::many); `None` if it is not whole.
+/// Removes the next payload from the payload of a [batch frame](SeriesKinds::many). Returns `None` if it is
+/// truncated.
 pub fn next_payload(payloads: &mut Bytes) -> Option<Bytes> {
     let at = first_payload(payloads)?;
     let mut payload = payloads.split_to(at.end);
@@ -217,14 +221,15 @@ pub fn next_payload(payloads: &mut Bytes) -> Option<Bytes> {
     Some(payload)
 }
 
-/// Where the next message's payload is; what follows it begins at its end. `None` if it is not whole.
+/// Returns the range of the first payload, or `None` if it is truncated. The next entry starts at the end of
+/// the range.
 pub fn first_payload(payloads: &[u8]) -> Option<Range<usize>> {
     let (length, start) = varint::get(payloads)?;
     let end = usize::try_from(length).ok()?.checked_add(start)?;
     (end <= payloads.len()).then_some(start..end)
 }
 
-/// A number as protobuf writes it, and how many bytes of the array that takes.
+/// Encodes a protobuf varint and returns the buffer and the number of bytes used.
 fn protobuf_varint(mut rest: u64) -> ([u8; 10], usize) {
     let mut bytes = [0; 10];
     let mut at = 0;
@@ -260,7 +265,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_added_to_an_open_frame_is_read_from_it(
+        fn open_series_round_trips(
             first in 0..u64::MAX / 2,
             payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..100), 1..20),
         ) {
@@ -284,7 +289,7 @@ mod tests {
         }
 
         #[test]
-        fn a_frame_that_is_built_at_once_says_the_same(
+        fn built_series_round_trips(
             first in 1..u64::MAX / 2,
             payloads in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..100), 1..20),
         ) {
@@ -301,7 +306,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_has_payloads_or_none(mut bytes in prop::collection::vec(any::<u8>(), 0..50).prop_map(Bytes::from)) {
+        fn arbitrary_payloads_parse_without_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..50).prop_map(Bytes::from)) {
             while !bytes.is_empty() {
                 let before = bytes.len();
                 let Some(payload) = next_payload(&mut bytes) else { break };
@@ -311,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_takes_only_the_next_message_of_its_series_and_does_not_outgrow_its_limit() {
+    fn batch_accepts_only_consecutive_messages_within_its_limit() {
         let one = series();
         let other = series();
         let mut out = BytesMut::new();

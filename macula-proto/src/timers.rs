@@ -1,10 +1,10 @@
-//! Deadlines by name: setting one again moves it.
+//! A set of named timers for state machines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Timestamp;
 
-/// The timers of one machine, each known by what it is for. Time comes in with each call.
+/// The timers of one state machine, keyed by purpose. The caller supplies the current time.
 ///
 /// ```
 /// use std::time::Duration;
@@ -29,33 +29,33 @@ impl<T> Default for Timers<T> {
 }
 
 impl<T: Ord + Copy> Timers<T> {
-    /// Fires `timer` at `at`, and no more when it was set for before.
+    /// Schedules `timer` for `at`, replacing its previous deadline.
     pub fn set(&mut self, timer: T, at: Timestamp) {
         self.cancel(timer);
         self.due.insert(timer, at);
         self.order.insert((at, timer));
     }
 
-    /// Fires `timer` at `at`, unless it is due sooner anyway.
+    /// Schedules `timer` for `at` unless it is already due earlier.
     pub fn set_by(&mut self, timer: T, at: Timestamp) {
         if self.due.get(&timer).is_none_or(|due| *due > at) {
             self.set(timer, at);
         }
     }
 
-    /// Fires `timer` no more.
+    /// Cancels `timer`.
     pub fn cancel(&mut self, timer: T) {
         if let Some(at) = self.due.remove(&timer) {
             self.order.remove(&(at, timer));
         }
     }
 
-    /// When the next one is due.
+    /// Returns the earliest deadline.
     pub fn next(&self) -> Option<Timestamp> {
         self.order.first().map(|(at, _)| *at)
     }
 
-    /// Takes one that is due.
+    /// Removes and returns the earliest timer that is due at `now`.
     pub fn pop(&mut self, now: Timestamp) -> Option<T> {
         let (_, timer) = *self.order.first().filter(|(at, _)| *at <= now)?;
         self.cancel(timer);

@@ -2,10 +2,10 @@
 
 use bytes::BufMut;
 
-/// Largest value that can be written.
+/// Largest encodable value.
 pub(crate) const MAX: u64 = (1 << 62) - 1;
 
-/// How many bytes `value` takes.
+/// Returns the encoded size of `value`.
 pub(crate) const fn len(value: u64) -> usize {
     match value {
         0..=0x3f => 1,
@@ -26,7 +26,8 @@ pub(crate) fn put(out: &mut impl BufMut, value: u64) {
     }
 }
 
-/// Reads a value from the front of `input`; returns it and its length, or `None` while bytes are missing.
+/// Reads a value from the start of `input` and returns it with its encoded size, or `None` if it is
+/// incomplete.
 pub(crate) fn get(input: &[u8]) -> Option<(u64, usize)> {
     let first = *input.first()?;
     let len = 1usize << (first >> 6);

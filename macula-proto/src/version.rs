@@ -1,11 +1,11 @@
-//! Versions and capabilities that a hello carries.
+//! Protocol versions and capabilities, as exchanged in the hello.
 
 use std::fmt;
 
 /// Application-layer protocol name in the TLS handshake (RFC 7301).
 pub const ALPN: &str = "macula/1";
 
-/// A protocol version. Another major version is another protocol; minor versions only add.
+/// A protocol version. Major versions are incompatible, and minor versions only add features.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Version {
     /// Incompatible revisions.
@@ -15,7 +15,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// What this software speaks.
+    /// The version that this crate implements.
     pub const CURRENT: Self = Self { major: 1, minor: 0 };
 }
 
@@ -25,23 +25,23 @@ impl fmt::Display for Version {
     }
 }
 
-/// The minor versions of one major version that a node speaks.
+/// The range of minor versions that a node supports within one major version.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct VersionRange {
     /// The major version.
     pub major: u32,
-    /// Oldest minor version still spoken.
+    /// Oldest supported minor version.
     pub minor_min: u32,
-    /// Newest minor version spoken.
+    /// Newest supported minor version.
     pub minor_max: u32,
 }
 
 impl VersionRange {
-    /// What this software speaks.
+    /// The range that this crate supports.
     pub const CURRENT: Self =
         Self { major: Version::CURRENT.major, minor_min: 0, minor_max: Version::CURRENT.minor };
 
-    /// The newest version that both sides speak, if any.
+    /// Returns the newest version that both sides support, if any.
     ///
     /// ```
     /// use macula_proto::{Version, VersionRange};
@@ -55,32 +55,32 @@ impl VersionRange {
     }
 }
 
-/// A set of optional features. Bits that a node does not know are kept and ignored.
+/// A set of optional features. Unknown bits are preserved and ignored.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Capabilities(pub u64);
 
 impl Capabilities {
-    /// Takes part in the directory: may be asked to store records and to answer lookups.
+    /// The node takes part in the directory, so it stores records and answers lookups.
     pub const DIRECTORY: Self = Self(1);
-    /// Serves small calls that share a stream.
+    /// The node serves small calls on a multiplexed stream.
     pub const NUMBERED_CALLS: Self = Self(2);
-    /// Remembers headers of published messages under numbers.
+    /// The node supports topic aliases, which replace a message header with a number.
     pub const NUMBERED_TOPICS: Self = Self(4);
 
-    /// Exchanges notices: certificates, and what authorities say.
+    /// The node gossips certificates and authority statements.
     pub const NOTICES: Self = Self(8);
 
-    /// Everything that this software knows.
+    /// All capabilities that this version supports.
     pub const CURRENT: Self =
         Self::DIRECTORY.with(Self::NUMBERED_CALLS).with(Self::NUMBERED_TOPICS).with(Self::NOTICES);
 
-    /// Both sets together.
+    /// Returns the union of both sets.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Whether all of `other` is in `self`.
+    /// Returns whether `self` includes every capability in `other`.
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }

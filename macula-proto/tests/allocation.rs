@@ -1,4 +1,4 @@
-//! What a peer can make us allocate: measured against the bounds that `limits` states.
+//! Measures the memory that a peer can make a node allocate, and compares it with the bounds in `limits`.
 
 mod schema;
 
@@ -13,10 +13,11 @@ use schema::{Field, MESSAGES, Shape};
 
 const SIZES: [usize; 5] = [0, 600, 4 * 1024, 33 * 1024, HEADER_BYTES_MAX];
 
-/// As many of the smallest possible elements as a message of `size` bytes may hold, and an unknown field as filling.
+/// Builds a message of `size` bytes with the maximum number of minimal elements, padded with an unknown
+/// field.
 fn most_elements(field: &Field, size: usize) -> Vec<u8> {
     let mut message = Vec::new();
-    // The filling is an element as well, and may end up some bytes short of `size`.
+    // The padding also counts as an element, and may end a few bytes short of `size`.
     let elements = MESSAGE_ELEMENTS_FREE + size.saturating_sub(8) / MESSAGE_BYTES_PER_ELEMENT - 1;
     (0..elements).for_each(|_| schema::put_bytes(&mut message, field.number, b""));
     let room = size.saturating_sub(message.len() + 6);
@@ -24,7 +25,7 @@ fn most_elements(field: &Field, size: usize) -> Vec<u8> {
     message
 }
 
-/// As many numbers as fit into `size` bytes, packed.
+/// Builds a packed field with as many numbers as fit in `size` bytes.
 fn most_numbers(field: &Field, size: usize) -> Vec<u8> {
     let mut message = Vec::new();
     schema::put_bytes(&mut message, field.number, &vec![1; size.saturating_sub(6) / 8 * 8]);
@@ -38,12 +39,12 @@ fn worst_case(field: &Field, size: usize) -> Vec<u8> {
     }
 }
 
-/// Heap held at once while `message` is decoded, in bytes.
+/// Returns the peak heap usage while decoding `message`, in bytes.
 fn peak_bytes(shape: &Shape, message: &[u8]) -> usize {
     let message = Bytes::copy_from_slice(message);
     let reencode = shape.reencode;
     let mut outcome = Ok(Vec::new());
-    // Encoding again is measured as well: it only makes the check stricter.
+    // Re-encoding is measured too, which only makes the check stricter.
     let peak = measure(|| outcome = reencode(message)).bytes_max;
     outcome.unwrap_or_else(|cause| panic!("{}: {cause}", shape.name));
     peak as usize
@@ -67,7 +68,7 @@ fn decoding_stays_within_the_stated_multiple_for_every_message() {
         }
     }
     println!("closest to the bound: {}", worst.1);
-    assert!(worst.0 > 0.2, "the bound is far from what can happen: state a lower one ({})", worst.1);
+    assert!(worst.0 > 0.2, "the documented bound is too loose: lower it ({})", worst.1);
 }
 
 #[test]
@@ -93,11 +94,11 @@ fn a_claimed_length_allocates_nothing() {
         decoder.feed(chunk);
         assert_eq!(decoder.next_frame(), Ok(None));
     });
-    assert!(info.bytes_max < 256, "{} bytes for a frame of which four bytes came", info.bytes_max);
+    assert!(info.bytes_max < 256, "{} bytes for a frame after receiving four bytes", info.bytes_max);
 }
 
 #[test]
-fn an_incomplete_frame_holds_a_small_multiple_of_what_came() {
+fn incomplete_frame_allocates_in_proportion_to_received_bytes() {
     let frame =
         Frame::new(FrameKind::PUBLISH, &wire::LaneOpen { lane: 1 }, vec![7; PAYLOAD_BYTES_MAX].into());
     let bytes = frame.expect("within the limits").to_bytes();

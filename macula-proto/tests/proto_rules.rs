@@ -1,4 +1,4 @@
-//! Rules for the `.proto` files, on which the bound on decoding rests.
+//! Rules for the `.proto` files that the bound on decoding memory depends on.
 
 mod schema;
 

@@ -1,4 +1,5 @@
-//! docs/PROTOCOL.md says what the code does: kinds, messages, limits, tags; and each kind has a test vector.
+//! Checks the kinds, messages, limits and tags in docs/PROTOCOL.md against the code, and that each kind has a
+//! test vector.
 
 mod schema;
 
@@ -19,14 +20,14 @@ fn docs() -> PathBuf {
 }
 
 fn page() -> String {
-    fs::read_to_string(docs().join("PROTOCOL.md")).expect("the page is there")
+    fs::read_to_string(docs().join("PROTOCOL.md")).expect("PROTOCOL.md is readable")
 }
 
 fn kinds() -> Vec<FrameKind> {
     (0..1000).map(FrameKind).filter(|kind| kind.name().is_some()).collect()
 }
 
-/// The rows of the table of kinds: number, name, message. Of those without a header, the message is `none`.
+/// Parses the table of kinds into number, name and message. The message is `none` for kinds without a header.
 fn rows(page: &str) -> Vec<(u32, String, String)> {
     let row = |line: &str| {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -61,7 +62,7 @@ fn the_messages_in_the_table_exist() {
 #[test]
 fn each_kind_has_a_test_vector() {
     let mut seen = BTreeSet::new();
-    for file in fs::read_dir(docs().join("vectors")).expect("the vectors are there") {
+    for file in fs::read_dir(docs().join("vectors")).expect("docs/vectors is readable") {
         let text = fs::read_to_string(file.expect("readable").path()).expect("text");
         let lines =
             text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(" = "));
@@ -71,7 +72,7 @@ fn each_kind_has_a_test_vector() {
     assert_eq!(without, [], "add them in tests/vectors.rs");
 }
 
-/// The kind of the frame, where the bytes are exactly one.
+/// Returns the frame kind if the bytes are exactly one frame.
 fn kind_of(bytes: Vec<u8>) -> Option<FrameKind> {
     let mut decoder = FrameDecoder::default();
     decoder.feed(Bytes::from(bytes));
@@ -80,14 +81,14 @@ fn kind_of(bytes: Vec<u8>) -> Option<FrameKind> {
 }
 
 #[test]
-fn numbers_and_tags_are_those_of_the_code() {
+fn limits_and_tags_match_the_code() {
     let thousands = |number: usize| {
         let digits = number.to_string();
         let groups =
             digits.as_bytes().rchunks(3).rev().map(|group| String::from_utf8_lossy(group).into_owned());
         groups.collect::<Vec<_>>().join(",")
     };
-    // Wherever its lines break.
+    // Normalise whitespace so that line breaks do not matter.
     let page = page().split_whitespace().collect::<Vec<_>>().join(" ");
     for text in [
         format!("version {}", Version::CURRENT),

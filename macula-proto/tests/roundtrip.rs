@@ -1,4 +1,5 @@
-//! Each wire message survives its way through a frame, and each accepted input has one canonical encoding.
+//! Checks that each wire message round-trips through a frame, and that each accepted input has one canonical
+//! encoding.
 
 mod schema;
 
@@ -8,12 +9,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use schema::{MESSAGES, Shape};
 
-/// What our limits accept is encoded again as a fixpoint: unknown fields, odd orders and long varints are gone, the
-/// values stay.
+/// Checks that re-encoding an accepted input reaches a fixed point. It removes unknown fields, unusual field
+/// order and overlong varints, and preserves the values.
 fn check_fixpoint(shape: &Shape, input: &[u8]) -> Result<(), MessageError> {
     let once = (shape.reencode)(Bytes::copy_from_slice(input))?;
     let twice = (shape.reencode_unlimited)(&once);
-    assert_eq!(once, twice, "{} does not settle on {input:02x?}", shape.name);
+    assert_eq!(once, twice, "{} has no stable encoding for {input:02x?}", shape.name);
     Ok(())
 }
 
@@ -31,14 +32,14 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_are_refused_or_settle(input in vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_are_rejected_or_reencode_stably(input in vec(any::<u8>(), 0..200)) {
         for shape in MESSAGES {
             let _ = check_fixpoint(shape, &input);
         }
     }
 
     #[test]
-    fn a_message_read_as_another_is_refused_or_settles(seed: u64, other in 0..MESSAGES.len()) {
+    fn wrong_message_type_is_rejected_or_reencodes_stably(seed: u64, other in 0..MESSAGES.len()) {
         let message = schema::seeded_message(&MESSAGES[other], seed);
         for shape in MESSAGES {
             let _ = check_fixpoint(shape, &message);

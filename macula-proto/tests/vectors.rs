@@ -1,7 +1,7 @@
-//! The wire, byte for byte: `docs/vectors/*.txt` against this crate, both ways.
+//! Checks encoding and decoding against the test vectors in `docs/vectors/*.txt`.
 //!
-//! A vector that changes is a change of the protocol. If it is meant, run
-//! `MACULA_VECTORS=write cargo test -p macula-proto --test vectors`, and say so in CHANGELOG.md.
+//! A changed vector is a protocol change. If it is intended, run `MACULA_VECTORS=write cargo test -p
+//! macula-proto --test vectors` and record it in CHANGELOG.md.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its own functions too")]
 
@@ -33,12 +33,12 @@ mod trace;
 #[path = "vectors/trees.rs"]
 mod trees;
 
-/// One line of a file.
+/// One test vector.
 struct Vector {
     name: &'static str,
     note: &'static str,
     encoded: Vec<u8>,
-    /// Reads bytes from the file and compares values.
+    /// Decodes the bytes from the file and compares the values.
     check: Check,
 }
 
@@ -55,7 +55,7 @@ impl Vector {
     }
 }
 
-/// A whole frame.
+/// Creates a vector for a whole frame.
 fn frame<M>(
     name: &'static str,
     note: &'static str,
@@ -75,7 +75,7 @@ where
     })
 }
 
-/// A message that travels inside of another: a signed body, a record's value.
+/// Creates a vector for an embedded message, such as a signed body or a record value.
 fn body<M: Message + Default + PartialEq + Debug + 'static>(
     name: &'static str,
     note: &'static str,
@@ -95,7 +95,7 @@ fn only_frame(bytes: &[u8]) -> Frame {
     frame
 }
 
-/// Compares the file with `vectors`, both ways; or writes it.
+/// Checks the file against `vectors` in both directions, or rewrites it if `MACULA_VECTORS=write`.
 fn check_file(file: &str, vectors: &[Vector]) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/vectors").join(file);
     if env::var("MACULA_VECTORS").is_ok_and(|mode| mode == "write") {
@@ -120,7 +120,8 @@ fn written(vectors: &[Vector]) -> String {
         String::from("# Test vectors of the Macula protocol; docs/PROTOCOL.md says how to read them.\n");
     for vector in vectors {
         let hex = HEXLOWER.encode(&vector.encoded);
-        writeln!(out, "\n# {}\n{} = {hex}", vector.note, vector.name).expect("strings take all text");
+        writeln!(out, "\n# {}\n{} = {hex}", vector.note, vector.name)
+            .expect("writing to a string cannot fail");
     }
     out
 }
@@ -229,21 +230,21 @@ fn frames_of_membership() {
     check_file(
         "membership.txt",
         &[
-            body("alive-body", "What a member says of itself.", alive_body()),
-            body("leave-body", "What a member says when it leaves.", leave_body()),
-            frame("ping", "Probe 300, no news.", FrameKind::SWIM_PING, packet(300, Vec::new()), b""),
+            body("alive-body", "A member's alive statement.", alive_body()),
+            body("leave-body", "A member's leave statement.", leave_body()),
+            frame("ping", "Probe 300, no updates.", FrameKind::SWIM_PING, packet(300, Vec::new()), b""),
             frame(
                 "ack",
-                "Its answer, with the word of a live member.",
+                "The response, with an alive statement.",
                 FrameKind::SWIM_ACK,
                 packet(300, vec![alive]),
                 b"",
             ),
             frame("nack", "The helper got no answer.", FrameKind::SWIM_NACK, packet(300, Vec::new()), b""),
-            frame("ping-req", "Probe the node of seed 02 for me.", FrameKind::SWIM_PING_REQ, asked, b""),
+            frame("ping-req", "Indirect probe of seed 02.", FrameKind::SWIM_PING_REQ, asked, b""),
             frame(
                 "gossip",
-                "Somebody left, somebody is suspected, and the sender doubts somebody.",
+                "One leave, one suspect and one doubt update.",
                 FrameKind::SWIM_GOSSIP,
                 packet(0, vec![leave, suspect, doubt]),
                 b"",
@@ -291,21 +292,15 @@ fn frames_of_the_directory() {
                 b"",
             ),
             frame("found", "One record.", FrameKind::DHT_FOUND, found, b""),
-            frame("store", "Hold this record.", FrameKind::DHT_STORE, store, b""),
+            frame("store", "Stores one record.", FrameKind::DHT_STORE, store, b""),
             frame("stored", "One stored, one refused: the key is full.", FrameKind::DHT_STORED, stored, b""),
             frame("notify", "A record at a watched key changed.", FrameKind::DHT_NOTIFY, notify, b""),
-            frame(
-                "notified",
-                "Nobody watches that key here any more.",
-                FrameKind::DHT_NOTIFIED,
-                notified,
-                b"",
-            ),
+            frame("notified", "The key is no longer watched.", FrameKind::DHT_NOTIFIED, notified, b""),
         ],
     );
 }
 
-/// A plain one, one with a condition, and one with a group.
+/// Returns a plain interest, one with a filter and one with a queue group.
 fn interests() -> [wire::Interest; 3] {
     let interest =
         wire::Interest { patterns: vec!["home.kitchen".into(), "home.#".into()], ..Default::default() };
@@ -362,13 +357,13 @@ fn frames_of_pubsub() {
             frame("publish-picked", "The receiver serves a group.", FrameKind::PUBLISH, picked, b"21.5"),
             frame(
                 "publish-handed-over",
-                "Another node could not be given it.",
+                "Redirected from another node.",
                 FrameKind::PUBLISH,
                 handed_over,
                 b"21.5",
             ),
             frame("publish-acknowledged", "To be acknowledged.", FrameKind::PUBLISH, acknowledged, b"21.5"),
-            frame("published", "Two were taken, one was not.", FrameKind::PUBLISHED, acks, b""),
+            frame("published", "Two accepted, one not.", FrameKind::PUBLISHED, acks, b""),
             frame("series", "1 is 21.5, 2 is 22.", FrameKind::PUBLISH_SERIES, first, b"\x0421.5\x0222"),
             frame(
                 "numbered",
@@ -378,12 +373,8 @@ fn frames_of_pubsub() {
                 b"21.5",
             ),
             frame("by-number", "The next message under 7.", FrameKind::PUBLISH, by_number, b"22"),
-            body(
-                "grouped-interest",
-                "All below home, once for its own and once as a member of a group.",
-                grouped,
-            ),
-            body("conditional-interest", "All below home, of which only what is hot.", conditional),
+            body("grouped-interest", "All topics below home, both directly and in a queue group.", grouped),
+            body("conditional-interest", "All topics below home, with a filter.", conditional),
         ],
     );
 }
@@ -440,12 +431,12 @@ fn frames_of_rpc() {
                 b"part",
             ),
             frame("result", "The last one; the payload is the answer.", FrameKind::RESULT, result, b"5"),
-            frame("result-keepable", "It may be kept for ten seconds.", FrameKind::RESULT, keepable, b"5"),
+            frame("result-keepable", "Cacheable for ten seconds.", FrameKind::RESULT, keepable, b"5"),
             frame("error", "The handler failed with its own code 0.", FrameKind::ERROR, failure, b""),
             body("offer", "The value of a directory record.", offer),
             frame("calls", "Small calls follow.", FrameKind::CALLS, wire::Calls {}, b""),
             frame("numbered-call", "A call of math.add.", FrameKind::NUMBERED_CALL, numbered, b"[2,3]"),
-            frame("numbered-call-cancelled", "It has ended.", FrameKind::NUMBERED_CALL, cancelled, b""),
+            frame("numbered-call-cancelled", "A cancellation.", FrameKind::NUMBERED_CALL, cancelled, b""),
             frame("numbered-answer", "Its answer.", FrameKind::NUMBERED_ANSWER, answer, b"5"),
             frame("numbered-failure", "The handler panicked.", FrameKind::NUMBERED_ANSWER, panicked, b""),
         ],
@@ -537,7 +528,7 @@ fn identity() {
         Vector::new("node-id-text", "The same in base32, as ASCII.", id_text, |bytes| {
             assert_eq!(std::str::from_utf8(bytes).unwrap().parse(), Ok(key(1).node_id()));
         }),
-        Vector::new("private-key-pkcs8", "As it is kept on disk.", secret.to_pkcs8(), |bytes| {
+        Vector::new("private-key-pkcs8", "The format stored on disk.", secret.to_pkcs8(), |bytes| {
             assert_eq!(SecretKey::from_pkcs8(bytes).unwrap().node_id(), key(1).node_id());
         }),
         Vector::new(

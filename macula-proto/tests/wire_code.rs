@@ -1,5 +1,5 @@
-//! The wire code that is checked in is what the `.proto` files say. `cargo xtask wire` writes it anew, through this test:
-//! so the protocol compiler is built for tests alone, and no program that uses a library of ours waits for it.
+//! Checks that the checked-in wire code matches the `.proto` files. `cargo xtask wire` regenerates it through
+//! this test, so the protobuf compiler is only a dev-dependency and users of the library never build it.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -26,9 +26,9 @@ const FILES: [&str; 11] = [
 const HEADER: &str = "// @generated from the files in `macula-proto/proto` by `cargo xtask wire`.\n";
 
 #[test]
-fn the_wire_code_is_what_the_proto_files_say() {
+fn generated_code_matches_the_proto_files() {
     let descriptors = protox::compile(FILES, ["proto"]).expect("the protocol files compile");
-    let messages = messages(&descriptors).expect("a string takes all that is written to it");
+    let messages = messages(&descriptors).expect("writing to a string cannot fail");
     let code = wire_code(descriptors).expect("code can be generated");
     for (path, generated) in [("src/wire/macula.v1.rs", code), ("tests/schema/messages.rs", messages)] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
@@ -49,8 +49,8 @@ fn wire_code(descriptors: FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     Ok(fs::read_to_string(out.join("macula.v1.rs"))?)
 }
 
-/// A macro that calls another one with all messages and their fields:
-/// `Hello { (1, "signed", false, "TYPE_MESSAGE", "Signed"), … }`. `schema` includes it, so that no test can forget a message.
+/// Generates a macro that passes all messages and their fields to a callback macro, in the form `Hello { (1,
+/// "signed", false, "TYPE_MESSAGE", "Signed"), … }`. `schema` includes it, so the tests cover every message.
 fn messages(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let mut out =
         String::from("macro_rules! with_all_messages {\n    ($callback:ident) => {\n        $callback! {\n");

@@ -1,5 +1,5 @@
-//! All wire messages as data, straight from the `.proto` files, and random messages of any of them. A new message is
-//! covered by these tests as soon as it is in a `.proto` file.
+//! Descriptions of all wire messages, generated from the `.proto` files, and a generator of random messages.
+//! The tests cover a new message as soon as it is added to a `.proto` file.
 
 #![allow(dead_code, reason = "each test binary uses a part")]
 
@@ -29,11 +29,11 @@ pub(crate) struct Field {
 pub(crate) struct Shape {
     pub(crate) name: &'static str,
     pub(crate) fields: &'static [Field],
-    /// Decodes under our limits and encodes again.
+    /// Decodes with the decoding limits and re-encodes.
     pub(crate) reencode: fn(Bytes) -> Result<Vec<u8>, MessageError>,
-    /// Decodes without our limits and encodes again.
+    /// Decodes without the decoding limits and re-encodes.
     pub(crate) reencode_unlimited: fn(&[u8]) -> Vec<u8>,
-    /// Sends it as the header of a frame, in front of a payload, and compares what arrives.
+    /// Round-trips the message as the header of a frame with a payload.
     pub(crate) through_frame: fn(Bytes, Bytes),
 }
 
@@ -54,7 +54,7 @@ macro_rules! shapes {
 
 with_all_messages!(shapes);
 
-/// The shape of message `name`.
+/// Returns the description of the message `name`.
 pub(crate) fn shape(name: &str) -> &'static Shape {
     MESSAGES.iter().find(|shape| shape.name == name).expect("a message of that name")
 }
@@ -78,7 +78,7 @@ fn through_frame<M: Message + Default + PartialEq + Debug>(message: Bytes, paylo
     assert_eq!(decoder.pending_bytes(), 0);
 }
 
-/// A random message of type `shape`, encoded: each field may be absent, extreme or ordinary.
+/// Encodes a random message of type `shape`. Each field may be absent, extreme or ordinary.
 pub(crate) fn random_message(shape: &Shape, rng: &mut StdRng) -> Vec<u8> {
     let mut out = Vec::new();
     for field in shape.fields {
@@ -88,7 +88,7 @@ pub(crate) fn random_message(shape: &Shape, rng: &mut StdRng) -> Vec<u8> {
     out
 }
 
-/// As [`random_message`], from a seed.
+/// Like [`random_message`], but takes a seed.
 pub(crate) fn seeded_message(shape: &Shape, seed: u64) -> Vec<u8> {
     random_message(shape, &mut StdRng::seed_from_u64(seed))
 }
@@ -141,7 +141,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, number: u32, value: &[u8]) {
     out.extend_from_slice(value);
 }
 
-/// Appends a protobuf varint (not one of the frame's).
+/// Appends a protobuf varint, which differs from the varints used for framing.
 pub(crate) fn put_varint(out: &mut Vec<u8>, value: u64) {
     prost::encoding::encode_varint(value, out);
 }

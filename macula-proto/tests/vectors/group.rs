@@ -1,4 +1,4 @@
-//! Questions about the group of a realm.
+//! Test vectors for consensus group requests.
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn voter(byte: u8) -> wire::RaftVoter {
 }
 
 #[test]
-fn questions_about_groups() {
+fn group_frames() {
     let ask = wire::GroupAsk {
         realm: String::new(),
         group_high: 0,
@@ -60,7 +60,7 @@ fn questions_about_groups() {
     let election = wire::ChangedElection { election: "matchmaking".into(), leader: Some(leader) };
     let change = wire::GroupChange { index: 9, change: Some(wire::group_change::Change::Election(election)) };
     let vectors = [
-        frame("ask", "Who is in the group of the default realm?", FrameKind::GROUP_ASK, ask, b""),
+        frame("ask", "Asks for the default realm's group.", FrameKind::GROUP_ASK, ask, b""),
         frame(
             "ask-handed-on",
             "A voter asks the leader for another node: entries of a log from offset 7 on.",
@@ -71,7 +71,7 @@ fn questions_about_groups() {
         frame("told", "Another voter leads.", FrameKind::GROUP_TOLD, told, b""),
         body("look-body", "Entries of a log from offset 7 on.", look),
         body("seen-body", "One entry.", seen),
-        body("manage-body", "Any other voter shall lead.", wire::GroupManage { change: Some(transfer) }),
+        body("manage-body", "Transfer to any other voter.", wire::GroupManage { change: Some(transfer) }),
         frame("watch", "A session, an election and a log.", FrameKind::GROUP_WATCH, watch, b""),
         frame("change", "The election has a leader.", FrameKind::GROUP_CHANGE, change, b""),
     ];

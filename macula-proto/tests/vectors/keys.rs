@@ -1,4 +1,4 @@
-//! Where the directory keeps what.
+//! Test vectors for directory keys.
 
 use macula_proto::Key;
 

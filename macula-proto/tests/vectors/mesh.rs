@@ -1,18 +1,18 @@
-//! What nodes tell each other about certificates, and how they get them.
+//! Test vectors for certificate gossip and certificate requests.
 
 use data_encoding::BASE64;
 use sha2::{Digest as _, Sha256};
 
 use super::*;
 
-/// Of the node of seed 01, by the authority of seed 0a.
+/// Certificate of the node with seed 01, issued by the authority with seed 0a.
 const CERTIFICATE: &str = "MIIBPjCB8aADAgECAgECMAUGAytlcDAPMQ0wCwYDVQQDDARob21lMB4XDTI2MDEwMTAwMDAwMFoXDTI2MDEzMTAwMDAwMFowPzE9\
     MDsGA1UEAww0N3VpcTJtYTVmNGR4M3lrYmpvaHp0NWNid2ZhZDdremFwbXFmZjY2c3liczZqM3VvcHhiYTAqMAUGAytlcAMhAIqI\
     4910CfGV/VLbLTy6XXLKZwm/HZQSG/N0iAG0D29co0IwQDAMBgNVHRMBAf8EAjAAMDAGA1UdEQQpMCeGEW1hY3VsYTpyZWFsbTpo\
     b21lhhJtYWN1bGE6cm9sZTpzZW5zb3IwBQYDK2VwA0EA15HeCuEFU5UqF2sJvrjIQEI9TbDIg81sP+SDMiv4rFh4yVIl7QbqrYFN\
     tWfZe8hIk38I/BMCe2wq2gSMENsOCQ==";
 
-/// Of that authority.
+/// Certificate of the authority with seed 0a.
 const AUTHORITY: &str = "MIHfMIGSoAMCAQICAQEwBQYDK2VwMA8xDTALBgNVBAMMBGhvbWUwHhcNMjYwMTAxMDAwMDAwWhcNMzYwMTAxMDAwMDAwWjAPMQ0w\
     CwYDVQQDDARob21lMCowBQYDK2VwAyEAQ6cucUQBdi32a2jCbfvfJoKq7J8kdOykYT5CSg+6/TyjEzARMA8GA1UdEwEB/wQFMAMB\
     Af8wBQYDK2VwA0EA5nuaFrXkPDvdJXRvqVDjdKuu+2CBjuixWkSQGJ1Wr8Ov2NtklzcivIUCsp1UL8OsargG/Byng/USCP7B+vOA\
@@ -26,7 +26,7 @@ fn signed_by(seed: u8, domain: Domain, body: &impl Message) -> Option<wire::Sign
     Some(seal(&key(seed), domain, body.encode_to_vec().into()))
 }
 
-/// By which a digest names a notice.
+/// Returns the hash that identifies a notice in a digest.
 fn hash(notice: &wire::Notice) -> u64 {
     let hash = Sha256::digest(notice.encode_to_vec());
     u64::from_le_bytes(std::array::from_fn(|i| hash[i]))
@@ -46,9 +46,8 @@ fn notices() -> Vec<Vector> {
     let hashes = vec![hash(&certificate), hash(&statement)];
     let sum = wire::NoticeDigest { sum: hashes[0] ^ hashes[1], is_last: true, ..Default::default() };
     let digest = wire::NoticeDigest { hashes, is_last: true, ..Default::default() };
-    let all = "Is there any difference? The hashes of the two notices below, combined with XOR.";
-    let of =
-        "The node of seed 01 is in the realm `home` with the role `sensor`, says the authority of seed 0a.";
+    let all = "The XOR of the hashes of the two notices below.";
+    let of = "Authority 0a certifies the node of seed 01 for the realm `home` with the role `sensor`.";
     vec![
         body("statement-body", "The node of seed 02 is revoked.", revoked),
         frame("notice-digest-sum", all, FrameKind::NOTICE_DIGEST, sum, b""),

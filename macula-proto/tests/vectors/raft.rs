@@ -1,4 +1,4 @@
-//! Raft between the members of a group.
+//! Test vectors for Raft messages.
 
 use super::*;
 
@@ -71,8 +71,8 @@ fn elections() -> Vec<Vector> {
         last: position(3, 17),
     };
     vec![
-        frame("vote", "A trial: would you?", FrameKind::RAFT_VOTE, vote, b""),
-        frame("voted", "It would.", FrameKind::RAFT_VOTED, voted, b""),
+        frame("vote", "A pre-vote request.", FrameKind::RAFT_VOTE, vote, b""),
+        frame("voted", "The pre-vote is granted.", FrameKind::RAFT_VOTED, voted, b""),
         frame(
             "transfer",
             "The leader asks another voter to take over.",
@@ -96,7 +96,7 @@ fn images() -> Vec<Vector> {
         objects: Bytes::from_static(b"objects"),
     };
     vec![
-        frame("held", "How many of its first 100 entries are there?", FrameKind::RAFT_HELD, held, b""),
+        frame("held", "Asks about the first 100 entries.", FrameKind::RAFT_HELD, held, b""),
         frame("snapshot", "The parts follow.", FrameKind::RAFT_SNAPSHOT, snapshot, b""),
         frame(
             "snapshot-part",
@@ -112,7 +112,7 @@ fn images() -> Vec<Vector> {
             entry,
             b"\0\0\0\0\0\0\0\x07entry",
         ),
-        body("image-body", "What the parts make up together.", image),
+        body("image-body", "The concatenated parts.", image),
     ]
 }
 

@@ -1,4 +1,4 @@
-//! What nodes ask each other when something does not arrive.
+//! Test vectors for delivery diagnostics.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn frames_of_traces() {
     check_file(
         "trace.txt",
         &[
-            frame("trace-ask", "Who subscribes to it?", FrameKind::TRACE_ASK, asked, b""),
+            frame("trace-ask", "Asks for a topic's subscriptions.", FrameKind::TRACE_ASK, asked, b""),
             frame(
                 "trace-told",
                 "A subscription with a filter; two messages wait for it.",
@@ -24,7 +24,7 @@ fn frames_of_traces() {
                 told,
                 b"",
             ),
-            frame("trace-refused", "The asker may not publish there.", FrameKind::TRACE_TOLD, refused, b""),
+            frame("trace-refused", "Publishing is not allowed.", FrameKind::TRACE_TOLD, refused, b""),
         ],
     );
 }

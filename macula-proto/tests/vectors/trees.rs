@@ -1,4 +1,4 @@
-//! The frames of trees.
+//! Test vectors for broadcast trees.
 
 use bytes::Bytes;
 use macula_proto::{Contact, Domain, FrameKind, SecretKey, seal, wire};
@@ -70,7 +70,7 @@ fn frames_of_trees() {
             frame("tree-have", "The numbers 3 to 5, which came late.", FrameKind::TREE_HAVE, have, b""),
             frame("tree-want", "The same, and all others from now on.", FrameKind::TREE_WANT, want, b""),
             frame("tree-ask", "From a node without a link.", FrameKind::TREE_LINK, ask, b""),
-            frame("tree-refuse", "Ask somebody else.", FrameKind::TREE_LINK, refuse, b""),
+            frame("tree-refuse", "A refusal that names other nodes.", FrameKind::TREE_LINK, refuse, b""),
         ],
     );
 }
