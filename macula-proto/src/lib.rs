@@ -37,6 +37,7 @@ pub mod limits;
 mod liveness;
 mod message;
 mod name;
+mod rate_limit;
 mod realm;
 mod series;
 mod timers;
@@ -65,6 +66,7 @@ pub use keys::{
 pub use liveness::{Liveness, Unwatched};
 pub use message::{MessageError, decode};
 pub use name::{Name, NameError};
+pub use rate_limit::{RateLimit, RateLimiter};
 pub use realm::{Realm, RealmError};
 pub use series::{OpenSeries, Part, Series, SeriesBuilder, SeriesKinds, first_payload, next_payload};
 pub use timers::Timers;

@@ -1,0 +1,140 @@
+//! Rate limiting with the generic cell rate algorithm (GCRA), which is equivalent to a token bucket.
+
+use std::time::Duration;
+
+use crate::Timestamp;
+
+/// A sustained rate and the burst that is tolerated on top of it.
+///
+/// The unit is up to the caller: handshakes, messages or bytes, for example.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RateLimit {
+    per_second: u64,
+    burst: Duration,
+}
+
+impl RateLimit {
+    /// Creates a limit of `per_second` units per second.
+    ///
+    /// After an idle period, the allowance for a period of `burst` can be used at once. The bucket therefore
+    /// holds `per_second` × `burst` units. With a rate of zero, it is never refilled.
+    pub const fn new(per_second: u64, burst: Duration) -> Self {
+        Self { per_second, burst }
+    }
+
+    /// Returns the time needed to refill `units`, rounded to nanoseconds.
+    fn refill_time(self, units: u64) -> Duration {
+        if units == 0 {
+            return Duration::ZERO;
+        }
+        Duration::try_from_secs_f64(units as f64 / self.per_second as f64).unwrap_or(Duration::MAX)
+    }
+}
+
+/// A token bucket that starts full and does not read a clock.
+///
+/// The only state is one timestamp. The [`RateLimit`] is passed to each call, so that many limiters can
+/// share a limit and the limit can change at run time.
+///
+/// Use [`try_acquire`](Self::try_acquire) to reject work that exceeds the limit. To slow a sender down
+/// instead, [`charge`](Self::charge) the work after it has arrived and pause for [`delay`](Self::delay). To
+/// limit two quantities, such as messages and bytes, use two limiters and pause for the longer delay.
+///
+/// ```
+/// use std::time::Duration;
+/// use macula_proto::{RateLimit, RateLimiter, Timestamp};
+///
+/// let bytes = RateLimit::new(1_000, Duration::from_secs(5));
+/// let mut limiter = RateLimiter::default();
+/// limiter.charge(bytes, 7_000, Timestamp::ZERO);
+/// assert_eq!(limiter.delay(bytes, Timestamp::ZERO), Some(Duration::from_secs(2)));
+/// ```
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RateLimiter {
+    /// Time at which the bucket is full again: the "theoretical arrival time" of GCRA.
+    full_at: Timestamp,
+}
+
+impl RateLimiter {
+    /// Takes one unit unless the bucket is empty or in debt, and returns whether it did.
+    ///
+    /// A partly refilled unit is enough. A rejected attempt costs nothing.
+    #[must_use]
+    pub fn try_acquire(&mut self, limit: RateLimit, now: Timestamp) -> bool {
+        let allowed = self.full_at.since(now) < limit.burst;
+        if allowed {
+            self.charge(limit, 1, now);
+        }
+        allowed
+    }
+
+    /// Takes `units` unconditionally, going into debt if the bucket holds fewer.
+    pub fn charge(&mut self, limit: RateLimit, units: u64, now: Timestamp) {
+        self.full_at = self.full_at.max(now) + limit.refill_time(units);
+    }
+
+    /// Returns the time until the debt is repaid, or `None` if there is no debt.
+    pub fn delay(&self, limit: RateLimit, now: Timestamp) -> Option<Duration> {
+        let delay = self.full_at.since(now).saturating_sub(limit.burst);
+        (!delay.is_zero()).then_some(delay)
+    }
+
+    /// Returns whether the bucket is full. An idle limiter behaves like a new one and can be discarded.
+    pub fn is_idle(&self, now: Timestamp) -> bool {
+        self.full_at <= now
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: RateLimit = RateLimit::new(200, Duration::from_secs(2));
+
+    fn at(millis: u64) -> Timestamp {
+        Timestamp::from_start(Duration::from_millis(millis))
+    }
+
+    fn drain(limiter: &mut RateLimiter, now: Timestamp) -> usize {
+        (0..10_000).filter(|_| limiter.try_acquire(LIMIT, now)).count()
+    }
+
+    #[test]
+    fn burst_is_followed_by_the_sustained_rate() {
+        let mut limiter = RateLimiter::default();
+        assert_eq!(drain(&mut limiter, at(0)), 400);
+        assert_eq!(drain(&mut limiter, at(1_000)), 200);
+        assert_eq!(drain(&mut limiter, at(1_001)), 1, "a partly refilled unit is enough");
+        assert_eq!(drain(&mut limiter, at(1_005)), 0);
+    }
+
+    #[test]
+    fn idle_time_does_not_enlarge_the_burst() {
+        let mut limiter = RateLimiter::default();
+        assert_eq!(drain(&mut limiter, at(3_600_000)), 400);
+    }
+
+    #[test]
+    fn debt_is_reported_until_it_is_repaid() {
+        let mut limiter = RateLimiter::default();
+        limiter.charge(LIMIT, 400, at(0));
+        assert_eq!(limiter.delay(LIMIT, at(0)), None);
+        limiter.charge(LIMIT, 600, at(0));
+        assert_eq!(limiter.delay(LIMIT, at(1_000)), Some(Duration::from_secs(2)));
+        assert!(!limiter.try_acquire(LIMIT, at(1_000)));
+        assert_eq!(limiter.delay(LIMIT, at(3_000)), None);
+        assert!(!limiter.is_idle(at(4_999)));
+        assert!(limiter.is_idle(at(5_000)));
+    }
+
+    #[test]
+    fn extreme_values_saturate() {
+        let never = RateLimit::new(0, Duration::from_secs(1));
+        let mut limiter = RateLimiter::default();
+        limiter.charge(never, 0, at(0));
+        assert!(limiter.is_idle(at(0)));
+        limiter.charge(never, 1, at(0));
+        limiter.charge(LIMIT, u64::MAX, at(0));
+        assert!(!limiter.try_acquire(never, at(u64::MAX)));
+    }
+}
