@@ -1,4 +1,4 @@
-//! What an [`Rpc`](crate::Rpc) can be told, and the defaults.
+//! Configuration of an [`Rpc`](crate::Rpc).
 
 use std::time::Duration;
 
@@ -6,47 +6,52 @@ use tokio::runtime::Handle;
 
 use crate::{Caching, Strategy};
 
-/// Settings of one node's calls.
+/// RPC settings for one node.
 #[derive(Clone, Debug)]
 pub struct RpcConfig {
-    /// How long a call without a timeout of its own waits. Default 5 s.
+    /// Timeout for calls that do not set one. Default 5 s.
     pub timeout: Duration,
-    /// How long a handler runs at most, whatever its caller asks for. Default 1 h.
+    /// Maximum run time of a handler, regardless of the caller's timeout. Default 1 h.
     pub timeout_max: Duration,
-    /// How a call without a strategy of its own chooses. Default [`Strategy::LocalFirst`].
+    /// Strategy for calls that do not set one. Default [`Strategy::LocalFirst`].
     pub strategy: Strategy,
-    /// How many providers may turn one call away before it fails. At least 1. Default 3: enough to get around one that is
-    /// shutting down, few enough not to spread one caller's trouble over the whole mesh. Those that cannot be reached do
-    /// not count; of all together, 16 are tried.
+    /// Number of providers that may refuse a call before it fails. At least 1.
+    ///
+    /// The default of 3 is enough to get past a provider that is shutting down, without spreading one
+    /// caller's load across the mesh. Unreachable providers do not count, but at most 16 providers are tried
+    /// in total.
     pub attempts_max: usize,
-    /// How long connecting to one provider may take while there are others to try, or if it is known to be gone. Default
-    /// 2 s; half of the time that is left, if that is less.
+    /// Connection timeout when other providers remain to be tried, or when the provider is suspected or dead.
+    /// It is capped at half of the call's remaining time. Default 2 s.
     pub connect_wait_max: Duration,
-    /// Handlers of all procedures that run at once on this node for one caller; for all callers together twice as many do, so that
-    /// none keeps out the others. At least 1. Default 1,024; each holds at most its request, and four frames of progress and of request
-    /// parts.
+    /// Maximum number of concurrent handlers for one caller, across all procedures. At least 1. Default
+    /// 1,024.
+    ///
+    /// The limit for all callers together is twice this value, so that one caller cannot lock out the others.
+    /// Each handler holds at most its request, four response parts and four request parts.
     pub handlers_max: u32,
-    /// Procedures whose providers are watched. At least 1. Default 1,024; the least recently called goes first.
+    /// Maximum number of procedures whose providers are watched. The least recently called one is evicted
+    /// first. At least 1. Default 1,024.
     pub cache_max: usize,
-    /// After how long without a call the providers of a procedure are no longer watched. Default 5 min.
+    /// Idle time after which a procedure's providers are no longer watched. Default 5 min.
     pub cache_ttl: Duration,
-    /// What calls that say nothing have to do with kept answers. Default [`Caching::On`].
+    /// Cache mode for calls that do not set one. Default [`Caching::On`].
     pub caching: Caching,
-    /// Answers that are kept at most. Default 1,024; the least recently used goes first.
+    /// Maximum number of cached replies. The least recently used one is evicted first. Default 1,024.
     pub answers_max: usize,
-    /// Room for kept answers and the requests to them, in bytes. Default 8 MiB; an answer that takes more than an eighth of
-    /// it is not kept.
+    /// Maximum total size of cached replies and their requests, in bytes. An entry larger than an eighth of
+    /// this is not cached. Default 8 MiB.
     pub answers_bytes_max: usize,
-    /// How long an answer is kept at most, whatever its provider says: one that lies is believed for no longer. Default
-    /// 5 min.
+    /// Maximum age of a cached reply, regardless of what its provider allows. This limits the effect of a
+    /// dishonest provider. Default 5 min.
     pub answers_age_max: Duration,
-    /// For how long a provider that failed is chosen after the others. Default 1 s, doubled with each failure in a row.
+    /// Time for which a failed provider is tried last. It doubles with each consecutive failure. Default 1 s.
     pub penalty: Duration,
-    /// The longest such time. Default 30 s.
+    /// Upper limit of the penalty. Default 30 s.
     pub penalty_max: Duration,
-    /// Seed of the choices among equals. Give each node its own.
+    /// Seed for random provider selection. Use a different seed on each node.
     pub seed: u64,
-    /// The runtime that handlers run on; `None` for the one that a call arrives on. Default `None`.
+    /// The runtime that runs handlers. Default `None`, which uses the runtime that receives the call.
     pub handlers_on: Option<Handle>,
 }
 

@@ -1,7 +1,7 @@
-//! What every implementation of [`Procedures`] must do. Run it on yours with [`all`].
+//! A conformance suite for implementations of [`Procedures`]. Run it with [`all`].
 //!
-//! Each check has a mesh of its own and panics with what is wrong. No check waits for real time to pass other than
-//! deadlines of at most a few seconds, so run them with tokio's time paused where the implementation allows.
+//! Each check uses a new mesh and panics on failure. The checks only wait for deadlines of a few seconds at
+//! most. Run them with Tokio's time paused if the implementation supports it.
 
 use std::future::{Future, pending};
 use std::sync::Arc;
@@ -18,25 +18,25 @@ use crate::{
     Registration, Reply, Strategy,
 };
 
-/// Makes nodes that can find and reach each other.
+/// A factory for nodes that can discover and reach each other.
 pub trait Mesh: Default + Send {
-    /// A node's procedures.
+    /// The implementation under test.
     type Node: Procedures;
 
-    /// Adds the node with this number, a different one each time.
+    /// Adds a node. `number` is unique within the mesh.
     fn node(&self, number: u8) -> impl Future<Output = (NodeId, Self::Node)> + Send;
 }
 
-/// Runs every check, each on a mesh of its own.
+/// Runs every check, each on a new mesh.
 pub async fn all<M: Mesh>() {
-    everything_said_arrives(&M::default()).await;
-    nobody_offers_it(&M::default()).await;
-    realms_are_apart(&M::default()).await;
-    one_registration_a_node(&M::default()).await;
-    a_handlers_own_words_are_kept(&M::default()).await;
-    a_handler_that_says_it_was_stopped_did_not_fail(&M::default()).await;
-    a_panic_is_reported_and_harms_nothing_else(&M::default()).await;
-    beyond_the_limit_is_overloaded_at_once(&M::default()).await;
+    request_and_reply_arrive_intact(&M::default()).await;
+    unregistered_procedure_is_unknown(&M::default()).await;
+    realms_are_isolated(&M::default()).await;
+    duplicate_registration_is_rejected(&M::default()).await;
+    handler_error_is_preserved(&M::default()).await;
+    stopped_handler_is_reported_as_cancelled(&M::default()).await;
+    panic_fails_only_its_call(&M::default()).await;
+    call_beyond_the_limit_is_refused_immediately(&M::default()).await;
     the_deadline_stops_the_handler(&M::default()).await;
     dropping_a_call_stops_the_handler(&M::default()).await;
     sizes_are_limited_both_ways(&M::default()).await;
@@ -44,14 +44,14 @@ pub async fn all<M: Mesh>() {
     dropping_results_stops_the_handler(&M::default()).await;
     requests_come_in_parts(&M::default()).await;
     unfinished_parts_cancel_the_call(&M::default()).await;
-    a_target_is_called_and_nobody_else(&M::default()).await;
-    turns_are_taken(&M::default()).await;
-    this_node_comes_first(&M::default()).await;
-    answers_are_kept_as_long_as_their_provider_says(&M::default()).await;
-    only_whole_answers_to_anybody_are_kept(&M::default()).await;
+    targeted_call_reaches_only_its_target(&M::default()).await;
+    round_robin_is_even(&M::default()).await;
+    local_provider_is_preferred(&M::default()).await;
+    replies_are_cached_for_the_advertised_time(&M::default()).await;
+    only_successful_untargeted_unary_calls_are_cached(&M::default()).await;
 }
 
-async fn everything_said_arrives<M: Mesh>(mesh: &M) {
+async fn request_and_reply_arrive_intact<M: Mesh>(mesh: &M) {
     let [(_, provider), (caller_id, caller)] = two(mesh).await;
     let _offer = offer(&provider, "say", move |call: Call| async move {
         assert_eq!(call.caller, caller_id);
@@ -65,9 +65,9 @@ async fn everything_said_arrives<M: Mesh>(mesh: &M) {
     assert_eq!(reply, Reply::new("hello").content_type("text/html").header("c", "d"));
 }
 
-async fn nobody_offers_it<M: Mesh>(mesh: &M) {
+async fn unregistered_procedure_is_unknown<M: Mesh>(mesh: &M) {
     let [(_, provider), (_, caller)] = two(mesh).await;
-    let unknown = caller.call(ask("nothing")).await.expect_err("nobody offers it");
+    let unknown = caller.call(ask("nothing")).await.expect_err("the procedure is not registered");
     assert!(matches!(unknown, CallError::UnknownProcedure { .. }) && !unknown.may_have_run(), "{unknown}");
 
     let offered = offer(&provider, "something", echo).await;
@@ -79,7 +79,7 @@ async fn nobody_offers_it<M: Mesh>(mesh: &M) {
     assert!(matches!(gone, CallError::UnknownProcedure { .. }), "{gone}");
 }
 
-async fn realms_are_apart<M: Mesh>(mesh: &M) {
+async fn realms_are_isolated<M: Mesh>(mesh: &M) {
     let [(_, provider), (_, caller)] = two(mesh).await;
     let _offer = offer(&provider, "echo", echo).await;
     let elsewhere: Realm = "elsewhere".parse().expect("a realm");
@@ -87,18 +87,18 @@ async fn realms_are_apart<M: Mesh>(mesh: &M) {
     assert!(matches!(error, CallError::UnknownProcedure { .. }), "{error}");
 }
 
-async fn one_registration_a_node<M: Mesh>(mesh: &M) {
+async fn duplicate_registration_is_rejected<M: Mesh>(mesh: &M) {
     let [(_, provider), (_, caller)] = two(mesh).await;
     let first = offer(&provider, "echo", echo).await;
     let again = provider.register(Realm::default(), name("echo"), RegisterOptions::default(), echo).await;
     assert!(matches!(again, Err(RegisterError::AlreadyRegistered { .. })));
-    caller.call(ask("echo")).await.expect("the first registration stands");
+    caller.call(ask("echo")).await.expect("the first registration is still active");
     first.unregister().await;
     let _second = offer(&provider, "echo", echo).await;
     caller.call(ask("echo")).await.expect("it may be registered again");
 }
 
-async fn a_handlers_own_words_are_kept<M: Mesh>(mesh: &M) {
+async fn handler_error_is_preserved<M: Mesh>(mesh: &M) {
     let [(_, provider), (_, caller)] = two(mesh).await;
     let _offer =
         offer(&provider, "fail", |_| async { Err(HandlerError::new("out of träume").code(17)) }).await;
@@ -110,45 +110,50 @@ async fn a_handlers_own_words_are_kept<M: Mesh>(mesh: &M) {
     }
 }
 
-async fn a_handler_that_says_it_was_stopped_did_not_fail<M: Mesh>(mesh: &M) {
+async fn stopped_handler_is_reported_as_cancelled<M: Mesh>(mesh: &M) {
     let [(_, provider), (_, caller)] = two(mesh).await;
     let _offer = offer(&provider, "gone", |_| async { Err(HandlerError::stopped()) }).await;
     for caller in [&caller, &provider] {
-        let error = caller.call(ask("gone")).await.expect_err("nobody answers");
+        let error = caller.call(ask("gone")).await.expect_err("the handler was stopped");
         assert!(matches!(error, CallError::Cancelled { maybe_ran: true }), "{error}");
     }
 }
 
-async fn a_panic_is_reported_and_harms_nothing_else<M: Mesh>(mesh: &M) {
+async fn panic_fails_only_its_call<M: Mesh>(mesh: &M) {
     let [(_, provider), (_, caller)] = two(mesh).await;
     let _offer = offer(&provider, "panic", |call: Call| async move {
-        assert!(call.payload.is_empty(), "said on purpose");
+        assert!(call.payload.is_empty(), "deliberate panic");
         Ok(Reply::default())
     })
     .await;
     for caller in [&caller, &provider] {
         match caller.call(ask("panic").payload("x")).await {
-            Err(CallError::HandlerPanic { text }) => assert_eq!(text, "said on purpose"),
+            Err(CallError::HandlerPanic { text }) => assert_eq!(text, "deliberate panic"),
             other => panic!("{other:?}"),
         }
-        caller.call(ask("panic")).await.expect("the procedure goes on");
+        caller.call(ask("panic")).await.expect("the procedure survives a panic");
     }
 }
 
-async fn beyond_the_limit_is_overloaded_at_once<M: Mesh>(mesh: &M) {
+async fn call_beyond_the_limit_is_refused_immediately<M: Mesh>(mesh: &M) {
     let [(_, provider), (_, caller)] = two(mesh).await;
     let (probe, mut seen) = Probe::new();
     let options = RegisterOptions { concurrency_max: 1, ..RegisterOptions::default() };
     let handler = move |_| probe.clone().hang();
-    let _offer =
-        provider.register(Realm::default(), name("one"), options, handler).await.expect("it registers");
+    let _offer = provider
+        .register(Realm::default(), name("one"), options, handler)
+        .await
+        .expect("registration succeeds");
     let first = tokio::spawn({
         let caller = caller.clone();
         async move { caller.call(ask("one")).await }
     });
     assert_eq!(seen.recv().await, Some(Seen::Started));
     for caller in [&caller, &provider] {
-        let second = caller.call(ask("one").timeout(Duration::from_secs(600))).await.expect_err("no room");
+        let second = caller
+            .call(ask("one").timeout(Duration::from_secs(600)))
+            .await
+            .expect_err("the limit is reached");
         assert!(matches!(second, CallError::Overloaded { .. }) && !second.may_have_run(), "{second}");
     }
     first.abort();
@@ -221,7 +226,7 @@ async fn results_come_in_parts_with_back_pressure<M: Mesh>(mesh: &M) {
     .await;
     for caller in [&caller, &provider] {
         sent.store(0, Ordering::Relaxed);
-        let mut results = caller.call_stream(ask("count")).await.expect("it starts");
+        let mut results = caller.call_stream(ask("count")).await.expect("the call starts");
         for _ in 0..1000 {
             tokio::task::yield_now().await;
         }
@@ -231,7 +236,7 @@ async fn results_come_in_parts_with_back_pressure<M: Mesh>(mesh: &M) {
             assert_eq!(part.payload[0], n as u8);
         }
         assert_eq!(results.next().await.expect("no failure"), None);
-        assert_eq!(results.reply().await.expect("an end"), Reply::new("done"));
+        assert_eq!(results.reply().await.expect("a final reply"), Reply::new("done"));
     }
 }
 
@@ -247,7 +252,7 @@ async fn dropping_results_stops_the_handler<M: Mesh>(mesh: &M) {
     })
     .await;
     for caller in [&caller, &provider] {
-        let mut results = caller.call_stream(ask("hang")).await.expect("it starts");
+        let mut results = caller.call_stream(ask("hang")).await.expect("the call starts");
         assert_eq!(results.next().await.expect("no failure"), Some(Reply::new("first")));
         assert_eq!(seen.recv().await, Some(Seen::Started));
         drop(results);
@@ -267,14 +272,14 @@ async fn requests_come_in_parts<M: Mesh>(mesh: &M) {
     })
     .await;
     for caller in [&caller, &provider] {
-        let (mut parts, mut results) = caller.call_duplex(ask("total")).await.expect("it starts");
+        let (mut parts, mut results) = caller.call_duplex(ask("total")).await.expect("the call starts");
         for total in ["100000", "200000", "300000"] {
-            parts.send(vec![7; 100_000]).await.expect("the handler takes it");
+            parts.send(vec![7; 100_000]).await.expect("the handler accepts the part");
             let so_far = results.next().await.expect("no failure").expect("a part");
             assert_eq!(so_far.payload, total);
         }
         parts.finish();
-        assert_eq!(results.reply().await.expect("an end").payload, "300000");
+        assert_eq!(results.reply().await.expect("a final reply").payload, "300000");
     }
 }
 
@@ -283,7 +288,7 @@ async fn unfinished_parts_cancel_the_call<M: Mesh>(mesh: &M) {
     let (probe, mut seen) = Probe::new();
     let _offer = offer(&provider, "hang", move |_| probe.clone().hang()).await;
     for caller in [&caller, &provider] {
-        let (parts, results) = caller.call_duplex(ask("hang")).await.expect("it starts");
+        let (parts, results) = caller.call_duplex(ask("hang")).await.expect("the call starts");
         assert_eq!(seen.recv().await, Some(Seen::Started));
         drop(parts);
         let error = results.reply().await.expect_err("it was cancelled");
@@ -292,21 +297,22 @@ async fn unfinished_parts_cancel_the_call<M: Mesh>(mesh: &M) {
     }
 }
 
-async fn a_target_is_called_and_nobody_else<M: Mesh>(mesh: &M) {
+async fn targeted_call_reaches_only_its_target<M: Mesh>(mesh: &M) {
     let [(first_id, first), (second_id, second)] = two(mesh).await;
     let (third_id, third) = mesh.node(3).await;
     let _offers = [offer_id(&first, first_id).await, offer_id(&second, second_id).await];
     for target in [first_id, second_id, first_id] {
         for caller in [&first, &second, &third] {
-            let reply = caller.call(ask("id").to(target)).await.expect("it is there");
+            let reply = caller.call(ask("id").to(target)).await.expect("the target offers the procedure");
             assert_eq!(reply.payload, target.to_string());
         }
     }
-    let error = first.call(ask("id").to(third_id)).await.expect_err("it does not offer it");
+    let error =
+        first.call(ask("id").to(third_id)).await.expect_err("the target does not offer the procedure");
     assert!(matches!(error, CallError::UnknownProcedure { .. }), "{error}");
 }
 
-async fn turns_are_taken<M: Mesh>(mesh: &M) {
+async fn round_robin_is_even<M: Mesh>(mesh: &M) {
     let [(first_id, first), (second_id, second)] = two(mesh).await;
     let (third_id, third) = mesh.node(3).await;
     let _offers = [
@@ -314,17 +320,17 @@ async fn turns_are_taken<M: Mesh>(mesh: &M) {
         offer_id(&second, second_id).await,
         offer_id(&third, third_id).await,
     ];
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..9 {
         let reply = third.call(ask("id").strategy(Strategy::RoundRobin)).await.expect("a reply");
-        answers.push(reply.payload);
+        responses.push(reply.payload);
     }
     for id in [first_id, second_id, third_id] {
-        assert_eq!(answers.iter().filter(|answer| *answer == id.to_string().as_str()).count(), 3);
+        assert_eq!(responses.iter().filter(|answer| *answer == id.to_string().as_str()).count(), 3);
     }
 }
 
-async fn this_node_comes_first<M: Mesh>(mesh: &M) {
+async fn local_provider_is_preferred<M: Mesh>(mesh: &M) {
     let [(first_id, first), (second_id, second)] = two(mesh).await;
     let _offers = [offer_id(&first, first_id).await, offer_id(&second, second_id).await];
     for (id, node) in [(first_id, &first), (second_id, &second)] {
@@ -335,7 +341,7 @@ async fn this_node_comes_first<M: Mesh>(mesh: &M) {
     }
 }
 
-/// A procedure that counts its runs and answers with their number; it fails when asked to.
+/// Registers a procedure that replies with its run count, or fails if the payload is `fail`.
 async fn offer_counting(node: &impl Procedures, cache_for: Option<Duration>) -> Registration {
     let runs = Arc::new(AtomicUsize::new(0));
     let handler = move |call: Call| {
@@ -348,47 +354,47 @@ async fn offer_counting(node: &impl Procedures, cache_for: Option<Duration>) -> 
         }
     };
     let options = RegisterOptions { cache_for, ..RegisterOptions::default() };
-    node.register(Realm::default(), name("count"), options, handler).await.expect("it registers")
+    node.register(Realm::default(), name("count"), options, handler).await.expect("registration succeeds")
 }
 
-async fn answers_are_kept_as_long_as_their_provider_says<M: Mesh>(mesh: &M) {
+async fn replies_are_cached_for_the_advertised_time<M: Mesh>(mesh: &M) {
     let [(_, provider), (_, caller)] = two(mesh).await;
-    // Long enough for the first calls even on a busy machine, and not to be waited for in vain at the end.
-    let kept_for = Duration::from_secs(3);
-    let _offer = offer_counting(&provider, Some(kept_for)).await;
+    // Long enough for the first calls on a busy machine, but short enough to wait for at the end.
+    let ttl = Duration::from_secs(3);
+    let _offer = offer_counting(&provider, Some(ttl)).await;
     let begun = tokio::time::Instant::now();
     let call = |request: CallRequest| async { caller.call(request).await.expect("a reply") };
-    let said = |reply: &Reply| String::from_utf8_lossy(&reply.payload).into_owned();
+    let text = |reply: &Reply| String::from_utf8_lossy(&reply.payload).into_owned();
     let first = call(ask("count")).await;
-    assert_eq!((said(&first).as_str(), first.age), ("1", None));
+    assert_eq!((text(&first).as_str(), first.age), ("1", None));
     let second = call(ask("count")).await;
-    assert_eq!(said(&second), "1", "it was kept");
+    assert_eq!(text(&second), "1", "the reply is cached");
     assert!(second.age.is_some_and(|age| age <= begun.elapsed()), "{second:?}");
-    assert_eq!(said(&call(ask("count").payload("other")).await), "2", "another request");
-    assert_eq!(said(&call(ask("count").caching(Caching::Off)).await), "3");
-    assert_eq!(said(&call(ask("count")).await), "1", "that answer was not kept");
-    assert_eq!(said(&call(ask("count").caching(Caching::Refresh)).await), "4");
-    assert_eq!(said(&call(ask("count")).await), "4", "that one was");
-    // A provider calls itself by the same rules, but keeps answers of its own.
+    assert_eq!(text(&call(ask("count").payload("other")).await), "2", "another request");
+    assert_eq!(text(&call(ask("count").caching(Caching::Off)).await), "3");
+    assert_eq!(text(&call(ask("count")).await), "1", "`Off` does not update the cache");
+    assert_eq!(text(&call(ask("count").caching(Caching::Refresh)).await), "4");
+    assert_eq!(text(&call(ask("count")).await), "4", "`Refresh` updates the cache");
+    // The same rules apply to local calls, but each node has its own cache.
     let own = provider.call(ask("count")).await.expect("a reply");
-    assert_eq!((said(&own).as_str(), own.age), ("5", None));
-    tokio::time::sleep(kept_for).await;
+    assert_eq!((text(&own).as_str(), own.age), ("5", None));
+    tokio::time::sleep(ttl).await;
     let later = call(ask("count")).await;
-    assert_eq!((said(&later).as_str(), later.age), ("6", None), "it is no longer good");
+    assert_eq!((text(&later).as_str(), later.age), ("6", None), "the cached reply has expired");
     let listed = caller.providers(Realm::default(), name("count")).await.expect("a list");
-    assert_eq!(listed[0].cache_for, Some(kept_for));
+    assert_eq!(listed[0].cache_for, Some(ttl));
 }
 
-async fn only_whole_answers_to_anybody_are_kept<M: Mesh>(mesh: &M) {
+async fn only_successful_untargeted_unary_calls_are_cached<M: Mesh>(mesh: &M) {
     let [(id, provider), (_, caller)] = two(mesh).await;
     let _offer = offer_counting(&provider, Some(Duration::from_secs(600))).await;
     for run in [1, 2] {
-        let error = caller.call(ask("count").payload("fail")).await.expect_err("as asked");
-        assert!(error.to_string().contains(&format!("failure {run}")), "an error was kept: {error}");
+        let error = caller.call(ask("count").payload("fail")).await.expect_err("requested failure");
+        assert!(error.to_string().contains(&format!("failure {run}")), "an error was cached: {error}");
     }
     for run in ["3", "4"] {
-        let results = caller.call_stream(ask("count")).await.expect("it starts");
-        assert_eq!(results.reply().await.expect("an end").payload, run);
+        let results = caller.call_stream(ask("count")).await.expect("the call starts");
+        assert_eq!(results.reply().await.expect("a final reply").payload, run);
     }
     for run in ["5", "6"] {
         assert_eq!(caller.call(ask("count").to(id)).await.expect("a reply").payload, run);
@@ -398,19 +404,19 @@ async fn only_whole_answers_to_anybody_are_kept<M: Mesh>(mesh: &M) {
         assert_eq!(
             caller.call(ask("echo")).await.expect("a reply").age,
             None,
-            "nobody said that it may be kept"
+            "the provider did not allow caching"
         );
     }
 }
 
-/// A handler's life, as a check sees it.
+/// Lifecycle events of a handler.
 #[derive(Debug, PartialEq, Eq)]
 enum Seen {
     Started,
     Stopped,
 }
 
-/// No check starts more handlers than this, so a probe never has to wait.
+/// Channel capacity. No check starts more handlers than this, so a probe never blocks.
 const SEEN_MAX: usize = 64;
 
 #[derive(Clone)]
@@ -422,12 +428,12 @@ impl Probe {
         (Self(tx), rx)
     }
 
-    /// Never ends by itself.
+    /// Runs until it is dropped.
     async fn hang(self) -> Result<Reply, HandlerError> {
         struct Stop(Probe);
         impl Drop for Stop {
             fn drop(&mut self) {
-                // The check may have seen enough.
+                // The check may already have dropped the receiver.
                 let _ = self.0.0.try_send(Seen::Stopped);
             }
         }
@@ -443,10 +449,10 @@ async fn two<M: Mesh>(mesh: &M) -> [(NodeId, M::Node); 2] {
 
 async fn offer(node: &impl Procedures, procedure: &str, handler: impl Handler) -> Registration {
     let options = RegisterOptions::default();
-    node.register(Realm::default(), name(procedure), options, handler).await.expect("it registers")
+    node.register(Realm::default(), name(procedure), options, handler).await.expect("registration succeeds")
 }
 
-/// A procedure that says who serves it.
+/// Registers a procedure that replies with its provider's id.
 async fn offer_id(node: &impl Procedures, id: NodeId) -> Registration {
     offer(node, "id", move |_| async move { Ok(id.to_string().into()) }).await
 }

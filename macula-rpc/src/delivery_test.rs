@@ -1,4 +1,4 @@
-//! A handler is never run twice for one call, and what an error says about it is true – whatever fails, and when.
+//! Checks under random faults that a handler runs at most once per call, and that `may_have_run` is accurate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use proptest::{prop_assert, prop_assert_eq, prop_oneof, proptest};
 use crate::mesh_test::{Node, TestMesh};
 use crate::{Call, CallRequest, Procedures, RegisterOptions, Registration, Strategy};
 
-/// What happens to the path between the caller and a provider.
+/// A fault between the caller and a provider.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Crash,
@@ -27,18 +27,17 @@ enum Fault {
 #[derive(Clone, Debug)]
 struct Scenario {
     fault: Fault,
-    /// When it happens, counted from the call; negative: before.
+    /// Start of the fault relative to the call. Negative values precede the call.
     at_ms: i64,
-    /// For how long.
     lasts_ms: u64,
-    /// Which of the providers are hit.
+    /// The providers that are affected.
     hit: [bool; 2],
     timeout_ms: u64,
     /// Whether connections are up before the call.
     warm: bool,
 }
 
-/// One way; a call takes a connection (if cold), this, the handler's time, and this again.
+/// One-way latency. A call takes one round trip plus the handler's time, plus connection setup if cold.
 const LATENCY: Duration = Duration::from_millis(20);
 const HANDLER: Duration = Duration::from_millis(50);
 
@@ -68,7 +67,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn a_call_runs_at_most_once_and_its_error_tells_the_truth(scenario in scenario()) {
+    fn call_runs_at_most_once_and_error_is_accurate(scenario in scenario()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(play(scenario))?;
     }
@@ -108,13 +107,15 @@ async fn play(scenario: Scenario) -> Result<(), TestCaseError> {
         mesh.network.resume(*id);
     }
     let outcome = call.await.expect("no panic");
-    // Whatever is still under way arrives now.
+    // Let all in-flight messages arrive.
     tokio::time::sleep(Duration::from_secs(120)).await;
     let runs = runs.load(Ordering::Relaxed);
     prop_assert!(runs <= 1, "ran {} times: {:?}", runs, outcome);
     match outcome {
         Ok(_) => prop_assert_eq!(runs, 1),
-        Err(error) => prop_assert!(runs == 0 || error.may_have_run(), "ran, although: {}", error),
+        Err(error) => {
+            prop_assert!(runs == 0 || error.may_have_run(), "the handler ran despite the error: {}", error);
+        }
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What can go wrong, grouped by whose fault it is.
+//! Error types, with variants grouped by the party at fault.
 
 use std::error::Error;
 use std::fmt;
@@ -10,15 +10,15 @@ use macula_transport::TransportError;
 
 use crate::{CallRequest, HeadersError};
 
-/// Why a call has no result. [`may_have_run`](Self::may_have_run) says whether a handler may have started.
+/// An error from a call. [`may_have_run`](Self::may_have_run) reports whether a handler may have started.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    // The caller's doing.
-    /// Nobody offers the procedure.
-    #[error("nobody offers procedure `{procedure}` in realm `{realm}`")]
+    // Caused by the caller.
+    /// No node offers the procedure.
+    #[error("no node offers procedure `{procedure}` in realm `{realm}`")]
     UnknownProcedure {
-        /// In which realm.
+        /// The realm of the call.
         realm: Realm,
         /// The procedure that was called.
         procedure: Name,
@@ -26,9 +26,9 @@ pub enum CallError {
     /// The provider's policy does not let this node call the procedure.
     #[error("forbidden by node {}: {text}", provider.short())]
     Forbidden {
-        /// Who said so.
+        /// The node that denied the call.
         provider: NodeId,
-        /// What it said.
+        /// The reason for the denial.
         text: String,
     },
     /// The request does not fit a frame.
@@ -39,7 +39,7 @@ pub enum CallError {
         /// The limit in bytes.
         bytes_max: usize,
     },
-    /// The request's headers or content type break a limit.
+    /// The request's headers or content type exceed a limit.
     #[error("{0}")]
     Headers(HeadersError),
     /// The request's cancellation token was cancelled, or the provider stopped the handler.
@@ -49,7 +49,7 @@ pub enum CallError {
         maybe_ran: bool,
     },
 
-    // The handler's doing.
+    // Caused by the handler.
     /// The handler returned an error.
     #[error("the handler failed: {0}")]
     Handler(HandlerError),
@@ -59,36 +59,36 @@ pub enum CallError {
         /// The panic's message.
         text: String,
     },
-    /// The handler's answer does not fit a frame.
-    #[error("the handler's reply breaks a limit: {text}")]
+    /// The handler's reply does not fit in a frame.
+    #[error("the handler's reply exceeds a limit: {text}")]
     ReplyTooLarge {
-        /// The limit that it breaks.
+        /// Description of the exceeded limit.
         text: String,
     },
 
-    // The peer's doing, and the network's.
-    /// No provider took the call, and it certainly ran nowhere unless one of the causes says so.
+    // Caused by the peer or the network.
+    /// No provider accepted the call. The handler did not run unless one of the causes indicates otherwise.
     #[error("no provider of `{procedure}` could be reached: {}", list(causes))]
     NoProviderReachable {
         /// The procedure that was called.
         procedure: Name,
-        /// Whom it was tried with and why it failed there, in order.
+        /// The failed attempts, in order.
         causes: Vec<Attempt>,
     },
     /// The connection or stream was lost after the request may have been delivered.
     #[error("node {} was lost during the call: {cause}", provider.short())]
     Lost {
-        /// Who had the call.
+        /// The provider that was handling the call.
         provider: NodeId,
-        /// What the transport said.
+        /// The transport error.
         cause: String,
     },
-    /// The provider answered with something that is no answer, or refused the request as malformed.
+    /// The provider sent an invalid response, or rejected the request as malformed.
     #[error("node {} broke the protocol: {cause}", provider.short())]
     Protocol {
         /// The provider's id.
         provider: NodeId,
-        /// How it broke the protocol.
+        /// Description of the violation.
         cause: String,
         /// Whether the handler may have started.
         maybe_ran: bool,
@@ -101,7 +101,7 @@ pub enum CallError {
         /// Why the look-up failed.
         cause: DirectoryError,
     },
-    /// The time was up.
+    /// The call timed out.
     #[error("no result within {after:?}{}", ran(*maybe_ran))]
     Deadline {
         /// How long the caller waited.
@@ -111,18 +111,18 @@ pub enum CallError {
     },
 
     // Overload.
-    /// At least one provider was reached, but none has room.
+    /// No provider accepted the call, and at least one was overloaded.
     #[error("no provider of `{procedure}` has capacity: {}", list(causes))]
     Overloaded {
         /// The procedure that was called.
         procedure: Name,
-        /// Whom it was tried with and why it failed there, in order.
+        /// The failed attempts, in order.
         causes: Vec<Attempt>,
     },
 }
 
 impl CallError {
-    /// Whether a handler may have started (and perhaps finished). If not, calling again is safe for any handler.
+    /// Returns whether a handler may have started or finished. If not, a retry is safe for any handler.
     pub fn may_have_run(&self) -> bool {
         match self {
             Self::UnknownProcedure { .. }
@@ -142,7 +142,8 @@ impl CallError {
         }
     }
 
-    /// One word for each kind, for programs and as the label of metrics: `deadline`, `handler_panic`, …
+    /// Returns a machine-readable name such as `deadline` or `handler_panic`, which is also used as a metric
+    /// label.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::UnknownProcedure { .. } => "unknown_procedure",
@@ -163,8 +164,9 @@ impl CallError {
 }
 
 impl CallError {
-    /// The error for a call that nobody took. One provider that was reached says more than those that were not.
-    pub(crate) fn no_taker(request: &CallRequest, causes: Vec<Attempt>) -> Self {
+    /// Builds the error for a call that no provider accepted. A refusal takes precedence over a connection
+    /// failure because it is more informative.
+    pub(crate) fn not_accepted(request: &CallRequest, causes: Vec<Attempt>) -> Self {
         let procedure = request.procedure.clone();
         if causes.iter().any(|attempt| matches!(attempt.cause, Cause::Overloaded)) {
             return Self::Overloaded { procedure, causes };
@@ -184,58 +186,59 @@ impl CallError {
     }
 }
 
-/// One provider that did not take a call.
+/// A failed attempt to call one provider.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("node {}: {cause}", provider.short())]
 pub struct Attempt {
-    /// Whom it was tried with.
+    /// The provider that was tried.
     pub provider: NodeId,
-    /// Why it failed there.
+    /// The reason for the failure.
     pub cause: Cause,
 }
 
-/// Why one provider did not take a call.
+/// The reason why a provider did not accept a call.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Cause {
-    /// There is no connection to it.
+    /// The provider could not be reached.
     #[error("{0}")]
     Unreachable(TransportError),
-    /// Connecting took longer than one provider is given.
+    /// The connection attempt timed out.
     #[error("no connection within {0:?}")]
     ConnectTimeout(Duration),
-    /// It does not offer the procedure (any more).
+    /// The provider does not offer the procedure, or no longer does.
     #[error("it does not offer the procedure")]
     UnknownProcedure,
-    /// Its policy says no.
+    /// The provider's policy denied the call.
     #[error("forbidden: {0}")]
     Forbidden(String),
-    /// It has no room for another call.
+    /// The provider is at its concurrency limit.
     #[error("it is at its limit of concurrent calls")]
     Overloaded,
-    /// It is shutting down.
+    /// The provider is shutting down.
     #[error("it is shutting down")]
     Closing,
-    /// An idempotent call was lost there, perhaps after it ran.
+    /// The provider was lost during an idempotent call, and the handler may have run.
     #[error("the connection was lost, and the handler may have run: {0}")]
     Lost(String),
 }
 
 impl Cause {
-    /// Whether there was a connection to the provider.
+    /// Returns whether a connection to the provider was established.
     pub const fn was_reached(&self) -> bool {
         !matches!(self, Self::Unreachable(_) | Self::ConnectTimeout(_))
     }
 
-    /// Whether the handler may have started there.
+    /// Returns whether the handler may have started at this provider.
     pub const fn may_have_run(&self) -> bool {
         matches!(self, Self::Lost(_))
     }
 }
 
-/// What a handler says when it fails. Text and code reach the caller as they are (text cut at 4 KiB).
+/// An error returned by a handler. The caller receives the code and the text, which is truncated to 4 KiB.
 ///
-/// Any error converts into one, so `?` works in a handler. (Which is why it is no [`Error`] itself.)
+/// Any error converts into a `HandlerError`, so handlers can use `?`. Because of this blanket conversion, the
+/// type cannot implement [`Error`] itself.
 ///
 /// ```
 /// use macula_rpc::HandlerError;
@@ -250,27 +253,27 @@ impl Cause {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HandlerError {
-    /// What went wrong, for people.
+    /// Human-readable description.
     pub text: String,
-    /// The application's own number, if it uses any.
+    /// Optional application-defined error code.
     pub code: Option<u32>,
-    /// The handler was stopped, rather than that it failed.
+    /// Whether the handler was stopped as opposed to having failed.
     pub(crate) stopped: bool,
 }
 
 impl HandlerError {
-    /// An error with a text and no code.
+    /// Creates an error without a code.
     pub fn new(text: impl Into<String>) -> Self {
         Self { text: text.into(), code: None, stopped: false }
     }
 
-    /// For a handler that lost what it works with, such as a process that it passes calls on to. Its caller is told that the
-    /// provider stopped the handler ([`CallError::Cancelled`]), not that the handler failed.
+    /// Creates an error for a handler that has lost its backend, such as a process that it forwards calls to.
+    /// The caller receives [`CallError::Cancelled`] instead of a handler failure.
     pub fn stopped() -> Self {
         Self { text: "the handler was stopped".into(), code: None, stopped: true }
     }
 
-    /// With this code.
+    /// Sets the application-defined error code.
     #[must_use]
     pub const fn code(mut self, code: u32) -> Self {
         self.code = Some(code);
@@ -293,14 +296,14 @@ impl<E: Error> From<E> for HandlerError {
     }
 }
 
-/// Why a procedure could not be registered. Nothing is left behind.
+/// An error from registering a procedure. A failed registration has no lasting effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RegisterError {
-    /// This node already offers it.
+    /// This node already offers the procedure.
     #[error("procedure `{procedure}` is already registered in realm `{realm}` on this node")]
     AlreadyRegistered {
-        /// In which realm.
+        /// The procedure's realm.
         realm: Realm,
         /// The procedure's name.
         procedure: Name,
@@ -311,7 +314,7 @@ pub enum RegisterError {
     /// The description is longer than 256 bytes.
     #[error("a procedure's description has at most 256 bytes, not {0}")]
     DescriptionTooLong(usize),
-    /// The directory did not take the announcement.
+    /// The directory did not accept the announcement.
     #[error("the registration could not be announced: {0}")]
     Directory(#[from] DirectoryError),
     /// This node is shutting down.

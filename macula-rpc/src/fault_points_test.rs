@@ -1,5 +1,5 @@
-//! A handler is never run twice for one call, its caller gets one outcome, and that is true – whatever fails, at
-//! whichever point of the call's way: every one is tried, under every strategy, for calls of every shape.
+//! Injects every fault at every step of a call, for all strategies and call shapes. Checks that the handler
+//! runs at most once and that the caller gets exactly one accurate outcome.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,17 +26,17 @@ use crate::{
 
 type Node = Rpc<Observed, MemoryDirectory>;
 
-/// What happens at the point, to the provider that it is about where nothing else is said.
+/// A fault to inject. Unless its name says otherwise, it affects the provider involved in the current step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     CallDropped,
     CallCancelled,
     CallerCrash,
-    /// The connection is closed, as an idle one may be at any time.
+    /// The connection is closed, which can happen to an idle connection at any time.
     HangUp,
     Crash,
     CrashOfAll,
-    /// A crash, and another process in its place at once.
+    /// A crash followed by an immediate restart.
     Restart,
     Partition,
     RequestsLost,
@@ -45,7 +45,7 @@ enum Fault {
     UnregisterAll,
     Drain,
     DrainAll,
-    /// What is done at the point takes longer than the caller waits.
+    /// The step is delayed beyond the caller's deadline.
     Stall,
 }
 
@@ -67,7 +67,7 @@ const FAULTS: [Fault; 15] = [
     Fault::Stall,
 ];
 
-/// How long partitions and pauses last: the call outlives the one, and not the other.
+/// Durations of partitions and pauses: one shorter and one longer than the call's timeout.
 const LASTS: [Duration; 2] = [Duration::from_millis(300), Duration::from_secs(30)];
 
 impl Fault {
@@ -79,10 +79,10 @@ impl Fault {
     }
 }
 
-/// What the caller's own node does with the call.
+/// How the caller's own node handles the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Local {
-    /// It does not offer the procedure.
+    /// The node does not offer the procedure.
     Absent,
     Refuses,
     Serves,
@@ -90,11 +90,11 @@ enum Local {
 
 #[derive(Clone, Copy, Debug)]
 enum Shape {
-    /// Small: it shares a stream, which has to be opened for it.
+    /// A small call that has to open the multiplexed stream.
     Unary,
-    /// The same, on a stream that is open.
+    /// A small call on an already open stream.
     Later,
-    /// Too large to share one.
+    /// A call that is too large to be multiplexed.
     Large,
     Streamed,
     Duplex,
@@ -108,21 +108,20 @@ struct Scenario {
     local: Local,
     shape: Shape,
     idempotent: bool,
-    blows: Vec<Blow>,
+    injections: Vec<Injection>,
 }
 
-/// A fault at a point.
+/// A fault and the point at which it is injected.
 #[derive(Clone, Copy, Debug)]
-struct Blow {
+struct Injection {
     fault: Fault,
     lasts: Duration,
-    /// The number of the point.
     point: usize,
 }
 
 impl Scenario {
     fn has(&self, fault: Fault) -> bool {
-        self.blows.iter().any(|blow| blow.fault == fault)
+        self.injections.iter().any(|injection| injection.fault == fault)
     }
 }
 
@@ -136,7 +135,7 @@ struct World {
     directory: MemoryDirectoryNetwork,
     points: Arc<Points>,
     stop: CancellationToken,
-    /// By number, the caller among them.
+    /// All nodes by number, including the caller.
     nodes: Mutex<BTreeMap<u8, (NodeId, MemoryTransport, Node)>>,
     offers: Mutex<Vec<Registration>>,
     runs: Arc<AtomicUsize>,
@@ -166,7 +165,7 @@ impl World {
         };
         let name = "work".parse().unwrap();
         let offer = node.register(Realm::default(), name, RegisterOptions::default(), handler).await;
-        // A node that was told to drain meanwhile takes no more.
+        // Registration fails if the node has started draining.
         self.offers.lock().extend(offer);
     }
 
@@ -188,8 +187,8 @@ impl World {
         self.nodes.lock().values().map(|(_, _, node)| node.clone()).collect()
     }
 
-    /// Brings about what lasts for a while, then ends it.
-    fn for_a_while(self: &Arc<Self>, lasts: Duration) {
+    /// Heals all partitions and pauses after `lasts`.
+    fn heal_after(self: &Arc<Self>, lasts: Duration) {
         let world = self.clone();
         tokio::spawn(async move {
             sleep(lasts).await;
@@ -214,9 +213,9 @@ impl World {
         tokio::spawn(async move { world.offer(id, &node).await });
     }
 
-    fn hit(self: &Arc<Self>, blow: Blow, call: &CallHandles, provider: NodeId) -> Stall {
+    fn hit(self: &Arc<Self>, injection: Injection, call: &CallHandles, provider: NodeId) -> Stall {
         let caller = self.id(CALLER);
-        match blow.fault {
+        match injection.fault {
             Fault::CallDropped => call.task.lock().as_ref().unwrap().abort(),
             Fault::CallCancelled => call.cancel.cancel(),
             Fault::CallerCrash => self.network.crash(caller),
@@ -236,7 +235,7 @@ impl World {
             Fault::DrainAll => self.all().into_iter().for_each(|node| self.drain(node)),
             Fault::Stall => return Some(TIMEOUT * 3),
         }
-        self.for_a_while(blow.lasts);
+        self.heal_after(injection.lasts);
         None
     }
 }
@@ -258,13 +257,13 @@ async fn work(
     Ok("done".into())
 }
 
-/// What a call can be ended with.
+/// Handles for aborting or cancelling a call.
 struct CallHandles {
     task: Mutex<Option<AbortHandle>>,
     cancel: CancellationToken,
 }
 
-/// What one scenario came to.
+/// The result of one scenario.
 #[derive(Debug)]
 struct Seen {
     /// `None` if the caller dropped the call.
@@ -272,8 +271,8 @@ struct Seen {
     took: Duration,
     runs: usize,
     finished: usize,
-    /// How many of the points the call got to.
-    blows: usize,
+    /// Number of faults that were actually injected.
+    injections: usize,
 }
 
 async fn play(scenario: Scenario) -> Seen {
@@ -302,20 +301,20 @@ async fn play(scenario: Scenario) -> Seen {
     if let Shape::Later = scenario.shape {
         for n in [1, 2] {
             let nothing = CallRequest::new("nothing".parse().unwrap()).to(world.id(n));
-            caller.call(nothing).await.expect_err("nobody offers it");
+            caller.call(nothing).await.expect_err("the procedure is not registered");
         }
     }
     let handles = Arc::new(CallHandles { task: Mutex::default(), cancel: CancellationToken::new() });
     let caller_id = world.id(CALLER);
-    for blow in scenario.blows.clone() {
+    for injection in scenario.injections.clone() {
         let hit = world.clone();
         let at = handles.clone();
         let action = move |peer: NodeId| {
-            // At a provider a point is about the caller: whom it hits there is the provider with the call.
+            // On the provider's side the peer is the caller, so target the node that is serving the call.
             let provider = if peer == caller_id { hit.serving() } else { peer };
-            hit.hit(blow, &at, provider)
+            hit.hit(injection, &at, provider)
         };
-        world.points.plan(blow.point, Box::new(action));
+        world.points.plan(injection.point, Box::new(action));
     }
     let planned = world.points.left();
     world.points.count();
@@ -324,10 +323,10 @@ async fn play(scenario: Scenario) -> Seen {
     *handles.task.lock() = Some(call.abort_handle());
     let outcome = outcome(call).await;
     let took = begun.elapsed();
-    // Whatever is still under way arrives now.
+    // Let all in-flight messages arrive.
     sleep(Duration::from_secs(120)).await;
     for node in world.all() {
-        assert_eq!(node.metrics().handlers_in_flight.get(), 0, "a handler runs on: {scenario:?}");
+        assert_eq!(node.metrics().handlers_in_flight.get(), 0, "a handler is still running: {scenario:?}");
     }
     assert_eq!(caller.metrics().calls_in_flight.get(), 0, "{scenario:?}");
     let shares = matches!(scenario.shape, Shape::Unary | Shape::Later);
@@ -335,11 +334,11 @@ async fn play(scenario: Scenario) -> Seen {
     world.stop.cancel();
     let runs = world.runs.load(Ordering::Relaxed);
     let finished = world.finished.load(Ordering::Relaxed);
-    Seen { outcome, took, runs, finished, blows: planned - world.points.left() }
+    Seen { outcome, took, runs, finished, injections: planned - world.points.left() }
 }
 
 impl World {
-    /// The node that runs a handler, else the first provider.
+    /// Returns the node that is running a handler, or else the first provider.
     fn serving(&self) -> NodeId {
         let nodes = self.nodes.lock();
         let serving = nodes.values().find(|(_, _, node)| node.metrics().handlers_in_flight.get() > 0);
@@ -372,7 +371,7 @@ async fn make(caller: Node, scenario: Scenario, cancel: CancellationToken) -> Re
     };
     if let Some(mut parts) = parts {
         for n in 0..PARTS {
-            // Why it fails is what the results say.
+            // The result stream reports any failure.
             let _ = parts.send(n.to_string()).await;
         }
         parts.finish();
@@ -386,30 +385,34 @@ async fn make(caller: Node, scenario: Scenario, cancel: CancellationToken) -> Re
     results.reply().await
 }
 
-/// Whether the caller's outcome is true, whatever the number of runs.
-fn check_truth(scenario: &Scenario, seen: &Seen) {
-    let said = || format!("{scenario:?}: {seen:?}");
-    assert!(seen.took <= TIMEOUT + Duration::from_millis(1), "the caller waits too long: {}", said());
+/// Checks that the caller's outcome is consistent with what happened.
+fn check_outcome(scenario: &Scenario, seen: &Seen) {
+    let context = || format!("{scenario:?}: {seen:?}");
+    assert!(seen.took <= TIMEOUT + Duration::from_millis(1), "the caller waits too long: {}", context());
     let Some(outcome) = &seen.outcome else {
-        return assert!(scenario.has(Fault::CallDropped), "no outcome: {}", said());
+        return assert!(scenario.has(Fault::CallDropped), "no outcome: {}", context());
     };
     let error = match outcome {
         Ok(reply) => {
-            assert_eq!(reply.payload, "done", "{}", said());
-            return assert!(seen.finished >= 1, "a reply from nowhere: {}", said());
+            assert_eq!(reply.payload, "done", "{}", context());
+            return assert!(seen.finished >= 1, "got a reply although no handler finished: {}", context());
         }
         Err(error) => error,
     };
-    assert!(seen.runs == 0 || error.may_have_run(), "it ran, although: {error}: {}", said());
+    assert!(
+        seen.runs == 0 || error.may_have_run(),
+        "the handler ran despite the error: {error}: {}",
+        context()
+    );
     let explained = match error {
         CallError::Deadline { .. } => seen.took >= TIMEOUT,
         CallError::Cancelled { .. } => scenario.has(Fault::CallCancelled),
-        CallError::UnknownProcedure { .. } => seen.blows > 0 && scenario.has(Fault::UnregisterAll),
-        CallError::Forbidden { .. } => scenario.local == Local::Refuses && seen.blows > 0,
-        CallError::NoProviderReachable { .. } | CallError::Lost { .. } => seen.blows > 0,
+        CallError::UnknownProcedure { .. } => seen.injections > 0 && scenario.has(Fault::UnregisterAll),
+        CallError::Forbidden { .. } => scenario.local == Local::Refuses && seen.injections > 0,
+        CallError::NoProviderReachable { .. } | CallError::Lost { .. } => seen.injections > 0,
         _ => false,
     };
-    assert!(explained, "not what happened: {error}: {}", said());
+    assert!(explained, "the faults do not explain the error: {error}: {}", context());
 }
 
 fn run(scenario: &Scenario) -> Seen {
@@ -417,7 +420,8 @@ fn run(scenario: &Scenario) -> Seen {
     runtime.unwrap().block_on(play(scenario.clone()))
 }
 
-/// Plays every fault at every point of the call, in calls of every shape; returns how often a handler ran more than once.
+/// Injects every fault at every point of every call shape. Returns the number of scenarios in which the
+/// handler ran more than once.
 fn walk(strategy: Strategy, local: Local, idempotent: bool) -> usize {
     let mut played = 0;
     let mut repeated = 0;
@@ -425,17 +429,17 @@ fn walk(strategy: Strategy, local: Local, idempotent: bool) -> usize {
         for fault in FAULTS {
             for lasts in fault.durations() {
                 for point in 0.. {
-                    let blows = vec![Blow { fault, lasts: *lasts, point }];
-                    let scenario = Scenario { strategy, local, shape, idempotent, blows };
+                    let injections = vec![Injection { fault, lasts: *lasts, point }];
+                    let scenario = Scenario { strategy, local, shape, idempotent, injections };
                     let seen = run(&scenario);
-                    check_truth(&scenario, &seen);
+                    check_outcome(&scenario, &seen);
                     if seen.runs > 1 {
                         assert!(idempotent, "it ran {} times: {scenario:?}: {seen:?}", seen.runs);
                         repeated += 1;
                     }
-                    if seen.blows == 0 {
+                    if seen.injections == 0 {
                         assert!(matches!(seen.outcome, Some(Ok(_))), "{scenario:?}: {seen:?}");
-                        assert!(point >= 2, "a call has more points than that: {scenario:?}");
+                        assert!(point >= 2, "too few injection points: {scenario:?}");
                         break;
                     }
                     played += 1;
@@ -478,8 +482,8 @@ fn least_loaded() {
     walk(Strategy::LeastLoaded, Local::Refuses, false);
 }
 
-fn blow() -> impl proptest::strategy::Strategy<Value = Blow> {
-    (0..FAULTS.len(), 0..LASTS.len(), 0_usize..24).prop_map(|(fault, lasts, point)| Blow {
+fn injection() -> impl proptest::strategy::Strategy<Value = Injection> {
+    (0..FAULTS.len(), 0..LASTS.len(), 0_usize..24).prop_map(|(fault, lasts, point)| Injection {
         fault: FAULTS[fault],
         lasts: LASTS[lasts],
         point,
@@ -491,7 +495,7 @@ proptest! {
 
     #[test]
     fn several_faults_in_one_call(
-        blows in prop::collection::vec(blow(), 2..5),
+        injections in prop::collection::vec(injection(), 2..5),
         strategy in 0_usize..3,
         shape in 0..SHAPES.len(),
     ) {
@@ -501,15 +505,16 @@ proptest! {
             (Strategy::LeastLoaded, Local::Serves),
         ][strategy];
         let shape = SHAPES[shape];
-        let scenario = Scenario { strategy, local, shape, idempotent: false, blows };
+        let scenario = Scenario { strategy, local, shape, idempotent: false, injections };
         let seen = run(&scenario);
-        check_truth(&scenario, &seen);
+        check_outcome(&scenario, &seen);
         prop_assert!(seen.runs <= 1, "it ran {} times: {:?}", seen.runs, seen);
     }
 }
 
-/// The walk sees what it is there to see: a call that is tried elsewhere after it may have run does run twice.
+/// Confirms that the harness detects duplicate runs, using idempotent calls, which are retried after they may
+/// have run.
 #[test]
-fn calls_that_may_run_twice_do() {
+fn idempotent_calls_can_run_twice() {
     assert!(walk(Strategy::RoundRobin, Local::Absent, true) > 0);
 }

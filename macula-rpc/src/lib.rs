@@ -1,37 +1,42 @@
-//! Procedures: nodes offer them by name, others call them.
+//! Remote procedure calls for the Macula mesh. Nodes register procedures by name, and other nodes call them.
 //!
 //! ```text
 //!   caller                                             provider
 //!   Rpc::call ── strategy ◄── Providers                Rpc::register ──► Registry ──► Directory::announce
 //!      │         (pure)       one Directory::watch                          │
-//!      │                      a procedure, cached                           │
+//!      │                      per procedure                                 │
 //!      ▼                                                                    ▼
 //!   CALL ───── small calls share a stream, others have ──► on_stream ──► gate, limits ──► handler (own task)
 //!   reply, results ◄─── one each: RESULT … / ERROR ──────────────────────┘
-//!      └── dropped, cancelled, out of time: the provider is told, and the handler stopped
+//!      └── dropped, cancelled, timed out: the provider is notified and stops the handler
 //! ```
 //!
-//! **A handler is never run twice for one call unless the call says that it is idempotent.** Another provider is tried
-//! only while it is certain that nothing ran: no connection, or a provider that says so (it does not offer the
-//! procedure, has no room, is shutting down, does not allow it). Once the request may have been delivered, a failure
-//! is reported, and [`CallError::may_have_run`] tells the two apart.
+//! **A handler never runs twice for one call unless the call is marked idempotent.** Another provider is
+//! tried only if the handler definitely did not run: there was no connection, or the provider refused the
+//! call because the procedure is unknown or forbidden, or because it is overloaded or shutting down. Once the
+//! request may have been delivered, a failure is returned to the caller. [`CallError::may_have_run`]
+//! distinguishes the two cases.
 //!
-//! # Answers that are kept
-//! A provider may say that its answers are good for a while ([`RegisterOptions::cache_for`]). The caller's node then keeps
-//! them and gives them again to the same request – realm, procedure, payload, content type and headers – without asking
-//! anybody, for that long after the call began; [`Reply::age`] says so. Only whole answers are kept: no errors, nothing
-//! streamed, nothing from a node that was asked by name. That bounds staleness: nobody is told when an answer changes, or when
-//! the caller is no longer allowed to ask. [`Caching`] is the caller's say.
+//! # Reply caching
+//! A provider can mark its replies as cacheable with [`RegisterOptions::cache_for`]. The caller's node then
+//! reuses a reply for requests with the same realm, procedure, payload, content type and headers, until that
+//! duration has passed since the original call started. [`Reply::age`] identifies a cached reply.
 //!
-//! # Order of calls
-//! 1. [`Rpc::new`] over a transport and a directory; [`RpcMetrics::register`] its counters.
-//! 2. Pass [`on_peer`](Rpc::on_peer) and the streams of [`Service::Rpc`](macula_proto::Service::Rpc)
-//!    ([`on_stream`](Rpc::on_stream)) to it from the transport's `Inbound`, and run its maintenance ([`run`](Rpc::run)).
-//! 3. [`register`](Procedures::register), [`call`](Procedures::call), [`call_stream`](Procedures::call_stream),
-//!    [`call_duplex`](Procedures::call_duplex).
-//! 4. [`drain`](Rpc::drain) before the transport stops.
+//! Errors, streamed responses and calls to a specific node are never cached. Providers do not invalidate
+//! cached replies when the result changes or the caller loses access, so only the duration bounds staleness.
+//! Callers control the cache with [`Caching`].
 //!
-//! After a restart of the directory: [`replay`](Rpc::replay).
+//! # Lifecycle
+//! 1. Create an [`Rpc`] from a transport and a directory, and export its metrics with
+//!    [`RpcMetrics::register`].
+//! 2. From the transport's `Inbound`, pass peer events to [`on_peer`](Rpc::on_peer) and streams of
+//!    [`Service::Rpc`](macula_proto::Service::Rpc) to [`on_stream`](Rpc::on_stream). Spawn [`run`](Rpc::run)
+//!    for background maintenance.
+//! 3. Use [`register`](Procedures::register), [`call`](Procedures::call),
+//!    [`call_stream`](Procedures::call_stream) and [`call_duplex`](Procedures::call_duplex).
+//! 4. Call [`drain`](Rpc::drain) before stopping the transport.
+//!
+//! If the directory restarts, call [`replay`](Rpc::replay) to announce the procedures again.
 //!
 //! # Example
 //! ```
@@ -46,7 +51,7 @@
 //!
 //! type Node = Rpc<MemoryTransport, macula_dht::MemoryDirectory>;
 //!
-//! /// Passes on what arrives.
+//! /// Forwards transport events to the RPC layer.
 //! struct Wired(Node);
 //!
 //! impl Inbound<MemoryTransport> for Wired {
@@ -89,10 +94,10 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Without a network, `MemoryRpcNetwork` (feature `testing`) does the same within one process; both pass the same
-//! conformance suite (`macula_rpc::conformance`).
+//! With the `testing` feature, `MemoryRpcNetwork` provides the same interface within one process. Both
+//! implementations pass the conformance suite in `macula_rpc::conformance`.
 //!
-//! This crate must not know about SWIM, Kademlia's internals, topics, sockets or QUIC.
+//! This crate must not depend on SWIM, Kademlia's internals, topics, sockets or QUIC.
 
 mod client;
 mod config;

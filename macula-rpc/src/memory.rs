@@ -1,4 +1,4 @@
-//! Procedures and calls among nodes of one process, without a wire.
+//! An in-process implementation of [`Procedures`] that needs no transport.
 
 use std::fmt;
 use std::pin::Pin;
@@ -14,10 +14,10 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-use crate::client::answers::{Answers as _, Event, Judge, LocalAnswers};
-use crate::client::kept::KeptAnswers;
-use crate::client::limits::Limits;
-use crate::client::tracked::Tracked;
+use crate::client::limits::CallLimits;
+use crate::client::reply_cache::ReplyCache;
+use crate::client::responses::{AttemptContext, Event, LocalResponses, ResponseSource as _};
+use crate::client::tracker::AttemptTracker;
 use crate::metrics::CallRecord;
 use crate::server::host::{Host, Incoming, Shape};
 use crate::server::registry::{Procedure, Withdrawal};
@@ -26,7 +26,7 @@ use crate::{
     RegisterOptions, Registration, Reply, ResultStream, RpcConfig, RpcMetrics,
 };
 
-/// Nodes of one process that call each other. Cheap to clone; all clones are the same.
+/// A set of in-process nodes that can call each other. Clones share the same network.
 ///
 /// ```
 /// use macula_proto::{NodeId, Realm};
@@ -50,8 +50,8 @@ pub struct MemoryRpcNetwork {
     hosts: Arc<DashMap<NodeId, Arc<Host>>>,
 }
 
-/// One node of a [`MemoryRpcNetwork`]. Handlers run with every limit and guarantee of the real thing; nothing is ever
-/// lost or late on the way.
+/// A node of a [`MemoryRpcNetwork`]. Handlers have the same limits and guarantees as with
+/// [`Rpc`](crate::Rpc), but messages are never lost or delayed.
 #[derive(Clone)]
 pub struct MemoryRpc {
     network: MemoryRpcNetwork,
@@ -60,16 +60,16 @@ pub struct MemoryRpc {
     clock: Arc<dyn Clock>,
     rng: Arc<Mutex<StdRng>>,
     turn: Arc<AtomicU64>,
-    kept: Arc<KeptAnswers>,
+    reply_cache: Arc<ReplyCache>,
 }
 
 impl MemoryRpcNetwork {
-    /// A node that lets everybody call everything, with the default settings.
+    /// Adds a node with the default configuration and no access policy.
     pub fn node(&self, id: NodeId) -> MemoryRpc {
         self.node_with(id, Arc::new(AllowAll), RpcConfig::default())
     }
 
-    /// A node with these settings. One that had the same id is gone from the network.
+    /// Adds a node with the given gate and configuration, replacing any node with the same id.
     pub fn node_with(&self, id: NodeId, gate: Arc<dyn Gate>, config: RpcConfig) -> MemoryRpc {
         let host = Arc::new(Host::new(id, gate, Arc::new(RpcMetrics::default()), &config));
         self.hosts.insert(id, host.clone());
@@ -77,7 +77,12 @@ impl MemoryRpcNetwork {
         MemoryRpc {
             network: self.clone(),
             rng: Arc::new(Mutex::new(StdRng::seed_from_u64(config.seed))),
-            kept: Arc::new(KeptAnswers::new(&config, clock.clone(), host.metrics.clone(), host.gate.clone())),
+            reply_cache: Arc::new(ReplyCache::new(
+                &config,
+                clock.clone(),
+                host.metrics.clone(),
+                host.gate.clone(),
+            )),
             clock,
             turn: Arc::default(),
             config: Arc::new(config),
@@ -85,12 +90,12 @@ impl MemoryRpcNetwork {
         }
     }
 
-    /// Takes a node off the network: nobody finds it any more, calls that it runs go on.
+    /// Removes a node so that it receives no new calls. Running calls continue.
     pub fn remove(&self, id: &NodeId) {
         self.hosts.remove(id);
     }
 
-    /// Who offers a procedure, in order of node id.
+    /// Returns the providers of a procedure, sorted by node id.
     fn offering(&self, procedure: &Procedure) -> Vec<Arc<Host>> {
         let offers = |host: &Arc<Host>| host.registry.get(procedure).is_some();
         let mut hosts: Vec<_> = self.hosts.iter().map(|host| host.clone()).filter(offers).collect();
@@ -101,23 +106,23 @@ impl MemoryRpcNetwork {
 
 /// A started call.
 struct Opened {
-    answers: LocalAnswers,
+    responses: LocalResponses,
     parts: Option<PartSender>,
     provider: NodeId,
 }
 
 impl MemoryRpc {
-    /// What is counted.
+    /// Returns the node's metrics.
     pub fn metrics(&self) -> &RpcMetrics {
         &self.host.metrics
     }
 
-    fn limits(&self, request: &CallRequest) -> Result<Limits, CallError> {
+    fn limits(&self, request: &CallRequest) -> Result<CallLimits, CallError> {
         request.check()?;
-        Ok(Limits::new(request, request.timeout.unwrap_or(self.config.timeout)))
+        Ok(CallLimits::new(request, request.timeout.unwrap_or(self.config.timeout)))
     }
 
-    /// Providers in the order in which to try them.
+    /// Returns the providers in the order in which to try them.
     fn order(&self, request: &CallRequest, procedure: &Procedure) -> Vec<Arc<Host>> {
         if let Some(target) = &request.target {
             return self.network.hosts.get(target).map(|host| host.clone()).into_iter().collect();
@@ -138,40 +143,41 @@ impl MemoryRpc {
         candidates.iter().filter_map(|candidate| by_id(candidate.id)).collect()
     }
 
-    fn open(&self, request: &CallRequest, shape: Shape, limits: &Limits) -> Result<Opened, CallError> {
+    fn open(&self, request: &CallRequest, shape: Shape, limits: &CallLimits) -> Result<Opened, CallError> {
         let procedure = Procedure { realm: request.realm.clone(), name: request.procedure.clone() };
         let mut tried = Vec::new();
         for host in self.order(request, &procedure).into_iter().take(self.config.attempts_max.max(1)) {
-            let judge = Judge { provider: host.node, after: limits.after };
+            let context = AttemptContext { provider: host.node, after: limits.after };
             match host.start(Incoming::new(request, procedure.clone(), self.host.node, limits, shape)) {
                 Ok(mut running) => {
                     limits.delivery.begins();
                     let parts = PartSender::to_local(&mut running, limits);
-                    let answers = LocalAnswers { running, accepted: !shape.streamed, judge };
-                    return Ok(Opened { answers, parts, provider: host.node });
+                    let responses = LocalResponses { running, accepted: !shape.streamed, context };
+                    return Ok(Opened { responses, parts, provider: host.node });
                 }
                 Err(refused) => {
-                    tried.push(Tracked::untracked(host.node).ended(judge.refused(refused), false)?);
+                    tried.push(AttemptTracker::untracked(host.node).ended(context.refused(refused), false)?);
                 }
             }
         }
-        Err(CallError::no_taker(request, tried))
+        Err(CallError::not_accepted(request, tried))
     }
 
     async fn unary(&self, request: &CallRequest, now: Timestamp) -> Result<Reply, CallError> {
         let limits = self.limits(request)?;
-        let asked = match self.kept.look_up(request, now) {
+        let ticket = match self.reply_cache.look_up(request, now) {
             Ok(reply) => return Ok(reply),
-            Err(asked) => asked,
+            Err(ticket) => ticket,
         };
-        let Opened { mut answers, provider, .. } =
+        let Opened { mut responses, provider, .. } =
             self.open(request, Shape { streamed: false, parts: false }, &limits)?;
         limits
             .within(async {
                 loop {
-                    if let Event::Done { outcome, cache_for, .. } = answers.next().await {
-                        let reply = outcome.map_err(|ended| Tracked::untracked(provider).error(ended))?;
-                        self.kept.keep(request, asked, &reply, cache_for);
+                    if let Event::Done { outcome, cache_for, .. } = responses.next().await {
+                        let reply =
+                            outcome.map_err(|ended| AttemptTracker::untracked(provider).error(ended))?;
+                        self.reply_cache.store(request, ticket, &reply, cache_for);
                         return Ok(reply);
                     }
                 }
@@ -189,8 +195,11 @@ impl MemoryRpc {
             .limits(request)
             .and_then(|limits| self.open(request, shape, &limits).map(|opened| (limits, opened)))
             .inspect_err(|error| record.end(Some(error)));
-        let (limits, Opened { answers, parts, provider }) = opened?;
-        Ok((ResultStream::new(Box::new(answers), None, limits, Tracked::untracked(provider), record), parts))
+        let (limits, Opened { responses, parts, provider }) = opened?;
+        Ok((
+            ResultStream::new(Box::new(responses), None, limits, AttemptTracker::untracked(provider), record),
+            parts,
+        ))
     }
 }
 
@@ -222,7 +231,7 @@ impl Procedures for MemoryRpc {
     async fn call_duplex(&self, request: CallRequest) -> Result<(PartSender, ResultStream), CallError> {
         match self.streamed(&request, Shape { streamed: true, parts: true })? {
             (results, Some(parts)) => Ok((parts, results)),
-            (_, None) => unreachable!("a call with parts opens with a sender for them"),
+            (_, None) => unreachable!("a duplex call always has a part sender"),
         }
     }
 
@@ -244,7 +253,7 @@ impl Procedures for MemoryRpc {
     }
 }
 
-/// Registrations are looked up in the tables themselves: there is nothing to withdraw.
+/// A no-op withdrawal, because callers read the registries directly.
 struct NoDirectory;
 
 impl Withdrawal for NoDirectory {

@@ -26,7 +26,7 @@ pub(crate) struct TestMesh {
     stop: CancellationToken,
 }
 
-/// Who is gone, and who may be, as somebody says who watches.
+/// A failure detector that tests control directly.
 #[derive(Default)]
 pub(crate) struct Gone {
     pub(crate) gone: Mutex<Vec<NodeId>>,
@@ -93,7 +93,7 @@ impl Mesh for TestMesh {
     }
 }
 
-/// Nodes with sockets of their own, on loopback.
+/// A mesh of QUIC nodes on the loopback interface.
 #[derive(Default)]
 pub(crate) struct QuicMesh {
     directory: MemoryDirectoryNetwork,
@@ -165,7 +165,7 @@ impl<T: Transport> Inbound<T> for Wired<T> {
     }
 }
 
-/// Nobody may call.
+/// A gate that denies all calls.
 #[derive(Debug)]
 pub(crate) struct DenyCalls;
 

@@ -1,4 +1,4 @@
-//! Calls and answers as frames, and back. What comes from a peer is checked here.
+//! Encoding and decoding of call frames, including validation of peer input.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::server::host::{Incoming, Refused, Shape};
 use crate::server::registry::{self, Procedure};
 use crate::{CallRequest, HandlerError, Headers, Reply};
 
-/// Longest text of a failure, in bytes.
+/// Maximum length of an error text, in bytes.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// Something that a provider says about a call.
+/// A decoded response from a provider.
 #[derive(Clone, Debug)]
 pub(crate) enum Answer {
     Accepted,
@@ -25,7 +25,7 @@ pub(crate) enum Answer {
 }
 
 impl Answer {
-    /// The same about another payload.
+    /// Replaces the payload, if the response has one.
     pub(crate) fn with_payload(self, payload: Bytes) -> Self {
         match self {
             Self::Progress(reply) => Self::Progress(Reply { payload, ..reply }),
@@ -46,7 +46,7 @@ pub(crate) enum Failure {
     Failed(Failed),
     /// The provider found the request malformed.
     BadRequest(String),
-    /// A code that this version has no name for, or one that contradicts `ran`.
+    /// An unknown code, or one that contradicts `ran`.
     Unknown { code: u32, text: String, ran: bool },
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn call_frame(
     Frame::new(FrameKind::CALL, &header, request.payload.clone())
 }
 
-/// What a call says of itself, without the time that is left.
+/// Builds a call header with the timeout unset.
 pub(crate) fn call_header(request: &CallRequest, shape: Shape) -> wire::Call {
     wire::Call {
         realm: request.realm.to_wire(),
@@ -77,7 +77,7 @@ pub(crate) fn timeout_ms(remaining: Duration) -> u32 {
     u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX)
 }
 
-/// Reads a CALL; the error says which rule it breaks.
+/// Decodes and validates a CALL frame. The error describes the violation.
 pub(crate) fn read_call(caller: NodeId, frame: Frame) -> Result<Incoming, String> {
     if frame.kind() != FrameKind::CALL {
         return Err(format!("a call begins with CALL, not {}", frame.kind()));
@@ -86,7 +86,7 @@ pub(crate) fn read_call(caller: NodeId, frame: Frame) -> Result<Incoming, String
     read_call_header(caller, call, frame.into_payload())
 }
 
-/// The same of a call's header and payload.
+/// Validates a call's decoded header and combines it with the payload.
 pub(crate) fn read_call_header(caller: NodeId, call: wire::Call, payload: Bytes) -> Result<Incoming, String> {
     let realm = Realm::from_wire(&call.realm).map_err(|error| error.to_string())?;
     let name: Name = call.procedure.parse().map_err(|error: macula_proto::NameError| error.to_string())?;
@@ -123,7 +123,7 @@ pub(crate) fn last_frame(reply: Reply, load: u32, cache_for: Option<Duration>) -
     Frame::new(FrameKind::RESULT, &header, reply.payload)
 }
 
-/// What a last result says besides its payload.
+/// Builds the header of the final RESULT frame.
 pub(crate) fn last_header(reply: &Reply, load: u32, cache_for: Option<Duration>) -> wire::CallResult {
     let cache_ms = registry::millis(cache_for);
     result_header(reply, wire::CallResult { load, last: true, cache_ms, ..wire::CallResult::default() })
@@ -162,10 +162,10 @@ pub(crate) fn failure_header(failure: Failure, load: u32) -> wire::CallFailure {
         Failure::BadRequest(text) => (Code::CallFailureBadRequest, text),
         Failure::Unknown { text, .. } => (Code::CallFailureUnspecified, text),
     };
-    wire::CallFailure { code: code as u32, text: cut(text), ran, handler_code, load }
+    wire::CallFailure { code: code as u32, text: truncate(text), ran, handler_code, load }
 }
 
-/// Reads a provider's frame; `None` for one that is no answer, to be skipped.
+/// Decodes a provider's frame. Returns `None` for other frame kinds, which the caller should skip.
 pub(crate) fn read_answer(frame: Frame) -> Result<Option<Answer>, String> {
     match frame.kind() {
         FrameKind::RESULT => {
@@ -202,7 +202,7 @@ pub(crate) fn read_failure(failure: wire::CallFailure) -> Answer {
 
 fn failure_of(failure: wire::CallFailure) -> Failure {
     let wire::CallFailure { code, text, ran, handler_code, load } = failure;
-    let text = cut(text);
+    let text = truncate(text);
     let known = i32::try_from(code).ok().and_then(|code| Code::try_from(code).ok());
     match (known, ran) {
         (Some(Code::CallFailureUnknownProcedure), false) => Failure::Refused(Refused::UnknownProcedure),
@@ -232,8 +232,8 @@ fn headers_from_wire(headers: Vec<wire::CallHeader>) -> Headers {
     headers.into_iter().map(|header| (header.name, header.value)).collect()
 }
 
-/// Cuts a text to its limit, between characters.
-fn cut(mut text: String) -> String {
+/// Truncates `text` to [`TEXT_BYTES_MAX`] at a character boundary.
+fn truncate(mut text: String) -> String {
     if text.len() > TEXT_BYTES_MAX {
         let mut end = TEXT_BYTES_MAX;
         while !text.is_char_boundary(end) {
@@ -250,7 +250,7 @@ mod tests {
 
     use super::*;
 
-    fn there_and_back(failure: Failure) -> Failure {
+    fn round_trip(failure: Failure) -> Failure {
         match read_answer(failure_frame(failure, 3).unwrap()).unwrap().unwrap() {
             Answer::Failure { failure, load: 3 } => failure,
             other => panic!("{other:?}"),
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn every_failure_arrives_as_itself() {
+    fn every_failure_round_trips() {
         let refused = [
             Refused::UnknownProcedure,
             Refused::Forbidden("no".into()),
@@ -267,7 +267,7 @@ mod tests {
             Refused::Deadline,
         ];
         for refused in refused {
-            assert_eq!(there_and_back(Failure::Refused(refused.clone())), Failure::Refused(refused));
+            assert_eq!(round_trip(Failure::Refused(refused.clone())), Failure::Refused(refused));
         }
         let failed = [
             Failed::Handler(HandlerError::new("ä").code(7)),
@@ -277,13 +277,13 @@ mod tests {
             Failed::Cancelled,
         ];
         for failed in failed {
-            assert_eq!(there_and_back(Failure::Failed(failed.clone())), Failure::Failed(failed));
+            assert_eq!(round_trip(Failure::Failed(failed.clone())), Failure::Failed(failed));
         }
-        assert_eq!(there_and_back(Failure::BadRequest("x".into())), Failure::BadRequest("x".into()));
+        assert_eq!(round_trip(Failure::BadRequest("x".into())), Failure::BadRequest("x".into()));
     }
 
     #[test]
-    fn a_refusal_that_claims_to_have_run_is_none() {
+    fn refusal_with_ran_set_is_an_unknown_failure() {
         let code = Code::CallFailureOverloaded as u32;
         let lie = wire::CallFailure { code, ran: true, ..wire::CallFailure::default() };
         assert_eq!(failure_of(lie), Failure::Unknown { code, text: String::new(), ran: true });
@@ -291,8 +291,8 @@ mod tests {
 
     #[test]
     fn a_long_text_is_cut_between_characters() {
-        assert_eq!(cut("ä".repeat(3000)).len(), 4096);
-        assert_eq!(cut(format!("x{}", "ä".repeat(3000))).len(), 4095);
+        assert_eq!(truncate("ä".repeat(3000)).len(), 4096);
+        assert_eq!(truncate(format!("x{}", "ä".repeat(3000))).len(), 4095);
     }
 
     proptest! {
@@ -314,7 +314,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_an_error_or_nothing_never_a_panic(kind in 30u32..38, header: Vec<u8>) {
+        fn garbage_never_panics(kind in 30u32..38, header: Vec<u8>) {
             let raw = RawHeader(header);
             let frame = raw.frame(kind);
             let _ = read_call(NodeId::from_bytes([1; 32]), frame.clone());
@@ -322,7 +322,7 @@ mod tests {
         }
     }
 
-    /// A frame with any bytes for a header.
+    /// Arbitrary bytes to use as a frame header.
     struct RawHeader(Vec<u8>);
 
     impl RawHeader {

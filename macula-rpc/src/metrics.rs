@@ -1,4 +1,4 @@
-//! What is counted.
+//! RPC metrics.
 
 use std::sync::Arc;
 
@@ -12,27 +12,27 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::{CallError, CallRequest};
 
-/// The outcome of a call that has a reply.
+/// The `outcome` label of a successful call.
 const OK: &str = "ok";
 
-/// Counters of one node's calls. Hang them on that node's registry with [`register`](Self::register).
+/// RPC metrics of one node. Export them with [`register`](Self::register).
 #[derive(Clone, Debug)]
 pub struct RpcMetrics {
-    /// Calls that this node began.
+    /// Calls started by this node.
     pub calls_started: Counter,
-    /// Calls that this node made and that are over, by outcome.
+    /// Completed calls of this node, by outcome.
     pub calls_completed: Family<Outcome, Counter>,
-    /// Of these, those that have a reply: one of the family, at hand for each call.
+    /// The `ok` counter of `calls_completed`, cached to avoid a lookup for each call.
     calls_succeeded: Counter,
-    /// Of these, how many ran out of time.
+    /// Calls of this node that timed out.
     pub calls_timed_out: Counter,
-    /// Calls of this node that are under way.
+    /// Calls of this node that are in flight.
     pub calls_in_flight: Gauge,
-    /// From the beginning of a call to its end, in seconds, whatever the outcome.
+    /// Call duration in seconds, for all outcomes.
     pub call_seconds: DurationHistogram,
-    /// Calls that shared a stream with others, and had none of their own.
+    /// Calls sent on a multiplexed stream.
     pub calls_shared: Counter,
-    /// Tries at a further provider after one did not take the call.
+    /// Retries at another provider.
     pub calls_retried: Counter,
     /// Procedures registered on this node since its start.
     pub registrations_added: Counter,
@@ -42,7 +42,7 @@ pub struct RpcMetrics {
     pub handlers_started: Counter,
     /// Handlers running.
     pub handlers_in_flight: Gauge,
-    /// How long handlers ran, whatever came of it.
+    /// Handler run time in seconds, for all outcomes.
     pub handler_seconds: DurationHistogram,
     /// Handlers that returned an error.
     pub handler_errors: Counter,
@@ -52,21 +52,21 @@ pub struct RpcMetrics {
     pub handlers_cancelled: Counter,
     /// Handlers stopped at their deadline.
     pub handlers_timed_out: Counter,
-    /// Calls that arrived here and were turned away before their handler was started, by reason.
+    /// Incoming calls that were refused before their handler started, by reason.
     pub calls_refused: Family<Outcome, Counter>,
-    /// Frames from peers that were no part of a call, dropped.
+    /// Frames from peers that were dropped because they belong to no call.
     pub frames_dropped: Counter,
-    /// Calls that were answered with an answer that this node kept.
+    /// Calls answered from the reply cache.
     pub cache_hits: Counter,
-    /// Answers kept.
+    /// Replies added to the cache.
     pub cache_stored: Counter,
-    /// Answers that had to go for others while they were good.
+    /// Replies evicted from the cache before they expired.
     pub cache_evicted: Counter,
-    /// Answers that are kept now.
+    /// Current number of cached replies.
     pub cache_entries: Gauge,
-    /// Room that they take.
+    /// Current size of the reply cache, in bytes.
     pub cache_bytes: Gauge,
-    /// What is not only counted.
+    /// The sink for this layer's events.
     pub(crate) events: Events,
 }
 
@@ -112,13 +112,13 @@ impl Default for RpcMetrics {
 }
 
 impl RpcMetrics {
-    /// Shows all of them in `registry`, under `rpc_`.
+    /// Adds all metrics to `registry` with the prefix `rpc_`.
     pub fn register(&self, registry: &mut Registry) {
         let rpc = registry.sub_registry_with_prefix("rpc");
-        rpc.register("calls_started", "Calls begun", self.calls_started.clone());
+        rpc.register("calls_started", "Calls started", self.calls_started.clone());
         rpc.register("calls_completed", "Finished calls, by outcome", self.calls_completed.clone());
         rpc.register("calls_timed_out", "Calls that reached their deadline", self.calls_timed_out.clone());
-        rpc.register("calls_in_flight", "Calls under way", self.calls_in_flight.clone());
+        rpc.register("calls_in_flight", "Calls in flight", self.calls_in_flight.clone());
         rpc.register_with_unit("call", "Duration of calls", Unit::Seconds, self.call_seconds.clone());
         rpc.register(
             "calls_shared",
@@ -132,7 +132,7 @@ impl RpcMetrics {
         rpc.register("handlers_in_flight", "Handlers running", self.handlers_in_flight.clone());
         rpc.register_with_unit(
             "handler",
-            "How long handlers ran",
+            "Duration of handlers",
             Unit::Seconds,
             self.handler_seconds.clone(),
         );
@@ -154,19 +154,20 @@ impl RpcMetrics {
             "Frames dropped because they belong to no call",
             self.frames_dropped.clone(),
         );
-        self.register_cache(rpc);
-    }
-
-    fn register_cache(&self, rpc: &mut Registry) {
         rpc.register("cache_hits", "Calls answered from the cache", self.cache_hits.clone());
-        rpc.register("cache_stored", "Answers put into the cache", self.cache_stored.clone());
-        rpc.register("cache_evicted", "Valid answers evicted from the cache", self.cache_evicted.clone());
-        rpc.register("cache_entries", "Answers in the cache", self.cache_entries.clone());
-        rpc.register("cache_bytes", "Size of the cache, with the requests", self.cache_bytes.clone());
+        rpc.register("cache_stored", "Replies added to the cache", self.cache_stored.clone());
+        rpc.register("cache_evicted", "Unexpired replies evicted from the cache", self.cache_evicted.clone());
+        rpc.register("cache_entries", "Replies in the cache", self.cache_entries.clone());
+        rpc.register(
+            "cache_bytes",
+            "Size of the reply cache, including the requests",
+            self.cache_bytes.clone(),
+        );
     }
 }
 
-/// One call of this node, from its beginning to its end. Dropped before [`end`](Self::end), it counts as cancelled.
+/// Records the metrics of one outgoing call. If it is dropped before [`end`](Self::end), the call counts as
+/// cancelled.
 pub(crate) struct CallRecord {
     metrics: Arc<RpcMetrics>,
     clock: Arc<dyn Clock>,
@@ -189,7 +190,7 @@ impl CallRecord {
         }
     }
 
-    /// The call is over. Only the first end counts.
+    /// Records the call's outcome. Only the first outcome counts.
     pub(crate) fn end(&mut self, error: Option<&CallError>) {
         if !self.ended && matches!(error, Some(CallError::Deadline { .. })) {
             self.metrics.calls_timed_out.inc();
@@ -206,7 +207,6 @@ impl CallRecord {
         self.count(error.map_or(OK, CallError::kind));
     }
 
-    /// When it began.
     pub(crate) const fn started(&self) -> Timestamp {
         self.started
     }

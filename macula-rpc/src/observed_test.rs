@@ -1,4 +1,4 @@
-//! A transport that counts what passes through it, and has something happen at one of these points.
+//! A transport wrapper that numbers each operation and can inject a fault at any of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use macula_transport::{
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-/// What happens, at this node of the two that a point is about.
+/// A fault to inject. It receives the peer of the operation.
 type Action = Box<dyn FnOnce(NodeId) -> Stall + Send>;
 
-/// How long whoever passes the point is held up.
+/// An optional delay for the task that reaches the point.
 pub(crate) type Stall = Option<Duration>;
 
-/// Every point that the calls of a mesh pass: around each operation of a transport, and in the handlers.
+/// The fault injection points of a mesh: before and after each transport operation, and inside handlers.
 #[derive(Default)]
 pub(crate) struct Points {
     passed: AtomicUsize,
@@ -28,32 +28,32 @@ pub(crate) struct Points {
 }
 
 impl Points {
-    /// From now on points are counted.
+    /// Restarts the numbering of points at zero.
     pub(crate) fn count(&self) {
         self.passed.store(0, Ordering::Relaxed);
     }
 
-    /// At the `nth` point (from zero) this happens.
+    /// Schedules `action` for the `nth` point, counting from zero.
     pub(crate) fn plan(&self, nth: usize, action: Action) {
         self.planned.lock().insert(nth, action);
     }
 
-    /// How much of what was planned has not happened.
+    /// Returns the number of scheduled actions that have not run.
     pub(crate) fn left(&self) -> usize {
         self.planned.lock().len()
     }
 
-    /// A point that is about `peer`.
+    /// Passes a point that involves `peer`.
     pub(crate) async fn pass(&self, peer: NodeId) {
         if let Some(stall) = self.pass_now(peer) {
-            // Whoever was aborted goes no further.
+            // Yield so that an aborted task stops here.
             tokio::task::yield_now().await;
             // tidy: allow(sleep): paused time
             tokio::time::sleep(stall.unwrap_or_default()).await;
         }
     }
 
-    /// The same where nobody can wait.
+    /// Passes a point from synchronous code.
     fn pass_now(&self, peer: NodeId) -> Option<Stall> {
         let nth = self.passed.fetch_add(1, Ordering::Relaxed);
         let action = self.planned.lock().remove(&nth);
@@ -77,7 +77,7 @@ pub(crate) struct ObservedRx {
     inner: MemoryRx,
     peer: NodeId,
     points: Arc<Points>,
-    /// Received, and not handed over yet.
+    /// A received frame that has not been returned yet, kept for cancel safety.
     held: Option<Result<Option<Frame>, StreamError>>,
 }
 
@@ -101,7 +101,7 @@ fn id_of(target: &Target) -> NodeId {
     match target {
         Target::Id(id) => *id,
         Target::Contact(contact) => contact.id,
-        other => panic!("calls connect to nodes that they know, not to {other:?}"),
+        other => panic!("unexpected connection target {other:?}"),
     }
 }
 
@@ -185,7 +185,7 @@ impl StreamRx for ObservedRx {
     }
 }
 
-/// Hands over what arrives.
+/// Wraps incoming streams before passing them to the handler.
 struct Arriving<H> {
     handler: H,
     points: Arc<Points>,

@@ -1,4 +1,4 @@
-//! The narrow trait: what an application needs of procedures and calls.
+//! The [`Procedures`] trait, which is the application's interface to RPC.
 
 use std::future::Future;
 use std::time::Duration;
@@ -11,18 +11,19 @@ use crate::{
     ResultStream,
 };
 
-/// Offers and calls procedures. Cheap to clone; all clones are the same node's.
+/// Registers and calls procedures. Clones are cheap and refer to the same node.
 ///
 /// # Guarantees
-/// - A handler is never run twice for one call, unless the call says that it is idempotent: once the request may have been
-///   delivered, a failure is reported ([`CallError::may_have_run`]) and not retried elsewhere.
-/// - When the future of a call, or its [`ResultStream`], is dropped, or the deadline passes, the handler is stopped.
-/// - A local handler is run under the same limits as a remote one: concurrency, deadline, sizes, policy.
+/// - A handler never runs twice for one call unless the call is marked idempotent. Once the request may have
+///   been delivered, a failure is reported ([`CallError::may_have_run`]) instead of retried.
+/// - The handler is stopped when the call's future or [`ResultStream`] is dropped, or when the deadline
+///   passes.
+/// - Local and remote calls are subject to the same concurrency limits, deadlines, size limits and policy.
 pub trait Procedures: Clone + Send + Sync + 'static {
-    /// Offers a procedure on this node; returns once others can find it.
+    /// Registers a procedure on this node, and returns once other nodes can find it.
     ///
     /// # Errors
-    /// [`RegisterError`]; nothing is left behind then.
+    /// Returns a [`RegisterError`], in which case nothing is registered.
     fn register(
         &self,
         realm: Realm,
@@ -31,34 +32,34 @@ pub trait Procedures: Clone + Send + Sync + 'static {
         handler: impl Handler,
     ) -> impl Future<Output = Result<Registration, RegisterError>> + Send;
 
-    /// Calls a procedure and waits for its answer. Progress that the handler sends is dropped.
+    /// Calls a procedure and waits for its reply. Any progress that the handler sends is discarded.
     ///
     /// # Errors
-    /// [`CallError`]: why there is no answer.
+    /// Returns a [`CallError`] if the call fails.
     fn call(&self, request: CallRequest) -> impl Future<Output = Result<Reply, CallError>> + Send;
 
-    /// Calls a procedure; returns once a provider has started the handler, whose results then come in parts.
+    /// Calls a procedure with a streaming response. Returns once a provider has started the handler.
     ///
     /// # Errors
-    /// [`CallError`]: why no handler was started.
+    /// Returns a [`CallError`] if no provider confirmed the start of a handler.
     fn call_stream(
         &self,
         request: CallRequest,
     ) -> impl Future<Output = Result<ResultStream, CallError>> + Send;
 
-    /// The same, with parts of the request to follow as well.
+    /// Like [`call_stream`](Self::call_stream), but the request is streamed too.
     ///
     /// # Errors
-    /// [`CallError`]: why no handler was started.
+    /// Returns a [`CallError`] if no provider confirmed the start of a handler.
     fn call_duplex(
         &self,
         request: CallRequest,
     ) -> impl Future<Output = Result<(PartSender, ResultStream), CallError>> + Send;
 
-    /// Who offers a procedure, in order of node id.
+    /// Returns the providers of a procedure, sorted by node id.
     ///
     /// # Errors
-    /// [`DirectoryError`] if they could not be looked up.
+    /// Returns a [`DirectoryError`] if the lookup fails.
     fn providers(
         &self,
         realm: Realm,
@@ -70,18 +71,18 @@ pub trait Procedures: Clone + Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProviderInfo {
-    /// Who, and where to reach it.
+    /// The provider's id and addresses.
     pub contact: Contact,
-    /// Whether that is this very node.
+    /// Whether the provider is the local node.
     pub local: bool,
-    /// What it says about the procedure, for people.
+    /// The provider's human-readable description of the procedure.
     pub description: String,
-    /// Calls that it runs at once, by its own word; zero if it does not say.
+    /// The provider's advertised concurrency limit, or zero if unknown.
     pub concurrency_max: u32,
-    /// Calls that run there, as far as this node knows.
+    /// Estimated number of calls running at the provider.
     pub load: u32,
-    /// It failed lately, or is held for dead, and others are chosen first.
+    /// Whether the provider is tried last because it recently failed or is suspected or dead.
     pub penalised: bool,
-    /// How long an answer of it may be kept, by its own word.
+    /// How long the provider allows its replies to be cached.
     pub cache_for: Option<Duration>,
 }

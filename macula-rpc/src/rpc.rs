@@ -1,4 +1,4 @@
-//! [`Rpc`]: a node's procedures and calls, over a transport and a directory.
+//! [`Rpc`], the implementation of [`Procedures`] on top of a transport and a directory.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use rand::rngs::StdRng;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::answers::Event;
 use crate::client::attempt::Opened;
-use crate::client::kept::KeptAnswers;
-use crate::client::limits::Limits;
+use crate::client::limits::CallLimits;
 use crate::client::providers::Providers;
+use crate::client::reply_cache::ReplyCache;
+use crate::client::responses::Event;
 use crate::metrics::CallRecord;
 use crate::mux::{self, Sessions};
 use crate::server::announcer::Offers;
@@ -34,22 +34,23 @@ use crate::{
     Registration, RegistrationInfo, Reply, ResultStream, RpcConfig, RpcMetrics,
 };
 
-/// A node's procedures and calls. Cheap to clone; all clones are the same node's.
+/// The RPC layer of a node. Clones are cheap and refer to the same node.
 ///
-/// Its own tasks run on the tokio runtime that it is made on, wherever its methods are called from. It has to be wired up and driven: see [`on_stream`](Self::on_stream), [`on_peer`](Self::on_peer) and
-/// [`run`](Self::run).
+/// Its tasks run on the Tokio runtime on which it was created, regardless of where its methods are called.
+/// The owner must forward transport events to [`on_stream`](Self::on_stream) and [`on_peer`](Self::on_peer),
+/// and drive [`run`](Self::run).
 pub struct Rpc<T: Transport, D: Directory> {
     inner: Arc<Inner<T, D>>,
 }
 
-/// What all clones share.
+/// State shared by all clones.
 pub(crate) struct Inner<T, D> {
     pub(crate) transport: T,
     pub(crate) liveness: Arc<dyn Liveness>,
     pub(crate) host: Arc<Host>,
     pub(crate) providers: Providers<D>,
     pub(crate) sessions: Sessions,
-    pub(crate) kept: KeptAnswers,
+    pub(crate) reply_cache: ReplyCache,
     pub(crate) announcer: Arc<Announcer<D, Offers>>,
     pub(crate) config: RpcConfig,
     pub(crate) clock: Arc<dyn Clock>,
@@ -58,8 +59,8 @@ pub(crate) struct Inner<T, D> {
 }
 
 impl<T: Transport, D: Directory> Rpc<T, D> {
-    /// Calls over `transport` to providers found in `directory`; `gate` is asked about every call that arrives
-    /// here, and about this node's own.
+    /// Creates an RPC layer that finds providers in `directory` and calls them over `transport`. `gate`
+    /// authorizes both incoming and outgoing calls.
     pub fn new(
         transport: T,
         directory: D,
@@ -74,7 +75,7 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         let offers = Offers { registry: host.registry.clone(), gate: gate.clone() };
         let inner = Inner {
             sessions: Sessions::new(config.seed.wrapping_add(1)),
-            kept: KeptAnswers::new(&config, clock.clone(), metrics.clone(), gate.clone()),
+            reply_cache: ReplyCache::new(&config, clock.clone(), metrics.clone(), gate.clone()),
             providers: Providers::new(directory.clone(), config.cache_max, clock.clone(), gate, here),
             announcer: Arc::new(Announcer::new(directory, offers, Counter::default())),
             rng: Mutex::new(StdRng::seed_from_u64(config.seed)),
@@ -88,12 +89,13 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Serves a stream whose first frame is one of [`Service::Rpc`](macula_proto::Service::Rpc). To be called from
-    /// [`Inbound::on_stream`](macula_transport::Inbound::on_stream); dropping the future stops the handler.
+    /// Serves a stream whose first frame belongs to [`Service::Rpc`](macula_proto::Service::Rpc). Call this
+    /// from [`Inbound::on_stream`](macula_transport::Inbound::on_stream); dropping the future stops the
+    /// handler.
     pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
         let Inner { host, transport, sessions, metrics, .. } = &*self.inner;
         match first.kind() {
-            // Boxed, so that each call does not carry its state.
+            // Boxed so that ordinary calls do not pay for this future's size.
             FrameKind::CALLS => match sessions.serve(from) {
                 Some(_served) => Box::pin(mux::serve(host, transport, from, tx, rx)).await,
                 None => {
@@ -111,24 +113,26 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         }
     }
 
-    /// Hears of connections. To be called from [`Inbound::on_peer`](macula_transport::Inbound::on_peer): a provider that
-    /// connects is no longer held for gone.
+    /// Handles a connection event. Call this from [`Inbound::on_peer`](macula_transport::Inbound::on_peer). A
+    /// provider that connects has its penalty cleared.
     pub fn on_peer(&self, event: &PeerEvent) {
         self.inner.sessions.on_peer(event);
         if let PeerEvent::Up(peer) = event {
-            self.inner.providers.back(&peer.id);
+            self.inner.providers.reconnected(&peer.id);
         }
     }
 
-    /// The maintenance: withdraws dropped registrations, retries failed announcements, ends watches that nobody uses and forgets old answers. Runs until `stop`; may
-    /// be started again.
+    /// Runs background maintenance until `stop` is cancelled. It can be restarted afterwards.
+    ///
+    /// This withdraws dropped registrations, retries failed announcements, ends unused watches and removes
+    /// expired replies from the cache.
     pub async fn run(&self, stop: CancellationToken) {
-        let Inner { announcer, providers, kept, config, .. } = &*self.inner;
+        let Inner { announcer, providers, reply_cache, config, .. } = &*self.inner;
         let expiry = async {
             loop {
                 sleep((config.cache_ttl / 4).max(Duration::from_millis(100))).await;
                 providers.expire(config.cache_ttl);
-                kept.expire();
+                reply_cache.expire();
             }
         };
         tokio::select! {
@@ -138,16 +142,19 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         }
     }
 
-    /// Announces everything that is registered once more, as after a restart of the directory.
+    /// Announces all registered procedures again, for example after the directory has restarted.
     ///
     /// # Errors
-    /// The first failure. The others are announced all the same, and [`run`](Self::run) tries again what failed.
+    /// Returns the first failure. The remaining procedures are still announced, and [`run`](Self::run)
+    /// retries the failed ones.
     pub async fn replay(&self) -> Result<(), DirectoryError> {
         self.inner.announcer.replay().await
     }
 
-    /// Shuts down: from now on nothing can be registered and arriving calls are turned away (their callers try
-    /// elsewhere); withdraws all procedures; returns once no handler runs. Bound it with a timeout.
+    /// Shuts down gracefully, and returns once all handlers have finished.
+    ///
+    /// All procedures are withdrawn. New registrations and incoming calls are refused, so callers try other
+    /// providers. The wait is unbounded, so apply a timeout.
     pub async fn drain(&self) {
         self.inner.host.registry.close();
         if let Err(error) = self.inner.announcer.withdraw_all().await {
@@ -156,23 +163,23 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         self.inner.host.idle().await;
     }
 
-    /// What this node offers, in order of realm and name.
+    /// Returns this node's registrations, sorted by realm and name.
     pub fn registrations(&self) -> Vec<RegistrationInfo> {
         self.inner.host.registry.snapshot()
     }
 
-    /// Procedures whose providers are watched at the moment.
+    /// Returns the number of procedures whose providers are being watched.
     pub fn watched(&self) -> usize {
         self.inner.providers.len()
     }
 
-    /// What happens to its procedures, and to calls that fail in a way that nobody meant.
+    /// Returns this layer's events, such as registrations, timeouts and handler panics.
     pub fn events(&self) -> &Events {
         &self.inner.metrics.events
     }
 
-    /// Returns whether the providers of many procedures were evicted in the last minute because the cache had reached
-    /// [`cache_max`](RpcConfig::cache_max).
+    /// Returns whether the providers of many procedures were evicted in the last minute because the cache had
+    /// reached [`cache_max`](RpcConfig::cache_max).
     pub fn is_cache_thrashing(&self) -> bool {
         self.inner.providers.entries.is_thrashing(self.inner.clock.now())
     }
@@ -184,7 +191,7 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         registry.register("rpc_provider_overflows", help, self.inner.providers.entries.overflows().clone());
     }
 
-    /// What is counted.
+    /// Returns the RPC metrics.
     pub fn metrics(&self) -> &RpcMetrics {
         &self.inner.metrics
     }
@@ -195,45 +202,52 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
 
     pub(crate) async fn unary(&self, request: &CallRequest, now: Timestamp) -> Result<Reply, CallError> {
         let limits = self.limits(request)?;
-        let asked = match self.inner.kept.look_up(request, now) {
+        let ticket = match self.inner.reply_cache.look_up(request, now) {
             Ok(reply) => return Ok(reply),
-            Err(asked) => asked,
+            Err(ticket) => ticket,
         };
-        let way = self.inner.way(request, now);
+        let route = self.inner.route(request, now);
         let after = limits.after;
-        let deadline = limits.patience.deadline;
-        let send = |way| self.inner.send(&way, request.payload.clone(), after, deadline);
-        let quick = match way.and_then(send) {
-            Some(quick) => quick.end(request).await,
+        let deadline = limits.expiry.deadline;
+        let send = |route| self.inner.send(&route, request.payload.clone(), after, deadline);
+        let fast_path = match route.and_then(send) {
+            Some(fast_path) => fast_path.end(request).await,
             None => None,
         };
-        let event = match quick {
+        let event = match fast_path {
             Some(ended) => ended?,
-            // Boxed, so that the others do not carry its state.
-            None => Box::pin(self.long_way(request, &limits)).await?,
+            // Boxed so that the fast path does not pay for this future's size.
+            None => Box::pin(self.slow_path(request, &limits)).await?,
         };
         match event {
             Event::Done { outcome: Ok(reply), cache_for, .. } => {
-                self.inner.kept.keep(request, asked, &reply, cache_for);
+                self.inner.reply_cache.store(request, ticket, &reply, cache_for);
                 Ok(reply)
             }
             Event::Done { .. } | Event::Accepted | Event::Progress(_) => {
-                unreachable!("a call without progress opens with its last word, and that is a reply")
+                unreachable!("a successful unary call ends with a reply")
             }
         }
     }
 
-    async fn long_way(&self, request: &CallRequest, limits: &Limits) -> Result<Event, CallError> {
+    async fn slow_path(&self, request: &CallRequest, limits: &CallLimits) -> Result<Event, CallError> {
         let shape = Shape { streamed: false, parts: false };
         let opened = limits.within(self.inner.open(request, shape, limits)).await?;
         Ok(opened.first)
     }
 
-    /// As [`call`](Procedures::call), but never from an answer that was kept; says who gave it.
+    /// Renamed to [`call_with_provider`](Self::call_with_provider).
+    #[deprecated(since = "0.2.0", note = "renamed to `call_with_provider`")]
+    #[doc(hidden)]
+    pub async fn call_followed(&self, request: CallRequest) -> Result<(NodeId, Reply), CallError> {
+        self.call_with_provider(request).await
+    }
+
+    /// Like [`call`](Procedures::call), but bypasses the reply cache and also returns the provider's id.
     ///
     /// # Errors
-    /// The same.
-    pub async fn call_followed(&self, request: CallRequest) -> Result<(NodeId, Reply), CallError> {
+    /// Returns a [`CallError`] if the call fails.
+    pub async fn call_with_provider(&self, request: CallRequest) -> Result<(NodeId, Reply), CallError> {
         let mut record = CallRecord::start(&self.inner.metrics, &self.inner.clock, &request);
         let opening = async {
             let limits = self.limits(&request)?;
@@ -241,10 +255,10 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
             limits.within(self.inner.open(&request, shape, &limits)).await
         };
         let outcome = match opening.await {
-            Ok(Opened { first: Event::Done { outcome: Ok(reply), .. }, tracked, .. }) => {
-                Ok((tracked.provider(), reply))
+            Ok(Opened { first: Event::Done { outcome: Ok(reply), .. }, tracker, .. }) => {
+                Ok((tracker.provider(), reply))
             }
-            Ok(_) => unreachable!("a call without progress opens with its last word, and that is a reply"),
+            Ok(_) => unreachable!("a successful unary call ends with a reply"),
             Err(error) => Err(error),
         };
         record.end(outcome.as_ref().err());
@@ -263,8 +277,8 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
             Ok((limits, opened))
         };
         match opening.await {
-            Ok((limits, Opened { answers, first, tracked, parts })) => {
-                Ok((ResultStream::new(answers, Some(first), limits, tracked, record), parts))
+            Ok((limits, Opened { responses, first, tracker, parts })) => {
+                Ok((ResultStream::new(responses, Some(first), limits, tracker, record), parts))
             }
             Err(error) => {
                 record.end(Some(&error));
@@ -273,9 +287,9 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         }
     }
 
-    fn limits(&self, request: &CallRequest) -> Result<Limits, CallError> {
+    fn limits(&self, request: &CallRequest) -> Result<CallLimits, CallError> {
         request.check()?;
-        Ok(Limits::new(request, request.timeout.unwrap_or(self.inner.config.timeout)))
+        Ok(CallLimits::new(request, request.timeout.unwrap_or(self.inner.config.timeout)))
     }
 }
 
@@ -293,7 +307,7 @@ impl<T: Transport, D: Directory> Procedures for Rpc<T, D> {
         let procedure = Procedure { realm, name: procedure };
         let announcer = self.inner.announcer.clone();
         let registration = host.registry.add(procedure.clone(), options, handler, announcer)?;
-        // Should this fail or be dropped, the registration goes with it.
+        // If this fails or is cancelled, dropping `registration` unregisters the procedure.
         self.inner.announcer.sync(&procedure).await?;
         Ok(registration)
     }
@@ -314,7 +328,7 @@ impl<T: Transport, D: Directory> Procedures for Rpc<T, D> {
         let shape = Shape { streamed: true, parts: true };
         match self.streamed(&request, shape).await? {
             (results, Some(parts)) => Ok((parts, results)),
-            (_, None) => unreachable!("a call with parts opens with a sender for them"),
+            (_, None) => unreachable!("a duplex call always has a part sender"),
         }
     }
 
@@ -323,7 +337,7 @@ impl<T: Transport, D: Directory> Procedures for Rpc<T, D> {
         let entry = self.inner.providers.entry(&Procedure { realm, name: procedure });
         let found = self.inner.providers.found(&entry).await?;
         let now = self.inner.clock.now();
-        let roster = entry.roster.lock();
+        let stats = entry.stats.lock();
         let info = |record: &macula_dht::Record| {
             let value = self.inner.host.gate.unseal(&entry.procedure().realm, &record.key, &record.value);
             let offer = offer_of(value.unwrap_or_default());
@@ -332,14 +346,14 @@ impl<T: Transport, D: Directory> Procedures for Rpc<T, D> {
                 local: record.announcer.id == here,
                 description: offer.description,
                 concurrency_max: offer.concurrency_max,
-                load: roster.load(&record.announcer.id, now),
-                penalised: self.inner.is_doubtful(&record.announcer.id)
-                    || roster.is_penalised(&record.announcer.id, record.sequence, now),
+                load: stats.load(&record.announcer.id, now),
+                penalised: self.inner.is_suspected(&record.announcer.id)
+                    || stats.is_penalised(&record.announcer.id, record.sequence, now),
                 cache_for: registry::cache_for(offer.cache_ms),
             }
         };
-        let is_there = |record: &&macula_dht::Record| !self.inner.liveness.has_left(&record.announcer.id);
-        Ok(found.records.iter().filter(is_there).map(info).collect())
+        let is_member = |record: &&macula_dht::Record| !self.inner.liveness.has_left(&record.announcer.id);
+        Ok(found.records.iter().filter(is_member).map(info).collect())
     }
 }
 
@@ -355,7 +369,7 @@ impl<T: Transport, D: Directory> fmt::Debug for Rpc<T, D> {
     }
 }
 
-/// What a record says of its offer; nothing, if it is of another kind.
+/// Decodes a directory record's offer, falling back to defaults if it is invalid.
 fn offer_of(value: Bytes) -> wire::ProcedureOffer {
     decode(value).unwrap_or_default()
 }

@@ -53,7 +53,7 @@ async fn offer_id(node: &Node, id: NodeId) -> Registration {
     offer(node, "id", move |_| async move { Ok(id.to_string().into()) }).await
 }
 
-/// A handler that never ends, and how often it was started.
+/// Returns a run counter, a start signal and a handler that never finishes.
 fn hanging() -> (Arc<AtomicUsize>, Arc<Notify>, impl Handler) {
     let runs = Arc::new(AtomicUsize::new(0));
     let started = Arc::new(Notify::new());
@@ -77,7 +77,7 @@ fn completed(node: &Node, outcome: &'static str) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_provider_that_is_gone_is_named_with_the_reason_and_nothing_ran() {
+async fn unreachable_provider_is_reported_with_its_cause() {
     let mesh = TestMesh::default();
     let (gone_id, gone) = mesh.add(1);
     let (_, caller) = mesh.add(2);
@@ -108,15 +108,15 @@ async fn a_vanished_provider_is_not_chosen_again_until_it_is_back() {
     for _ in 0..10 {
         assert_eq!(caller.call(turns()).await.unwrap().payload, second_id.to_string());
     }
-    assert_eq!(caller.metrics().calls_retried.get(), 1, "only the first call may have run into it");
+    assert_eq!(caller.metrics().calls_retried.get(), 1, "only the first call tries the crashed provider");
 
     let (_, back) = mesh.add(1);
     let _offer = offer_id(&back, first_id).await;
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..4 {
-        answers.push(caller.call(turns()).await.unwrap().payload);
+        responses.push(caller.call(turns()).await.unwrap().payload);
     }
-    assert_eq!(answers.iter().filter(|answer| *answer == first_id.to_string().as_str()).count(), 2);
+    assert_eq!(responses.iter().filter(|answer| *answer == first_id.to_string().as_str()).count(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,7 +138,7 @@ async fn many_dead_providers_do_not_hide_a_living_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_provider_that_is_known_to_be_gone_is_asked_only_if_nobody_else_answers() {
+async fn dead_provider_is_the_last_resort() {
     let mesh = TestMesh::default();
     let (gone_id, gone) = mesh.add(1);
     let (there_id, there) = mesh.add(2);
@@ -151,7 +151,7 @@ async fn a_provider_that_is_known_to_be_gone_is_asked_only_if_nobody_else_answer
         assert_eq!(reply.payload, there_id.to_string());
     }
     assert_eq!(caller.metrics().calls_retried.get(), 0);
-    // Who watches may be wrong.
+    // The failure detector may be wrong, so the provider remains a last resort.
     there_offer.unregister().await;
     assert_eq!(caller.call(ask("id")).await.unwrap().payload, gone_id.to_string());
     drop(gone_offer);
@@ -175,13 +175,13 @@ async fn the_gate_is_asked_about_remote_and_local_calls() {
     assert_eq!(
         closed.call(ask("id")).await.unwrap().payload,
         open_id.to_string(),
-        "another one may allow it"
+        "another provider allows the call"
     );
     offered.unregister().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_while_connecting_says_that_nothing_ran() {
+async fn timeout_while_connecting_reports_not_run() {
     let mesh = TestMesh::default();
     let (provider_id, provider) = mesh.add(1);
     let (caller_id, caller) = mesh.add(2);
@@ -214,7 +214,7 @@ async fn a_provider_lost_during_the_call_is_reported_and_not_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idempotent_call_goes_on_elsewhere_when_its_provider_is_lost() {
+async fn idempotent_call_is_retried_when_its_provider_is_lost() {
     let mesh = TestMesh::default();
     let (first_id, first) = mesh.add(1);
     let (second_id, second) = mesh.add(2);
@@ -232,7 +232,7 @@ async fn an_idempotent_call_goes_on_elsewhere_when_its_provider_is_lost() {
         };
         offers.push(offer(node, "slow", slow).await);
     }
-    // The first of the two ids has the first turn.
+    // Round robin starts with the lower id.
     let (lost, left) = if first_id < second_id { (first_id, second_id) } else { (second_id, first_id) };
     let call = spawn_call(&caller, ask("slow").strategy(Strategy::RoundRobin).idempotent(true));
     started.notified().await;
@@ -279,7 +279,7 @@ async fn a_cancelled_token_ends_the_call_and_stops_the_handler() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_handler_started_elsewhere_hears_of_the_cancellation() {
+async fn cancellation_reaches_tasks_spawned_by_the_handler() {
     let mesh = TestMesh::default();
     let (_, provider) = mesh.add(1);
     let (_, caller) = mesh.add(2);
@@ -318,7 +318,7 @@ async fn a_dropped_registration_is_withdrawn_by_the_maintenance() {
     }
     assert_eq!(provider.metrics().registrations_removed.get(), 1);
 
-    // Registered again at once, it must not be withdrawn by the earlier drop.
+    // Withdrawing a dropped registration must not remove a newer one.
     drop(offer_id(&provider, id).await);
     let again = offer_id(&provider, id).await;
     sleep(Duration::from_secs(1)).await; // tidy: allow(sleep): paused time
@@ -333,7 +333,7 @@ async fn a_dropped_registration_is_withdrawn_by_the_maintenance() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_shows_what_is_offered_and_how_it_fares() {
+async fn snapshot_lists_registrations_with_statistics() {
     let mesh = TestMesh::default();
     let (_, provider) = mesh.add(1);
     let (_, caller) = mesh.add(2);
@@ -343,7 +343,11 @@ async fn a_snapshot_shows_what_is_offered_and_how_it_fares() {
         ..RegisterOptions::default()
     };
     let handler = |call: Call| async move {
-        if call.payload.is_empty() { Ok(Reply::default()) } else { Err(HandlerError::new("as asked")) }
+        if call.payload.is_empty() {
+            Ok(Reply::default())
+        } else {
+            Err(HandlerError::new("requested failure"))
+        }
     };
     let _fail =
         provider.register(Realm::default(), "fail".parse().unwrap(), options.clone(), handler).await.unwrap();
@@ -367,7 +371,7 @@ async fn a_snapshot_shows_what_is_offered_and_how_it_fares() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn draining_turns_new_calls_away_and_waits_for_those_that_run() {
+async fn drain_refuses_new_calls_and_waits_for_running_ones() {
     let mesh = TestMesh::default();
     let (_, leaving) = mesh.add(1);
     let (caller_id, caller) = mesh.add(2);
@@ -410,7 +414,7 @@ async fn draining_turns_new_calls_away_and_waits_for_those_that_run() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_provider_keeps_the_deadline_even_if_its_caller_does_not() {
+async fn provider_enforces_the_deadline() {
     let mesh = TestMesh::default();
     let (id, provider) = mesh.add(1);
     let (_, caller) = mesh.add(2);
@@ -430,7 +434,7 @@ async fn the_provider_keeps_the_deadline_even_if_its_caller_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn garbage_is_answered_as_such_and_counted() {
+async fn invalid_call_is_rejected_and_counted() {
     let mesh = TestMesh::default();
     let (id, provider) = mesh.add(1);
     let (_, caller) = mesh.add(2);
@@ -572,7 +576,7 @@ async fn parts_are_taken_while_progress_waits_for_its_caller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn parts_that_nobody_takes_wait_no_longer_than_their_call() {
+async fn blocked_part_sender_fails_when_the_call_ends() {
     let mesh = TestMesh::default();
     let (_, provider) = mesh.add(1);
     let (_, caller) = mesh.add(2);
@@ -590,7 +594,7 @@ async fn parts_that_nobody_takes_wait_no_longer_than_their_call() {
                 break error;
             }
         };
-        // The provider keeps the same deadline, and either may be the first to say so.
+        // Both sides enforce the same deadline, and either may notice it first.
         assert!(matches!(refused, crate::PartError::Over | crate::PartError::HandlerGone), "{refused}");
         assert_eq!(begun.elapsed(), Duration::from_millis(900));
         assert!(parts.send("more").await.is_err());

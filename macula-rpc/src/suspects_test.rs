@@ -1,4 +1,4 @@
-//! Providers that may be dead: others are asked before them, and a call that may run twice is not left with them.
+//! Checks that suspected providers are tried last, and that idempotent calls fail over from them.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ fn ask() -> CallRequest {
     CallRequest::new("id".parse().unwrap()).timeout(LONG).strategy(Strategy::RoundRobin)
 }
 
-/// Two providers, of which the first in turn never answers.
+/// Two providers, of which the first in round-robin order never answers.
 struct Providers {
     mesh: TestMesh,
     caller: Node,
     hanging: NodeId,
     other: NodeId,
-    /// Calls that the hanging one has begun.
+    /// Number of calls that the hanging provider has started.
     begun: Arc<AtomicUsize>,
     begins: Arc<Notify>,
     _offers: Vec<Registration>,
@@ -65,7 +65,7 @@ async fn providers() -> Providers {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_may_be_dead_is_asked_after_the_others() {
+async fn suspected_provider_is_tried_last() {
     let providers = providers().await;
     providers.mesh.gone.suspects.lock().push(providers.hanging);
     for _ in 0..4 {
@@ -76,7 +76,7 @@ async fn one_that_may_be_dead_is_asked_after_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_call_that_may_run_twice_leaves_one_that_turns_out_to_be_dead_perhaps() {
+async fn only_idempotent_calls_abandon_a_suspected_provider() {
     for idempotent in [true, false] {
         let providers = providers().await;
         let caller = providers.caller.clone();

@@ -1,4 +1,5 @@
-//! A call's way to a provider: choose, connect, send, and try elsewhere only while it is certain that nothing ran.
+//! Provider selection, connection setup and retries. A call is retried only if it is idempotent or its
+//! handler definitely did not run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,11 +10,13 @@ use macula_proto::{Forbidden, NodeId, Timestamp};
 use macula_transport::{StreamTx as _, Target, Transport, TransportError};
 use tokio::time::{sleep, timeout};
 
-use crate::client::answers::{Answers, Ended, Event, Judge, LocalAnswers, RemoteAnswers};
-use crate::client::limits::Limits;
+use crate::client::limits::CallLimits;
 use crate::client::providers::Entry;
-use crate::client::roster::Penalty;
-use crate::client::tracked::Tracked;
+use crate::client::responses::{
+    AttemptContext, AttemptError, Event, LocalResponses, RemoteResponses, ResponseSource,
+};
+use crate::client::stats::Penalty;
+use crate::client::tracker::AttemptTracker;
 use crate::message;
 use crate::mux;
 use crate::rpc::Inner;
@@ -21,137 +24,152 @@ use crate::server::host::{Incoming, Shape};
 use crate::server::registry::Procedure;
 use crate::{Attempt, CallError, CallRequest, Candidate, Cause, PartSender, Strategy};
 
-/// Providers that one call goes through at most, those that could not be reached included.
+/// Maximum number of providers tried for one call, including unreachable ones.
 const CHOICES_MAX: usize = 16;
 
-/// How often an idempotent call that waits for its provider looks whether that may be dead.
-const DOUBT_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval at which a waiting idempotent call checks whether its provider is suspected or dead.
+const SUSPICION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A call that a provider has taken.
+/// A call that a provider has accepted.
 pub(crate) struct Opened {
-    pub(crate) answers: Box<dyn Answers>,
-    /// What the provider said first. For a call without progress this is its last word, and a reply.
+    pub(crate) responses: Box<dyn ResponseSource>,
+    /// The provider's first event. For a unary call, this is the reply.
     pub(crate) first: Event,
-    pub(crate) tracked: Tracked,
+    pub(crate) tracker: AttemptTracker,
     pub(crate) parts: Option<PartSender>,
 }
 
-/// A call that a provider was given: what it says, and the way to it for parts of the request.
-type Begun = (Box<dyn Answers>, Option<PartSender>);
+/// The response source of a started call, and the sender for its request parts.
+type StartedCall = (Box<dyn ResponseSource>, Option<PartSender>);
 
-/// One call, as it is tried at one provider after the other.
-struct Ask<'a> {
+/// The parameters that all attempts of a call share.
+struct CallContext<'a> {
     request: &'a CallRequest,
     procedure: Procedure,
     shape: Shape,
-    limits: &'a Limits,
+    limits: &'a CallLimits,
+}
+
+/// The result of trying one provider.
+enum AttemptOutcome {
+    Accepted(Opened),
+    /// The call fails without trying further providers.
+    Failed(CallError),
+    /// The next provider may be tried.
+    Retry(Attempt),
 }
 
 /// One provider to try.
 struct Choice {
     id: NodeId,
     target: Target,
-    /// Of its directory record.
+    /// Sequence number of the provider's directory record.
     sequence: u64,
 }
 
-/// Providers in the order in which to try them, and what is remembered about them.
+/// The providers to try, in order, and the procedure's cache entry.
 struct Plan {
     choices: Vec<Choice>,
     entry: Option<Arc<Entry>>,
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Finds a provider that takes the call.
+    /// Tries providers until one accepts the call.
     pub(crate) async fn open(
         &self,
         request: &CallRequest,
         shape: Shape,
-        limits: &Limits,
+        limits: &CallLimits,
     ) -> Result<Opened, CallError> {
         let procedure = Procedure { realm: request.realm.clone(), name: request.procedure.clone() };
-        let ask = Ask { request, procedure, shape, limits };
+        let call = CallContext { request, procedure, shape, limits };
         let mut tried = Vec::new();
-        if self.begins_here(&ask) {
+        if self.prefers_local(&call) {
             let here = Plan { choices: vec![Choice::by_id(self.host.node)], entry: None };
-            if let Some(done) = self.try_all(&ask, &here, &mut tried).await {
+            if let Some(done) = self.try_all(&call, &here, &mut tried).await {
                 return done;
             }
         }
-        match self.plan(&ask, !tried.is_empty()).await {
-            Ok(plan) => match self.try_all(&ask, &plan, &mut tried).await {
+        match self.plan(&call, !tried.is_empty()).await {
+            Ok(plan) => match self.try_all(&call, &plan, &mut tried).await {
                 Some(done) => done,
-                None => Err(self.untaken(&ask, &plan, tried)),
+                None => Err(self.unaccepted_error(&call, &plan, tried)),
             },
             Err(error) if tried.is_empty() => Err(error),
-            Err(_) => Err(CallError::no_taker(request, tried)),
+            Err(_) => Err(CallError::not_accepted(request, tried)),
         }
     }
 
-    /// Whether this very node is asked first, without a look at the directory.
-    fn begins_here(&self, ask: &Ask<'_>) -> bool {
-        let local_first = self.strategy(ask) == Strategy::LocalFirst && ask.request.target.is_none();
-        local_first && self.host.registry.get(&ask.procedure).is_some()
+    /// Returns whether to try the local handler before consulting the directory.
+    fn prefers_local(&self, call: &CallContext<'_>) -> bool {
+        let local_first = self.strategy(call) == Strategy::LocalFirst && call.request.target.is_none();
+        local_first && self.host.registry.get(&call.procedure).is_some()
     }
 
-    /// Why nobody took a call.
-    fn untaken(&self, ask: &Ask<'_>, plan: &Plan, tried: Vec<Attempt>) -> CallError {
+    /// Returns the error for a call that no provider accepted.
+    fn unaccepted_error(&self, call: &CallContext<'_>, plan: &Plan, tried: Vec<Attempt>) -> CallError {
         let refused = plan.entry.as_ref().filter(|_| tried.is_empty()).and_then(|entry| entry.refused());
         match refused {
             Some(forbidden) => self.forbidden(&forbidden),
-            None => CallError::no_taker(ask.request, tried),
+            None => CallError::not_accepted(call.request, tried),
         }
     }
 
-    /// This node's own policy says no.
+    /// Returns the error for a denial by the local node's policy.
     fn forbidden(&self, forbidden: &Forbidden) -> CallError {
         CallError::Forbidden { provider: self.host.node, text: forbidden.to_string() }
     }
 
-    async fn plan(&self, ask: &Ask<'_>, tried_here: bool) -> Result<Plan, CallError> {
-        self.providers.may_call(&ask.procedure).map_err(|forbidden| self.forbidden(&forbidden))?;
-        if let Some(id) = ask.request.target {
-            let may_answer = self.providers.may_register(&ask.procedure, id);
+    async fn plan(&self, call: &CallContext<'_>, tried_here: bool) -> Result<Plan, CallError> {
+        self.providers.may_call(&call.procedure).map_err(|forbidden| self.forbidden(&forbidden))?;
+        if let Some(id) = call.request.target {
+            let may_answer = self.providers.may_register(&call.procedure, id);
             may_answer.map_err(|forbidden| self.forbidden(&forbidden))?;
-            let entry = self.providers.cached(&ask.procedure, self.clock.now());
+            let entry = self.providers.cached(&call.procedure, self.clock.now());
             let found = entry.as_ref().map(|entry| entry.current()).unwrap_or_default();
             return Ok(Plan { choices: vec![Choice::new(id, &found)], entry });
         }
-        let entry = self.providers.entry(&ask.procedure);
+        let entry = self.providers.entry(&call.procedure);
         let found = match self.providers.found(&entry).await {
             Ok(found) => found,
-            Err(_) if self.host.registry.get(&ask.procedure).is_some() => Arc::default(),
+            Err(_) if self.host.registry.get(&call.procedure).is_some() => Arc::default(),
             Err(cause) => {
-                return Err(CallError::Directory { procedure: ask.request.procedure.clone(), cause });
+                return Err(CallError::Directory { procedure: call.request.procedure.clone(), cause });
             }
         };
-        let mut candidates = self.candidates(ask, &found, &entry, self.clock.now());
+        let mut candidates = self.candidates(call, &found, &entry, self.clock.now());
         candidates.retain(|candidate| !(tried_here && candidate.local));
-        self.strategy(ask).order(&mut candidates, entry.next_turn(), &mut *self.rng.lock());
+        self.strategy(call).order(&mut candidates, entry.next_turn(), &mut *self.rng.lock());
         let choices = candidates.iter().take(CHOICES_MAX);
         let choices = choices.map(|candidate| Choice::new(candidate.id, &found)).collect();
         Ok(Plan { choices, entry: Some(entry) })
     }
 
-    fn candidates(&self, ask: &Ask<'_>, found: &Found, entry: &Entry, now: Timestamp) -> Vec<Candidate> {
+    fn candidates(
+        &self,
+        call: &CallContext<'_>,
+        found: &Found,
+        entry: &Entry,
+        now: Timestamp,
+    ) -> Vec<Candidate> {
         let here = self.host.node;
-        let rtts: BTreeMap<NodeId, Duration> = match self.strategy(ask) {
+        let rtts: BTreeMap<NodeId, Duration> = match self.strategy(call) {
             Strategy::Nearest => self.transport.peers().into_iter().map(|peer| (peer.id, peer.rtt)).collect(),
             _ => BTreeMap::new(),
         };
-        let roster = entry.roster.lock();
-        let is_there = |id: NodeId| id != here && !self.liveness.has_left(&id);
-        let remote = found.records.iter().filter(|record| is_there(record.announcer.id)).map(|record| {
+        let stats = entry.stats.lock();
+        let is_member = |id: NodeId| id != here && !self.liveness.has_left(&id);
+        let remote = found.records.iter().filter(|record| is_member(record.announcer.id)).map(|record| {
             let id = record.announcer.id;
             Candidate {
                 id,
                 local: false,
                 rtt: rtts.get(&id).copied(),
-                load: roster.load(&id, now),
-                penalised: self.is_doubtful(&id) || roster.is_penalised(&id, record.sequence, now),
+                load: stats.load(&id, now),
+                penalised: self.is_suspected(&id) || stats.is_penalised(&id, record.sequence, now),
             }
         });
-        let local = self.host.registry.get(&ask.procedure).map(|offer| Candidate {
+        let local = self.host.registry.get(&call.procedure).map(|offer| Candidate {
             id: here,
             local: true,
             rtt: None,
@@ -161,10 +179,11 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         remote.chain(local).collect()
     }
 
-    /// Tries the plan's providers in order. `None`: none of them took the call, and it ran nowhere that counts.
+    /// Tries the plan's providers in order. Returns `None` if every attempt failed in a way that allows a
+    /// retry.
     async fn try_all(
         &self,
-        ask: &Ask<'_>,
+        call: &CallContext<'_>,
         plan: &Plan,
         tried: &mut Vec<Attempt>,
     ) -> Option<Result<Opened, CallError>> {
@@ -177,190 +196,216 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 self.metrics.calls_retried.inc();
             }
             let others_left = nth + 1 < plan.choices.len().min(CHOICES_MAX);
-            match self.try_one(ask, plan, choice, others_left).await {
-                Ok(opened) => return Some(opened),
-                Err(attempt) => tried.push(attempt),
+            match self.try_one(call, plan, choice, others_left).await {
+                AttemptOutcome::Accepted(opened) => return Some(Ok(opened)),
+                AttemptOutcome::Failed(error) => return Some(Err(error)),
+                AttemptOutcome::Retry(attempt) => tried.push(attempt),
             }
         }
         None
     }
 
-    /// One provider: the call's outcome, or why another one may be tried.
     async fn try_one(
         &self,
-        ask: &Ask<'_>,
+        call: &CallContext<'_>,
         plan: &Plan,
         choice: &Choice,
         others_left: bool,
-    ) -> Result<Result<Opened, CallError>, Attempt> {
-        let mut tracked = self.track(ask, plan, choice);
-        // Boxed, so that its state is not moved about through all the layers of a call.
-        let begun = Box::pin(self.begin(ask, choice, others_left, &mut tracked));
-        let begun = if ask.request.idempotent && others_left && choice.id != self.host.node {
+    ) -> AttemptOutcome {
+        let mut tracker = self.track(call, plan, choice);
+        // Boxed so that this large future is not moved through every layer of the call.
+        let started = Box::pin(self.start(call, choice, others_left, &mut tracker));
+        let started = if call.request.idempotent && others_left && choice.id != self.host.node {
             tokio::select! {
                 biased;
-                begun = begun => begun,
-                () = self.doubts(&choice.id) => Err(Ended::Lost("it may be dead, and others are there".into())),
+                started = started => started,
+                () = self.until_suspected(&choice.id) => {
+                    Err(AttemptError::Lost("the provider is suspected to be down".into()))
+                }
             }
         } else {
-            begun.await
+            started.await
         };
-        let ended = match begun {
-            Ok((first, (answers, parts))) => return Ok(Ok(Opened { answers, first, tracked, parts })),
+        let ended = match started {
+            Ok((first, (responses, parts))) => {
+                return AttemptOutcome::Accepted(Opened { responses, first, tracker, parts });
+            }
             Err(ended) => ended,
         };
         match &ended {
-            Ended::NotRun(_) => ask.limits.delivery.was_refused(),
-            Ended::Lost(_) => ask.limits.delivery.was_lost(),
-            Ended::Error(_) => {}
+            AttemptError::NotRun(_) => call.limits.delivery.was_refused(),
+            AttemptError::Lost(_) => call.limits.delivery.was_lost(),
+            AttemptError::Error(_) => {}
         }
-        match tracked.ended(ended, ask.request.idempotent) {
-            Ok(attempt) => Err(attempt),
-            Err(error) => Ok(Err(error)),
+        match tracker.ended(ended, call.request.idempotent) {
+            Ok(attempt) => AttemptOutcome::Retry(attempt),
+            Err(error) => AttemptOutcome::Failed(error),
         }
     }
 
-    /// Whether a provider is dead, or may be.
-    pub(crate) fn is_doubtful(&self, id: &NodeId) -> bool {
+    /// Returns whether a provider is dead or suspected.
+    pub(crate) fn is_suspected(&self, id: &NodeId) -> bool {
         self.liveness.is_gone(id) || self.liveness.is_suspect(id)
     }
 
-    /// Waits until a provider may be dead.
-    async fn doubts(&self, id: &NodeId) {
-        while !self.is_doubtful(id) {
-            sleep(DOUBT_INTERVAL).await;
+    /// Waits until a provider is dead or suspected.
+    async fn until_suspected(&self, id: &NodeId) {
+        while !self.is_suspected(id) {
+            sleep(SUSPICION_CHECK_INTERVAL).await;
         }
     }
 
-    /// Hands the call to one provider and waits for its first word (without progress: its last).
-    async fn begin(
+    /// Sends the call to one provider and waits for its first event, or for the reply of a unary call.
+    async fn start(
         &self,
-        ask: &Ask<'_>,
+        call: &CallContext<'_>,
         choice: &Choice,
         others_left: bool,
-        tracked: &mut Tracked,
-    ) -> Result<(Event, Begun), Ended> {
-        let judge = Judge { provider: choice.id, after: ask.limits.after };
-        let (mut answers, parts) = if choice.id == self.host.node {
-            self.begin_here(ask, judge)?
+        tracker: &mut AttemptTracker,
+    ) -> Result<(Event, StartedCall), AttemptError> {
+        let context = AttemptContext { provider: choice.id, after: call.limits.after };
+        let (mut responses, parts) = if choice.id == self.host.node {
+            self.start_local(call, context)?
         } else {
             if !self.transport.is_connected(&choice.id) {
-                // Boxed, so that who is connected does not carry its state.
-                Box::pin(self.connect(ask, choice, others_left)).await?;
+                // Boxed so that calls on an existing connection do not pay for this future's size.
+                Box::pin(self.connect(call, choice, others_left)).await?;
             }
-            match self.ask(ask, choice.id, judge).await {
-                None => self.begin_there(ask, choice.id, judge).await?,
-                answered => (Box::new(answered) as Box<dyn Answers>, None),
+            match self.call_multiplexed(call, choice.id, context).await {
+                None => self.start_remote(call, choice.id, context).await?,
+                answered => (Box::new(answered) as Box<dyn ResponseSource>, None),
             }
         };
         loop {
-            let event = answers.next().await;
+            let event = responses.next().await;
             let load = match &event {
                 Event::Done { load, .. } => *load,
                 _ => None,
             };
-            tracked.answered(load);
+            tracker.answered(load);
             match event {
                 Event::Done { outcome: Err(ended), .. } => return Err(ended),
-                Event::Accepted | Event::Progress(_) if !ask.shape.streamed => {}
-                event => return Ok((event, (answers, parts))),
+                Event::Accepted | Event::Progress(_) if !call.shape.streamed => {}
+                event => return Ok((event, (responses, parts))),
             }
         }
     }
 
-    fn begin_here(&self, ask: &Ask<'_>, judge: Judge) -> Result<Begun, Ended> {
+    fn start_local(
+        &self,
+        call: &CallContext<'_>,
+        context: AttemptContext,
+    ) -> Result<StartedCall, AttemptError> {
         let incoming =
-            Incoming::new(ask.request, ask.procedure.clone(), self.host.node, ask.limits, ask.shape);
-        let mut running = self.host.start(incoming).map_err(|refused| judge.refused(refused))?;
-        ask.limits.delivery.begins();
-        let parts = PartSender::to_local(&mut running, ask.limits);
-        Ok((Box::new(LocalAnswers { running, accepted: !ask.shape.streamed, judge }), parts))
+            Incoming::new(call.request, call.procedure.clone(), self.host.node, call.limits, call.shape);
+        let mut running = self.host.start(incoming).map_err(|refused| context.refused(refused))?;
+        call.limits.delivery.begins();
+        let parts = PartSender::to_local(&mut running, call.limits);
+        Ok((Box::new(LocalResponses { running, accepted: !call.shape.streamed, context }), parts))
     }
 
-    async fn connect(&self, ask: &Ask<'_>, choice: &Choice, others_left: bool) -> Result<(), Ended> {
+    async fn connect(
+        &self,
+        call: &CallContext<'_>,
+        choice: &Choice,
+        others_left: bool,
+    ) -> Result<(), AttemptError> {
         let connecting = self.transport.connect(choice.target.clone());
-        // Who is dead, or may be, is hardly there: the caller hears of that before the deadline.
-        let connected = if others_left || self.is_doubtful(&choice.id) {
-            let wait = self.config.connect_wait_max.min(ask.limits.remaining() / 2);
-            timeout(wait, connecting).await.map_err(|_| Ended::NotRun(Cause::ConnectTimeout(wait)))?
+        // Limit the wait if there are alternatives. Also limit it for a suspected provider, so that the
+        // caller gets an error before the deadline.
+        let connected = if others_left || self.is_suspected(&choice.id) {
+            let wait = self.config.connect_wait_max.min(call.limits.remaining() / 2);
+            timeout(wait, connecting).await.map_err(|_| AttemptError::NotRun(Cause::ConnectTimeout(wait)))?
         } else {
             connecting.await
         };
         match connected {
             Ok(_) => Ok(()),
             Err(error @ TransportError::NoAddress(_)) => {
-                self.connect_by_directory(ask, choice.id, error).await
+                self.connect_by_directory(call, choice.id, error).await
             }
-            Err(error) => Err(Ended::NotRun(Cause::Unreachable(error))),
+            Err(error) => Err(AttemptError::NotRun(Cause::Unreachable(error))),
         }
     }
 
-    /// A node that was called by its id, and of which nobody has told this node where it is: the directory may know,
-    /// if it offers the procedure.
+    /// Connects to a target node whose address is unknown. If the node offers the procedure, its directory
+    /// record has the address.
     async fn connect_by_directory(
         &self,
-        ask: &Ask<'_>,
+        call: &CallContext<'_>,
         id: NodeId,
         unknown: TransportError,
-    ) -> Result<(), Ended> {
-        let entry = self.providers.entry(&ask.procedure);
+    ) -> Result<(), AttemptError> {
+        let entry = self.providers.entry(&call.procedure);
         let found = self.providers.found(&entry).await.unwrap_or_default();
         let connected = match found.by(&id) {
             Some(record) => self.transport.connect(Target::Contact(record.announcer.clone())).await,
             None => Err(unknown),
         };
-        connected.map(drop).map_err(|error| Ended::NotRun(Cause::Unreachable(error)))
+        connected.map(drop).map_err(|error| AttemptError::NotRun(Cause::Unreachable(error)))
     }
 
-    /// Makes a small call on the stream that it shares with others, and waits for its end. `None`: it needs a stream of its
-    /// own, and has certainly not run.
-    async fn ask(&self, ask: &Ask<'_>, provider: NodeId, judge: Judge) -> Option<Event> {
-        let small = ask.request.payload.len() <= mux::PAYLOAD_BYTES_MAX;
-        if !small || ask.shape.streamed || ask.shape.parts {
+    /// Makes a small call on the multiplexed stream and waits for its result. Returns `None` if the call has
+    /// not run and needs a dedicated stream.
+    async fn call_multiplexed(
+        &self,
+        call: &CallContext<'_>,
+        provider: NodeId,
+        context: AttemptContext,
+    ) -> Option<Event> {
+        let small = call.request.payload.len() <= mux::PAYLOAD_BYTES_MAX;
+        if !small || call.shape.streamed || call.shape.parts {
             return None;
         }
         let session = self.sessions.with(&provider, &self.transport, &self.metrics)?;
-        let body = mux::call_body(ask.request);
-        let payload = ask.request.payload.clone();
-        ask.limits.delivery.begins();
-        let asked = session.ask(body, payload, ask.limits.remaining(), ask.limits.patience.deadline)?;
+        let body = mux::call_body(call.request);
+        let payload = call.request.payload.clone();
+        call.limits.delivery.begins();
+        let pending =
+            session.start_call(body, payload, call.limits.remaining(), call.limits.expiry.deadline)?;
         self.metrics.calls_shared.inc();
-        judge.numbered(asked.await)
+        context.numbered(pending.await)
     }
 
-    async fn begin_there(&self, ask: &Ask<'_>, provider: NodeId, judge: Judge) -> Result<Begun, Ended> {
-        let first = message::call_frame(ask.request, ask.limits.remaining(), ask.shape)
-            .expect("a checked request keeps the limits of a frame");
-        ask.limits.delivery.begins();
-        // A stream that fails to open has not delivered its first frame. If the connection went just now, as an idle one
-        // may at any time, a new one is worth a try.
+    async fn start_remote(
+        &self,
+        call: &CallContext<'_>,
+        provider: NodeId,
+        context: AttemptContext,
+    ) -> Result<StartedCall, AttemptError> {
+        let first = message::call_frame(call.request, call.limits.remaining(), call.shape)
+            .expect("a validated request fits in a frame");
+        call.limits.delivery.begins();
+        // If opening fails, the first frame was not delivered. An idle connection can close at any time, so
+        // retry once on a new connection.
         let opened = match self.transport.stream(provider, first.clone()).await {
             Err(TransportError::NotConnected(_)) => self.transport.stream(provider, first).await,
             opened => opened,
         };
-        let (mut tx, rx) = opened.map_err(|error| Ended::NotRun(Cause::Unreachable(error)))?;
-        let parts = if ask.shape.parts {
-            Some(PartSender::remote(tx, ask.limits))
+        let (mut tx, rx) = opened.map_err(|error| AttemptError::NotRun(Cause::Unreachable(error)))?;
+        let parts = if call.shape.parts {
+            Some(PartSender::remote(tx, call.limits))
         } else {
-            // The end leaves with the request. It fails if the provider reads no more, which is said where it answers.
+            // Send the FIN with the request. This fails if the provider has stopped reading, which the
+            // receive half will report.
             let _ = tx.finish();
             None
         };
-        Ok((Box::new(RemoteAnswers { rx, silent: true, judge, metrics: self.metrics.clone() }), parts))
+        Ok((Box::new(RemoteResponses { rx, silent: true, context, metrics: self.metrics.clone() }), parts))
     }
 
-    fn track(&self, ask: &Ask<'_>, plan: &Plan, choice: &Choice) -> Tracked {
+    fn track(&self, call: &CallContext<'_>, plan: &Plan, choice: &Choice) -> AttemptTracker {
         let Some(entry) = plan.entry.as_ref().filter(|_| choice.id != self.host.node) else {
-            return Tracked::untracked(choice.id);
+            return AttemptTracker::untracked(choice.id);
         };
         let penalty = Penalty { base: self.config.penalty, max: self.config.penalty_max };
         let clock = self.clock.clone();
-        let deadline = ask.limits.patience.deadline;
-        Tracked::new(choice.id, entry.clone(), choice.sequence, penalty, clock, deadline)
+        let deadline = call.limits.expiry.deadline;
+        AttemptTracker::new(choice.id, entry.clone(), choice.sequence, penalty, clock, deadline)
     }
 
-    fn strategy(&self, ask: &Ask<'_>) -> Strategy {
-        ask.request.strategy.unwrap_or(self.config.strategy)
+    fn strategy(&self, call: &CallContext<'_>) -> Strategy {
+        call.request.strategy.unwrap_or(self.config.strategy)
     }
 }
 

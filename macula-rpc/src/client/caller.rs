@@ -1,4 +1,4 @@
-//! [`Caller`]: a procedure at hand for whoever calls it often.
+//! [`Caller`], a handle for calling one procedure repeatedly.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,13 +10,15 @@ use macula_transport::Transport;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::client::answers::Event;
-use crate::client::quick::{Quick, Way};
+use crate::client::fast_path::{FastCall, Route};
+use crate::client::responses::Event;
 use crate::metrics::CallRecord;
 use crate::{CallError, CallRequest, Reply, Rpc};
 
-/// A procedure to call often: what its calls have in common, and the way to its provider, are kept at hand, so that each costs
-/// less. A call is otherwise one of [`Procedures::call`](crate::Procedures::call), with the same guarantees.
+/// A handle for calling one procedure repeatedly.
+///
+/// It caches the encoded call header and the route to the provider, which makes each call cheaper. The
+/// guarantees are those of [`Procedures::call`](crate::Procedures::call).
 ///
 /// ```no_run
 /// # async fn example<T: macula_transport::Transport, D: macula_dht::Directory>(
@@ -33,42 +35,43 @@ use crate::{CallError, CallRequest, Reply, Rpc};
 /// ```
 pub struct Caller<T: Transport, D: Directory> {
     rpc: Rpc<T, D>,
-    /// Of each call, but for payload and content type.
+    /// Template for each call, apart from the payload and content type.
     request: CallRequest,
-    way: Mutex<Option<Arc<Known>>>,
+    route: Mutex<Option<Arc<CachedRoute>>>,
 }
 
-/// The way of the latest calls, and how their payload was encoded.
-struct Known {
-    way: Way,
+/// The most recent route and the content type that it was built for.
+struct CachedRoute {
+    route: Route,
     content_type: String,
 }
 
 impl<T: Transport, D: Directory> Rpc<T, D> {
-    /// A procedure to call often, each time as `request` says; the payload comes with each call.
+    /// Creates a [`Caller`] that uses `request` as the template for each call.
     pub fn caller(&self, request: CallRequest) -> Caller<T, D> {
-        Caller { rpc: self.clone(), request, way: Mutex::default() }
+        Caller { rpc: self.clone(), request, route: Mutex::default() }
     }
 }
 
 impl<T: Transport, D: Directory> Caller<T, D> {
-    /// Calls the procedure and waits for its answer. The payload is encoded like `content_type`, in the application's own terms.
+    /// Calls the procedure with `payload` and waits for the reply. `content_type` describes the payload's
+    /// encoding and is defined by the application.
     ///
     /// # Errors
-    /// [`CallError`]: why there is no answer.
+    /// Returns a [`CallError`] if the call fails.
     pub async fn call(&self, payload: impl Into<Bytes>, content_type: &str) -> Result<Reply, CallError> {
         let inner = self.rpc.inner();
         let payload = payload.into();
         let mut record = CallRecord::start(&inner.metrics, &inner.clock, &self.request);
         let now = record.started();
-        let quick = match self.send(&payload, content_type, now) {
-            Some(quick) => quick.end(&self.request).await,
+        let fast_path = match self.send(&payload, content_type, now) {
+            Some(fast_path) => fast_path.end(&self.request).await,
             None => None,
         };
-        let outcome = match quick {
+        let outcome = match fast_path {
             Some(Ok(event)) => Ok(self.reply(event, payload, content_type, now)),
             Some(Err(error)) => Err(error),
-            // Boxed, so that the others do not carry its state.
+            // Boxed so that the fast path does not pay for this future's size.
             None => {
                 let request = self.request(payload, content_type);
                 Box::pin(async move { self.rpc.unary(&request, now).await }).await
@@ -82,42 +85,46 @@ impl<T: Transport, D: Directory> Caller<T, D> {
         self.request.clone().payload(payload).content_type(content_type)
     }
 
-    /// Sends a call the quick way; `None` if it has to go the long way.
-    fn send(&self, payload: &Bytes, content_type: &str, now: Timestamp) -> Option<Quick> {
+    /// Sends a call on the fast path, or returns `None` if it needs the slow path.
+    fn send(&self, payload: &Bytes, content_type: &str, now: Timestamp) -> Option<FastCall> {
         let inner = self.rpc.inner();
-        if inner.kept.may_answer(&self.request) {
+        if inner.reply_cache.may_answer(&self.request) {
             return None;
         }
-        let known = self.way.lock().clone();
-        let is_good = |known: &Arc<Known>| known.content_type == content_type && inner.is_good(&known.way);
-        let known = match known.filter(is_good) {
-            Some(known) => known,
+        let cached = self.route.lock().clone();
+        let is_route_valid = |cached: &Arc<CachedRoute>| {
+            cached.content_type == content_type && inner.is_route_valid(&cached.route)
+        };
+        let cached = match cached.filter(is_route_valid) {
+            Some(cached) => cached,
             None => {
                 let request = self.request(Bytes::new(), content_type);
                 request.check().ok()?;
-                let known =
-                    Arc::new(Known { way: inner.way(&request, now)?, content_type: request.content_type });
-                *self.way.lock() = Some(known.clone());
-                known
+                let cached = Arc::new(CachedRoute {
+                    route: inner.route(&request, now)?,
+                    content_type: request.content_type,
+                });
+                *self.route.lock() = Some(cached.clone());
+                cached
             }
         };
         let after = self.request.timeout.unwrap_or(inner.config.timeout);
-        let quick = inner.send(&known.way, payload.clone(), after, Instant::now() + after);
-        if quick.is_none() {
-            // The stream may be over. The long way begins another.
-            *self.way.lock() = None;
+        let fast_path = inner.send(&cached.route, payload.clone(), after, Instant::now() + after);
+        if fast_path.is_none() {
+            // The stream may have closed. The slow path opens a new one.
+            *self.route.lock() = None;
         }
-        quick
+        fast_path
     }
 
     fn reply(&self, event: Event, payload: Bytes, content_type: &str, began: Timestamp) -> Reply {
         let Event::Done { outcome: Ok(reply), cache_for, .. } = event else {
-            unreachable!("a call without progress ends with its last word, and that is a reply")
+            unreachable!("a successful unary call ends with a reply")
         };
         if cache_for.is_some() {
-            let kept = &self.rpc.inner().kept;
+            let reply_cache = &self.rpc.inner().reply_cache;
             let request = self.request(payload, content_type);
-            kept.keep(&request, kept.asked(&request, began), &reply, cache_for);
+            reply_cache.store(&request, reply_cache.ticket(&request, began), &reply, cache_for);
         }
         reply
     }

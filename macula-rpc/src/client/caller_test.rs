@@ -7,7 +7,7 @@ use crate::mesh_test::{Node, TestMesh};
 use crate::mux::PAYLOAD_BYTES_MAX;
 use crate::{Call, HandlerError, Procedures as _, RegisterOptions, Registration};
 
-/// Offers `id`, which says who answered, and what it was asked.
+/// Registers `id`, which replies with `name` and the length of the payload.
 async fn offer(node: &Node, name: &'static str, cache_for: Option<Duration>) -> Registration {
     let answer = move |call: Call| async move {
         let reply = Reply::new(format!("{name} {}", call.payload.len())).content_type(call.content_type);
@@ -21,51 +21,51 @@ fn id() -> CallRequest {
     CallRequest::new("id".parse().unwrap())
 }
 
-async fn asked(caller: &Caller<impl Transport, impl Directory>) -> String {
+async fn call_text(caller: &Caller<impl Transport, impl Directory>) -> String {
     let reply = caller.call("four", "text").await.unwrap();
     assert_eq!(reply.content_type, "text");
     String::from_utf8(reply.payload.to_vec()).unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_calls_as_others_do_and_keeps_the_way() {
+async fn caller_reuses_its_route() {
     let mesh = TestMesh::default();
     let (_, provider) = mesh.add(1);
     let (_, node) = mesh.add(2);
     let _offer = offer(&provider, "first", None).await;
     let caller = node.caller(id());
     for _ in 0..3 {
-        assert_eq!(asked(&caller).await, "first 4");
+        assert_eq!(call_text(&caller).await, "first 4");
     }
-    assert!(caller.way.lock().is_some());
+    assert!(caller.route.lock().is_some());
     let typed = caller.call("{}", "json").await.unwrap();
     assert_eq!((typed.payload, typed.content_type), ("first 2".into(), "json".to_owned()));
     let large = caller.call(vec![0; PAYLOAD_BYTES_MAX + 1], "").await.unwrap();
     assert_eq!(large.payload, format!("first {}", PAYLOAD_BYTES_MAX + 1));
-    // After a while without a call the stream is closed, and the next call opens another.
+    // The idle stream is closed, and the next call opens a new one.
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(asked(&caller).await, "first 4");
+    assert_eq!(call_text(&caller).await, "first 4");
     assert_eq!(node.metrics().calls_started.get(), 6);
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_notices_who_comes_and_who_goes() {
+async fn caller_follows_provider_changes() {
     let mesh = TestMesh::default();
     let (_, first) = mesh.add(1);
     let (_, second) = mesh.add(2);
     let (_, node) = mesh.add(3);
     let offered = offer(&first, "first", None).await;
     let caller = node.caller(id());
-    assert_eq!((asked(&caller).await, asked(&caller).await), ("first 4".into(), "first 4".into()));
+    assert_eq!((call_text(&caller).await, call_text(&caller).await), ("first 4".into(), "first 4".into()));
     let _offer = offer(&second, "second", None).await;
     offered.unregister().await;
-    assert_eq!((asked(&caller).await, asked(&caller).await), ("second 4".into(), "second 4".into()));
+    assert_eq!((call_text(&caller).await, call_text(&caller).await), ("second 4".into(), "second 4".into()));
     let _here = offer(&node, "here", None).await;
-    assert_eq!(asked(&caller).await, "here 4", "by default, what is local goes first");
+    assert_eq!(call_text(&caller).await, "here 4", "the default strategy prefers the local handler");
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_gets_answers_that_are_kept() {
+async fn caller_uses_the_reply_cache() {
     let mesh = TestMesh::default();
     let (_, provider) = mesh.add(1);
     let (_, node) = mesh.add(2);
@@ -74,6 +74,6 @@ async fn it_gets_answers_that_are_kept() {
     for _ in 0..3 {
         assert_eq!(caller.call("four", "text").await.unwrap().age, None);
     }
-    let kept = node.caller(id().caching(crate::Caching::On));
-    assert!(kept.call("four", "text").await.unwrap().age.is_some());
+    let reply_cache = node.caller(id().caching(crate::Caching::On));
+    assert!(reply_cache.call("four", "text").await.unwrap().age.is_some());
 }

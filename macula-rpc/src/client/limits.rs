@@ -1,4 +1,4 @@
-//! How long a caller waits, and what it can be sure of when it stops waiting.
+//! A call's deadline, cancellation and delivery state.
 
 use std::future::{Future, pending};
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -9,18 +9,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{CallError, CallRequest};
 
-/// The end of a call's patience.
+/// A call's deadline, cancellation token and delivery state.
 #[derive(Debug)]
-pub(crate) struct Limits {
-    pub(crate) patience: Patience,
-    /// The whole time, for the error.
+pub(crate) struct CallLimits {
+    pub(crate) expiry: Expiry,
+    /// The total timeout, for error messages.
     pub(crate) after: Duration,
     pub(crate) delivery: Delivery,
 }
 
-/// Until when a call is waited for, wherever its caller waits.
+/// The conditions that end the wait for a call: its deadline and its cancellation token.
 #[derive(Clone, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct Expiry {
     pub(crate) deadline: Instant,
     cancel: Option<CancellationToken>,
 }
@@ -29,24 +29,24 @@ pub(crate) struct Patience {
 #[derive(Debug, Default)]
 pub(crate) struct Delivery(AtomicU8);
 
-const CERTAINLY_NOT: u8 = 0;
-/// Handed to a provider that has not answered.
-const UNDER_WAY: u8 = 1;
-/// Lost at one provider; what others say does not change that.
+const NOT_RUN: u8 = 0;
+/// Sent to a provider that has not responded yet.
+const IN_FLIGHT: u8 = 1;
+/// Lost at some provider. Refusals by later providers do not reset this state.
 const LOST: u8 = 2;
 
-impl Limits {
+impl CallLimits {
     pub(crate) fn new(request: &CallRequest, timeout: Duration) -> Self {
-        let patience = Patience { deadline: Instant::now() + timeout, cancel: request.cancel.clone() };
-        Self { patience, after: timeout, delivery: Delivery::default() }
+        let expiry = Expiry { deadline: Instant::now() + timeout, cancel: request.cancel.clone() };
+        Self { expiry, after: timeout, delivery: Delivery::default() }
     }
 
-    /// Time that is left.
+    /// Returns the time until the deadline.
     pub(crate) fn remaining(&self) -> Duration {
-        self.patience.deadline.saturating_duration_since(Instant::now())
+        self.expiry.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Waits for `work`, but no longer than the deadline or the cancellation.
+    /// Runs `work` until it completes, the deadline passes or the call is cancelled.
     pub(crate) async fn within<R>(
         &self,
         work: impl Future<Output = Result<R, CallError>>,
@@ -54,8 +54,10 @@ impl Limits {
         tokio::select! {
             biased;
             done = work => done,
-            () = self.patience.cancelled() => Err(CallError::Cancelled { maybe_ran: self.delivery.maybe_ran() }),
-            () = sleep_until(self.patience.deadline) => Err(self.out_of_time()),
+            () = self.expiry.cancelled() => {
+                Err(CallError::Cancelled { maybe_ran: self.delivery.maybe_ran() })
+            }
+            () = sleep_until(self.expiry.deadline) => Err(self.out_of_time()),
         }
     }
 
@@ -64,12 +66,12 @@ impl Limits {
     }
 }
 
-impl Patience {
+impl Expiry {
     pub(crate) fn is_over(&self) -> bool {
         Instant::now() >= self.deadline || self.cancel.as_ref().is_some_and(CancellationToken::is_cancelled)
     }
 
-    /// Waits until the call was cancelled or its time is up.
+    /// Waits until the call is cancelled or its deadline passes.
     pub(crate) async fn ends(&self) {
         tokio::select! {
             biased;
@@ -87,23 +89,23 @@ impl Patience {
 }
 
 impl Delivery {
-    /// From now on the call may run.
+    /// Records that the call is being sent and may run from now on.
     pub(crate) fn begins(&self) {
-        self.0.fetch_max(UNDER_WAY, Ordering::Relaxed);
+        self.0.fetch_max(IN_FLIGHT, Ordering::Relaxed);
     }
 
-    /// The provider certainly has not run it.
+    /// Records that the current provider did not run the call.
     pub(crate) fn was_refused(&self) {
-        let _ = self.0.compare_exchange(UNDER_WAY, CERTAINLY_NOT, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.0.compare_exchange(IN_FLIGHT, NOT_RUN, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Nobody will ever know.
+    /// Records that the outcome at the current provider is unknown.
     pub(crate) fn was_lost(&self) {
         self.0.store(LOST, Ordering::Relaxed);
     }
 
     pub(crate) fn maybe_ran(&self) -> bool {
-        self.0.load(Ordering::Relaxed) != CERTAINLY_NOT
+        self.0.load(Ordering::Relaxed) != NOT_RUN
     }
 }
 

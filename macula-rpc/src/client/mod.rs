@@ -1,15 +1,15 @@
-//! The caller's side: choose a provider, send the call, judge what comes back.
+//! The client side: selects a provider, sends the call and interprets the responses.
 
-pub(crate) mod answers;
 pub(crate) mod attempt;
 pub(crate) mod cache;
 pub(crate) mod caller;
-pub(crate) mod kept;
+pub(crate) mod fast_path;
 pub(crate) mod limits;
 pub(crate) mod providers;
-pub(crate) mod quick;
+pub(crate) mod reply_cache;
 pub(crate) mod request;
-pub(crate) mod roster;
+pub(crate) mod responses;
+pub(crate) mod stats;
 pub(crate) mod strategy;
 pub(crate) mod stream;
-pub(crate) mod tracked;
+pub(crate) mod tracker;

@@ -1,4 +1,4 @@
-//! Who offers what: one watched directory answer for each procedure that this node calls.
+//! The provider cache, with one directory watch for each procedure that this node calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,14 +9,14 @@ use macula_dht::{Cached, Directory, DirectoryError, Found, Record, Watch, WatchC
 use macula_proto::{Access, Action, Clock, Forbidden, Gate, NodeId, Permit, Timestamp};
 use parking_lot::Mutex;
 
-use crate::client::roster::Roster;
+use crate::client::stats::ProviderStats;
 use crate::server::registry::Procedure;
 use crate::{CallRequest, mux};
 
-/// An empty answer is asked for again at most so often, whatever callers do.
+/// Minimum interval between repeated lookups of a procedure that has no providers.
 const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// A watched answer for each procedure.
+/// The cached providers of all recently called procedures.
 pub(crate) struct Providers<D> {
     directory: D,
     pub(crate) entries: WatchCache<Procedure, ProcedureProviders>,
@@ -25,25 +25,25 @@ pub(crate) struct Providers<D> {
     here: NodeId,
 }
 
-/// The providers of one procedure.
+/// The cache entry of one procedure.
 pub(crate) type Entry = Cached<ProcedureProviders>;
 
-/// What is known of a procedure that others offer.
+/// The providers of one procedure and the client's state for calling it.
 pub(crate) struct ProcedureProviders {
     procedure: Procedure,
     watch: Watch,
     gate: Arc<dyn Gate>,
-    /// What the watch showed in a generation, without those that may not offer the procedure.
+    /// The authorized providers, and the generation for which they were computed.
     allowed: Mutex<Option<(u64, Arc<Found>)>>,
-    /// That this node may call it.
+    /// Cached permission for this node to call the procedure.
     permit: Permit,
-    pub(crate) roster: Mutex<Roster>,
+    pub(crate) stats: Mutex<ProviderStats>,
     turn: AtomicU64,
     rechecked: Mutex<Timestamp>,
     body: Mutex<Option<Body>>,
 }
 
-/// What the latest call said of itself, for calls that say the same.
+/// The most recently encoded call header, for reuse by similar calls.
 struct Body {
     content_type: String,
     idempotent: bool,
@@ -51,7 +51,8 @@ struct Body {
 }
 
 impl<D: Directory> Providers<D> {
-    /// Of `here`. The gate says who may offer what, and what this node may call.
+    /// Creates an empty cache for the node `here`. `gate` decides which nodes may offer a procedure and which
+    /// procedures this node may call.
     pub(crate) fn new(
         directory: D,
         entries_max: usize,
@@ -62,17 +63,17 @@ impl<D: Directory> Providers<D> {
         Self { directory, entries: WatchCache::new(entries_max), clock, gate, here }
     }
 
-    /// Whether a node may offer a procedure.
+    /// Checks whether `peer` may offer a procedure.
     pub(crate) fn may_register(&self, procedure: &Procedure, peer: NodeId) -> Result<(), Forbidden> {
         may_register(&*self.gate, procedure, peer)
     }
 
-    /// Whether this node may call a procedure.
+    /// Checks whether this node may call a procedure.
     pub(crate) fn may_call(&self, Procedure { realm, name }: &Procedure) -> Result<(), Forbidden> {
         self.gate.check_further(Access { peer: self.here, realm, action: Action::Call(name) })
     }
 
-    /// The entry of a procedure; begins to watch it if need be.
+    /// Returns the entry of a procedure, starting a watch if there is none.
     pub(crate) fn entry(&self, procedure: &Procedure) -> Arc<Entry> {
         let now = self.clock.now();
         let watch = || ProcedureProviders {
@@ -81,7 +82,7 @@ impl<D: Directory> Providers<D> {
             gate: self.gate.clone(),
             allowed: Mutex::default(),
             permit: Permit::default(),
-            roster: Mutex::default(),
+            stats: Mutex::default(),
             turn: AtomicU64::new(0),
             rechecked: Mutex::new(now),
             body: Mutex::default(),
@@ -89,46 +90,48 @@ impl<D: Directory> Providers<D> {
         self.entries.get_or_make(procedure, now, watch, |_| true)
     }
 
-    /// The entry of a procedure, if it is watched.
+    /// Returns the entry of a procedure if it is being watched.
     pub(crate) fn cached(&self, procedure: &Procedure, now: Timestamp) -> Option<Arc<Entry>> {
         self.entries.get(procedure, now)
     }
 
-    /// The entry of a procedure, if it is watched and this node may call it.
+    /// Returns the entry of a procedure if it is being watched and this node may call it.
     pub(crate) fn callable(&self, procedure: &Procedure, now: Timestamp) -> Option<Arc<Entry>> {
         let entry = self.cached(procedure, now)?;
         entry.permit.check(&*self.gate, || self.may_call(procedure)).ok()?;
         Some(entry)
     }
 
-    /// What the directory knows; waits for the first answer. An empty one is checked once more before it is believed.
+    /// Returns the providers, waiting for the first lookup if necessary. An empty result is confirmed with
+    /// another lookup, at most once per [`RECHECK_EVERY`].
     pub(crate) async fn found(&self, entry: &Entry) -> Result<Arc<Found>, DirectoryError> {
         let found = entry.watch.ready().await?;
         if !found.records.is_empty() || !entry.may_recheck(self.clock.now()) {
             return Ok(entry.current());
         }
         match self.directory.find(entry.procedure.key()).await {
-            // Who knows nobody has nobody to ask.
+            // A node without peers cannot look anything up, so the empty result stands.
             Err(DirectoryError::NoPeers) => Ok(found),
             checked => checked.map(|found| entry.allow(Arc::new(found))),
         }
     }
 
-    /// Ends watches that nobody has used for `idle_max`, and forgets providers that are no longer announced.
+    /// Removes watches that have been unused for `idle_max`, and the statistics of providers that are no
+    /// longer announced.
     pub(crate) fn expire(&self, idle_max: Duration) {
-        // Whoever has it at hand uses it without saying so.
+        // An entry that is referenced elsewhere is in use, even if it has not been looked up recently.
         let is_free = |entry: &Arc<Entry>| Arc::strong_count(entry) == 1;
         self.entries.expire(self.clock.now(), idle_max, is_free);
         for entry in self.entries.iter() {
             let found = entry.watch.current();
-            entry.roster.lock().retain(|id| found.by(id).is_some());
+            entry.stats.lock().retain(|id| found.by(id).is_some());
         }
     }
 
-    /// A connection to `id` is up.
-    pub(crate) fn back(&self, id: &NodeId) {
+    /// Clears the penalties of `id` after a connection to it is established.
+    pub(crate) fn reconnected(&self, id: &NodeId) {
         for entry in self.entries.iter() {
-            entry.roster.lock().back(id);
+            entry.stats.lock().reconnected(id);
         }
     }
 
@@ -138,18 +141,17 @@ impl<D: Directory> Providers<D> {
 }
 
 impl ProcedureProviders {
-    /// Whose providers.
     pub(crate) const fn procedure(&self) -> &Procedure {
         &self.procedure
     }
 
-    /// What the directory was last seen to know, without those that may not offer the procedure.
+    /// Returns the latest directory result, without providers that are not authorized to offer the procedure.
     pub(crate) fn current(&self) -> Arc<Found> {
         if !self.gate.is_counting() {
-            // It has to be asked each time.
+            // This gate's decisions cannot be cached.
             return self.allow(self.watch.current());
         }
-        // Read first, so that what changes meanwhile is noticed.
+        // Read the generation first, so that a concurrent change invalidates the result.
         let generation = self.generation();
         let mut allowed = self.allowed.lock();
         match &*allowed {
@@ -162,12 +164,12 @@ impl ProcedureProviders {
         }
     }
 
-    /// Grows with each change of that.
+    /// Returns a counter that increases whenever [`current`](Self::current) may have changed.
     pub(crate) fn generation(&self) -> u64 {
         self.watch.generation().wrapping_add(self.gate.generation())
     }
 
-    /// Why a node that offers the procedure is not called, if there is one.
+    /// Returns the denial for the first announced provider that is not authorized, if any.
     pub(crate) fn refused(&self) -> Option<Forbidden> {
         let found = self.watch.current();
         let refused = |record: &Record| may_register(&*self.gate, &self.procedure, record.announcer.id).err();
@@ -176,8 +178,8 @@ impl ProcedureProviders {
 
     fn allow(&self, found: Arc<Found>) -> Arc<Found> {
         let is_refused = |id: &NodeId| {
-            let asked = may_register(&*self.gate, &self.procedure, *id);
-            asked.inspect_err(|forbidden| self.gate.refused(forbidden)).is_err()
+            let decision = may_register(&*self.gate, &self.procedure, *id);
+            decision.inspect_err(|forbidden| self.gate.refused(forbidden)).is_err()
         };
         let refused: Vec<NodeId> =
             found.records.iter().map(|record| record.announcer.id).filter(is_refused).collect();
@@ -189,21 +191,21 @@ impl ProcedureProviders {
         Arc::new(Found { records, estimate: found.estimate.saturating_sub(refused.len()) })
     }
 
-    /// How many calls were made before this one.
+    /// Advances the round-robin counter and returns its previous value.
     pub(crate) fn next_turn(&self) -> u64 {
         self.turn.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// What a small call says of itself.
+    /// Returns the encoded header for a multiplexed call, reusing the previous one if possible.
     pub(crate) fn body(&self, request: &CallRequest) -> Bytes {
         if !request.headers.is_empty() {
             return mux::call_body(request);
         }
         let mut latest = self.body.lock();
-        let said = latest.as_ref().filter(|body| {
+        let reusable = latest.as_ref().filter(|body| {
             body.content_type == request.content_type && body.idempotent == request.idempotent
         });
-        if let Some(body) = said {
+        if let Some(body) = reusable {
             return body.bytes.clone();
         }
         let bytes = mux::call_body(request);
@@ -239,7 +241,7 @@ mod tests {
 
     use super::*;
 
-    /// The directory of a node that has met nobody.
+    /// The directory of a node without peers.
     #[derive(Clone)]
     struct Alone;
 
@@ -268,7 +270,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_is_alone_finds_nobody_however_often_it_looks() {
+    async fn node_without_peers_finds_no_providers() {
         let clock = Arc::new(TokioClock::default());
         let here = NodeId::from_bytes([1; 32]);
         let providers = Providers::new(Alone, 8, clock, Arc::new(AllowAll), here);

@@ -1,4 +1,4 @@
-//! What callers ask and what they get back.
+//! Call requests, replies and their limits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,25 +10,26 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{CallError, Strategy};
 
-/// Application headers of a call or a reply: at most [`HEADERS_MAX`], and [`HEADERS_BYTES_MAX`] bytes in all.
+/// Application headers of a call or a reply, limited to [`HEADERS_MAX`] entries and [`HEADERS_BYTES_MAX`]
+/// bytes.
 pub type Headers = BTreeMap<String, String>;
 
-/// Most headers of a call or a reply.
+/// Maximum number of headers in a call or a reply.
 pub const HEADERS_MAX: usize = 64;
 
-/// Most bytes in the headers of a call or a reply, names and values together.
+/// Maximum total size of the header names and values in a call or a reply, in bytes.
 pub const HEADERS_BYTES_MAX: usize = 16 * 1024;
 
-/// Longest name of a header, in bytes.
+/// Maximum length of a header name, in bytes.
 pub const HEADER_NAME_BYTES_MAX: usize = 128;
 
-/// Longest value of a header, in bytes.
+/// Maximum length of a header value, in bytes.
 pub const HEADER_VALUE_BYTES_MAX: usize = 4096;
 
-/// Longest content type, in bytes.
+/// Maximum length of a content type, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 128;
 
-/// One call to be made. Build it with [`CallRequest::new`] and the methods that follow.
+/// The parameters of a call. Start with [`CallRequest::new`] and chain the builder methods.
 ///
 /// ```
 /// use std::time::Duration;
@@ -46,27 +47,27 @@ pub const CONTENT_TYPE_BYTES_MAX: usize = 128;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct CallRequest {
-    /// In which realm; `default` unless said otherwise.
+    /// The procedure's realm. Defaults to `default`.
     pub realm: Realm,
-    /// What to call.
+    /// The procedure to call.
     pub procedure: Name,
-    /// The request itself; at most 1 MiB.
+    /// The request payload, at most 1 MiB.
     pub payload: Bytes,
-    /// How the payload is encoded, in the application's own terms.
+    /// The payload's encoding, as defined by the application.
     pub content_type: String,
-    /// Further facts for the handler.
+    /// Application headers for the handler.
     pub headers: Headers,
-    /// How long to wait for the (last) result; `None` for the node's default.
+    /// Timeout for the final result. `None` uses the node's default.
     pub timeout: Option<Duration>,
-    /// How to choose among several providers; `None` for the node's default.
+    /// Provider selection strategy. `None` uses the node's default.
     pub strategy: Option<Strategy>,
-    /// Running the handler twice does no harm: the call may be tried elsewhere after it may have run.
+    /// Whether the handler can safely run twice, which allows a retry even if it may already have run.
     pub idempotent: bool,
-    /// Call this very node, and no other.
+    /// The node to call. If set, no other provider is tried.
     pub target: Option<NodeId>,
-    /// Cancelling this cancels the call, as dropping its future does, but with an error to show for it.
+    /// A token that cancels the call. Unlike dropping the future, it makes the call return an error.
     pub cancel: Option<CancellationToken>,
-    /// Whether an answer that this node keeps will do; `None` for the node's default.
+    /// How the call uses the reply cache. `None` uses the node's default.
     pub caching: Option<Caching>,
 }
 
@@ -84,7 +85,7 @@ pub enum Caching {
 }
 
 impl CallRequest {
-    /// A call of `procedure` in the default realm, with no payload.
+    /// Creates a request for `procedure` in the default realm, with an empty payload.
     pub fn new(procedure: Name) -> Self {
         Self {
             realm: Realm::default(),
@@ -115,21 +116,21 @@ impl CallRequest {
         self
     }
 
-    /// Says how the payload is encoded, as in `application/json`.
+    /// Sets the payload's content type, such as `application/json`.
     #[must_use]
     pub fn content_type(mut self, content_type: impl Into<String>) -> Self {
         self.content_type = content_type.into();
         self
     }
 
-    /// With this header, in place of an earlier one of that name.
+    /// Sets a header, replacing any earlier value.
     #[must_use]
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.headers.insert(name.into(), value.into());
         self
     }
 
-    /// Sets how long to wait for the last result. Default: the node's, 5 s unless configured.
+    /// Sets the timeout for the final result. Defaults to the node's timeout, which is 5 s unless configured.
     #[must_use]
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -150,14 +151,14 @@ impl CallRequest {
         self
     }
 
-    /// Calls this node and no other.
+    /// Sends the call to `node` only.
     #[must_use]
     pub const fn to(mut self, node: NodeId) -> Self {
         self.target = Some(node);
         self
     }
 
-    /// Sets whether a cached reply may be used, and the new one cached.
+    /// Sets how the call uses the reply cache.
     #[must_use]
     pub const fn caching(mut self, caching: Caching) -> Self {
         self.caching = Some(caching);
@@ -171,7 +172,7 @@ impl CallRequest {
         self
     }
 
-    /// Whether the request keeps the limits that hold on the wire, so that a local call keeps them too.
+    /// Checks the request against the wire limits, which also apply to local calls.
     pub(crate) fn check(&self) -> Result<(), CallError> {
         if self.payload.len() > PAYLOAD_BYTES_MAX {
             return Err(CallError::PayloadTooLarge {
@@ -183,34 +184,34 @@ impl CallRequest {
     }
 }
 
-/// What a handler answers, or one part of its progress.
+/// A handler's reply, or one part of a streamed response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reply {
-    /// The answer itself; at most 1 MiB.
+    /// The reply payload, at most 1 MiB.
     pub payload: Bytes,
-    /// How it is encoded.
+    /// The payload's encoding.
     pub content_type: String,
-    /// Further facts for the caller.
+    /// Application headers for the caller.
     pub headers: Headers,
-    /// For a cached reply, how long ago its call began; `None` for one straight from a handler.
+    /// For a cached reply, the time since its call started. `None` for a fresh reply.
     pub age: Option<Duration>,
 }
 
 impl Reply {
-    /// An answer without content type and headers.
+    /// Creates a reply without a content type or headers.
     pub fn new(payload: impl Into<Bytes>) -> Self {
         Self { payload: payload.into(), ..Self::default() }
     }
 
-    /// Says how the payload is encoded, as in `application/json`.
+    /// Sets the payload's content type, such as `application/json`.
     #[must_use]
     pub fn content_type(mut self, content_type: impl Into<String>) -> Self {
         self.content_type = content_type.into();
         self
     }
 
-    /// With this header.
+    /// Sets a header, replacing any earlier value.
     #[must_use]
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.headers.insert(name.into(), value.into());
@@ -224,14 +225,14 @@ impl<P: Into<Bytes>> From<P> for Reply {
     }
 }
 
-/// Which limit of headers or content type is broken.
+/// An error for headers or a content type that exceed a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HeadersError {
-    /// Too many.
+    /// There are too many headers.
     #[error("{0} headers: at most {HEADERS_MAX} are allowed")]
     Count(usize),
-    /// Too much in all.
+    /// The total size of the headers is too large.
     #[error("{0} bytes of headers: at most {HEADERS_BYTES_MAX} are allowed")]
     Bytes(usize),
     /// A name that is empty or too long.

@@ -1,4 +1,4 @@
-//! Which of several providers to call: a pure function of what is known about them.
+//! Provider selection strategies.
 
 use std::time::Duration;
 
@@ -6,40 +6,42 @@ use macula_proto::NodeId;
 use rand::Rng;
 use rand::seq::SliceRandom;
 
-/// How to choose among the providers of a procedure.
+/// The strategy for choosing among the providers of a procedure.
 ///
-/// A strategy puts the providers in an order: the first is called, the others only while the call certainly has
-/// not been delivered. Under every strategy, providers that failed lately come after those that did not.
+/// A strategy orders the providers. The first one is called, and the others serve as fallbacks if the call
+/// can safely be retried. Under every strategy, providers that have recently failed come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum Strategy {
-    /// This node, if it offers the procedure; else any.
+    /// Prefers the local node if it offers the procedure, and otherwise picks a random provider.
     #[default]
     LocalFirst,
-    /// Each in turn, in order of node id.
+    /// Cycles through the providers in order of node id.
     RoundRobin,
-    /// Any, all equally likely.
+    /// Picks a provider uniformly at random.
     Random,
-    /// The smallest round-trip time; this node's own is zero. Providers without a live connection come last.
+    /// Prefers the lowest round-trip time. The local node counts as zero, and unconnected providers come
+    /// last.
     Nearest,
-    /// The fewest calls of the procedure running, as far as is known: what the provider reported with its latest
-    /// answer (forgotten after five seconds) or this node's own unanswered calls there, whichever is more.
-    /// Among equals, any.
+    /// Prefers the provider with the fewest running calls of the procedure, breaking ties at random.
+    ///
+    /// The load is the larger of the provider's latest report, which is valid for five seconds, and the
+    /// number of this node's unanswered calls to it.
     LeastLoaded,
 }
 
-/// What is known about one provider when a call is to be made.
+/// The information about a provider that a [`Strategy`] uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Who.
+    /// The provider's id.
     pub id: NodeId,
-    /// Whether that is this very node.
+    /// Whether the provider is the local node.
     pub local: bool,
     /// Smoothed round-trip time, if a connection is up.
     pub rtt: Option<Duration>,
-    /// Calls of the procedure that run there, as far as is known.
+    /// Estimated number of calls of the procedure running at the provider.
     pub load: u32,
-    /// It failed lately.
+    /// Whether the provider has recently failed.
     pub penalised: bool,
 }
 
@@ -82,8 +84,8 @@ impl Strategy {
     }
 }
 
-/// Sorts by id and begins with the one whose turn it is, among those without a penalty: otherwise the successor
-/// of a penalised one would get its share as well.
+/// Sorts by id and rotates the providers without a penalty. Rotating all of them would give a penalised
+/// provider's share to its successor.
 fn rotate(candidates: &mut [Candidate], turn: u64) {
     candidates.sort_by_key(|c| (c.penalised, c.id));
     let healthy = candidates.iter().filter(|c| !c.penalised).count();
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn round_robin_gives_each_its_turn_and_shares_a_failed_ones_turns_evenly() {
+    fn round_robin_is_even_among_healthy_providers() {
         let mut rng = StdRng::seed_from_u64(1);
         let mut candidates = [candidate(3), candidate(1), candidate(2)];
         let firsts: Vec<u8> =
@@ -148,7 +150,7 @@ mod tests {
     fn equals_share_evenly_under_every_strategy() {
         let mut rng = StdRng::seed_from_u64(11);
         let equals: Vec<_> = (0..4).map(candidate).collect();
-        // A fifth that is worse in every way gets nothing.
+        // A fifth provider that is worse by every measure must never be chosen.
         let worse = Candidate { rtt: Some(Duration::from_secs(1)), load: 9, penalised: true, ..candidate(4) };
         let near = |c: &Candidate| Candidate { rtt: Some(Duration::from_millis(3)), ..c.clone() };
         let candidates: Vec<_> = equals.iter().map(near).chain([worse]).collect();
@@ -157,7 +159,7 @@ mod tests {
             for turn in 0..4000 {
                 counts[first(strategy, &candidates, turn, &mut rng) as usize] += 1;
             }
-            // Five standard deviations; taking turns is exact.
+            // Allow five standard deviations, except for round robin, which is exact.
             let tolerance = if strategy == Strategy::RoundRobin { 1 } else { 137 };
             assert!(counts[..4].iter().all(|n| n.abs_diff(1000) < tolerance), "{strategy:?}: {counts:?}");
             assert_eq!(counts[4], 0, "{strategy:?}");
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn local_first_nearest_and_least_loaded_put_theirs_first() {
+    fn each_strategy_prefers_its_best_candidate() {
         let mut rng = StdRng::seed_from_u64(3);
         let near = Candidate { rtt: Some(Duration::from_millis(2)), load: 5, ..candidate(1) };
         let far = Candidate { rtt: Some(Duration::from_millis(90)), load: 1, ..candidate(2) };
@@ -182,7 +184,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_order_loses_nobody_and_ends_with_the_penalised(
+        fn ordering_keeps_all_candidates_and_puts_penalised_last(
             states in prop::collection::vec((any::<bool>(), 0u32..4, prop::option::of(0u64..50)), 0..8),
             turn: u64,
             seed: u64,

@@ -1,4 +1,4 @@
-//! Calls whose results, or requests, come in parts.
+//! Streaming responses and streaming requests.
 
 use std::fmt;
 use std::pin::Pin;
@@ -9,45 +9,46 @@ use macula_transport::StreamTx;
 use tokio::sync::mpsc;
 use tokio_util::sync::DropGuard;
 
-use crate::client::answers::{Answers, Event};
-use crate::client::limits::{Limits, Patience};
-use crate::client::tracked::Tracked;
+use crate::client::limits::{CallLimits, Expiry};
+use crate::client::responses::{Event, ResponseSource};
+use crate::client::tracker::AttemptTracker;
 use crate::metrics::CallRecord;
 use crate::server::running::Running;
 use crate::{CallError, Reply, message};
 
-/// The results of a call, as they come.
+/// The streamed response of a call.
 ///
-/// The handler waits while its caller reads slowly. Dropping this stops the handler. The call's deadline is for all of
-/// it, not for each part.
+/// A slow reader applies backpressure to the handler, and dropping the stream stops the handler. The call's
+/// deadline covers the whole response, not each part.
 pub struct ResultStream {
-    answers: Option<Box<dyn Answers>>,
-    /// Read while the provider was being chosen.
+    responses: Option<Box<dyn ResponseSource>>,
+    /// The event that was received during provider selection.
     first: Option<Event>,
-    limits: Limits,
-    tracked: Tracked,
+    limits: CallLimits,
+    tracker: AttemptTracker,
     record: CallRecord,
     end: Option<Result<Reply, CallError>>,
 }
 
 impl ResultStream {
     pub(crate) fn new(
-        answers: Box<dyn Answers>,
+        responses: Box<dyn ResponseSource>,
         first: Option<Event>,
-        limits: Limits,
-        tracked: Tracked,
+        limits: CallLimits,
+        tracker: AttemptTracker,
         record: CallRecord,
     ) -> Self {
-        Self { answers: Some(answers), first, limits, tracked, record, end: None }
+        Self { responses: Some(responses), first, limits, tracker, record, end: None }
     }
 
-    /// The next part of the handler's progress; `None` once it is done, then ask for its [`reply`](Self::reply).
+    /// Returns the next part of the response, or `None` once the handler has finished and its
+    /// [`reply`](Self::reply) is available.
     ///
     /// # Errors
-    /// Why the call failed; the same again if asked again.
+    /// Returns the call's error. Later calls return the same error.
     pub async fn next(&mut self) -> Result<Option<Reply>, CallError> {
         loop {
-            let Some(answers) = &mut self.answers else {
+            let Some(responses) = &mut self.responses else {
                 return match &self.end {
                     Some(Err(error)) => Err(error.clone()),
                     _ => Ok(None),
@@ -55,13 +56,13 @@ impl ResultStream {
             };
             let event = match self.first.take() {
                 Some(event) => event,
-                // Asked here, because a stream that always has something to read would never let the timer speak.
+                // Check the deadline here, because a stream that is always ready would starve the timer.
                 None if self.limits.remaining().is_zero() => {
                     let late = self.limits.out_of_time();
                     self.over(Err(late));
                     continue;
                 }
-                None => match self.limits.within(async { Ok(answers.next().await) }).await {
+                None => match self.limits.within(async { Ok(responses.next().await) }).await {
                     Ok(event) => event,
                     Err(error) => {
                         self.over(Err(error));
@@ -73,18 +74,18 @@ impl ResultStream {
                 Event::Accepted => {}
                 Event::Progress(part) => return Ok(Some(part)),
                 Event::Done { outcome, load, .. } => {
-                    self.tracked.answered(load);
-                    let end = outcome.map_err(|ended| self.tracked.error(ended));
+                    self.tracker.answered(load);
+                    let end = outcome.map_err(|ended| self.tracker.error(ended));
                     self.over(end);
                 }
             }
         }
     }
 
-    /// What the handler returned at its end. Progress that was not read is skipped.
+    /// Waits for the handler's final reply, discarding any unread parts.
     ///
     /// # Errors
-    /// Why the call failed.
+    /// Returns the call's error.
     pub async fn reply(mut self) -> Result<Reply, CallError> {
         while self.next().await?.is_some() {}
         match self.end.take() {
@@ -94,7 +95,7 @@ impl ResultStream {
     }
 
     fn over(&mut self, end: Result<Reply, CallError>) {
-        self.answers = None;
+        self.responses = None;
         self.record.end(end.as_ref().err());
         self.end = Some(end);
     }
@@ -109,54 +110,57 @@ impl fmt::Debug for ResultStream {
 /// Sends the parts of a streamed request. Dropping it before [`finish`](Self::finish) cancels the call.
 pub struct PartSender {
     parts: Box<dyn AnyParts>,
-    patience: Patience,
-    /// A part may be on its way by half: nothing can follow it.
-    torn: bool,
+    expiry: Expiry,
+    /// Set while a part may be partially sent, in which case no further part can follow.
+    interrupted: bool,
 }
 
 impl PartSender {
-    /// The caller's end of a local handler's request parts, if it takes any.
-    pub(crate) fn to_local(running: &mut Running, limits: &Limits) -> Option<Self> {
+    /// Creates the sender for a local handler, or returns `None` if the request is not streamed.
+    pub(crate) fn to_local(running: &mut Running, limits: &CallLimits) -> Option<Self> {
         let parts = running.take_parts()?;
         let unfinished = running.cancellation().drop_guard();
         Some(Self::new(Box::new(LocalParts { parts, unfinished }), limits))
     }
 
-    pub(crate) fn remote<Tx: StreamTx>(tx: Tx, limits: &Limits) -> Self {
+    pub(crate) fn remote<Tx: StreamTx>(tx: Tx, limits: &CallLimits) -> Self {
         Self::new(Box::new(RemoteParts(tx)), limits)
     }
 
-    fn new(parts: Box<dyn AnyParts>, limits: &Limits) -> Self {
-        Self { parts, patience: limits.patience.clone(), torn: false }
+    fn new(parts: Box<dyn AnyParts>, limits: &CallLimits) -> Self {
+        Self { parts, expiry: limits.expiry.clone(), interrupted: false }
     }
 
-    /// Sends one part of at most 1 MiB, waiting while the handler takes them slowly, but no longer than the call's
-    /// deadline or its cancellation. If this is dropped while it waits, the call can only be cancelled.
+    /// Sends one part of at most 1 MiB.
+    ///
+    /// Waits if the handler is reading slowly, until the call's deadline or cancellation. This method is not
+    /// cancel-safe: if it is dropped while waiting, the call can only be cancelled.
     ///
     /// # Errors
-    /// [`PartError::TooLarge`]; [`PartError::HandlerGone`] and [`PartError::Over`]: then the [`ResultStream`] says why.
+    /// Returns [`PartError::TooLarge`] for an oversized part. After [`PartError::HandlerGone`] or
+    /// [`PartError::Over`], the [`ResultStream`] reports the cause.
     pub async fn send(&mut self, part: impl Into<Bytes>) -> Result<(), PartError> {
         let part = part.into();
         if part.len() > PAYLOAD_BYTES_MAX {
             return Err(PartError::TooLarge { bytes: part.len(), bytes_max: PAYLOAD_BYTES_MAX });
         }
-        // The time is asked for here, because a handler that always takes one more would never let the timer speak.
-        if self.torn || self.patience.is_over() {
+        // Check the deadline here, because a handler that is always ready would starve the timer.
+        if self.interrupted || self.expiry.is_over() {
             return Err(PartError::Over);
         }
-        self.torn = true;
+        self.interrupted = true;
         let sent = tokio::select! {
             biased;
             sent = self.parts.send(part) => sent,
-            () = self.patience.ends() => return Err(PartError::Over),
+            () = self.expiry.ends() => return Err(PartError::Over),
         };
-        self.torn = false;
+        self.interrupted = false;
         sent
     }
 
-    /// There are no more parts.
+    /// Signals the end of the request.
     pub fn finish(self) {
-        if !self.torn {
+        if !self.interrupted {
             self.parts.finish();
         }
     }
@@ -168,11 +172,11 @@ impl fmt::Debug for PartSender {
     }
 }
 
-/// Why a part of a request was not sent.
+/// An error from sending a part of a streamed request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PartError {
-    /// It does not fit a frame; smaller ones can still be sent.
+    /// The part does not fit in a frame. Smaller parts can still be sent.
     #[error("a part of {bytes} bytes: at most {bytes_max} are allowed")]
     TooLarge {
         /// The part's size in bytes.
@@ -180,17 +184,17 @@ pub enum PartError {
         /// The limit in bytes.
         bytes_max: usize,
     },
-    /// The handler is done, or takes no parts any more.
-    #[error("the handler takes no more parts")]
+    /// The handler has finished or stopped reading parts.
+    #[error("the handler no longer accepts parts")]
     HandlerGone,
-    /// The call's time was up, or it was cancelled, while the part waited.
+    /// The call timed out or was cancelled before the part was sent.
     #[error("the call is over")]
     Over,
 }
 
 type Sent<'a> = Pin<Box<dyn Future<Output = Result<(), PartError>> + Send + 'a>>;
 
-/// Where request parts go.
+/// The destination of request parts: a local handler or a stream.
 trait AnyParts: Send {
     fn send(&mut self, part: Bytes) -> Sent<'_>;
     fn finish(self: Box<Self>);
@@ -222,7 +226,7 @@ impl<Tx: StreamTx> AnyParts for RemoteParts<Tx> {
     }
 
     fn finish(mut self: Box<Self>) {
-        // It fails if the call is over already.
+        // This fails only if the call has already ended.
         let _ = self.0.finish();
     }
 }

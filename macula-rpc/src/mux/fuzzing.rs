@@ -1,27 +1,29 @@
-//! Private decoders, as fuzzing calls them. Each function panics if a law is broken, and returns whether the input was accepted.
+//! Fuzzing entry points for the private decoders. Each function returns whether the input was accepted, and
+//! panics if an invariant is violated.
 
 use macula_proto::{Frame, NodeId};
 
-use super::frames::{AnswerReader, CallReader, Said, read_announced};
+use super::frames::{AnswerReader, CallReader, CallerMessage, read_announced};
 use crate::message::{self, Answer, Failure};
 
 const PEER: NodeId = NodeId::from_bytes([1; 32]);
 
-/// A call, on a stream of its own or numbered. A reader that remembers a header reads the same as one that does not.
+/// Decodes a plain or numbered call, and checks that the header cache does not change the result.
 pub fn call(frame: &Frame) -> bool {
     let mut reader = CallReader::new(PEER);
     let mut read = || match reader.read(frame.clone()) {
-        Ok(Said::Call(number, Ok(call))) => {
+        Ok(CallerMessage::Call(number, Ok(call))) => {
             Some((number, call.procedure.name, call.content_type, call.headers, call.timeout, call.payload))
         }
-        Ok(Said::Call(_, Err(_)) | Said::Cancelled(_)) | Err(_) => None,
+        Ok(CallerMessage::Call(_, Err(_)) | CallerMessage::Cancelled(_)) | Err(_) => None,
     };
     let first = read();
     assert_eq!(read(), first);
     message::read_call(PEER, frame.clone()).is_ok() || first.is_some()
 }
 
-/// An answer, likewise. It settles on one encoding.
+/// Decodes an answer, and checks that the header cache does not change the result and that re-encoding is
+/// stable.
 pub fn answer(frame: &Frame) -> bool {
     let mut reader = AnswerReader::default();
     let mut read = || reader.read(frame.clone()).ok().and_then(|(_, answer)| encoded(answer.ok()?));
@@ -34,7 +36,7 @@ pub fn answer(frame: &Frame) -> bool {
     true
 }
 
-/// `None` for a failure of a later version, which this one never sends.
+/// Encodes an answer. Returns `None` for an unknown failure code, which this version never sends.
 fn encoded(answer: Answer) -> Option<Frame> {
     let frame = match answer {
         Answer::Accepted => message::accepted_frame(),
@@ -43,5 +45,5 @@ fn encoded(answer: Answer) -> Option<Frame> {
         Answer::Failure { failure: Failure::Unknown { .. }, .. } => return None,
         Answer::Failure { failure, load } => message::failure_frame(failure, load),
     };
-    Some(frame.expect("it came in a frame"))
+    Some(frame.expect("a decoded answer fits in a frame"))
 }

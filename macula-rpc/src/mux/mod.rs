@@ -1,19 +1,20 @@
-//! Small calls that share one stream.
+//! Multiplexing of small calls on one stream.
 //!
 //! ```text
-//!   Rpc::call ── ask ──► Session ── NUMBERED_CALL … ──► Serving ── inline, or a task of its own ──► handler
+//!   Rpc::call ─────────► Session ── NUMBERED_CALL … ──► stream ─── inline, or a task of its own ──► handler
 //!                        slots                           running
 //!        ◄── answer ──── by number ◄─ NUMBERED_ANSWER …─ outbox  ◄── answer, deadline, panic ────────┘
 //! ```
 //!
-//! Between two nodes there is one such stream for each direction of calls, with one task at each end: what is queued leaves in one
-//! go, and what arrives together is looked at together. It is opened by the first call and closed after some seconds without
-//! one. A call costs a place among the [`slots`], no task and no timer: the session looks at all deadlines at once, and
-//! only when the first of them passes.
+//! Two nodes have one such stream for each calling direction. Queued frames are written in one batch, and
+//! frames that arrive together are processed together. The first call opens the stream, and it closes after
+//! [`LINGER`] without calls. A call needs one entry in [`slots`] but no task or timer of its own: the session
+//! checks all deadlines when the earliest one passes.
 //!
-//! Nobody waits for anybody else's answer. Handlers answer in any order; what is large ([`PAYLOAD_BYTES_MAX`]) has a stream of its
-//! own in either direction. A caller that does not read its answers is not read from either, once [`QUEUED_BYTES_MAX`] wait
-//! for it; so what a peer can have waiting here is bounded by that and by the handlers that may run.
+//! Handlers answer in any order, so no call waits for another. Requests and answers larger than
+//! [`PAYLOAD_BYTES_MAX`] use a dedicated stream. The provider stops reading from a caller once
+//! [`QUEUED_BYTES_MAX`] of answers are queued for it. This limit and the handler limits bound the memory that
+//! a peer can tie up.
 
 mod frames;
 #[cfg(feature = "testing")]
@@ -36,30 +37,33 @@ use macula_transport::{StreamError, StreamRx};
 
 pub(crate) use frames::call_body;
 pub(crate) use serving::serve;
-pub(crate) use session::{Asked, Outcome, Session};
+pub(crate) use session::{Outcome, PendingCall, Session};
 pub(crate) use sessions::Sessions;
 
-/// Largest request or answer that shares a stream, in bytes: one takes no longer to send than a few packets do.
+/// Maximum payload size on a multiplexed stream, in bytes. A payload of this size takes only a few packets.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Calls on one stream without an answer. Further ones have streams of their own.
+/// Maximum number of unanswered calls on one stream. Further calls use dedicated streams.
 const IN_FLIGHT_MAX: usize = 1024;
 
-/// Calls that wait to be sent to one provider, in bytes, before further ones have streams of their own; and answers that wait to
-/// be sent to one caller, before it is not read from.
+/// Maximum number of bytes queued for one stream. Beyond it, a caller uses dedicated streams and a provider
+/// stops reading.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
 
-/// Streams of calls from one peer. It takes one, and a second while the connection of the first drains.
+/// Maximum number of multiplexed streams from one peer. A peer needs one, and a second while the first one's
+/// connection drains.
 const STREAMS_MAX: usize = 4;
 
-/// Frames that are read before others have their turn. So of many calls under way some are answered while the next ones are on their
-/// way: with 64 of them, both ends work at the same time, and half as many again get through as with 128.
+/// Number of frames to read before yielding to other tasks.
+///
+/// Small batches let some calls be answered while others are still in transit. With 64 calls in flight, both
+/// ends then work in parallel, and throughput is about 50 % higher than with batches of 128.
 const READ_AT_ONCE: usize = 32;
 
-/// A stream is closed after so long without a call.
+/// Idle time after which a stream is closed.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// The next frame. `pause` is called whenever there is none at hand: what was put off for the sake of doing it once is due then.
+/// Receives the next frame. Calls `pause` whenever no frame is ready, so that batched work can be flushed.
 async fn next<Rx: StreamRx>(rx: &mut Rx, mut pause: impl FnMut()) -> Result<Option<Frame>, StreamError> {
     let mut frame = pin!(rx.recv());
     poll_fn(|cx| {

@@ -1,4 +1,4 @@
-//! Small calls that share a stream, between nodes of an in-memory network.
+//! Tests of multiplexed calls on an in-memory network.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -43,7 +43,7 @@ async fn two(mesh: &TestMesh) -> ((NodeId, Node), (NodeId, Node)) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_handler_delays_nobody_else() {
+async fn slow_handler_does_not_delay_other_calls() {
     let mesh = TestMesh::default();
     let ((_, provider), (_, caller)) = two(&mesh).await;
     let go = Arc::new(Semaphore::new(0));
@@ -72,7 +72,7 @@ async fn a_slow_handler_delays_nobody_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_requests_and_answers_travel_beside_the_others() {
+async fn large_payloads_use_dedicated_streams() {
     let mesh = TestMesh::default();
     let ((_, provider), (_, caller)) = two(&mesh).await;
     let _grow = offer(&provider, "grow", |call: Call| async move {
@@ -96,7 +96,7 @@ async fn large_requests_and_answers_travel_beside_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_and_an_error_are_one_calls_alone() {
+async fn panic_or_error_affects_only_its_call() {
     let mesh = TestMesh::default();
     let ((_, provider), (_, caller)) = two(&mesh).await;
     let _bad = offer(&provider, "bad", |call: Call| async move {
@@ -112,7 +112,7 @@ async fn a_panic_and_an_error_are_one_calls_alone() {
     .await;
     for (payload, text) in [("now", "at once"), ("later", "later")] {
         let error = caller.call(ask("bad").payload(payload)).await.unwrap_err();
-        assert!(matches!(error, CallError::HandlerPanic { text: said } if said == text));
+        assert!(matches!(error, CallError::HandlerPanic { text: decoded } if decoded == text));
     }
     let error = caller.call(ask("bad")).await.unwrap_err();
     assert!(matches!(error, CallError::Handler(error) if error.code == Some(4)));
@@ -164,7 +164,7 @@ async fn dropping_a_call_stops_its_handler_within_a_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_does_not_know_shared_streams_has_a_stream_for_each_call() {
+async fn peer_without_multiplexing_gets_dedicated_streams() {
     let mesh = TestMesh::default();
     let old = MemoryConfig { capabilities: Capabilities::DIRECTORY, ..MemoryConfig::from(1) };
     let transport = mesh.network.endpoint(old);
@@ -179,7 +179,7 @@ async fn a_peer_that_does_not_know_shared_streams_has_a_stream_for_each_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_that_reads_nothing_has_a_bounded_part_of_its_provider() {
+async fn queue_for_a_stalled_caller_is_bounded() {
     let mesh = TestMesh::default();
     let ((_, provider), (greedy_id, greedy)) = two(&mesh).await;
     let (_, other) = mesh.add(3);
@@ -193,7 +193,7 @@ async fn a_caller_that_reads_nothing_has_a_bounded_part_of_its_provider() {
     let provider_id =
         greedy.providers(Realm::default(), "grow".parse().unwrap()).await.unwrap()[0].contact.id;
     assert!(greedy.call(ask("grow")).await.is_ok());
-    // Answers do not get through to it any more; its calls still do.
+    // Block the answers, but keep delivering the calls.
     mesh.network.partition_one_way(provider_id, greedy_id);
     let mut calls = JoinSet::new();
     for _ in 0..900 {
@@ -237,7 +237,7 @@ async fn more_calls_than_fit_one_stream_have_streams_of_their_own() {
     while let Some(outcome) = calls.join_next().await {
         match outcome.unwrap() {
             Ok(reply) => assert_eq!(reply.payload, "slow"),
-            // The node runs no more than so many at once.
+            // The provider's handler limit is reached.
             Err(CallError::Overloaded { .. }) => refused += 1,
             Err(error) => panic!("{error}"),
         }
@@ -247,7 +247,7 @@ async fn more_calls_than_fit_one_stream_have_streams_of_their_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quiet_stream_is_closed_and_lets_the_connection_go() {
+async fn idle_stream_closes_and_releases_the_connection() {
     let mesh = TestMesh::default();
     let ((_, provider), (_, caller)) = two(&mesh).await;
     let _echo = offer(&provider, "echo", echo).await;
@@ -257,17 +257,17 @@ async fn a_quiet_stream_is_closed_and_lets_the_connection_go() {
         tokio::time::sleep(3 * LINGER).await; // tidy: allow(sleep): paused time
         assert!(!caller.inner().sessions.is_open(&provider.inner().host.node));
     }
-    // Nothing keeps it from being idle.
+    // With the stream closed, the connection can time out as idle.
     tokio::time::sleep(Duration::from_secs(70)).await; // tidy: allow(sleep): paused time
     assert!(!caller.inner().transport.is_connected(&provider.inner().host.node));
     assert!(caller.call(ask("echo")).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_nobody_waits_for_any_more_do_not_pile_up() {
+async fn abandoned_calls_do_not_accumulate() {
     let mesh = TestMesh::default();
     let ((provider_id, _provider), (caller_id, caller)) = two(&mesh).await;
-    // Nothing gets through, and nobody notices yet.
+    // A partition that neither side has detected yet.
     mesh.network.partition(caller_id, provider_id);
     let before = caller.metrics().calls_shared.get();
     for _ in 0..500 {
@@ -275,17 +275,17 @@ async fn calls_that_nobody_waits_for_any_more_do_not_pile_up() {
         assert!(caller.call(call).await.is_err());
     }
     let queued = (caller.metrics().calls_shared.get() - before) as usize * PAYLOAD_BYTES_MAX;
-    assert!(queued <= 4 * QUEUED_BYTES_MAX, "{queued} bytes wait for a provider that takes none");
+    assert!(queued <= 4 * QUEUED_BYTES_MAX, "{queued} bytes wait for an unreachable provider");
 }
 
-/// A runtime with one thread of its own, for as long as this lives.
+/// A single-threaded runtime on its own thread, which stops when this is dropped.
 struct OtherThread {
     handle: tokio::runtime::Handle,
     _stop: tokio::sync::oneshot::Sender<()>,
 }
 
 impl OtherThread {
-    #[allow(clippy::disallowed_methods, reason = "no machine runs there, and its time is not paused")]
+    #[allow(clippy::disallowed_methods, reason = "the thread runs no state machine and uses real time")]
     fn new() -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let handle = runtime.handle().clone();
@@ -296,7 +296,7 @@ impl OtherThread {
 }
 
 #[tokio::test]
-async fn handlers_that_came_together_share_their_own_thread_and_nothing_else() {
+async fn batched_handlers_run_independently_on_the_handler_thread() {
     let mesh = TestMesh::default();
     let there = OtherThread::new();
     let config = RpcConfig { handlers_on: Some(there.handle.clone()), ..RpcConfig::default() };
@@ -308,7 +308,7 @@ async fn handlers_that_came_together_share_their_own_thread_and_nothing_else() {
     let _mixed = offer(&provider, "mixed", move |call: Call| {
         let go = waits.clone();
         async move {
-            assert_ne!(std::thread::current().id(), here, "it blocks nobody but other handlers");
+            assert_ne!(std::thread::current().id(), here, "handlers run on their own thread");
             match call.payload[0] % 4 {
                 0 => Ok(call.payload.into()),
                 1 => {
@@ -340,7 +340,7 @@ async fn handlers_that_came_together_share_their_own_thread_and_nothing_else() {
             (3, Err(CallError::Deadline { .. })) => {}
             (_, other) => panic!("{n}: {other:?}"),
         }
-        // Where panics take long to write down, some deadlines pass before that.
+        // If printing the panics is slow, some deadlines expire before this point.
         if seen[..3] == [20, 0, 20] {
             go.add_permits(20);
         }
@@ -352,7 +352,7 @@ async fn handlers_that_came_together_share_their_own_thread_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn whoever_has_an_answer_finds_room_for_the_next_call() {
+async fn slot_is_released_before_the_answer_arrives() {
     let mesh = TestMesh::default();
     let there = OtherThread::new();
     let config = RpcConfig { handlers_on: Some(there.handle.clone()), ..RpcConfig::default() };
@@ -374,7 +374,7 @@ async fn whoever_has_an_answer_finds_room_for_the_next_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_has_few_streams_of_calls_and_is_told_when_it_opens_more() {
+async fn excess_multiplexed_streams_are_reset() {
     let mesh = TestMesh::default();
     let ((id, provider), (_, caller)) = two(&mesh).await;
     let transport = &caller.inner().transport;
@@ -390,11 +390,11 @@ async fn a_peer_has_few_streams_of_calls_and_is_told_when_it_opens_more() {
             Ok(other) => panic!("{other:?}"),
         }
     }
-    // One is that of the calls before.
+    // The earlier calls already occupy one stream.
     assert_eq!(refused, STREAMS_MAX + 1);
     assert_eq!(caller.call(ask("ready").payload("x")).await.unwrap().payload, "x");
     drop(open);
     tokio::time::sleep(3 * LINGER).await; // tidy: allow(sleep): paused time
-    assert!(provider.inner().sessions.serves_nobody());
+    assert!(provider.inner().sessions.has_no_served_streams());
     assert!(caller.call(ask("ready")).await.is_ok());
 }

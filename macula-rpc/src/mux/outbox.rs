@@ -1,28 +1,28 @@
-//! Frames on their way to a stream, and how far they have got.
+//! The send queue of a multiplexed stream.
 
 use bytes::Bytes;
 use macula_proto::{Frame, FrameKind, ProtoError};
 use macula_transport::FrameBatch;
 use prost::Message;
 
-/// What is queued for one stream.
+/// Frames queued for one stream.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     batch: FrameBatch,
-    /// Added, and not sent.
+    /// Bytes that have been queued but not sent.
     bytes: usize,
     added: u64,
     taken: u64,
 }
 
-/// Frames that leave together.
-pub(super) struct Leaving {
+/// A batch of frames to write at once.
+pub(super) struct OutgoingBatch {
     pub(super) batch: FrameBatch,
     pub(super) bytes: usize,
 }
 
 impl Outbox {
-    /// Adds a frame; says which one it is.
+    /// Queues a frame and returns its sequence number.
     pub(super) fn push(&mut self, frame: Frame) -> u64 {
         self.bytes += frame.wire_len();
         self.batch.push(frame);
@@ -30,7 +30,7 @@ impl Outbox {
         self.added
     }
 
-    /// Adds a frame that is not made yet; says which one it is.
+    /// Encodes a frame directly into the queue and returns its sequence number.
     pub(super) fn push_new(
         &mut self,
         kind: FrameKind,
@@ -42,37 +42,36 @@ impl Outbox {
         Ok(self.added)
     }
 
-    /// Takes all that is queued.
-    pub(super) fn take(&mut self) -> Option<Leaving> {
+    /// Takes all queued frames.
+    pub(super) fn take(&mut self) -> Option<OutgoingBatch> {
         if self.batch.is_empty() {
             return None;
         }
         self.taken = self.added;
         let batch = std::mem::take(&mut self.batch);
-        Some(Leaving { bytes: batch.bytes(), batch })
+        Some(OutgoingBatch { bytes: batch.bytes(), batch })
     }
 
-    /// Room that is taken elsewhere until it is [`sent`](Self::sent).
+    /// Accounts for bytes that are queued elsewhere, until they are reported as [`sent`](Self::sent).
     pub(super) fn reserve(&mut self, bytes: usize) {
         self.bytes += bytes;
     }
 
-    /// So much has left.
+    /// Records that `bytes` have been sent.
     pub(super) fn sent(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
-    /// Added, and not sent.
+    /// Returns the number of bytes that have been queued but not sent.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether nothing waits to be taken.
     pub(super) fn is_empty(&self) -> bool {
         self.batch.is_empty()
     }
 
-    /// Whether the `nth` frame was given to the stream, so that it may have arrived.
+    /// Returns whether the `nth` frame was handed to the stream and may therefore have arrived.
     pub(super) const fn was_taken(&self, nth: u64) -> bool {
         nth <= self.taken
     }
@@ -85,19 +84,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_knows_what_was_taken_and_what_was_sent() {
+    fn outbox_tracks_taken_frames_and_sent_bytes() {
         let frame = Frame::new(FrameKind::CALL_PART, &wire::CallPart {}, Bytes::from(vec![0; 50])).unwrap();
         let mut outbox = Outbox::default();
         assert!(outbox.take().is_none());
         let first = outbox.push(frame.clone());
         let bytes = frame.wire_len();
         assert!(!outbox.was_taken(first));
-        let leaving = outbox.take().unwrap();
+        let outgoing = outbox.take().unwrap();
         let payload = frame.payload().clone();
         let second = outbox.push_new(FrameKind::CALL_PART, &wire::CallPart {}, payload).unwrap();
         assert!(outbox.was_taken(first) && !outbox.was_taken(second));
-        assert_eq!((leaving.bytes, outbox.bytes()), (bytes, 2 * bytes));
-        outbox.sent(leaving.bytes);
+        assert_eq!((outgoing.bytes, outbox.bytes()), (bytes, 2 * bytes));
+        outbox.sent(outgoing.bytes);
         assert_eq!(outbox.bytes(), bytes);
     }
 }

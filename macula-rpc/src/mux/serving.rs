@@ -1,4 +1,4 @@
-//! The provider's end of a shared stream.
+//! The provider's end of a multiplexed stream.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
@@ -14,19 +14,19 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::frames::{self, CallReader, Said, Word};
-use super::outbox::{Leaving, Outbox};
+use super::frames::{self, CallReader, CallerMessage, EncodedAnswer};
+use super::outbox::{Outbox, OutgoingBatch};
 use super::{IN_FLIGHT_MAX, PAYLOAD_BYTES_MAX, QUEUED_BYTES_MAX, READ_AT_ONCE, next};
 use crate::Reply;
 use crate::message::Failure;
-use crate::server::executor::{AnswerTo, Failed, Started, Work};
+use crate::server::executor::{AnswerTo, Failed, HandlerTask, Started};
 use crate::server::host::{Host, Incoming, Refused, Share};
 use crate::server::registry::Offer;
 
-/// Large answers to one caller that are sent at once.
+/// Maximum number of large answers sent concurrently to one caller.
 const LARGE_MAX: usize = 8;
 
-/// Serves the calls of one stream until its caller ends it, or it is lost.
+/// Serves the calls on one stream until the caller finishes it or the connection is lost.
 pub(crate) async fn serve<T: Transport>(
     host: &Arc<Host>,
     transport: &T,
@@ -34,7 +34,7 @@ pub(crate) async fn serve<T: Transport>(
     tx: T::Tx,
     mut rx: T::Rx,
 ) {
-    let serving = Arc::new(Serving {
+    let serving = Arc::new(ServedStream {
         host: host.clone(),
         caller: from,
         share: host.share_of(from),
@@ -45,110 +45,110 @@ pub(crate) async fn serve<T: Transport>(
         earlier: Notify::new(),
         large: Notify::new(),
     });
-    // Dropped with the connection, too.
-    let _ending = Ending(serving.clone());
+    // The guard also runs if this future is dropped along with the connection.
+    let _guard = ShutdownGuard(serving.clone());
     rx.expect_many();
     let writing = spawn_shared(&Handle::current(), write(serving.clone(), tx));
     tokio::select! {
         biased;
         Err(error) = read(&serving, &mut rx) => {
-            tracing::debug!(peer = %from.short(), %error, "a stream of calls is over");
+            tracing::debug!(peer = %from.short(), %error, "multiplexed call stream failed");
         }
-        // Either all is answered, or nobody reads the answers.
+        // All calls have been answered, or the caller has stopped reading.
         _ = AbortOnDropHandle::new(writing) => {}
-        () = watch(&serving) => unreachable!("it watches for ever"),
-        () = send_large(&serving, transport) => unreachable!("it waits for ever"),
+        () = watch(&serving) => unreachable!("the deadline watcher never returns"),
+        () = send_large(&serving, transport) => unreachable!("this future never completes"),
     }
 }
 
-/// Calls of one peer that run here.
-struct Serving {
+/// The provider's state for one multiplexed stream.
+struct ServedStream {
     host: Arc<Host>,
     caller: NodeId,
     share: Share,
-    /// Handlers run on the thread that reads the stream.
+    /// Whether handlers run on the thread that reads the stream.
     runs_here: bool,
     state: Mutex<State>,
-    /// Something is queued, or nothing more may be.
+    /// Wakes the writer when frames are queued or the stream may be finished.
     filled: Notify,
-    /// Something was sent.
+    /// Wakes the reader when queued bytes have been sent.
     drained: Notify,
-    /// A deadline is earlier than the one that is waited for.
+    /// Wakes the deadline watcher when an earlier deadline is added.
     earlier: Notify,
-    /// There is a large answer.
+    /// Signals that a large answer is queued.
     large: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    /// Handlers by the numbers of their calls. Whoever takes one out of the table answers its call.
+    /// Running handlers by call number. The task that removes an entry is responsible for answering the call.
     running: BTreeMap<u64, Started>,
     outbox: Outbox,
-    /// The writer was told of what is queued.
-    told: bool,
-    /// With the numbers of their calls.
+    /// Whether the writer has been notified since it last took the queue.
+    writer_notified: bool,
+    /// Large answers with their call numbers.
     large: VecDeque<(u64, Frame)>,
-    look_at: Option<Instant>,
-    /// The caller makes no more calls.
+    next_check: Option<Instant>,
+    /// Whether the caller has finished its half of the stream.
     last_call: bool,
 }
 
 impl State {
-    /// Whether the writer is to be told of what is queued: once, until it takes that.
-    fn tell(&mut self) -> bool {
-        !std::mem::replace(&mut self.told, true)
+    /// Marks the writer as notified, and returns whether it still has to be woken.
+    fn mark_writer_notified(&mut self) -> bool {
+        !std::mem::replace(&mut self.writer_notified, true)
     }
 
-    /// Whether every call is answered, and no more will come.
+    /// Returns whether all calls have been answered and no more will arrive.
     fn is_over(&self) -> bool {
         self.last_call && self.running.is_empty() && self.outbox.bytes() == 0
     }
 }
 
-/// A call whose handler is about to be started.
-type Begun = (u64, Work<Asker>);
+/// An admitted call and its number, before the handler starts.
+type ReadyCall = (u64, HandlerTask<Responder>);
 
-/// Who made a call: gets the answer, unless the call has been answered meanwhile.
-struct Asker {
-    serving: Arc<Serving>,
+/// Sends a handler's result to the caller, unless the call has already been answered.
+struct Responder {
+    serving: Arc<ServedStream>,
     number: u64,
-    /// Whoever runs the handler sends the answer, with those of others.
+    /// Whether to skip waking the writer, because the batch runner wakes it once for all answers.
     is_sent_later: bool,
 }
 
-impl Work<Asker> {
+impl HandlerTask<Responder> {
     fn send_later(&mut self, is_sent_later: bool) {
-        if let Some(asker) = self.asker() {
-            asker.is_sent_later = is_sent_later;
+        if let Some(responder) = self.responder() {
+            responder.is_sent_later = is_sent_later;
         }
     }
 }
 
-impl AnswerTo for Asker {
+impl AnswerTo for Responder {
     fn answer(self, answer: Result<Reply, Failed>, offer: &Offer) {
         let number = self.number;
         let load = offer.in_flight();
-        let word = match answer {
+        let encoded = match answer {
             Ok(reply) => frames::answer(number, reply, load, offer.options().cache_for),
             Err(failed) => frames::failure(number, Failure::Failed(failed), load),
         };
-        if let Some(handler) = self.serving.settle(number, word, self.is_sent_later) {
+        if let Some(handler) = self.serving.settle(number, encoded, self.is_sent_later) {
             handler.stop();
         }
     }
 }
 
-impl Serving {
-    /// A frame of the caller; gives back a handler that is to be started.
-    fn on_frame(self: &Arc<Self>, calls: &mut CallReader, frame: Frame) -> Option<Begun> {
-        let said = if frame.kind() == FrameKind::NUMBERED_CALL { calls.read(frame).ok() } else { None };
-        match said {
-            Some(Said::Call(number, Ok(incoming))) => return self.begin(number, incoming),
-            Some(Said::Call(number, Err(cause))) => {
+impl ServedStream {
+    /// Handles a frame from the caller. Returns the call if its handler still has to be started.
+    fn on_frame(self: &Arc<Self>, calls: &mut CallReader, frame: Frame) -> Option<ReadyCall> {
+        let decoded = if frame.kind() == FrameKind::NUMBERED_CALL { calls.read(frame).ok() } else { None };
+        match decoded {
+            Some(CallerMessage::Call(number, Ok(incoming))) => return self.begin(number, incoming),
+            Some(CallerMessage::Call(number, Err(cause))) => {
                 self.host.metrics.frames_dropped.inc();
                 self.fail(number, Failure::BadRequest(cause), 0);
             }
-            Some(Said::Cancelled(number)) => self.cancel(number),
+            Some(CallerMessage::Cancelled(number)) => self.cancel(number),
             None => {
                 self.host.metrics.frames_dropped.inc();
             }
@@ -156,12 +156,13 @@ impl Serving {
         None
     }
 
-    fn begin(self: &Arc<Self>, number: u64, incoming: Incoming) -> Option<Begun> {
+    fn begin(self: &Arc<Self>, number: u64, incoming: Incoming) -> Option<ReadyCall> {
         {
             let state = self.state.lock();
             if state.running.contains_key(&number) {
                 drop(state);
-                // Its answer would be taken for the other's.
+                // Drop a duplicate number, because any response would be mistaken for that of the running
+                // call.
                 self.host.metrics.frames_dropped.inc();
                 return None;
             }
@@ -179,17 +180,17 @@ impl Serving {
         let is_earlier = {
             let mut state = self.state.lock();
             state.running.insert(number, Started { cancel, deadline, task: None });
-            let is_earlier = state.look_at.is_none_or(|at| deadline < at);
+            let is_earlier = state.next_check.is_none_or(|at| deadline < at);
             if is_earlier {
-                state.look_at = Some(deadline);
+                state.next_check = Some(deadline);
             }
             is_earlier
         };
         if is_earlier {
             self.earlier.notify_one();
         }
-        let asker = Asker { serving: self.clone(), number, is_sent_later: false };
-        let work = Work::new(call, admitted, asker);
+        let responder = Responder { serving: self.clone(), number, is_sent_later: false };
+        let work = HandlerTask::new(call, admitted, responder);
         if self.runs_here {
             if let Some(waits) = work.run_now() {
                 self.spawn(number, waits);
@@ -199,8 +200,8 @@ impl Serving {
         Some((number, work))
     }
 
-    /// Starts handlers that came together: their threads are woken up once for all of them.
-    fn start(self: &Arc<Self>, begun: &mut Vec<Begun>) {
+    /// Starts the handlers of calls that arrived together, waking the handler runtime only once.
+    fn start(self: &Arc<Self>, begun: &mut Vec<ReadyCall>) {
         if begun.len() > 1 {
             let serving = self.clone();
             let together = std::mem::take(begun);
@@ -209,17 +210,19 @@ impl Serving {
         begun.drain(..).for_each(|(number, work)| self.spawn(number, work));
     }
 
-    /// Runs several handlers, where handlers run. A task for a quick one would cost more than the handler: those run one after the
-    /// other as far as each gets, and their answers leave together.
-    fn run_together(&self, together: Vec<Begun>) {
+    /// Runs a batch of handlers on the handler runtime.
+    ///
+    /// Spawning a task would cost more than running a quick handler, so quick handlers are polled in sequence
+    /// and their answers are sent together.
+    fn run_together(&self, together: Vec<ReadyCall>) {
         let (quick, others): (Vec<_>, Vec<_>) = together.into_iter().partition(|(_, work)| work.is_quick());
         others.into_iter().for_each(|(number, work)| self.spawn(number, work));
         for (number, mut work) in quick {
-            // Its caller might have gone before its turn.
+            // The call may have been cancelled while it was waiting.
             if !self.state.lock().running.contains_key(&number) {
                 continue;
             }
-            // Its handler was slow for a call before this one: the rest must not wait for each other.
+            // An earlier call in this batch was slow, so the remaining ones get their own tasks.
             if !work.is_quick() {
                 self.spawn(number, work);
                 continue;
@@ -232,18 +235,18 @@ impl Serving {
         }
         let is_left = {
             let mut state = self.state.lock();
-            !state.outbox.is_empty() && state.tell()
+            !state.outbox.is_empty() && state.mark_writer_notified()
         };
         if is_left {
             run_here(|| self.filled.notify_one());
         }
     }
 
-    fn spawn(&self, number: u64, work: Work<Asker>) {
+    fn spawn(&self, number: u64, work: HandlerTask<Responder>) {
         let task = self.host.spawn(work);
         match self.state.lock().running.get_mut(&number) {
             Some(handler) => handler.task = Some(task),
-            // It is done, or was stopped meanwhile.
+            // The handler has already finished or been stopped.
             None => task.abort(),
         }
     }
@@ -260,43 +263,43 @@ impl Serving {
         self.send(number, frames::failure(number, failure, load));
     }
 
-    /// The caller waits no longer.
+    /// Stops the handler of a call that the caller has cancelled.
     fn cancel(&self, number: u64) {
         let stopped = self.state.lock().running.remove(&number);
         if let Some(handler) = stopped {
-            handler.give_up(&self.host.metrics);
+            handler.abandon(&self.host.metrics);
             self.filled.notify_one();
         }
     }
 
-    fn send(&self, number: u64, word: Word) {
-        let filled = self.queue(number, word, false, |_| true);
+    fn send(&self, number: u64, encoded: EncodedAnswer) {
+        let filled = self.queue(number, encoded, false, |_| true);
         filled.into_iter().for_each(Notify::notify_one);
     }
 
-    /// Sends what came of a handler, or leaves that to whoever runs it, unless its call has been answered. Gives back the handler if it was
-    /// in the table.
-    fn settle(&self, number: u64, word: Word, is_sent_later: bool) -> Option<Started> {
+    /// Queues a call's answer unless it already has one, and returns its handler if it was still registered.
+    /// With `is_sent_later`, the writer is not woken.
+    fn settle(&self, number: u64, encoded: EncodedAnswer, is_sent_later: bool) -> Option<Started> {
         let mut handler = None;
         let mut is_last = false;
-        let filled = self.queue(number, word, is_sent_later, |state| {
+        let filled = self.queue(number, encoded, is_sent_later, |state| {
             handler = state.running.remove(&number);
             is_last = state.running.is_empty();
             handler.is_some()
         });
         match filled {
-            // Nothing else would leave with it.
+            // No other answer can join this batch, so send it immediately.
             Some(filled) if is_last && !self.runs_here => run_here(|| filled.notify_one()),
             filled => filled.into_iter().for_each(Notify::notify_one),
         }
         handler
     }
 
-    /// Queues an answer if it is wanted, and says who has to hear of that.
+    /// Queues an answer if `wanted` returns true, and returns the `Notify` to signal, if any.
     fn queue(
         &self,
         number: u64,
-        word: Word,
+        encoded: EncodedAnswer,
         is_sent_later: bool,
         wanted: impl FnOnce(&mut State) -> bool,
     ) -> Option<&Notify> {
@@ -305,17 +308,17 @@ impl Serving {
         if !wanted(&mut state) {
             return None;
         }
-        let queued = if word.payload.len() > PAYLOAD_BYTES_MAX {
-            Frame::new(KIND, &word.header, word.payload).map(|frame| {
+        let queued = if encoded.payload.len() > PAYLOAD_BYTES_MAX {
+            Frame::new(KIND, &encoded.header, encoded.payload).map(|frame| {
                 state.outbox.reserve(frame.wire_len());
                 state.large.push_back((number, frame));
                 Some(&self.large)
             })
         } else {
-            let queued = state.outbox.push_new(KIND, &word.header, word.payload);
-            queued.map(|_| (!is_sent_later && state.tell()).then_some(&self.filled))
+            let queued = state.outbox.push_new(KIND, &encoded.header, encoded.payload);
+            queued.map(|_| (!is_sent_later && state.mark_writer_notified()).then_some(&self.filled))
         };
-        // Replies were checked against these very limits before.
+        // Encoding should not fail, because replies have already been checked against the frame limits.
         queued.inspect_err(|error| tracing::error!(%error, "could not encode an answer")).ok()?
     }
 
@@ -328,31 +331,31 @@ impl Serving {
         self.state.lock().outbox.bytes() >= QUEUED_BYTES_MAX
     }
 
-    /// Waits until the caller has taken enough of its answers.
-    async fn room(&self) {
+    /// Waits until the queue of answers is below its limit.
+    async fn wait_for_capacity(&self) {
         while self.is_full() {
             self.drained.notified().await;
         }
     }
 
-    /// Stops the handlers whose time is up, and says when to look again.
+    /// Stops handlers whose deadline has passed, and returns the next deadline.
     fn expire(&self, now: Instant) -> Option<Instant> {
         let is_late = |(number, run): (&u64, &Started)| (run.deadline <= now).then_some(*number);
         let late: Vec<u64> = self.state.lock().running.iter().filter_map(is_late).collect();
         for number in late {
-            let word = frames::failure(number, Failure::Failed(Failed::Deadline), 0);
-            if let Some(handler) = self.settle(number, word, false) {
-                handler.give_up(&self.host.metrics);
+            let encoded = frames::failure(number, Failure::Failed(Failed::Deadline), 0);
+            if let Some(handler) = self.settle(number, encoded, false) {
+                handler.abandon(&self.host.metrics);
             }
         }
         let mut state = self.state.lock();
-        state.look_at = state.running.values().map(|run| run.deadline).min();
-        state.look_at
+        state.next_check = state.running.values().map(|run| run.deadline).min();
+        state.next_check
     }
 }
 
-/// Reads calls until the caller has no more.
-async fn read<Rx: StreamRx>(serving: &Arc<Serving>, rx: &mut Rx) -> Result<(), StreamError> {
+/// Reads calls until the caller finishes the stream.
+async fn read<Rx: StreamRx>(serving: &Arc<ServedStream>, rx: &mut Rx) -> Result<(), StreamError> {
     let mut calls = CallReader::new(serving.caller);
     let mut begun = Vec::new();
     let mut read = 0_usize;
@@ -361,7 +364,7 @@ async fn read<Rx: StreamRx>(serving: &Arc<Serving>, rx: &mut Rx) -> Result<(), S
         read = read.wrapping_add(1);
         if serving.is_full() {
             serving.start(&mut begun);
-            serving.room().await;
+            serving.wait_for_capacity().await;
         } else if read.is_multiple_of(READ_AT_ONCE) {
             serving.start(&mut begun);
             yield_now().await;
@@ -373,20 +376,20 @@ async fn read<Rx: StreamRx>(serving: &Arc<Serving>, rx: &mut Rx) -> Result<(), S
     Ok(())
 }
 
-/// Sends what is queued, all that is there at once, until the last call is answered.
-async fn write<Tx: StreamTx>(serving: Arc<Serving>, mut tx: Tx) {
+/// Writes queued answers in batches until the last call has been answered.
+async fn write<Tx: StreamTx>(serving: Arc<ServedStream>, mut tx: Tx) {
     loop {
-        let leaving = {
+        let outgoing = {
             let mut state = serving.state.lock();
-            let leaving = state.outbox.take();
-            state.told = false;
-            if leaving.is_none() && state.is_over() {
+            let outgoing = state.outbox.take();
+            state.writer_notified = false;
+            if outgoing.is_none() && state.is_over() {
                 break;
             }
-            leaving
+            outgoing
         };
-        match leaving {
-            Some(Leaving { batch, bytes }) => {
+        match outgoing {
+            Some(OutgoingBatch { batch, bytes }) => {
                 if tx.send_batch(batch).await.is_err() {
                     return;
                 }
@@ -395,11 +398,11 @@ async fn write<Tx: StreamTx>(serving: Arc<Serving>, mut tx: Tx) {
             None => serving.filled.notified().await,
         }
     }
-    // It fails if the caller is gone, and then nobody needs it.
+    // This fails only if the caller is gone.
     let _ = tx.finish();
 }
 
-async fn watch(serving: &Serving) {
+async fn watch(serving: &ServedStream) {
     loop {
         let late = async {
             match serving.expire(Instant::now()) {
@@ -415,8 +418,8 @@ async fn watch(serving: &Serving) {
     }
 }
 
-/// Sends large answers, each on a stream of its own, so that no other answer waits for them.
-async fn send_large<T: Transport>(serving: &Arc<Serving>, transport: &T) {
+/// Sends each large answer on a dedicated stream, so that it does not delay the others.
+async fn send_large<T: Transport>(serving: &Arc<ServedStream>, transport: &T) {
     let mut sending = JoinSet::new();
     loop {
         let next = if sending.len() < LARGE_MAX { serving.state.lock().large.pop_front() } else { None };
@@ -425,7 +428,7 @@ async fn send_large<T: Transport>(serving: &Arc<Serving>, transport: &T) {
             let transport = transport.clone();
             sending.spawn(async move {
                 let bytes = frame.wire_len();
-                // If it fails, its caller is gone, or the stream that it waits on fails as well.
+                // On failure, either the caller is gone or the multiplexed stream will fail too.
                 if let Ok((mut tx, _)) = transport.stream(serving.caller, frames::announced(number)).await
                     && tx.send(frame).await.is_ok()
                 {
@@ -444,12 +447,12 @@ async fn send_large<T: Transport>(serving: &Arc<Serving>, transport: &T) {
     }
 }
 
-/// Stops what runs, when nobody is left to answer.
-struct Ending(Arc<Serving>);
+/// A guard that stops all running handlers when the stream ends.
+struct ShutdownGuard(Arc<ServedStream>);
 
-impl Drop for Ending {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         let running = std::mem::take(&mut self.0.state.lock().running);
-        running.values().for_each(|handler| handler.give_up(&self.0.host.metrics));
+        running.values().for_each(|handler| handler.abandon(&self.0.host.metrics));
     }
 }

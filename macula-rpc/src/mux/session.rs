@@ -1,4 +1,4 @@
-//! The caller's end of a shared stream.
+//! The caller's end of a multiplexed stream.
 
 use std::future::{Future, pending};
 use std::pin::Pin;
@@ -17,60 +17,60 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::frames::AnswerReader;
-use super::outbox::{Leaving, Outbox};
+use super::outbox::{Outbox, OutgoingBatch};
 use super::slots::Slots;
-use super::wakeups::{Sleeper, Wakeups};
+use super::wakeups::{CallerWaker, Wakeups};
 use super::{IN_FLIGHT_MAX, LINGER, QUEUED_BYTES_MAX, READ_AT_ONCE, frames, next};
 use crate::RpcMetrics;
 use crate::message::Answer;
 
-/// Calls of this node at one provider, and the stream that they share.
+/// A multiplexed stream to one provider and the calls in flight on it.
 pub(crate) struct Session {
     provider: NodeId,
     state: Mutex<State>,
-    /// Something is queued, or nothing more will be.
+    /// Wakes the writer when frames are queued or the session closes.
     filled: Notify,
-    /// A deadline is earlier than the one that is waited for.
+    /// Wakes the deadline watcher when an earlier deadline is added.
     earlier: Notify,
 }
 
 struct State {
     waiting: Slots<Waiting>,
     outbox: Outbox,
-    /// Takes calls.
+    /// Whether the session accepts new calls.
     open: bool,
-    /// The provider has said something.
-    heard: bool,
-    /// Calls so far.
+    /// Whether any answer has been received.
+    has_answer: bool,
+    /// Total number of calls started.
     begun: u64,
-    /// When deadlines are looked at next.
-    look_at: Option<Instant>,
+    /// Time of the next deadline check.
+    next_check: Option<Instant>,
 }
 
-/// One call that has no answer, or one that was not fetched.
+/// A call whose outcome is pending or has not been collected yet.
 struct Waiting {
     deadline: Instant,
-    /// Its place in the outbox.
+    /// Sequence number of the call's frame in the outbox.
     nth: u64,
-    caller: Option<Sleeper>,
+    caller: Option<CallerWaker>,
     outcome: Option<Outcome>,
 }
 
-/// What became of a call.
+/// The outcome of a multiplexed call.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Answer(Answer),
-    /// The provider's words are no answer.
-    Nonsense(String),
-    /// It has certainly not left this node, or not been looked at.
+    /// The provider's response is invalid.
+    Malformed(String),
+    /// The call was not sent, or the provider rejected the stream without processing it.
     NotSent,
-    /// It has left, and nobody knows more.
+    /// The call was sent, but its outcome is unknown.
     Lost(String),
     Deadline,
 }
 
-/// A call under way. Dropping it stops the handler.
-pub(crate) struct Asked {
+/// A future for a call in flight. Dropping it stops the handler.
+pub(crate) struct PendingCall {
     session: Arc<Session>,
     number: u64,
     done: bool,
@@ -82,23 +82,23 @@ impl Session {
             waiting: Slots::new(generation),
             outbox: Outbox::default(),
             open: true,
-            heard: false,
+            has_answer: false,
             begun: 0,
-            look_at: None,
+            next_check: None,
         };
         Arc::new(Self { provider, state: Mutex::new(state), filled: Notify::new(), earlier: Notify::new() })
     }
 
-    /// Queues a call; `None` if the session is over or full, and the call has to go otherwise.
-    pub(crate) fn ask(
+    /// Queues a call. Returns `None` if the session is closed or full.
+    pub(crate) fn start_call(
         self: &Arc<Self>,
         body: Bytes,
         payload: Bytes,
         remaining: Duration,
         deadline: Instant,
-    ) -> Option<Asked> {
+    ) -> Option<PendingCall> {
         let mut state = self.state.lock();
-        // Calls that nobody waits for any more may still be queued, so those that wait are no bound on what is.
+        // Abandoned calls can still be queued, so the limit on waiting calls does not bound the queue.
         if !state.open || state.outbox.bytes() >= QUEUED_BYTES_MAX {
             return None;
         }
@@ -116,13 +116,13 @@ impl Session {
         }
         state.begun += 1;
         let is_alone = state.waiting.len() == 1;
-        let is_earlier = state.look_at.is_none_or(|at| deadline < at);
+        let is_earlier = state.next_check.is_none_or(|at| deadline < at);
         if is_earlier {
-            state.look_at = Some(deadline);
+            state.next_check = Some(deadline);
         }
         drop(state);
         if was_empty && is_alone {
-            // Nothing else would leave with it.
+            // No other call can join this batch, so send it immediately.
             run_here(|| self.filled.notify_one());
         } else if was_empty {
             self.filled.notify_one();
@@ -130,28 +130,28 @@ impl Session {
         if is_earlier {
             self.earlier.notify_one();
         }
-        Some(Asked { session: self.clone(), number, done: false })
+        Some(PendingCall { session: self.clone(), number, done: false })
     }
 
     pub(super) fn is_open(&self) -> bool {
         self.state.lock().open
     }
 
-    /// Whether somebody waits for the answer to a call.
+    /// Returns whether the call is still waiting for its answer.
     pub(super) fn awaits(&self, number: u64) -> bool {
         self.state.lock().waiting.get_mut(number).is_some_and(|call| call.outcome.is_none())
     }
 
-    /// An answer to one of the calls: gives back who is to be woken up. `None`: it is no answer.
-    pub(super) fn on_answer(&self, answers: &mut AnswerReader, frame: Frame) -> Option<Option<Sleeper>> {
+    /// Stores an answer and returns the caller to wake, if any. Returns `None` if the frame is not an answer.
+    pub(super) fn on_answer(&self, reader: &mut AnswerReader, frame: Frame) -> Option<Option<CallerWaker>> {
         if frame.kind() != FrameKind::NUMBERED_ANSWER {
             return None;
         }
-        let (number, answer) = answers.read(frame).ok()?;
-        let outcome = answer.map_or_else(Outcome::Nonsense, Outcome::Answer);
+        let (number, answer) = reader.read(frame).ok()?;
+        let outcome = answer.map_or_else(Outcome::Malformed, Outcome::Answer);
         let mut state = self.state.lock();
-        state.heard = true;
-        // Its caller may have gone meanwhile.
+        state.has_answer = true;
+        // The call may have been dropped in the meantime.
         let waiting = state.waiting.get_mut(number).filter(|waiting| waiting.outcome.is_none());
         Some(waiting.and_then(|waiting| {
             waiting.outcome = Some(outcome);
@@ -159,43 +159,43 @@ impl Session {
         }))
     }
 
-    /// No further calls.
+    /// Stops accepting new calls.
     fn close(&self) {
         self.state.lock().open = false;
         self.filled.notify_one();
     }
 
-    /// The stream is over.
+    /// Fails the remaining calls after the stream has ended.
     fn end(&self, ended: Result<(), StreamError>) {
-        let turned_away =
-            matches!(ended, Err(StreamError::Reset(ResetCode::UNKNOWN | ResetCode::OVERLOADED)));
-        let looked_at = self.state.lock().heard || !turned_away;
+        let rejected = matches!(ended, Err(StreamError::Reset(ResetCode::UNKNOWN | ResetCode::OVERLOADED)));
+        let maybe_processed = self.state.lock().has_answer || !rejected;
         match ended {
-            Ok(()) => self.fail_all("the stream ended without an answer", looked_at),
-            Err(error) => self.fail_all(&error.to_string(), looked_at),
+            Ok(()) => self.fail_all("the stream ended without an answer", maybe_processed),
+            Err(error) => self.fail_all(&error.to_string(), maybe_processed),
         }
     }
 
-    /// Ends every call that waits. `looked_at`: the provider may have looked at those that were sent.
-    fn fail_all(&self, why: &str, looked_at: bool) {
+    /// Fails all waiting calls. `maybe_processed` indicates whether the provider may have processed those
+    /// that were sent.
+    fn fail_all(&self, why: &str, maybe_processed: bool) {
         let mut callers = Vec::new();
         let mut state = self.state.lock();
         state.open = false;
         let State { waiting, outbox, .. } = &mut *state;
         for (_, call) in waiting.iter_mut().filter(|(_, call)| call.outcome.is_none()) {
-            let maybe_ran = looked_at && outbox.was_taken(call.nth);
+            let maybe_ran = maybe_processed && outbox.was_taken(call.nth);
             call.outcome = Some(if maybe_ran { Outcome::Lost(why.to_owned()) } else { Outcome::NotSent });
             callers.extend(call.caller.take());
         }
         drop(state);
-        callers.into_iter().for_each(Sleeper::wake);
+        callers.into_iter().for_each(CallerWaker::wake);
     }
 
-    /// Ends the calls whose time is up, and says when to look again.
+    /// Fails calls whose deadline has passed, and returns the time of the next check.
     fn expire(&self, now: Instant) -> Instant {
         let mut callers = Vec::new();
         let mut state = self.state.lock();
-        let State { waiting, outbox, look_at, .. } = &mut *state;
+        let State { waiting, outbox, next_check, .. } = &mut *state;
         let mut next = now + LINGER;
         for (number, call) in waiting.iter_mut().filter(|(_, call)| call.outcome.is_none()) {
             if call.deadline > now {
@@ -206,26 +206,26 @@ impl Session {
             callers.extend(call.caller.take());
             outbox.push(frames::cancelled(number));
         }
-        *look_at = Some(next);
+        *next_check = Some(next);
         drop(state);
         if !callers.is_empty() {
             self.filled.notify_one();
         }
-        callers.into_iter().for_each(Sleeper::wake);
+        callers.into_iter().for_each(CallerWaker::wake);
         next
     }
 }
 
-impl Future for Asked {
+impl Future for PendingCall {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
         let mut state = self.session.state.lock();
         let Some(waiting) = state.waiting.get_mut(self.number) else {
-            return Poll::Ready(Outcome::Nonsense("asked for again after its answer".into()));
+            return Poll::Ready(Outcome::Malformed("call polled after completion".into()));
         };
         let Some(outcome) = waiting.outcome.take() else {
-            waiting.caller = Some(Sleeper::new(cx.waker()));
+            waiting.caller = Some(CallerWaker::new(cx.waker()));
             return Poll::Pending;
         };
         state.waiting.remove(self.number);
@@ -235,7 +235,7 @@ impl Future for Asked {
     }
 }
 
-impl Drop for Asked {
+impl Drop for PendingCall {
     fn drop(&mut self) {
         if self.done {
             return;
@@ -246,36 +246,37 @@ impl Drop for Asked {
             state.outbox.push(frames::cancelled(self.number));
         }
         drop(state);
-        // Also where the last call of a session that ends is gone.
+        // Wake the writer even if nothing was queued, since a closing session may be waiting for its last
+        // call.
         self.session.filled.notify_one();
     }
 }
 
-/// Ends what waits, when nobody carries it any more.
-pub(super) struct Ending(pub(super) Arc<Session>);
+/// A guard that fails all waiting calls when the session's task is dropped.
+pub(super) struct ShutdownGuard(pub(super) Arc<Session>);
 
-impl Drop for Ending {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
-        self.0.fail_all("the node is going down", true);
+        self.0.fail_all("the node is shutting down", true);
     }
 }
 
-/// Carries a session's calls until it is over.
-pub(super) async fn carry<T: Transport>(ending: Ending, transport: T, metrics: Arc<RpcMetrics>) {
-    let session = &ending.0;
+/// Drives a session until it ends.
+pub(super) async fn drive<T: Transport>(guard: ShutdownGuard, transport: T, metrics: Arc<RpcMetrics>) {
+    let session = &guard.0;
     tokio::select! {
         biased;
-        () = converse(session, &transport, &metrics) => {}
-        () = watch(session) => unreachable!("it watches for ever"),
+        () = run_stream(session, &transport, &metrics) => {}
+        () = watch(session) => unreachable!("the deadline watcher never returns"),
     }
 }
 
-/// Opens the stream, and uses it until its end.
-async fn converse<T: Transport>(session: &Arc<Session>, transport: &T, metrics: &RpcMetrics) {
+/// Opens the stream and runs its reader and writer until it ends.
+async fn run_stream<T: Transport>(session: &Arc<Session>, transport: &T, metrics: &RpcMetrics) {
     let (tx, mut rx) = match transport.stream(session.provider, frames::calls()).await {
         Ok(halves) => halves,
         Err(error) => {
-            tracing::debug!(peer = %session.provider.short(), %error, "no stream for calls");
+            tracing::debug!(peer = %session.provider.short(), %error, "could not open a call stream");
             return session.fail_all("", false);
         }
     };
@@ -291,13 +292,13 @@ async fn converse<T: Transport>(session: &Arc<Session>, transport: &T, metrics: 
         biased;
         ended = read(session, &mut rx, metrics) => session.end(ended),
         _ = AbortOnDropHandle::new(writing) => {}
-        () = drained => unreachable!("it waits for ever"),
+        () = drained => unreachable!("this future never completes"),
     }
 }
 
 async fn read<Rx: StreamRx>(session: &Session, rx: &mut Rx, metrics: &RpcMetrics) -> Result<(), StreamError> {
-    // Callers are woken up together, so that their next calls leave together.
-    let mut answers = AnswerReader::default();
+    // Wake callers in batches, so that their next calls are also sent in one batch.
+    let mut reader = AnswerReader::default();
     let mut woken = Wakeups::new().await;
     let mut read = 0_usize;
     loop {
@@ -308,7 +309,7 @@ async fn read<Rx: StreamRx>(session: &Session, rx: &mut Rx, metrics: &RpcMetrics
                 return ended.map(drop);
             }
         };
-        match session.on_answer(&mut answers, frame) {
+        match session.on_answer(&mut reader, frame) {
             Some(caller) => caller.into_iter().for_each(|caller| woken.add(caller)),
             None => {
                 metrics.frames_dropped.inc();
@@ -322,25 +323,25 @@ async fn read<Rx: StreamRx>(session: &Session, rx: &mut Rx, metrics: &RpcMetrics
     }
 }
 
-/// Sends what is queued until the session takes no more and nobody waits.
+/// Runs the writer and then ends the session.
 async fn write<Tx: StreamTx>(session: Arc<Session>, mut tx: Tx) {
     let ended = write_all(&session, &mut tx).await;
     session.end(ended);
 }
 
-/// All that is there at once.
+/// Writes queued frames in batches until the session is closed and no call is waiting.
 async fn write_all<Tx: StreamTx>(session: &Session, tx: &mut Tx) -> Result<(), StreamError> {
     loop {
-        let leaving = {
+        let outgoing = {
             let mut state = session.state.lock();
-            let leaving = state.outbox.take();
-            if leaving.is_none() && !state.open && state.waiting.len() == 0 {
+            let outgoing = state.outbox.take();
+            if outgoing.is_none() && !state.open && state.waiting.len() == 0 {
                 break;
             }
-            leaving
+            outgoing
         };
-        match leaving {
-            Some(Leaving { batch, bytes }) => {
+        match outgoing {
+            Some(OutgoingBatch { batch, bytes }) => {
                 tx.send_batch(batch).await?;
                 session.state.lock().outbox.sent(bytes);
             }
@@ -348,12 +349,12 @@ async fn write_all<Tx: StreamTx>(session: &Session, tx: &mut Tx) -> Result<(), S
         }
     }
     tx.finish()?;
-    // The provider finishes its half next.
+    // Give the provider time to finish its half.
     sleep(LINGER).await;
     Ok(())
 }
 
-/// Looks at the deadlines, and closes the session when nobody has called for a while.
+/// Enforces deadlines, and closes the session once it has been idle for [`LINGER`].
 async fn watch(session: &Session) {
     let mut begun = 0;
     let mut quiet_since = Instant::now();
@@ -362,7 +363,8 @@ async fn watch(session: &Session) {
         {
             let state = session.state.lock();
             if state.begun != begun || state.waiting.len() > 0 {
-                (begun, quiet_since) = (state.begun, Instant::now());
+                begun = state.begun;
+                quiet_since = Instant::now();
             }
         }
         if quiet_since.elapsed() >= LINGER {

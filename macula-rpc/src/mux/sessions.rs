@@ -1,4 +1,4 @@
-//! The sessions of one node, by provider.
+//! A node's multiplexed streams, by peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,19 +12,19 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::runtime::Handle;
 
 use super::frames::AnswerReader;
-use super::session::{Ending, Session, carry};
-use super::wakeups::Sleeper;
+use super::session::{Session, ShutdownGuard, drive};
+use super::wakeups::CallerWaker;
 use super::{STREAMS_MAX, frames};
 use crate::RpcMetrics;
 
-/// Connected peers that serve numbered calls, and the sessions with them.
+/// The connected peers that support multiplexed calls, and the sessions with them.
 pub(crate) struct Sessions {
-    /// At most one a connected peer.
+    /// At most one session per connected peer.
     peers: DashMap<NodeId, Option<Arc<Session>>>,
-    /// Streams of calls that are served, by caller.
+    /// Number of incoming multiplexed streams per caller.
     served: Mutex<BTreeMap<NodeId, usize>>,
     rng: Mutex<StdRng>,
-    /// Where sessions are carried, wherever calls come from.
+    /// The runtime that drives sessions, regardless of where calls are made.
     runtime: Option<Handle>,
 }
 
@@ -38,18 +38,18 @@ impl Sessions {
         }
     }
 
-    /// Makes room for another stream of calls from `caller`; `None` if it has enough of them.
-    pub(crate) fn serve(&self, caller: NodeId) -> Option<Served<'_>> {
+    /// Reserves an incoming stream for `caller`. Returns `None` if the caller has reached [`STREAMS_MAX`].
+    pub(crate) fn serve(&self, caller: NodeId) -> Option<ServedStreamGuard<'_>> {
         let mut served = self.served.lock();
         let streams = served.entry(caller).or_insert(0);
         if *streams >= STREAMS_MAX {
             return None;
         }
         *streams += 1;
-        Some(Served { sessions: self, caller })
+        Some(ServedStreamGuard { sessions: self, caller })
     }
 
-    /// A connection came or went.
+    /// Updates the peer table when a connection opens or closes.
     pub(crate) fn on_peer(&self, event: &PeerEvent) {
         match event {
             PeerEvent::Up(peer) if peer.capabilities.contains(Capabilities::NUMBERED_CALLS) => {
@@ -61,12 +61,13 @@ impl Sessions {
         }
     }
 
-    /// The session with `provider`, if there is one; it may be over.
+    /// Returns the existing session with `provider`, which may be closed.
     pub(crate) fn open(&self, provider: &NodeId) -> Option<Arc<Session>> {
         self.peers.get(provider)?.clone()
     }
 
-    /// The session with `provider`, begun if there is none; `None` if it does not serve such calls, or is not connected.
+    /// Returns an open session with `provider`, starting one if necessary. Returns `None` if the provider is
+    /// not connected or does not support multiplexing.
     pub(crate) fn with<T: Transport>(
         &self,
         provider: &NodeId,
@@ -85,16 +86,16 @@ impl Sessions {
         let session = Session::new(*provider, self.rng.lock().next_u32());
         *peer = Some(session.clone());
         drop(peer);
-        let carried = carry(Ending(session.clone()), transport.clone(), metrics.clone());
+        let driver = drive(ShutdownGuard(session.clone()), transport.clone(), metrics.clone());
         match &self.runtime {
-            Some(runtime) => runtime.spawn(carried),
-            None => tokio::spawn(carried),
+            Some(runtime) => runtime.spawn(driver),
+            None => tokio::spawn(driver),
         };
         Some(session)
     }
 
     #[cfg(test)]
-    pub(crate) fn serves_nobody(&self) -> bool {
+    pub(crate) fn has_no_served_streams(&self) -> bool {
         self.served.lock().is_empty()
     }
 
@@ -104,12 +105,12 @@ impl Sessions {
         session.is_some_and(|session| session.is_open())
     }
 
-    /// Reads a large answer, on a stream of its own. `false`: what came is for nobody.
+    /// Reads a large answer from its dedicated stream. Returns `false` if the peer sent an invalid frame.
     pub(crate) async fn on_stream<Rx: StreamRx>(&self, from: &NodeId, first: Frame, rx: &mut Rx) -> bool {
         let Some(number) = frames::read_announced(&first) else { return false };
         let session = self.open(from).filter(|session| session.awaits(number));
         let Some(session) = session else {
-            // Its caller has gone meanwhile.
+            // The call is no longer waiting.
             rx.stop(ResetCode::CANCELLED);
             return true;
         };
@@ -117,23 +118,24 @@ impl Sessions {
             Ok(Some(frame)) => {
                 let woken = session.on_answer(&mut AnswerReader::default(), frame);
                 woken.is_some_and(|caller| {
-                    caller.into_iter().for_each(Sleeper::wake);
+                    caller.into_iter().for_each(CallerWaker::wake);
                     true
                 })
             }
-            // The provider gave up, and says why where the call was made, or the connection is lost.
+            // Either the provider gave up and reports that on the multiplexed stream, or the connection was
+            // lost.
             Ok(None) | Err(_) => true,
         }
     }
 }
 
-/// A stream of calls that is served.
-pub(crate) struct Served<'a> {
+/// A guard that counts one incoming multiplexed stream.
+pub(crate) struct ServedStreamGuard<'a> {
     sessions: &'a Sessions,
     caller: NodeId,
 }
 
-impl Drop for Served<'_> {
+impl Drop for ServedStreamGuard<'_> {
     fn drop(&mut self) {
         let mut served = self.sessions.served.lock();
         if let Some(streams) = served.get_mut(&self.caller) {

@@ -1,69 +1,67 @@
-//! Numbered places, used again and again under ever new numbers.
+//! A slab with generational keys.
 
-/// Things that wait, each known by a number that names nothing else afterwards: a late word about a former tenant of a
-/// place is for nobody.
+/// Values keyed by a slot index and a generation. A reused slot gets a new number, so a late message for its
+/// previous value matches nothing.
 #[derive(Debug)]
 pub(super) struct Slots<T> {
-    places: Vec<Place<T>>,
+    slots: Vec<Slot<T>>,
     free: Vec<u32>,
-    /// Of the latest number drawn.
+    /// Generation of the most recently issued number.
     generation: u32,
 }
 
 #[derive(Debug)]
-struct Place<T> {
+struct Slot<T> {
     number: u64,
-    tenant: Option<T>,
+    value: Option<T>,
 }
 
 impl<T> Slots<T> {
-    /// Empty. Numbers differ from those of any other start that began with another `generation`, as far as one goes.
+    /// Creates an empty slab. Different initial generations make it unlikely that two slabs issue the same
+    /// numbers.
     pub(super) const fn new(generation: u32) -> Self {
-        Self { places: Vec::new(), free: Vec::new(), generation }
+        Self { slots: Vec::new(), free: Vec::new(), generation }
     }
 
-    /// Takes a place; `None` if `max` are taken.
-    pub(super) fn insert(&mut self, tenant: T, max: usize) -> Option<u64> {
+    /// Inserts a value and returns its number, or `None` if `max` slots are occupied.
+    pub(super) fn insert(&mut self, value: T, max: usize) -> Option<u64> {
         let index = match self.free.pop() {
             Some(index) => index,
-            None if self.places.len() < max => {
-                self.places.push(Place { number: 0, tenant: None });
-                u32::try_from(self.places.len() - 1).ok()?
+            None if self.slots.len() < max => {
+                self.slots.push(Slot { number: 0, value: None });
+                u32::try_from(self.slots.len() - 1).ok()?
             }
             None => return None,
         };
         self.generation = self.generation.wrapping_add(1);
         let number = u64::from(self.generation) << 32 | u64::from(index);
-        self.places[index as usize] = Place { number, tenant: Some(tenant) };
+        self.slots[index as usize] = Slot { number, value: Some(value) };
         Some(number)
     }
 
-    /// Who has that very number.
     pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut T> {
-        let place = self.places.get_mut((number & u64::from(u32::MAX)) as usize)?;
-        place.tenant.as_mut().filter(|_| place.number == number)
+        let slot = self.slots.get_mut((number & u64::from(u32::MAX)) as usize)?;
+        slot.value.as_mut().filter(|_| slot.number == number)
     }
 
-    /// Gives the place back.
     pub(super) fn remove(&mut self, number: u64) -> Option<T> {
         let index = (number & u64::from(u32::MAX)) as u32;
-        let place = self.places.get_mut(index as usize)?;
-        if place.number != number {
+        let slot = self.slots.get_mut(index as usize)?;
+        if slot.number != number {
             return None;
         }
-        let tenant = place.tenant.take()?;
+        let value = slot.value.take()?;
         self.free.push(index);
-        Some(tenant)
+        Some(value)
     }
 
-    /// How many wait.
     pub(super) fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.slots.len() - self.free.len()
     }
 
-    /// All, with their numbers.
+    /// Iterates over the values and their numbers.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u64, &mut T)> {
-        self.places.iter_mut().filter_map(|place| Some((place.number, place.tenant.as_mut()?)))
+        self.slots.iter_mut().filter_map(|slot| Some((slot.number, slot.value.as_mut()?)))
     }
 }
 
@@ -72,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_names_one_tenant_only() {
+    fn stale_number_matches_nothing() {
         let mut slots = Slots::new(u32::MAX);
         let first = slots.insert("a", 2).unwrap();
         assert_eq!(slots.remove(first), Some("a"));
@@ -86,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_no_more_places_than_that() {
+    fn insert_fails_at_capacity() {
         let mut slots = Slots::new(0);
         let numbers: Vec<u64> = (0..3).map_while(|n| slots.insert(n, 2)).collect();
         assert_eq!(numbers.len(), 2);

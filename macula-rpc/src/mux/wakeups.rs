@@ -1,8 +1,9 @@
-//! Waking up callers whose answers are there.
+//! Batched wake-ups of callers whose answers have arrived.
 //!
-//! Most callers wait on the program's runtime, not on the node's thread. To wake up a task of another thread takes a system
-//! call, and that thread pauses after each: more than all else that a small call costs. So those whose answers come together
-//! are woken up by one task of their own runtime.
+//! Most callers wait on the application's runtime and not on the node's thread. Waking a task on another
+//! thread takes a system call, and that thread parks again after each wake-up, which costs more than the rest
+//! of a small call. Callers whose answers arrive together are therefore woken by a single task on their own
+//! runtime.
 
 use std::future::poll_fn;
 use std::ptr;
@@ -10,15 +11,15 @@ use std::task::{Poll, RawWakerVTable, Waker};
 
 use tokio::runtime::{Handle, Id};
 
-/// A caller that waits.
-pub(super) struct Sleeper {
+/// The waker of a waiting caller.
+pub(super) struct CallerWaker {
     waker: Waker,
-    /// Where it waits.
+    /// The runtime that the caller was polled on.
     runtime: Option<Handle>,
 }
 
-impl Sleeper {
-    /// Whoever polls now.
+impl CallerWaker {
+    /// Captures `waker` and the current runtime.
     pub(super) fn new(waker: &Waker) -> Self {
         Self { waker: waker.clone(), runtime: Handle::try_current().ok() }
     }
@@ -28,12 +29,13 @@ impl Sleeper {
     }
 }
 
-/// Callers to be woken up.
+/// A batch of callers to wake.
 pub(super) struct Wakeups {
     here: Id,
-    /// What wakers of tokio's tasks have in common. Any other may be of a thread that blocks its runtime while it waits.
+    /// The vtable of Tokio's task wakers. Any other waker may belong to a thread that blocks its runtime
+    /// while waiting, and must be woken directly.
     of_tasks: &'static RawWakerVTable,
-    /// Tasks of one other runtime.
+    /// Wakers of tasks on the runtime `tasks_on`.
     tasks: Vec<Waker>,
     tasks_on: Option<Handle>,
     others: Vec<Waker>,
@@ -47,7 +49,7 @@ impl Wakeups {
         Self { here, of_tasks, tasks: Vec::new(), tasks_on: None, others: Vec::new() }
     }
 
-    pub(super) fn add(&mut self, Sleeper { waker, runtime }: Sleeper) {
+    pub(super) fn add(&mut self, CallerWaker { waker, runtime }: CallerWaker) {
         let is_task = ptr::eq(waker.vtable(), self.of_tasks);
         let elsewhere = runtime.filter(|runtime| is_task && runtime.id() != self.here);
         if let Some(runtime) = elsewhere
@@ -59,7 +61,7 @@ impl Wakeups {
         }
     }
 
-    /// Wakes up all that were added.
+    /// Wakes all callers in the batch.
     pub(super) fn send(&mut self) {
         self.others.drain(..).for_each(Waker::wake);
         if let Some(runtime) = self.tasks_on.take()

@@ -19,7 +19,7 @@ impl Wake for Parked {
     }
 }
 
-/// Waits on this thread, which runs nothing else meanwhile.
+/// Blocks the current thread on `future` without driving a runtime.
 fn block_on<F: Future>(future: F) -> F::Output {
     let waker = Waker::from(Arc::new(Parked(thread::current())));
     let mut future = pin!(future);
@@ -35,7 +35,7 @@ fn ask() -> CallRequest {
     CallRequest::new("echo".parse().unwrap()).payload("x")
 }
 
-/// Somebody who has called the provider before.
+/// Returns a caller with an open stream to a provider.
 async fn caller(mesh: &TestMesh) -> Node {
     let (_, provider) = mesh.add(1);
     let (_, caller) = mesh.add(2);
@@ -53,7 +53,7 @@ async fn caller(mesh: &TestMesh) -> Node {
 async fn callers_that_block_their_runtime_get_their_answers() {
     let mesh = TestMesh::default();
     let caller = caller(&mesh).await;
-    // Nobody ever drives it.
+    // This runtime is never driven.
     let program = Builder::new_current_thread().enable_time().build().unwrap();
     let mut callers = JoinSet::new();
     for _ in 0..8 {

@@ -1,4 +1,4 @@
-//! What the directory shows of the table of registrations.
+//! Announcement of registered procedures in the directory.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use macula_proto::{Gate, Key};
 
 use crate::server::registry::{Procedure, Registry, Withdrawal};
 
-/// The records of the procedures that are registered.
+/// The source of directory records for registered procedures.
 pub(crate) struct Offers {
     pub(crate) registry: Arc<Registry>,
-    /// Seals them for the members of each realm.
+    /// Seals each record for the members of its realm.
     pub(crate) gate: Arc<dyn Gate>,
 }
 
@@ -34,7 +34,7 @@ impl From<Procedure> for Key {
 impl<D: Directory> Withdrawal for Announcer<D, Offers> {
     fn now(&self, procedure: Procedure) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
         Box::pin(async move {
-            // If this fails, the maintenance tries again, and says so.
+            // On failure, the maintenance task logs the error and retries.
             let _ = self.sync(&procedure).await;
         })
     }

@@ -1,5 +1,5 @@
-//! The executor of handlers: every call that runs on this node is a [`Work`], wherever it comes from and however its answer
-//! travels.
+//! Handler execution. Every call that runs on this node is a [`HandlerTask`], regardless of where it came
+//! from and how its answer is sent.
 //!
 //! ```text
 //!   Host::admit ──► Admitted ──► Work ──► handler ──► AnswerTo ──► a shared stream, or a `Running`
@@ -23,13 +23,13 @@ use crate::server::host::Admitted;
 use crate::server::registry::{Offer, Procedure};
 use crate::{Call, HandlerError, Reply, RpcMetrics};
 
-/// Who is told what came of a handler.
+/// The recipient of a handler's result.
 pub(crate) trait AnswerTo: Send + Unpin + 'static {
-    /// The handler is gone, and its room is free.
+    /// Delivers the result. The handler has already been dropped and its slot released.
     fn answer(self, answer: Result<Reply, Failed>, offer: &Offer);
 }
 
-/// Why a handler that was started has no answer.
+/// The reason why a started handler produced no reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failed {
     Handler(HandlerError),
@@ -39,10 +39,10 @@ pub(crate) enum Failed {
     Cancelled,
 }
 
-/// A handler at work on one call, from its beginning to its answer. Dropped before that, it answers that it was cancelled.
-pub(crate) struct Work<A: AnswerTo> {
+/// A future that runs a handler for one call. If it is dropped early, it reports the call as cancelled.
+pub(crate) struct HandlerTask<A: AnswerTo> {
     step: Step,
-    /// When the handler began, if it is not done at once.
+    /// Start time of the handler, set only if it did not finish on the first poll.
     began: Option<Instant>,
     /// `None` once the call is answered.
     held: Option<(Admitted, A)>,
@@ -54,22 +54,22 @@ enum Step {
     Over,
 }
 
-impl<A: AnswerTo> Work<A> {
+impl<A: AnswerTo> HandlerTask<A> {
     pub(crate) fn new(call: Call, admitted: Admitted, to: A) -> Self {
         Self { step: Step::Begins(Box::new(call)), began: None, held: Some((admitted, to)) }
     }
 
-    /// Whether the handler is likely to give its thread back at once.
+    /// Returns whether the handler is likely to finish or yield quickly.
     pub(crate) fn is_quick(&self) -> bool {
         self.held.as_ref().is_some_and(|(admitted, _)| admitted.offer.is_quick())
     }
 
-    /// Who gets the answer; `None` once the call is answered.
-    pub(crate) fn asker(&mut self) -> Option<&mut A> {
+    /// Returns the recipient of the result, or `None` once the call has been answered.
+    pub(crate) fn responder(&mut self) -> Option<&mut A> {
         self.held.as_mut().map(|(_, to)| to)
     }
 
-    /// Lets the handler do what it can do now; gives it back if it has to wait for something.
+    /// Polls the handler once, and returns it if it is still pending.
     pub(crate) fn run_now(mut self) -> Option<Self> {
         let polled = Pin::new(&mut self).poll(&mut Context::from_waker(Waker::noop()));
         polled.is_pending().then_some(self)
@@ -100,18 +100,18 @@ impl<A: AnswerTo> Work<A> {
     }
 
     fn answer(&mut self, answer: Result<Reply, Failed>) {
-        let Some((Admitted { offer, room }, to)) = self.held.take() else { return };
+        let Some((Admitted { offer, slot }, to)) = self.held.take() else { return };
         if let Some(began) = self.began {
-            room.metrics.handler_seconds.observe(began.elapsed());
+            slot.metrics.handler_seconds.observe(began.elapsed());
         }
-        let answer = answer.and_then(check_reply).inspect_err(|failed| failed.count(&offer, &room.metrics));
-        // Before: whoever has the answer finds room for the next call.
-        drop(room);
+        let answer = answer.and_then(check_reply).inspect_err(|failed| failed.count(&offer, &slot.metrics));
+        // Release the slot first, so that the caller's next call is not refused.
+        drop(slot);
         to.answer(answer, &offer);
     }
 }
 
-impl<A: AnswerTo> Future for Work<A> {
+impl<A: AnswerTo> Future for HandlerTask<A> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
@@ -122,8 +122,8 @@ impl<A: AnswerTo> Future for Work<A> {
             let took = started.elapsed();
             admitted.offer.started_within(took);
             match polled.is_ready() {
-                // The clock is not read again: most calls are this short.
-                true => admitted.room.metrics.handler_seconds.observe(took),
+                // Most calls finish on the first poll, so avoid reading the clock again.
+                true => admitted.slot.metrics.handler_seconds.observe(took),
                 false => this.began = Some(started),
             }
         }
@@ -133,17 +133,17 @@ impl<A: AnswerTo> Future for Work<A> {
     }
 }
 
-impl<A: AnswerTo> Drop for Work<A> {
+impl<A: AnswerTo> Drop for HandlerTask<A> {
     fn drop(&mut self) {
         if self.held.is_some() {
-            // Stopped by somebody who waits no longer; or else the runtime that it ran on is shutting down.
+            // The call was abandoned, or the runtime is shutting down.
             let gone = self.drop_handler();
             self.answer(gone.and(Err(Failed::Cancelled)));
         }
     }
 }
 
-/// A panic in a handler is that call's alone.
+/// Catches a handler's panic so that it fails only that call.
 fn guarded<R>(work: impl FnOnce() -> R) -> Result<R, Failed> {
     let text = |panic: Box<dyn Any + Send>| {
         let text = panic.downcast_ref::<&str>().map(ToString::to_string);
@@ -152,7 +152,7 @@ fn guarded<R>(work: impl FnOnce() -> R) -> Result<R, Failed> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| Failed::Panic(text(panic)))
 }
 
-/// Whether a reply, or one part of it, keeps the limits that hold on the wire.
+/// Checks a reply or a response part against the wire limits.
 pub(crate) fn check_reply(reply: Reply) -> Result<Reply, Failed> {
     if reply.payload.len() > PAYLOAD_BYTES_MAX {
         let bytes = reply.payload.len();
@@ -165,7 +165,7 @@ pub(crate) fn check_reply(reply: Reply) -> Result<Reply, Failed> {
 }
 
 impl Failed {
-    /// Counts what is the handler's own fault.
+    /// Updates the metrics for failures that the handler caused.
     pub(crate) fn count(&self, offer: &Offer, metrics: &RpcMetrics) {
         match self {
             Self::Handler(_) | Self::ReplyTooLarge(_) => metrics.handler_errors.inc(),
@@ -175,7 +175,7 @@ impl Failed {
                     metrics.events,
                     Error,
                     "handler_panicked",
-                    "a procedure's handler panicked: that call failed, and no other",
+                    "a procedure's handler panicked; only that call failed",
                     realm = realm,
                     procedure = name
                 );
@@ -193,16 +193,16 @@ impl From<HandlerError> for Failed {
     }
 }
 
-/// A handler that was started, in the hands of whoever may have to stop it.
+/// A handle for stopping a started handler.
 pub(crate) struct Started {
     pub(crate) cancel: CancellationToken,
     pub(crate) deadline: Instant,
-    /// `None` while it has no task of its own.
+    /// `None` until the handler has its own task.
     pub(crate) task: Option<AbortHandle>,
 }
 
 impl Started {
-    /// Nobody waits for the answer any more, or it is there.
+    /// Cancels the handler's token and aborts its task.
     pub(crate) fn stop(&self) {
         self.cancel.cancel();
         if let Some(task) = &self.task {
@@ -210,8 +210,8 @@ impl Started {
         }
     }
 
-    /// Stops a handler that has no answer yet: its time is up, or its caller is gone.
-    pub(crate) fn give_up(&self, metrics: &RpcMetrics) {
+    /// Stops an unfinished handler and counts it as timed out or cancelled.
+    pub(crate) fn abandon(&self, metrics: &RpcMetrics) {
         if Instant::now() >= self.deadline {
             metrics.handlers_timed_out.inc();
         } else {

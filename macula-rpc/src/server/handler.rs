@@ -1,4 +1,4 @@
-//! What runs at the provider: a [`Handler`], and the [`Call`] that it is given.
+//! The [`Handler`] trait and the [`Call`] that it receives.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -12,17 +12,20 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 use crate::{HandlerError, Headers, Reply};
 
-/// A handler's work.
+/// The future returned by a [`Handler`].
 pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<Reply, HandlerError>> + Send>>;
 
-/// Serves the calls of one procedure. Any `async` function or closure of the right shape is one.
+/// Serves the calls of one procedure. It is implemented for async functions and closures with a matching
+/// signature.
 ///
-/// Several calls run at once, up to the registration's limit. The future is dropped when the caller loses interest
-/// or the deadline passes; a panic in it is reported to the caller and harms nothing else. A handler that blocks
-/// its thread cannot be stopped: move such work to `tokio::task::spawn_blocking` and watch
-/// [`Call::cancellation`] there. Where handlers share one thread with everything else (a node on a current-thread runtime), a
-/// handler that need not wait is run right where its call is read, in no task of its own. Elsewhere, calls that arrive together may
-/// share a task until they wait for something, if the procedure's handler gave its thread back within 50 µs last time.
+/// Calls run concurrently up to the registration's limit. The future is dropped when the caller cancels or
+/// the deadline passes. A panic is reported to the caller and affects only that call. A handler that blocks
+/// its thread cannot be stopped, so move such work to `tokio::task::spawn_blocking` and check
+/// [`Call::cancellation`] there.
+///
+/// A handler does not always get its own task. On a current-thread runtime, it runs inline in the task that
+/// read the call until it first has to wait. Otherwise, calls that arrive together may share a task until
+/// they have to wait, provided that the procedure's previous handler finished or yielded within 50 µs.
 ///
 /// ```
 /// use macula_rpc::{Call, Handler, HandlerError, Reply};
@@ -35,7 +38,7 @@ pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<Reply, HandlerError>
 /// takes(|call: Call| async move { Ok(call.payload.into()) });
 /// ```
 pub trait Handler: Send + Sync + 'static {
-    /// Begins to serve one call.
+    /// Starts serving one call.
     fn handle(&self, call: Call) -> HandlerFuture;
 }
 
@@ -49,60 +52,61 @@ where
     }
 }
 
-/// One call, as its handler sees it.
+/// An incoming call, as passed to its handler.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Call {
-    /// What is called.
+    /// The procedure that was called.
     pub procedure: Name,
-    /// In which realm.
+    /// The realm of the call.
     pub realm: Realm,
-    /// Who calls, proven by its certificate; this node itself for a local call.
+    /// The caller, authenticated by its certificate. For a local call, this is the local node.
     pub caller: NodeId,
-    /// The request.
+    /// The request payload.
     pub payload: Bytes,
-    /// How the payload is encoded.
+    /// The payload's encoding.
     pub content_type: String,
-    /// Further facts from the caller.
+    /// Application headers from the caller.
     pub headers: Headers,
     pub(crate) deadline: Instant,
     pub(crate) cancel: CancellationToken,
-    /// `None` if the caller takes no progress.
+    /// `None` unless the response is streamed.
     pub(crate) progress: Option<mpsc::Sender<Reply>>,
-    /// `None` if the caller sends no parts.
+    /// `None` unless the request is streamed.
     pub(crate) parts: Option<mpsc::Receiver<Bytes>>,
 }
 
-/// The caller takes no more.
+/// The error returned when the caller no longer accepts progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the caller takes no more")]
+#[error("the caller is no longer receiving")]
 pub struct CallerGone;
 
 impl Call {
-    /// How much longer the caller waits. At zero the handler is stopped.
+    /// Returns the time until the deadline, at which the handler is stopped.
     pub fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Waits until nobody waits for the answer any more: the caller cancelled or is gone, or the deadline passed.
+    /// Waits until the caller cancels or disconnects, or the deadline passes.
     pub fn cancelled(&self) -> WaitForCancellationFuture<'_> {
         self.cancel.cancelled()
     }
 
-    /// The same as a token, for work that the handler has started elsewhere.
+    /// Returns the call's cancellation token, for work that runs outside the handler's future.
     pub fn cancellation(&self) -> CancellationToken {
         self.cancel.clone()
     }
 
-    /// Whether the caller takes progress: if not, [`progress`](Self::progress) drops what it is given.
+    /// Returns whether the caller accepts progress. If not, [`progress`](Self::progress) discards its
+    /// argument.
     pub const fn takes_progress(&self) -> bool {
         self.progress.is_some()
     }
 
-    /// Sends one part of the results ahead of the answer, waiting while the caller reads slowly.
+    /// Sends one part of a streamed response, waiting if the caller is reading slowly.
     ///
     /// # Errors
-    /// [`CallerGone`]; the handler is about to be stopped then.
+    /// Returns [`CallerGone`] if the call has ended, in which case the handler is about to be stopped.
     pub async fn progress(&self, part: impl Into<Reply>) -> Result<(), CallerGone> {
         match &self.progress {
             Some(progress) => progress.send(part.into()).await.map_err(|_| CallerGone),
@@ -110,24 +114,24 @@ impl Call {
         }
     }
 
-    /// The next part of a streamed request; `None` when the caller has sent all, or sends none.
+    /// Returns the next part of a streamed request, or `None` if the request is complete or not streamed.
     pub async fn next_part(&mut self) -> Option<Bytes> {
         self.parts.as_mut()?.recv().await
     }
 
-    /// The parts of a streamed request by themselves, to be read while progress is sent; `None` if the caller sends none, or
-    /// they were taken before.
+    /// Detaches the request parts so that they can be read while progress is being sent. Returns `None` if
+    /// the request is not streamed or the parts were already taken.
     pub fn take_parts(&mut self) -> Option<RequestParts> {
         self.parts.take().map(RequestParts)
     }
 }
 
-/// The parts of a streamed request. Dropping this tells the caller that no more are taken.
+/// The parts of a streamed request. Dropping this signals that the handler accepts no more parts.
 #[derive(Debug)]
 pub struct RequestParts(mpsc::Receiver<Bytes>);
 
 impl RequestParts {
-    /// The next part; `None` when the caller has sent all.
+    /// Returns the next part, or `None` once the request is complete.
     pub async fn next(&mut self) -> Option<Bytes> {
         self.0.recv().await
     }

@@ -1,4 +1,4 @@
-//! Which calls a node runs, and where: gate, registration, limits. The same for local and remote callers.
+//! Admission control and scheduling of handlers, for both local and remote callers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,32 +14,33 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::limits::Limits;
+use crate::client::limits::CallLimits;
 use crate::metrics::Outcome;
 use crate::server::registry::{Offer, Procedure, Registry};
-use crate::server::share::Running;
+use crate::server::share::CallerUsage;
 use crate::{Call, CallRequest, Headers, RpcConfig, RpcMetrics};
 
-/// What runs a node's handlers.
+/// Admits calls and runs their handlers.
 pub(crate) struct Host {
     pub(crate) node: NodeId,
     pub(crate) registry: Arc<Registry>,
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) metrics: Arc<RpcMetrics>,
-    /// Handlers of all procedures together.
+    /// Concurrency limit across all procedures.
     slots: Arc<Semaphore>,
-    /// Those that run for each caller.
+    /// Running handlers per caller.
     callers: Mutex<BTreeMap<NodeId, Share>>,
-    /// A caller may have so many; all together twice as many, so that none keeps out the others.
+    /// Maximum number of handlers per caller. The total limit is twice this, so one caller cannot lock out
+    /// the others.
     share_max: u32,
     timeout_max: Duration,
     runtime: Option<Handle>,
 }
 
-/// The handlers that run for one caller, as all of its connections know them.
-pub(crate) type Share = Arc<Running>;
+/// One caller's handler counts, shared by all of its connections.
+pub(crate) type Share = Arc<CallerUsage>;
 
-/// A call that asks to be run.
+/// A call that has not been admitted yet.
 #[derive(Clone)]
 pub(crate) struct Incoming {
     pub(crate) procedure: Procedure,
@@ -49,20 +50,20 @@ pub(crate) struct Incoming {
     pub(crate) headers: Headers,
     pub(crate) timeout: Duration,
     pub(crate) shape: Shape,
-    /// That the caller may call the procedure, where further calls of this kind are likely: these share it.
+    /// Cached permission to call the procedure, shared by repeated calls with the same header.
     pub(crate) permit: Option<Arc<Permit>>,
 }
 
-/// What travels besides one request and one answer.
+/// The directions in which a call is streamed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape {
-    /// The caller takes progress.
+    /// The response is streamed.
     pub(crate) streamed: bool,
-    /// The caller sends parts of the request.
+    /// The request is streamed.
     pub(crate) parts: bool,
 }
 
-/// Why a handler was not started.
+/// The reason why a handler was not started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
     UnknownProcedure,
@@ -93,16 +94,16 @@ impl Host {
         }
     }
 
-    /// Of the handlers, that of a caller.
+    /// Returns the handler counts of `caller`.
     pub(crate) fn share_of(&self, caller: NodeId) -> Share {
         let mut callers = self.callers.lock();
         callers.retain(|_, share| Arc::strong_count(share) > 1);
         callers.entry(caller).or_default().clone()
     }
 
-    /// Makes room for a handler, or says why there is none. Never waits. `share` is that of the caller.
+    /// Admits or refuses a call without waiting. `share` holds the caller's handler counts.
     pub(crate) fn admit(&self, incoming: &Incoming, share: &Share) -> Result<Admitted, Refused> {
-        let (offer, permits) = self.judge(incoming, share).inspect_err(|refused| {
+        let (offer, permits) = self.try_reserve(incoming, share).inspect_err(|refused| {
             self.metrics.calls_refused.get_or_create(&Outcome { outcome: refused.reason() }).inc();
         })?;
         offer.calls.fetch_add(1, Ordering::Relaxed);
@@ -110,16 +111,16 @@ impl Host {
         self.metrics.handlers_in_flight.inc();
         let metrics = self.metrics.clone();
         let share = share.clone();
-        let room = Room { metrics, share, registration: offer.id, _permits: permits };
-        Ok(Admitted { offer, room })
+        let slot = HandlerSlot { metrics, share, registration: offer.id, _permits: permits };
+        Ok(Admitted { offer, slot })
     }
 
-    /// Until when a handler may run whose caller waits for so long.
+    /// Returns the handler's deadline for a caller's timeout, capped by the node's maximum.
     pub(crate) fn deadline(&self, timeout: Duration) -> Instant {
         Instant::now() + timeout.min(self.timeout_max)
     }
 
-    /// Runs a task where handlers run.
+    /// Spawns a task on the handler runtime.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         match &self.runtime {
             Some(runtime) => runtime.spawn(task).abort_handle(),
@@ -127,8 +128,8 @@ impl Host {
         }
     }
 
-    /// Whether handlers run on the one thread that calls arrive on. Nobody waits there who would not wait otherwise, if they run one
-    /// after the other as far as each gets.
+    /// Returns whether handlers run on the single thread that receives calls. In that case, polling them
+    /// inline adds no delay.
     pub(crate) fn runs_here(&self) -> bool {
         let is_alone = |here: Handle| here.runtime_flavor() == RuntimeFlavor::CurrentThread;
         self.runtime.is_none() && Handle::try_current().is_ok_and(is_alone)
@@ -136,11 +137,11 @@ impl Host {
 
     /// Waits until no handler runs. Close the registry first.
     pub(crate) async fn idle(&self) {
-        // The semaphore is never closed, so the only outcome is that all permits were free at once.
+        // The semaphore is never closed, so this returns only once all permits are free.
         let _all = self.slots.acquire_many(2 * self.share_max).await;
     }
 
-    fn judge(
+    fn try_reserve(
         &self,
         incoming: &Incoming,
         share: &Share,
@@ -151,14 +152,14 @@ impl Host {
         let Procedure { realm, name } = &incoming.procedure;
         let access = Access { peer: incoming.caller, realm, action: Action::Call(name) };
         let refused = |forbidden: Forbidden| Refused::Forbidden(forbidden.to_string());
-        let asked = || self.gate.admit(access);
+        let check = || self.gate.admit(access);
         incoming
             .permit
             .as_ref()
-            .map_or_else(asked, |permit| permit.check(&*self.gate, asked))
+            .map_or_else(check, |permit| permit.check(&*self.gate, check))
             .map_err(refused)?;
         let offer = self.registry.get(&incoming.procedure).ok_or(Refused::UnknownProcedure)?;
-        // It was allowed when it was registered.
+        // The policy may have changed since the procedure was registered.
         let access = Access { peer: self.node, realm, action: Action::Register(name) };
         offer.permit.check(&*self.gate, || self.gate.check_further(access)).map_err(refused)?;
         if incoming.timeout.is_zero() {
@@ -168,7 +169,7 @@ impl Host {
         let own = offer.slots.clone().try_acquire_owned();
         let own = own.inspect_err(|_| offer.contention.note(incoming.caller)).map_err(overloaded)?;
         let shared = self.slots.clone().try_acquire_owned().map_err(overloaded)?;
-        let part = offer.contention.part_of(&incoming.caller, offer.options().concurrency_max);
+        let part = offer.contention.fair_share(&incoming.caller, offer.options().concurrency_max);
         if !share.add(offer.id, part, self.share_max) {
             return Err(Refused::Overloaded { load: offer.in_flight() });
         }
@@ -176,21 +177,21 @@ impl Host {
     }
 }
 
-/// Leave to run one call.
+/// An admitted call's registration and concurrency slot.
 pub(crate) struct Admitted {
     pub(crate) offer: Arc<Offer>,
-    pub(crate) room: Room,
+    pub(crate) slot: HandlerSlot,
 }
 
-/// Room for one handler, given back when this is dropped.
-pub(crate) struct Room {
+/// A concurrency slot for one handler, released on drop.
+pub(crate) struct HandlerSlot {
     pub(crate) metrics: Arc<RpcMetrics>,
     share: Share,
     registration: u64,
     _permits: [OwnedSemaphorePermit; 2],
 }
 
-impl Drop for Room {
+impl Drop for HandlerSlot {
     fn drop(&mut self) {
         self.metrics.handlers_in_flight.dec();
         self.share.remove(self.registration);
@@ -198,12 +199,12 @@ impl Drop for Room {
 }
 
 impl Incoming {
-    /// A call of `caller` to a handler in this process.
+    /// Creates a call from `caller` to a handler in this process.
     pub(crate) fn new(
         request: &CallRequest,
         procedure: Procedure,
         caller: NodeId,
-        limits: &Limits,
+        limits: &CallLimits,
         shape: Shape,
     ) -> Self {
         Self {
@@ -218,7 +219,7 @@ impl Incoming {
         }
     }
 
-    /// What the handler sees of it: neither progress nor parts.
+    /// Converts to the handler's [`Call`], without streaming channels.
     pub(crate) fn into_call(self, deadline: Instant, cancel: CancellationToken) -> Call {
         Call {
             procedure: self.procedure.name,

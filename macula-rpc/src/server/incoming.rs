@@ -1,4 +1,4 @@
-//! A call that arrives on a stream.
+//! Serving of calls that have a dedicated stream.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use crate::server::executor::Failed;
 use crate::server::host::{Host, Refused};
 use crate::server::running::{Running, Step};
 
-/// How long to try to tell a caller that has reset its half why its call ended.
-const PARTING_WORD_WAIT: Duration = Duration::from_secs(1);
+/// Timeout for sending the final error to a caller that has reset its half of the stream.
+const FINAL_ERROR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves one stream from its first frame to its end.
 pub(crate) async fn serve<Tx: StreamTx, Rx: StreamRx>(
@@ -29,8 +29,8 @@ pub(crate) async fn serve<Tx: StreamTx, Rx: StreamRx>(
         Ok(incoming) => incoming,
         Err(cause) => {
             host.metrics.frames_dropped.inc();
-            tracing::debug!(peer = %from.short(), %cause, "not a call");
-            return turn_away(&mut tx, Failure::BadRequest(cause), 0).await;
+            tracing::debug!(peer = %from.short(), %cause, "rejected an invalid call");
+            return send_failure(&mut tx, Failure::BadRequest(cause), 0).await;
         }
     };
     let streamed = incoming.shape.streamed;
@@ -44,8 +44,8 @@ pub(crate) async fn serve<Tx: StreamTx, Rx: StreamRx>(
             };
             drop(running);
             if reset {
-                let word = turn_away(&mut tx, Failure::Failed(Failed::Cancelled), 0);
-                let _ = timeout(PARTING_WORD_WAIT, word).await;
+                let sending = send_failure(&mut tx, Failure::Failed(Failed::Cancelled), 0);
+                let _ = timeout(FINAL_ERROR_TIMEOUT, sending).await;
             }
         }
         Err(refused) => {
@@ -53,17 +53,17 @@ pub(crate) async fn serve<Tx: StreamTx, Rx: StreamRx>(
                 Refused::Overloaded { load } => load,
                 _ => 0,
             };
-            turn_away(&mut tx, Failure::Refused(refused), load).await;
+            send_failure(&mut tx, Failure::Refused(refused), load).await;
         }
     }
 }
 
-/// Says why there is no result. A caller that is gone does not hear it, and need not.
-async fn turn_away<Tx: StreamTx>(tx: &mut Tx, failure: Failure, load: u32) {
+/// Sends an ERROR frame, ignoring failure if the caller is gone.
+async fn send_failure<Tx: StreamTx>(tx: &mut Tx, failure: Failure, load: u32) {
     send_last(tx, message::failure_frame(failure, load)).await;
 }
 
-/// Sends what the handler says until it is done or the caller reads no more.
+/// Forwards the handler's responses until it finishes or the caller stops reading.
 async fn answer<Tx: StreamTx>(tx: &mut Tx, running: &mut Running, streamed: bool) {
     if streamed && !send(tx, message::accepted_frame()).await {
         return;
@@ -84,24 +84,26 @@ async fn answer<Tx: StreamTx>(tx: &mut Tx, running: &mut Running, streamed: bool
                 let last = message::last_frame(reply, running.load(), running.cache_for());
                 return send_last(tx, last).await;
             }
-            Step::Done(Err(failed)) => return turn_away(tx, Failure::Failed(failed), running.load()).await,
+            Step::Done(Err(failed)) => {
+                return send_failure(tx, Failure::Failed(failed), running.load()).await;
+            }
         }
     }
 }
 
 async fn send_last<Tx: StreamTx>(tx: &mut Tx, frame: Result<Frame, ProtoError>) {
     if send(tx, frame).await {
-        // It fails if the caller is gone, and then nobody needs it.
+        // This fails only if the caller is gone.
         let _ = tx.finish();
     }
 }
 
-/// Whether the stream still takes frames.
+/// Sends a frame and returns whether the stream is still usable.
 async fn send<Tx: StreamTx>(tx: &mut Tx, frame: Result<Frame, ProtoError>) -> bool {
     match frame {
         Ok(frame) => tx.send(frame).await.is_ok(),
         Err(error) => {
-            // Replies were checked against these very limits before.
+            // Encoding should not fail, because replies have already been checked against the frame limits.
             tracing::error!(%error, "could not encode an answer");
             tx.reset(ResetCode::PROTOCOL);
             false
@@ -109,7 +111,8 @@ async fn send<Tx: StreamTx>(tx: &mut Tx, frame: Result<Frame, ProtoError>) -> bo
     }
 }
 
-/// Takes request parts; ends when the caller resets its half of the stream, or its connection is lost.
+/// Forwards request parts to the handler. Returns when the caller resets the stream or the connection is
+/// lost.
 async fn reset_by_caller<Rx: StreamRx>(
     rx: &mut Rx,
     mut parts: Option<mpsc::Sender<Bytes>>,
@@ -120,7 +123,7 @@ async fn reset_by_caller<Rx: StreamRx>(
             Ok(Some(frame)) => match &parts {
                 Some(to_handler) if frame.kind() == FrameKind::CALL_PART => {
                     if to_handler.send(frame.into_payload()).await.is_err() {
-                        // The handler takes no more; whether it goes on is its own business.
+                        // The handler has stopped reading parts, but it may keep running.
                         parts = None;
                     }
                 }

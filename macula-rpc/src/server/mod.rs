@@ -1,4 +1,4 @@
-//! The provider's side: what this node offers, which calls it takes, and the executor that runs them.
+//! The provider side: registration, admission control and handler execution.
 
 pub(crate) mod announcer;
 pub(crate) mod executor;

@@ -1,4 +1,4 @@
-//! What this node offers: the table of registrations.
+//! The table of procedures registered on this node.
 
 use std::fmt;
 use std::future::Future;
@@ -17,19 +17,21 @@ use tokio::sync::Semaphore;
 use crate::server::share::Contention;
 use crate::{Handler, RegisterError, RpcMetrics};
 
-/// A handler that keeps its thread for less time is quick.
+/// A handler counts as quick if its first poll takes less than this.
 const QUICK: Duration = Duration::from_micros(50);
 
-/// Longest description of a procedure, in bytes: it travels in the directory record.
+/// Maximum length of a procedure's description, in bytes. The description is part of the directory record.
 pub const DESCRIPTION_BYTES_MAX: usize = 256;
 
-/// How a procedure is offered.
+/// Options for registering a procedure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisterOptions {
-    /// Calls that run at once on this node; further ones are refused as overloaded, never queued. Zero counts as one.
-    /// Default 64: enough for handlers that wait for others, few enough to stay responsive with those that compute.
+    /// Maximum number of concurrent calls on this node. Further calls are refused as overloaded, not queued.
+    /// Zero is treated as one.
+    ///
+    /// The default of 64 is enough for I/O-bound handlers and keeps the node responsive with CPU-bound ones.
     pub concurrency_max: u32,
-    /// What the procedure does, for people; at most 256 bytes. Others see it in the directory. Default empty.
+    /// Human-readable description, published in the directory. At most 256 bytes. Default empty.
     pub description: String,
     /// How long callers may cache a reply and reuse it for the same request: 1 ms to `u32::MAX` ms. Set it
     /// only for procedures without side effects. Default `None`: no caching.
@@ -42,55 +44,55 @@ impl Default for RegisterOptions {
     }
 }
 
-/// One registration, as a snapshot.
+/// A snapshot of one registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RegistrationInfo {
-    /// In which realm.
+    /// The procedure's realm.
     pub realm: Realm,
-    /// Which procedure.
+    /// The procedure's name.
     pub procedure: Name,
-    /// What it does, for people.
+    /// Human-readable description.
     pub description: String,
     /// Calls running now.
     pub in_flight: u32,
-    /// Calls that may run at once.
+    /// Maximum number of concurrent calls.
     pub concurrency_max: u32,
     /// Handlers started since the registration.
     pub calls: u64,
-    /// Of these, how many failed: an error, a panic or a reply that was too large.
+    /// Number of handlers that returned an error, panicked or produced an oversized reply.
     pub errors: u64,
-    /// How long callers may keep an answer.
+    /// How long callers may cache a reply.
     pub cache_for: Option<Duration>,
 }
 
-/// A procedure on offer. Dropping it takes the offer back; calls that run go on to their end.
+/// A handle to a registered procedure. Dropping it unregisters the procedure, but running calls continue.
 ///
-/// The directory is told by [`unregister`](Self::unregister) before it returns, or soon after a drop by the node's
-/// maintenance ([`Rpc::run`](crate::Rpc::run)).
+/// [`unregister`](Self::unregister) updates the directory before it returns. After a drop,
+/// [`Rpc::run`](crate::Rpc::run) updates it in the background.
 #[must_use = "dropping it unregisters the procedure"]
 pub struct Registration {
     table: Arc<Registry>,
     procedure: Procedure,
     id: u64,
     withdrawal: Arc<dyn Withdrawal>,
-    kept: bool,
+    detached: bool,
 }
 
 impl Registration {
-    /// Which procedure.
+    /// Returns the procedure's name.
     pub const fn procedure(&self) -> &Name {
         &self.procedure.name
     }
 
-    /// In which realm.
+    /// Returns the procedure's realm.
     pub const fn realm(&self) -> &Realm {
         &self.procedure.realm
     }
 
-    /// Takes the offer back and waits until the directory was told. Calls that run go on to their end.
+    /// Unregisters the procedure and waits for the directory update. Running calls continue.
     pub async fn unregister(mut self) {
-        self.kept = true;
+        self.detached = true;
         if self.table.remove(&self.procedure, self.id) {
             self.withdrawal.now(self.procedure.clone()).await;
         }
@@ -98,13 +100,13 @@ impl Registration {
 
     /// Keeps the procedure registered for as long as the node runs.
     pub fn keep(mut self) {
-        self.kept = true;
+        self.detached = true;
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        if !self.kept && self.table.remove(&self.procedure, self.id) {
+        if !self.detached && self.table.remove(&self.procedure, self.id) {
             self.withdrawal.later(self.procedure.clone());
         }
     }
@@ -116,16 +118,16 @@ impl fmt::Debug for Registration {
     }
 }
 
-/// How a removed registration leaves the directory.
+/// Removes an unregistered procedure from the directory.
 pub(crate) trait Withdrawal: Send + Sync + 'static {
-    /// Before the future is done.
+    /// Withdraws the procedure before the future completes.
     fn now(&self, procedure: Procedure) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 
-    /// Soon, by somebody else.
+    /// Schedules the withdrawal in the background.
     fn later(&self, procedure: Procedure);
 }
 
-/// A procedure of a realm.
+/// A procedure name qualified by its realm.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Procedure {
     pub(crate) realm: Realm,
@@ -133,7 +135,7 @@ pub(crate) struct Procedure {
 }
 
 impl Procedure {
-    /// Where its providers announce themselves.
+    /// Returns the directory key at which providers announce the procedure.
     pub(crate) fn key(&self) -> Key {
         Key::derive("procedure", &self.realm, self.name.as_str())
     }
@@ -149,14 +151,14 @@ pub(crate) struct Offer {
     pub(crate) contention: Contention,
     pub(crate) calls: AtomicU64,
     pub(crate) errors: AtomicU64,
-    /// The latest handler was.
+    /// Whether the most recent handler was quick.
     is_quick: AtomicBool,
-    /// That this node may offer it.
+    /// Cached permission for this node to offer the procedure.
     pub(crate) permit: Permit,
 }
 
 impl Offer {
-    /// Notes for how long a handler kept its thread when it was started.
+    /// Records the duration of a handler's first poll.
     pub(crate) fn started_within(&self, time: Duration) {
         let is_quick = time < QUICK;
         if self.is_quick() != is_quick {
@@ -164,12 +166,12 @@ impl Offer {
         }
     }
 
-    /// Whether the next one is likely to give its thread back at once.
+    /// Returns whether the next handler is likely to finish or yield quickly.
     pub(crate) fn is_quick(&self) -> bool {
         self.is_quick.load(Ordering::Relaxed)
     }
 
-    /// Calls running now.
+    /// Returns the number of running calls.
     pub(crate) fn in_flight(&self) -> u32 {
         let free = u32::try_from(self.slots.available_permits()).unwrap_or(u32::MAX);
         self.options.concurrency_max.saturating_sub(free)
@@ -193,7 +195,7 @@ impl Offer {
 pub(crate) struct Registry {
     offers: DashMap<Procedure, Arc<Offer>>,
     ids: AtomicU64,
-    /// How many there are.
+    /// Number of entries, for a lock-free emptiness check.
     count: AtomicUsize,
     closing: AtomicBool,
     metrics: Arc<RpcMetrics>,
@@ -251,10 +253,10 @@ impl Registry {
             realm = procedure.realm,
             procedure = procedure.name,
         );
-        Ok(Registration { table: self.clone(), procedure, id, withdrawal, kept: false })
+        Ok(Registration { table: self.clone(), procedure, id, withdrawal, detached: false })
     }
 
-    /// Whether that very registration was still there.
+    /// Removes the registration with this id, and returns whether it existed.
     fn remove(&self, procedure: &Procedure, id: u64) -> bool {
         let removed = self.offers.remove_if(procedure, |_, offer| offer.id == id).is_some();
         if removed {
@@ -276,17 +278,16 @@ impl Registry {
         self.offers.get(procedure).map(|offer| offer.clone())
     }
 
-    /// What the directory shows of a procedure.
+    /// Returns the value of a procedure's directory record.
     pub(crate) fn record(&self, procedure: &Procedure) -> Option<Bytes> {
         self.offers.get(procedure).map(|offer| offer.to_record())
     }
 
-    /// Whether nothing is on offer.
     pub(crate) fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// No new registrations and no new calls from now on.
+    /// Refuses all further registrations and calls.
     pub(crate) fn close(&self) {
         self.closing.store(true, Ordering::Release);
     }
@@ -295,7 +296,7 @@ impl Registry {
         self.closing.load(Ordering::Acquire)
     }
 
-    /// In order of realm and name.
+    /// Returns all registrations, sorted by realm and name.
     pub(crate) fn snapshot(&self) -> Vec<RegistrationInfo> {
         let mut all: Vec<_> = self.offers.iter().map(|offer| info(offer.key(), offer.value())).collect();
         all.sort_by(|a, b| (&a.realm, &a.procedure).cmp(&(&b.realm, &b.procedure)));
@@ -316,12 +317,12 @@ fn info(procedure: &Procedure, offer: &Offer) -> RegistrationInfo {
     }
 }
 
-/// How long an answer may be kept, as the wire has it.
+/// Converts a cache duration to its wire form, in which zero disables caching.
 pub(crate) fn millis(cache_for: Option<Duration>) -> u32 {
     cache_for.map_or(0, |cache_for| u32::try_from(cache_for.as_millis()).unwrap_or(u32::MAX))
 }
 
-/// The other way round.
+/// Converts a cache duration from its wire form.
 pub(crate) fn cache_for(millis: u32) -> Option<Duration> {
     (millis > 0).then(|| Duration::from_millis(millis.into()))
 }

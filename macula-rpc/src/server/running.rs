@@ -1,4 +1,4 @@
-//! A handler whose caller follows it: its progress, the parts of its request, its answer.
+//! A running handler with channels for its progress, request parts and result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,20 +8,20 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
-use crate::server::executor::{AnswerTo, Failed, Started, Work, check_reply};
+use crate::server::executor::{AnswerTo, Failed, HandlerTask, Started, check_reply};
 use crate::server::host::{Host, Incoming, Refused, Shape};
 use crate::server::registry::Offer;
 use crate::{Call, Reply, RpcMetrics};
 
-/// Progress that waits for the caller, and request parts that wait for the handler, in frames of at most 1 MiB each.
-/// When full, whoever sends waits.
+/// Capacity of the progress and request part channels, in parts of at most 1 MiB. Senders wait when a channel
+/// is full.
 const PARTS_QUEUED_MAX: usize = 4;
 
-/// What a running handler does next.
+/// An output of a running handler.
 #[derive(Debug)]
 pub(crate) enum Step {
     Progress(Reply),
-    /// Nothing follows.
+    /// The final result.
     Done(Result<Reply, Failed>),
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Running {
     progress: mpsc::Receiver<Reply>,
     parts: Option<mpsc::Sender<Bytes>>,
     answer: oneshot::Receiver<Result<Reply, Failed>>,
-    /// The handler is done; some progress may still wait.
+    /// The handler's result, held back until the queued progress has been delivered.
     answered: Option<Result<Reply, Failed>>,
     over: bool,
     offer: Arc<Offer>,
@@ -40,13 +40,13 @@ pub(crate) struct Running {
 
 impl AnswerTo for oneshot::Sender<Result<Reply, Failed>> {
     fn answer(self, answer: Result<Reply, Failed>, _: &Offer) {
-        // It fails if nobody waits any more, and then nobody needs it.
+        // This fails only if the caller has stopped waiting.
         let _ = self.send(answer);
     }
 }
 
 impl Host {
-    /// Starts the handler of a call, or says why not. Never waits.
+    /// Admits a call and starts its handler, without waiting.
     pub(crate) fn start(&self, incoming: Incoming) -> Result<Running, Refused> {
         let admitted = self.admit(&incoming, &self.share_of(incoming.caller))?;
         let cancel = CancellationToken::new();
@@ -61,7 +61,7 @@ impl Host {
         };
         let offer = admitted.offer.clone();
         let (to, answer) = oneshot::channel();
-        let task = self.spawn(Work::new(call, admitted, to));
+        let task = self.spawn(HandlerTask::new(call, admitted, to));
         Ok(Running {
             handler: Started { cancel, deadline, task: Some(task) },
             progress,
@@ -76,18 +76,18 @@ impl Host {
 }
 
 impl Running {
-    /// What the handler does next. Cancel-safe. Do not ask again after [`Step::Done`].
+    /// Returns the handler's next output. Cancel-safe. Must not be called after [`Step::Done`].
     pub(crate) async fn next(&mut self) -> Step {
         while self.answered.is_none() {
             tokio::select! {
-                // Progress last: a handler that always has some must still meet its deadline.
+                // Poll progress last, so that a handler that always has more still hits its deadline.
                 biased;
                 answer = &mut self.answer => {
                     self.answered = Some(answer.unwrap_or(Err(Failed::Cancelled)));
                     self.progress.close();
                 }
-                () = sleep_until(self.handler.deadline) => return self.give_up(Failed::Deadline),
-                () = self.handler.cancel.cancelled() => return self.give_up(Failed::Cancelled),
+                () = sleep_until(self.handler.deadline) => return self.abandon(Failed::Deadline),
+                () = self.handler.cancel.cancelled() => return self.abandon(Failed::Cancelled),
                 Some(part) = self.progress.recv() => return self.progressed(part),
             }
         }
@@ -98,22 +98,23 @@ impl Running {
         self.done(answer)
     }
 
-    /// The end into which the caller's request parts go; `None` if it sends none, or after the first time.
+    /// Takes the sender for request parts. Returns `None` if the request is not streamed or the sender was
+    /// already taken.
     pub(crate) const fn take_parts(&mut self) -> Option<mpsc::Sender<Bytes>> {
         self.parts.take()
     }
 
-    /// Cancelling it stops the handler.
+    /// Returns a token that stops the handler when cancelled.
     pub(crate) fn cancellation(&self) -> CancellationToken {
         self.handler.cancel.clone()
     }
 
-    /// How long the caller may keep the answer.
+    /// Returns how long the caller may cache the reply.
     pub(crate) fn cache_for(&self) -> Option<Duration> {
         self.offer.options().cache_for
     }
 
-    /// Calls of the procedure that run here now.
+    /// Returns the number of running calls of this procedure.
     pub(crate) fn load(&self) -> u32 {
         self.offer.in_flight()
     }
@@ -128,8 +129,8 @@ impl Running {
         }
     }
 
-    fn give_up(&mut self, why: Failed) -> Step {
-        self.handler.give_up(&self.metrics);
+    fn abandon(&mut self, why: Failed) -> Step {
+        self.handler.abandon(&self.metrics);
         self.done(Err(why))
     }
 
@@ -143,7 +144,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         if !self.over {
-            self.handler.give_up(&self.metrics);
+            self.handler.abandon(&self.metrics);
         }
     }
 }

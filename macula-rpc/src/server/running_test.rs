@@ -51,7 +51,7 @@ async fn chatter(call: Call) -> Result<Reply, HandlerError> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_never_stops_talking_meets_its_deadline() {
+async fn continuous_progress_does_not_starve_the_deadline() {
     let (host, _offer) = host(RpcConfig::default(), chatter);
     let mut running = host.start(incoming(10)).ok().unwrap();
     assert!(matches!(running.next().await, Step::Progress(_)));
@@ -61,7 +61,7 @@ async fn a_handler_that_never_stops_talking_meets_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_that_waits_comes_before_the_answer() {
+async fn queued_progress_precedes_the_reply() {
     let (host, _offer) = host(RpcConfig::default(), |call: Call| async move {
         call.progress("1").await?;
         call.progress("2").await?;
@@ -95,7 +95,7 @@ async fn nothing_is_started_without_time_or_after_closing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_caller_keeps_nobody_out() {
+async fn one_caller_cannot_lock_out_others() {
     let config = RpcConfig { handlers_max: 2, ..RpcConfig::default() };
     let (host, _offer) = host(config, |_| pending::<Result<Reply, HandlerError>>());
     let start = |caller| host.start(Incoming { caller: NodeId::from_bytes([caller; 32]), ..incoming(10) });
@@ -110,27 +110,27 @@ async fn one_caller_keeps_nobody_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_leaves_places_to_others_once_they_were_refused() {
+async fn slots_are_shared_fairly_under_contention() {
     let (host, _offer) = host(RpcConfig::default(), |_| pending::<Result<Reply, HandlerError>>());
     let start =
         |caller| host.start(Incoming { caller: NodeId::from_bytes([caller; 32]), ..incoming(60_000) });
-    let places = RegisterOptions::default().concurrency_max;
-    let mut greedy: Vec<_> = (0..places).map(|_| start(1).expect("nobody else is there")).collect();
+    let slots = RegisterOptions::default().concurrency_max;
+    let mut greedy: Vec<_> = (0..slots).map(|_| start(1).expect("there is no contention")).collect();
     let mut others = Vec::new();
     assert!(start(2).is_err());
-    for place in 0..places / 2 {
+    for slot in 0..slots / 2 {
         greedy.pop();
         tokio::time::sleep(Duration::from_millis(1)).await; // tidy: allow(sleep): paused time
-        assert!(start(1).is_err(), "{place}: it has more than its part");
-        others.push(start(2).expect("that is left to it"));
+        assert!(start(1).is_err(), "{slot}: the caller exceeds its share");
+        others.push(start(2).expect("the freed slot goes to the other caller"));
     }
     greedy.pop();
     tokio::time::sleep(Duration::from_millis(1)).await; // tidy: allow(sleep): paused time
-    greedy.push(start(1).expect("both have as much"));
+    greedy.push(start(1).expect("both callers have equal shares"));
     others.clear();
     tokio::time::sleep(Duration::from_secs(6)).await; // tidy: allow(sleep): paused time
-    for _ in 0..places / 2 {
-        greedy.push(start(1).expect("nobody was refused lately"));
+    for _ in 0..slots / 2 {
+        greedy.push(start(1).expect("the contention has expired"));
     }
 }
 

@@ -1,7 +1,7 @@
-//! How callers share what a provider can run at a time.
+//! Fair sharing of a procedure's concurrency limit among callers.
 //!
-//! A caller may have all places of a procedure while nobody else wants one. Once another was refused for want of a place, each caller gets
-//! no more than its part of them, until that is some seconds ago.
+//! Without contention, one caller may use all of a procedure's slots. Once another caller has been refused
+//! for lack of a slot, each caller is limited to an equal share for a few seconds.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,25 +11,26 @@ use macula_proto::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Others leave places to a caller for this long after it was refused.
-const REMEMBERED: Duration = Duration::from_secs(5);
+/// How long a refused caller counts as contending.
+const CONTENTION_WINDOW: Duration = Duration::from_secs(5);
 
-/// Most callers to whom others leave places at a time.
+/// Maximum number of contending callers tracked per procedure.
 const REFUSED_MAX: usize = 64;
 
-/// The handlers that run for one caller.
+/// The number of handlers running for one caller.
 #[derive(Debug, Default)]
-pub(crate) struct Running(Mutex<Counts>);
+pub(crate) struct CallerUsage(Mutex<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
     all: u32,
-    /// By registration.
+    /// Counts by registration id.
     each: BTreeMap<u64, u32>,
 }
 
-impl Running {
-    /// Counts one more of a registration, unless there are `each_max` of it, or `all_max` of all.
+impl CallerUsage {
+    /// Counts one more handler, unless the registration has reached `each_max` or the caller has reached
+    /// `all_max`. Returns whether it was counted.
     pub(crate) fn add(&self, registration: u64, each_max: u32, all_max: u32) -> bool {
         let mut counts = self.0.lock();
         let has_room =
@@ -53,10 +54,10 @@ impl Running {
     }
 }
 
-/// Who was refused for want of a place in a procedure.
+/// The callers that were recently refused because a procedure had no free slot.
 #[derive(Debug, Default)]
 pub(crate) struct Contention {
-    /// Spares the calls of most procedures the lock.
+    /// Whether `refused` has entries, so that uncontended calls skip the lock.
     is_some: AtomicBool,
     refused: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -70,15 +71,15 @@ impl Contention {
         }
     }
 
-    /// How many of the places a caller may have.
-    pub(crate) fn part_of(&self, caller: &NodeId, places: u32) -> u32 {
+    /// Returns how many of the procedure's `slots` the caller may use.
+    pub(crate) fn fair_share(&self, caller: &NodeId, slots: u32) -> u32 {
         if !self.is_some.load(Ordering::Relaxed) {
-            return places;
+            return slots;
         }
         let mut refused = self.refused.lock();
-        refused.retain(|_, at| at.elapsed() < REMEMBERED);
+        refused.retain(|_, at| at.elapsed() < CONTENTION_WINDOW);
         self.is_some.store(!refused.is_empty(), Ordering::Relaxed);
         let others = refused.keys().filter(|other| *other != caller).count();
-        (places / (others as u32 + 1)).max(1)
+        (slots / (others as u32 + 1)).max(1)
     }
 }

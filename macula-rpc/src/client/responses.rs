@@ -1,4 +1,4 @@
-//! What one provider says during one call, from this node's own handler or over a stream alike.
+//! The responses of one provider to one call, whether the handler is local or remote.
 
 use std::future::ready;
 use std::pin::Pin;
@@ -15,55 +15,56 @@ use crate::server::host::Refused;
 use crate::server::running::{Running, Step};
 use crate::{CallError, Cause, Reply, RpcMetrics};
 
-/// One thing that a provider says.
+/// One response from a provider.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// The handler was started.
     Accepted,
     Progress(Reply),
-    /// Nothing follows. The load is what the provider reported with it, `cache_for` how long a reply may be kept.
+    /// The final event. `load` is the load that the provider reported, and `cache_for` is how long the reply
+    /// may be cached.
     Done {
-        outcome: Result<Reply, Ended>,
+        outcome: Result<Reply, AttemptError>,
         load: Option<u32>,
         cache_for: Option<Duration>,
     },
 }
 
-/// How a call ended at one provider, other than with a reply.
+/// The reason why an attempt at one provider produced no reply.
 #[derive(Debug)]
-pub(crate) enum Ended {
-    /// The handler was certainly not started there: another provider may be tried.
+pub(crate) enum AttemptError {
+    /// The handler was definitely not started, so another provider may be tried.
     NotRun(Cause),
-    /// The provider is gone, and nobody knows whether the handler ran.
+    /// The connection to the provider was lost, and the handler may have run.
     Lost(String),
-    /// This is the answer to the call.
+    /// The call fails with this error.
     Error(CallError),
 }
 
-/// Who answers, and how long the caller waits in all: what an error has to say.
+/// The provider and the call's total timeout, which are needed to build errors.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Judge {
+pub(crate) struct AttemptContext {
     pub(crate) provider: NodeId,
     pub(crate) after: Duration,
 }
 
-/// Events of one call at one provider. Dropping it stops the handler.
-pub(crate) trait Answers: Send {
-    /// The next event. Do not ask again after [`Event::Done`].
+/// A source of the events of one call at one provider. Dropping it stops the handler.
+pub(crate) trait ResponseSource: Send {
+    /// Returns the next event. Must not be called after [`Event::Done`].
     fn next(&mut self) -> NextEvent<'_>;
 }
 
 type NextEvent<'a> = Pin<Box<dyn Future<Output = Event> + Send + 'a>>;
 
 /// Events of a handler in this process.
-pub(crate) struct LocalAnswers {
+pub(crate) struct LocalResponses {
     pub(crate) running: Running,
-    /// The caller was told that the handler runs, or does not care.
+    /// Whether [`Event::Accepted`] has been returned or is not needed.
     pub(crate) accepted: bool,
-    pub(crate) judge: Judge,
+    pub(crate) context: AttemptContext,
 }
 
-impl Answers for LocalAnswers {
+impl ResponseSource for LocalResponses {
     fn next(&mut self) -> NextEvent<'_> {
         Box::pin(async move {
             if !self.accepted {
@@ -73,7 +74,7 @@ impl Answers for LocalAnswers {
             match self.running.next().await {
                 Step::Progress(part) => Event::Progress(part),
                 Step::Done(answer) => {
-                    let outcome = answer.map_err(|failed| self.judge.failed(failed));
+                    let outcome = answer.map_err(|failed| self.context.failed(failed));
                     let load = Some(self.running.load());
                     let cache_for = self.running.cache_for();
                     Event::Done { outcome, load, cache_for }
@@ -83,49 +84,51 @@ impl Answers for LocalAnswers {
     }
 }
 
-/// Events that come over a stream. Reading no more, as when this is dropped, is what stops the handler.
-pub(crate) struct RemoteAnswers<Rx> {
+/// Events read from a stream. Dropping this stops the stream, which stops the handler.
+pub(crate) struct RemoteResponses<Rx> {
     pub(crate) rx: Rx,
-    /// Nothing was heard yet.
+    /// Whether no response has been received yet.
     pub(crate) silent: bool,
-    pub(crate) judge: Judge,
+    pub(crate) context: AttemptContext,
     pub(crate) metrics: Arc<RpcMetrics>,
 }
 
-impl<Rx: StreamRx> Answers for RemoteAnswers<Rx> {
+impl<Rx: StreamRx> ResponseSource for RemoteResponses<Rx> {
     fn next(&mut self) -> NextEvent<'_> {
         Box::pin(async move {
-            let event = read(&mut self.rx, self.silent, self.judge, &self.metrics).await;
+            let event = read(&mut self.rx, self.silent, self.context, &self.metrics).await;
             self.silent = false;
             event
         })
     }
 }
 
-/// An event that is there already, and the only one.
-impl Answers for Option<Event> {
+/// A single event that is already available.
+impl ResponseSource for Option<Event> {
     fn next(&mut self) -> NextEvent<'_> {
         let nothing = || {
-            let outcome = Err(Ended::Lost("nothing follows an answer".into()));
+            let outcome = Err(AttemptError::Lost("the call has already ended".into()));
             Event::Done { outcome, load: None, cache_for: None }
         };
         Box::pin(ready(self.take().unwrap_or_else(nothing)))
     }
 }
 
-impl Judge {
-    pub(crate) fn refused(self, refused: Refused) -> Ended {
+impl AttemptContext {
+    pub(crate) fn refused(self, refused: Refused) -> AttemptError {
         match refused {
-            Refused::UnknownProcedure => Ended::NotRun(Cause::UnknownProcedure),
-            Refused::Forbidden(text) => Ended::NotRun(Cause::Forbidden(text)),
-            Refused::Overloaded { .. } => Ended::NotRun(Cause::Overloaded),
-            Refused::Closing => Ended::NotRun(Cause::Closing),
-            Refused::Deadline => Ended::Error(CallError::Deadline { after: self.after, maybe_ran: false }),
+            Refused::UnknownProcedure => AttemptError::NotRun(Cause::UnknownProcedure),
+            Refused::Forbidden(text) => AttemptError::NotRun(Cause::Forbidden(text)),
+            Refused::Overloaded { .. } => AttemptError::NotRun(Cause::Overloaded),
+            Refused::Closing => AttemptError::NotRun(Cause::Closing),
+            Refused::Deadline => {
+                AttemptError::Error(CallError::Deadline { after: self.after, maybe_ran: false })
+            }
         }
     }
 
-    fn failed(self, failed: Failed) -> Ended {
-        Ended::Error(match failed {
+    fn failed(self, failed: Failed) -> AttemptError {
+        AttemptError::Error(match failed {
             Failed::Handler(error) => CallError::Handler(error),
             Failed::Panic(text) => CallError::HandlerPanic { text },
             Failed::ReplyTooLarge(text) => CallError::ReplyTooLarge { text },
@@ -134,7 +137,7 @@ impl Judge {
         })
     }
 
-    fn failure(self, failure: Failure) -> Ended {
+    fn failure(self, failure: Failure) -> AttemptError {
         match failure {
             Failure::Refused(refused) => self.refused(refused),
             Failure::Failed(failed) => self.failed(failed),
@@ -145,11 +148,12 @@ impl Judge {
         }
     }
 
-    fn protocol(self, cause: String, maybe_ran: bool) -> Ended {
-        Ended::Error(CallError::Protocol { provider: self.provider, cause, maybe_ran })
+    fn protocol(self, cause: String, maybe_ran: bool) -> AttemptError {
+        AttemptError::Error(CallError::Protocol { provider: self.provider, cause, maybe_ran })
     }
 
-    /// What became of a call on a shared stream; `None` if it never left, and can be sent otherwise.
+    /// Converts the outcome of a multiplexed call to an event. Returns `None` if the call was not sent and
+    /// can use a dedicated stream instead.
     pub(crate) fn numbered(self, outcome: Outcome) -> Option<Event> {
         let ended = match outcome {
             Outcome::Answer(Answer::Last { reply, load, cache_for }) => {
@@ -160,28 +164,30 @@ impl Judge {
                 return Some(Event::Done { outcome, load: Some(load), cache_for: None });
             }
             Outcome::Answer(Answer::Accepted | Answer::Progress(_)) => {
-                self.protocol("an answer that is not the last".into(), true)
+                self.protocol("expected a final response".into(), true)
             }
-            Outcome::Nonsense(cause) => self.protocol(cause, true),
-            Outcome::Lost(cause) => Ended::Lost(cause),
-            Outcome::Deadline => Ended::Error(CallError::Deadline { after: self.after, maybe_ran: true }),
+            Outcome::Malformed(cause) => self.protocol(cause, true),
+            Outcome::Lost(cause) => AttemptError::Lost(cause),
+            Outcome::Deadline => {
+                AttemptError::Error(CallError::Deadline { after: self.after, maybe_ran: true })
+            }
             Outcome::NotSent => return None,
         };
         Some(Event::Done { outcome: Err(ended), load: None, cache_for: None })
     }
 
-    /// A stream's end without a last answer. A provider that turns the whole stream away before its first word has
-    /// not looked at the call.
-    fn lost(self, error: &StreamError, silent: bool) -> Ended {
+    /// Classifies a stream error before the final response. A provider that rejects the stream without
+    /// responding has not processed the call.
+    fn lost(self, error: &StreamError, silent: bool) -> AttemptError {
         match error {
-            StreamError::Reset(ResetCode::UNKNOWN) if silent => Ended::NotRun(Cause::UnknownProcedure),
-            StreamError::Reset(ResetCode::OVERLOADED) if silent => Ended::NotRun(Cause::Overloaded),
-            _ => Ended::Lost(error.to_string()),
+            StreamError::Reset(ResetCode::UNKNOWN) if silent => AttemptError::NotRun(Cause::UnknownProcedure),
+            StreamError::Reset(ResetCode::OVERLOADED) if silent => AttemptError::NotRun(Cause::Overloaded),
+            _ => AttemptError::Lost(error.to_string()),
         }
     }
 }
 
-async fn read<R: StreamRx>(rx: &mut R, silent: bool, judge: Judge, metrics: &RpcMetrics) -> Event {
+async fn read<R: StreamRx>(rx: &mut R, silent: bool, context: AttemptContext, metrics: &RpcMetrics) -> Event {
     loop {
         let ended = match rx.recv().await {
             Ok(Some(frame)) => match message::read_answer(frame) {
@@ -191,17 +197,17 @@ async fn read<R: StreamRx>(rx: &mut R, silent: bool, judge: Judge, metrics: &Rpc
                     return Event::Done { outcome: Ok(reply), load: Some(load), cache_for };
                 }
                 Ok(Some(Answer::Failure { failure, load })) => {
-                    let outcome = Err(judge.failure(failure));
+                    let outcome = Err(context.failure(failure));
                     return Event::Done { outcome, load: Some(load), cache_for: None };
                 }
                 Ok(None) => {
                     metrics.frames_dropped.inc();
                     continue;
                 }
-                Err(cause) => judge.protocol(cause, true),
+                Err(cause) => context.protocol(cause, true),
             },
-            Ok(None) => Ended::Lost("the stream ended without an answer".into()),
-            Err(error) => judge.lost(&error, silent),
+            Ok(None) => AttemptError::Lost("the stream ended without an answer".into()),
+            Err(error) => context.lost(&error, silent),
         };
         return Event::Done { outcome: Err(ended), load: None, cache_for: None };
     }
