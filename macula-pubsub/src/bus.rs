@@ -10,20 +10,23 @@ use crate::{
     SubscribeOptions, Subscription,
 };
 
-/// One node's way to publish and subscribe. Cheap to clone; all clones are the same node.
+/// A node's interface for publishing and subscribing. Cheap to clone; clones refer to the same node.
 ///
 /// # Guarantees
-/// - Messages of one publisher on one topic arrive at each subscription in order, and none twice.
-/// - After [`subscribe`](Self::subscribe) returned, every later message of a publisher that already watches is
-///   sent to it, or counted as dropped.
-/// - At most once, unless an acknowledgement is waited for: what is lost with a connection is not sent again. A subscription that lags loses messages by its own policy and counts them.
-/// - Of messages with one [id](Payload::id) on one topic, whoever published them, a node's subscriptions get one.
-/// - Two subscriptions that match both get the message, unless they are in one queue group; a realm's messages stay in it.
+/// - Messages from one publisher on one topic reach each subscription in order and without duplicates.
+/// - Once [`subscribe`](Self::subscribe) has returned, every later message from a publisher that already
+///   watches the topic is either sent to the subscription or counted as dropped.
+/// - Delivery is at most once unless the publisher waits for acknowledgements: messages lost with a
+///   connection are not resent. A lagging subscription drops messages according to its policy and counts
+///   them.
+/// - A node delivers only one message per topic and [id](Payload::id), regardless of the publisher.
+/// - Every matching subscription receives the message, except within a queue group. Messages never cross
+///   realms.
 pub trait Bus: Clone + Send + Sync + 'static {
-    /// Subscribes, and returns once the subscription is announced.
+    /// Subscribes to `pattern`, returning once the subscription has been announced.
     ///
     /// # Errors
-    /// Why there is no subscription: see [`SubscribeError`].
+    /// Returns a [`SubscribeError`] if the subscription could not be created.
     fn subscribe(
         &self,
         realm: &Realm,
@@ -31,11 +34,13 @@ pub trait Bus: Clone + Send + Sync + 'static {
         options: SubscribeOptions,
     ) -> impl Future<Output = Result<Subscription, SubscribeError>> + Send;
 
-    /// Publishes one message, and says to whom it was handed. Dropping the future gives up copies that still wait for a
-    /// connection or for room; those already handed over go their way.
+    /// Publishes a message and reports how many nodes and subscriptions it was handed to.
+    ///
+    /// Dropping the future cancels copies that are still waiting for a connection or for queue space. Copies
+    /// already handed to a connection are unaffected.
     ///
     /// # Errors
-    /// Why it was not published, or not to all: see [`PublishError`].
+    /// Returns a [`PublishError`] if the message was not published or may have missed subscribers.
     fn publish_with(
         &self,
         realm: &Realm,
@@ -44,11 +49,13 @@ pub trait Bus: Clone + Send + Sync + 'static {
         options: PublishOptions,
     ) -> impl Future<Output = Result<Published, PublishError>> + Send;
 
-    /// Publishes one message and waits until everybody who subscribes now took it, for at most `within`: the application
-    /// received the message and dropped it. Nothing is promised past the end of the call.
+    /// Publishes a message and waits up to `within` for all current subscribers to acknowledge it.
+    ///
+    /// A message is acknowledged once the application has received and dropped it. Delivery is not retried
+    /// after this call returns.
     ///
     /// # Errors
-    /// Why nothing was published. That somebody did not take it is none.
+    /// Fails only if nothing was published. Missing acknowledgements are reported in the result.
     fn publish_acknowledged(
         &self,
         realm: &Realm,
@@ -58,10 +65,10 @@ pub trait Bus: Clone + Send + Sync + 'static {
         within: Duration,
     ) -> impl Future<Output = Result<Acknowledged, PublishError>> + Send;
 
-    /// Publishes with the default options.
+    /// Publishes a message with the default options.
     ///
     /// # Errors
-    /// As [`publish_with`](Self::publish_with).
+    /// See [`publish_with`](Self::publish_with).
     fn publish(
         &self,
         realm: &Realm,

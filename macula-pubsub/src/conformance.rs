@@ -1,7 +1,7 @@
-//! What every [`Bus`] must do, as a suite that any implementation can run.
+//! Conformance suite for implementations of [`Bus`].
 //!
-//! Give [`run`] a function that makes a mesh of so many nodes that know each other. Run it under tokio's paused time
-//! (`#[tokio::test(start_paused = true)]`), or in real time.
+//! Pass [`run`] a function that builds a connected mesh with the given number of nodes. The suite works both
+//! in real time and under tokio's paused time (`#[tokio::test(start_paused = true)]`).
 
 #![allow(clippy::unwrap_used, reason = "a test suite")]
 
@@ -16,13 +16,13 @@ use crate::{
     Subscription,
 };
 
-/// Longest wait for something that must come.
+/// Maximum time to wait for an expected message.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Runs every check, each on a fresh mesh.
 ///
 /// # Panics
-/// On the first promise that is broken.
+/// Panics on the first failed check.
 pub async fn run<B: Bus>(make: impl AsyncFn(usize) -> Vec<(NodeId, B)>) {
     delivers_what_was_published(&make(2).await).await;
     delivers_by_pattern_and_to_nobody_else(&make(3).await).await;
@@ -40,10 +40,10 @@ pub async fn run<B: Bus>(make: impl AsyncFn(usize) -> Vec<(NodeId, B)>) {
     refuses_a_payload_past_the_limit(&make(1).await).await;
 }
 
-/// Content, content type, headers, publisher, topic and pattern arrive as sent.
+/// Checks that the payload, content type, headers, publisher, topic and pattern arrive unchanged.
 ///
 /// # Panics
-/// If they do not.
+/// Panics if the check fails.
 pub async fn delivers_what_was_published<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(anna, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
     let mut subscription = subscribe(subscriber, "a.*").await;
@@ -59,10 +59,10 @@ pub async fn delivers_what_was_published<B: Bus>(mesh: &[(NodeId, B)]) {
     assert_eq!(message.pattern.as_str(), "a.*");
 }
 
-/// Each matching subscription gets one copy; others get none.
+/// Checks that each matching subscription receives exactly one copy, and that others receive none.
 ///
 /// # Panics
-/// If they do not.
+/// Panics if the check fails.
 pub async fn delivers_by_pattern_and_to_nobody_else<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, publisher), (_, near), (_, far)] = mesh else { panic!("a mesh of three") };
     let mut matching = Vec::new();
@@ -74,11 +74,11 @@ pub async fn delivers_by_pattern_and_to_nobody_else<B: Bus>(mesh: &[(NodeId, B)]
         others.push(subscribe(far, pattern).await);
     }
     let published = publish(publisher, "a.b.c.d.e", 1).await;
-    assert_eq!(published.peers, 1, "one copy a node, and only where it is wanted");
+    assert_eq!(published.peers, 1, "only nodes with a matching subscription get a copy");
     for subscription in &mut matching {
         assert_eq!(number(&next(subscription).await), 1);
     }
-    // One that they all want shows that nothing came before it.
+    // A message that does match must be the first one that each of them receives.
     for (subscription, topic) in others.iter_mut().zip(["a.b.c.d", "a.b.c.d.x.y", "b", "a.z"]) {
         publish(publisher, topic, 2).await;
         assert_eq!(number(&next(subscription).await), 2);
@@ -90,10 +90,10 @@ pub async fn delivers_by_pattern_and_to_nobody_else<B: Bus>(mesh: &[(NodeId, B)]
     }
 }
 
-/// A node's own subscriptions get its messages.
+/// Checks that a node delivers messages to its own subscriptions.
 ///
 /// # Panics
-/// If they do not.
+/// Panics if the check fails.
 pub async fn delivers_locally<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(me, bus)] = mesh else { panic!("a mesh of one") };
     let mut subscription = subscribe(bus, "a").await;
@@ -102,10 +102,10 @@ pub async fn delivers_locally<B: Bus>(mesh: &[(NodeId, B)]) {
     assert_eq!(next(&mut subscription).await.publisher, *me);
 }
 
-/// Messages of a publisher on a topic arrive in the order of its calls, complete, with rising numbers.
+/// Checks that one publisher's messages on a topic arrive in order, with increasing sequence numbers.
 ///
 /// # Panics
-/// If they do not.
+/// Panics if the check fails.
 pub async fn keeps_each_publishers_order<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, subscriber), publishers @ ..] = mesh else { panic!("a mesh of three") };
     let options = SubscribeOptions { queue_messages: bound(10_000), ..SubscribeOptions::default() };
@@ -137,10 +137,10 @@ pub async fn keeps_each_publishers_order<B: Bus>(mesh: &[(NodeId, B)]) {
     assert!(subscription.try_recv().is_none());
 }
 
-/// A publisher that already knows a topic reaches a subscription made after that, at once.
+/// Checks that a publisher with a cached route reaches a new subscription immediately.
 ///
 /// # Panics
-/// If it does not.
+/// Panics if the check fails.
 pub async fn reaches_a_subscription_as_soon_as_it_is_made<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
     assert_eq!(publish(publisher, "a.b", 0).await.peers, 0);
@@ -154,10 +154,10 @@ pub async fn reaches_a_subscription_as_soon_as_it_is_made<B: Bus>(mesh: &[(NodeI
     }
 }
 
-/// An ended or dropped subscription gets nothing more, and its node no more copies.
+/// Checks that copies stop being sent to a node once its last subscription has ended.
 ///
 /// # Panics
-/// If it does.
+/// Panics if the check fails.
 pub async fn ends_a_subscription<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
     let mut kept = subscribe(subscriber, "a").await;
@@ -169,10 +169,10 @@ pub async fn ends_a_subscription<B: Bus>(mesh: &[(NodeId, B)]) {
     assert_eq!(publish(publisher, "a", 2).await.peers, 0);
 }
 
-/// A subscription with a filter gets what passes it, and a node no copy that none of its filters lets through.
+/// Checks that filters select messages, and that a message rejected by all of a node's filters is not sent.
 ///
 /// # Panics
-/// If it is otherwise.
+/// Panics if the check fails.
 pub async fn delivers_what_a_filter_lets_through<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
     let mut subscriptions = Vec::new();
@@ -192,11 +192,10 @@ pub async fn delivers_what_a_filter_lets_through<B: Bus>(mesh: &[(NodeId, B)]) {
     }
 }
 
-/// Of all members of a queue group, wherever they are and whatever their patterns, one gets each message, and each its
-/// share; who is in no group, or in another, gets all.
+/// Checks that each message reaches one member of every queue group, and that members share the load.
 ///
 /// # Panics
-/// If it is otherwise.
+/// Panics if the check fails.
 pub async fn gives_a_group_each_message_once<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, publisher), (_, bert), (_, cleo), (_, dora)] = mesh else { panic!("a mesh of four") };
     let mut members = Vec::new();
@@ -218,7 +217,7 @@ pub async fn gives_a_group_each_message_once<B: Bus>(mesh: &[(NodeId, B)]) {
     }
     assert!(
         got.iter().all(|mine| mine.len() >= 5 && mine.is_sorted()),
-        "each has its share, in order: {got:?}"
+        "each member should receive its share in order: {got:?}"
     );
     let mut all = got.concat();
     all.sort_unstable();
@@ -230,11 +229,11 @@ async fn subscribe_in<B: Bus>(bus: &B, pattern: &str, group: &str) -> Subscripti
     bus.subscribe(&Realm::default(), pattern.parse().unwrap(), options).await.unwrap()
 }
 
-/// An acknowledged message was taken by all subscriptions of a node, or the node is among those that missed it; of a
-/// group, one member suffices, and one that does not take it is followed by another.
+/// Checks that acknowledged publishing reports the nodes that took a message, and falls back to another group
+/// member when one does not respond.
 ///
 /// # Panics
-/// If it is otherwise.
+/// Panics if the check fails.
 pub async fn says_who_took_a_message<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(anna, publisher), (bert_id, bert), (cleo_id, cleo)] = mesh else { panic!("a mesh of three") };
     let mut all = [subscribe(publisher, "a").await, subscribe(bert, "a").await, subscribe(cleo, "#").await];
@@ -264,7 +263,7 @@ pub async fn says_who_took_a_message<B: Bus>(mesh: &[(NodeId, B)]) {
         ids.sort_unstable();
         assert!(acknowledged.is_complete(), "{acknowledged:?}");
         assert_eq!((acknowledged.taken, acknowledged.groups.len()), (ids, 1));
-        assert_eq!(acknowledged.groups[0].1, *cleo_id, "the other member sleeps");
+        assert_eq!(acknowledged.groups[0].1, *cleo_id, "the other member never receives");
     }
     drop(asleep);
     let publishing = publish("b");
@@ -275,11 +274,11 @@ pub async fn says_who_took_a_message<B: Bus>(mesh: &[(NodeId, B)]) {
     drop(missing);
 }
 
-/// Messages of one id come once, whoever publishes them, to each subscription and to one member of a group. A repetition is acknowledged no
-/// sooner than the first.
+/// Checks that messages with the same id are delivered once, and that a duplicate is acknowledged no earlier
+/// than the original.
 ///
 /// # Panics
-/// If it is otherwise.
+/// Panics if the check fails.
 pub async fn gives_messages_of_one_id_once<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, anna), (_, bert), (cleo_id, cleo), (dora_id, dora)] = mesh else { panic!("a mesh of four") };
     let mut all = Vec::new();
@@ -294,7 +293,7 @@ pub async fn gives_messages_of_one_id_once<B: Bus>(mesh: &[(NodeId, B)]) {
             assert_eq!((published.dropped, published.failed, published.unserved), (0, 0, 0));
         }
     }
-    // Without an id, each is a message of its own.
+    // Messages without an id are not deduplicated.
     publish(bert, "a", 5).await;
     publish(bert, "a", 5).await;
     for subscription in &mut all {
@@ -327,7 +326,7 @@ pub async fn gives_messages_of_one_id_once<B: Bus>(mesh: &[(NodeId, B)]) {
     drop(next(&mut other).await);
     let again = publish_again(bert);
     let early = tokio::time::timeout(Duration::from_millis(500), slow.recv()).await;
-    assert!(early.is_err() && !first.is_finished() && !again.is_finished(), "the first is being worked on");
+    assert!(early.is_err() && !first.is_finished() && !again.is_finished(), "the original is still in use");
     drop(taken);
     let mut ids = vec![*cleo_id, *dora_id];
     ids.sort_unstable();
@@ -337,10 +336,10 @@ pub async fn gives_messages_of_one_id_once<B: Bus>(mesh: &[(NodeId, B)]) {
     assert!(slow.try_recv().is_none() && other.try_recv().is_none());
 }
 
-/// A message stays in its realm.
+/// Checks that messages do not cross realms.
 ///
 /// # Panics
-/// If it does not.
+/// Panics if the check fails.
 pub async fn keeps_realms_apart<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
     let other: Realm = OTHER_REALM.parse().unwrap();
@@ -354,10 +353,10 @@ pub async fn keeps_realms_apart<B: Bus>(mesh: &[(NodeId, B)]) {
     assert!(here.try_recv().is_none());
 }
 
-/// [`LagPolicy::DropOldest`] keeps the newest messages and counts the others; nobody waits.
+/// Checks that [`LagPolicy::DropOldest`] keeps the newest messages, counts the rest, and never blocks.
 ///
 /// # Panics
-/// If it does not.
+/// Panics if the check fails.
 pub async fn drops_the_oldest_for_one_that_lags<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
     let options = SubscribeOptions { queue_messages: bound(3), ..SubscribeOptions::default() };
@@ -375,10 +374,10 @@ pub async fn drops_the_oldest_for_one_that_lags<B: Bus>(mesh: &[(NodeId, B)]) {
     }
 }
 
-/// [`LagPolicy::Wait`] loses nothing as long as the publisher waits long enough.
+/// Checks that [`LagPolicy::Wait`] loses no messages if the publisher waits long enough.
 ///
 /// # Panics
-/// If it does.
+/// Panics if the check fails.
 pub async fn waits_for_one_that_asks_for_it<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
     let options = SubscribeOptions { queue_messages: bound(1), lag: LagPolicy::Wait, ..Default::default() };
@@ -401,10 +400,10 @@ pub async fn waits_for_one_that_asks_for_it<B: Bus>(mesh: &[(NodeId, B)]) {
     assert_eq!(slow.lagged(), 0);
 }
 
-/// A payload past the limit is the caller's error.
+/// Checks that an oversized payload is rejected.
 ///
 /// # Panics
-/// If it is not.
+/// Panics if the check fails.
 pub async fn refuses_a_payload_past_the_limit<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, bus)] = mesh else { panic!("a mesh of one") };
     let payload = Payload::new(vec![0; PAYLOAD_BYTES_MAX + 1]);
@@ -412,7 +411,7 @@ pub async fn refuses_a_payload_past_the_limit<B: Bus>(mesh: &[(NodeId, B)]) {
     assert_eq!(refused, Err(PublishError::Payload(PayloadError::Bytes(PAYLOAD_BYTES_MAX + 1))));
 }
 
-/// Besides the default realm, the nodes must be in this one.
+/// A second realm that all nodes under test must be in, besides the default one.
 pub const OTHER_REALM: &str = "other";
 
 async fn subscribe<B: Bus>(bus: &B, pattern: &str) -> Subscription {
@@ -425,7 +424,7 @@ async fn publish<B: Bus>(bus: &B, topic: &str, number: u32) -> crate::Published 
 
 async fn next(subscription: &mut Subscription) -> Message {
     let next = tokio::time::timeout(PATIENCE, subscription.recv()).await;
-    next.unwrap_or_else(|_| panic!("nothing came for {subscription:?}")).unwrap()
+    next.unwrap_or_else(|_| panic!("timed out waiting for a message on {subscription:?}")).unwrap()
 }
 
 fn number(message: &Message) -> u32 {

@@ -1,4 +1,4 @@
-//! What can go wrong, grouped by whose fault it is.
+//! Error types, with variants grouped by the party at fault.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::message::{CONTENT_TYPE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTE
 use crate::send::group::GROUPS_MAX;
 use crate::{KEPT_BYTES_MAX, Pattern, Published, RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX};
 
-/// Which limit a payload breaks.
+/// A payload exceeds a limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PayloadError {
@@ -29,38 +29,38 @@ pub enum PayloadError {
     /// The headers are too large together.
     #[error("headers have at most {HEADERS_BYTES_MAX} bytes together, not {0}")]
     HeadersBytes(usize),
-    /// It does not fit a frame.
+    /// The message does not fit in a frame.
     #[error(transparent)]
     Frame(#[from] ProtoError),
 }
 
-/// Why a message was not published, or may have missed subscribers.
+/// A message was not published, or may have missed subscribers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    // The caller's doing.
+    // Caller errors.
     /// This node is not in the realm.
     #[error("this node is not in realm `{0}`")]
     NotInRealm(Realm),
-    /// Policy says no.
+    /// The access policy forbids publishing on this topic.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
-    /// The payload breaks a limit.
+    /// The payload exceeds a limit.
     #[error(transparent)]
     Payload(#[from] PayloadError),
 
-    // The environment.
-    /// It could not be found out in time who subscribes. The message went to those who are known, as `published`
-    /// says; others may have missed it. Published again, it goes to the known ones twice.
+    // Environment errors.
+    /// The subscribers could not all be looked up in time. The message was sent to the known ones, which
+    /// would receive it twice if it were published again.
     #[error(
         "not all subscribers could be looked up: {unresolved} look-ups failed or took longer than {waited:?}"
     )]
     Unresolved {
-        /// How many look-ups did not succeed.
+        /// Number of failed lookups.
         unresolved: usize,
-        /// The longest that they were waited for.
+        /// Maximum time spent waiting for them.
         waited: Duration,
-        /// To whom the message was handed.
+        /// Delivery counts for the known subscribers.
         published: Published,
     },
     /// This node is shutting down.
@@ -68,41 +68,41 @@ pub enum PublishError {
     Closed,
 }
 
-/// Why a value is not retained.
+/// A value could not be retained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RetainError {
-    // The caller's doing.
-    /// It is too large to be kept. Nothing was published.
+    // Caller errors.
+    /// The message is too large to retain. Nothing was published.
     #[error(
         "a retained message has at most {KEPT_BYTES_MAX} bytes, not {0}; without shared state, {RETAINED_BYTES_MAX} with its topic and headers"
     )]
     TooLarge(usize),
-    /// Where values are kept in the directory, they have no lifetime. Nothing was published.
-    #[error("a retained message can have a lifetime only where there is shared state")]
+    /// Values stored in the directory do not support a lifetime. Nothing was published.
+    #[error("a lifetime for a retained message requires shared state")]
     Lifetime,
-    /// It could not be published, or not to all. It is retained all the same if others may have missed it
-    /// ([`Unresolved`](PublishError::Unresolved)).
+    /// Publishing failed. After [`Unresolved`](PublishError::Unresolved), the value has still been retained.
     #[error(transparent)]
     Publish(#[from] PublishError),
 
-    // The environment.
-    /// What this node retained before it was restarted could not be looked up, and would be lost. Nothing was published.
+    // Environment errors.
+    /// The values that this node retained before restarting could not be looked up, and would have been lost.
+    /// Nothing was published.
     #[error(
-        "what this node retained before its restart could not be looked up, so nothing was published: {0}"
+        "nothing was published because this node's retained values from before its restart could not be looked up: {0}"
     )]
     Earlier(DirectoryError),
-    /// It was published, but the directory could not be told. That is tried again in the background.
-    #[error("it was published but is not retained yet: {error}")]
+    /// The message was published, but the directory could not be updated. This is retried in the background.
+    #[error("the message was published but is not retained yet: {error}")]
     Directory {
-        /// Why the directory could not be told.
+        /// The cause of the failed update.
         error: DirectoryError,
-        /// To whom the message was handed.
+        /// Delivery counts for the message.
         published: Published,
     },
 
     // Overload.
-    /// It would not be kept, for this reason. Nothing was published.
+    /// The store refused the value for the given reason. Nothing was published.
     #[error("the message cannot be retained, so it was not published: {0}")]
     Refused(String),
     /// This node already retains values for 1,000 topics. Nothing was published.
@@ -110,19 +110,19 @@ pub enum RetainError {
     Full,
 }
 
-/// Why there is no subscription.
+/// A subscription could not be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubscribeError {
-    // The caller's doing.
+    // Caller errors.
     /// This node is not in the realm.
     #[error("this node is not in realm `{0}`")]
     NotInRealm(Realm),
-    /// Policy says no.
+    /// The access policy forbids this subscription.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
 
-    // The environment.
+    // Environment errors.
     /// The interest could not be announced. The subscription was undone.
     #[error("the subscription could not be announced: {0}")]
     Directory(#[from] DirectoryError),
@@ -134,13 +134,13 @@ pub enum SubscribeError {
     /// This node is already in 64 queue groups.
     #[error("this node is in {GROUPS_MAX} queue groups already")]
     Groups,
-    /// A queue group shares what is published; a retained value belongs to each subscriber.
+    /// Retained values were requested for a queue group, which is not supported.
     #[error("retained values do not go to queue groups: leave out the group, or the retained values")]
     RetainedInGroup,
-    /// The queue groups that have patterns with one prefix do not fit into one announcement.
+    /// This node's queue groups under one pattern prefix do not fit in a single announcement.
     #[error("the queue groups of this node on patterns like `{0}` do not fit into one announcement")]
     GroupsAnnounced(Pattern),
-    /// This node has as many subscriptions as it may.
+    /// This node has reached its subscription limit.
     #[error("this node has {0} subscriptions already, which is the maximum")]
     Full(usize),
 }

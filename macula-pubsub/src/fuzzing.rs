@@ -1,4 +1,5 @@
-//! Private decoders, as fuzzing calls them. Each function panics if a law is broken, and returns whether the input was accepted.
+//! Fuzzing entry points for private decoders. Each panics if an invariant is violated, and returns whether
+//! the input was accepted.
 
 use bytes::Bytes;
 use macula_proto::{Contact, Frame, FrameKind, NodeId, Verifier, wire};
@@ -10,7 +11,7 @@ use crate::retain::keys::read_shard;
 
 const PEER: NodeId = NodeId::from_bytes([1; 32]);
 
-/// A message or a series: its header settles on one encoding, and its payloads are as many and as long as they were counted.
+/// Checks that a publish header re-encodes stably, and that the payloads match their counted sizes.
 pub fn publish(frame: &Frame) -> bool {
     let again = |header: wire::Publish| {
         let Incoming { content, wait, scope, number, places } =
@@ -27,7 +28,7 @@ pub fn publish(frame: &Frame) -> bool {
     is_whole
 }
 
-/// What the nodes of a fan-out tree tell each other settles on one encoding.
+/// Checks that a tree control message re-encodes stably.
 pub fn tree_word(frame: &Frame) -> bool {
     let link = frame.header::<wire::TreeLink>().unwrap_or_default();
     let from = Contact::from_wire(link.sender.as_ref()).map_or(PEER, |sender| sender.id);
@@ -42,16 +43,16 @@ pub fn tree_word(frame: &Frame) -> bool {
     true
 }
 
-/// A message in a fan-out tree is forwarded as it came.
+/// Checks that a tree message is forwarded unchanged.
 pub fn tree_message(frame: &Frame, verifier: &dyn Verifier) -> bool {
     let Ok((_, parcel)) = tree::read_message(frame.clone(), verifier) else { return false };
-    let forwarded = tree::message(&parcel).expect("it is signed").expect("it came in a frame");
+    let forwarded = tree::message(&parcel).expect("message is signed").expect("message fits in a frame");
     assert_eq!(forwarded.header::<wire::TreeMessage>(), frame.header());
     assert_eq!(forwarded.payload(), frame.payload());
     true
 }
 
-/// A shard of an index of retained messages.
+/// Decodes a shard of the retained message index.
 pub fn retained_index(value: &Bytes) -> bool {
     !read_shard(value).topics.is_empty()
 }

@@ -1,68 +1,79 @@
-//! Topics over a mesh: publish to a name, subscribe to a pattern.
+//! Publish/subscribe messaging over a mesh.
 //!
 //! ```text
 //!   publish(topic)                                              recv()
 //!        │                                                        ▲
-//!   route (cached, watched) ── who wants it? ──▶ directory        │ bounded queue
+//!   route (cached, watched) ──── look up ──────▶ directory        │ bounded queue
 //!        │                                          ▲             │
 //!        ▼                                          │ announce    │
 //!   link to each peer ─── lane ═══ QUIC ═══▶ on_lane_frame ─▶ window ─▶ trie
 //! ```
 //!
-//! A subscription may have a [`Filter`] over headers and JSON fields. It goes along with the announcement, so that a publisher
-//! does not send what no filter of a node lets through; that node evaluates it again, for each subscription.
+//! A subscription may have a [`Filter`] on headers and JSON fields. Filters are announced with the
+//! subscription, so publishers skip nodes whose filters all reject a message. The receiving node evaluates
+//! them again for each subscription.
 //!
-//! Subscriptions in one queue [`Group`] share the work: one of them gets each message. The publisher picks a node of the
-//! group in turn, and another if there is no connection to it, or no room in its queue; within a node, the member with the shortest queue
-//! is given it. What the dead had been sent is lost; order holds for each member's node, except for what is handed over.
+//! Subscriptions in a queue [`Group`] share the load, and only one of them receives each message. The
+//! publisher picks a node round-robin, and fails over to another if that node is unreachable or its queue is
+//! full. Within a node, the member with the shortest queue is chosen. Messages already sent to a node that
+//! dies are lost. Order is preserved per node, except for messages that fail over.
 //!
-//! # Call order
-//! 1. [`PubSub::new`] over a `Transport` and a `Directory`.
-//! 2. Feed it: every frame of its service that the transport delivers on a lane goes to [`PubSub::on_lane_frame_with`].
-//! 3. Run it: [`PubSub::run`] in one task, until the node stops.
-//! 4. Use it: [`PubSub::subscribe`], [`PubSub::publish`].
-//! 5. After the directory was restarted: [`PubSub::replay`].
+//! # Usage
+//! 1. Call [`PubSub::new`] with a `Transport` and a `Directory`.
+//! 2. Pass every pub/sub frame that arrives on a lane to [`PubSub::on_lane_frame_with`].
+//! 3. Run [`PubSub::run`] in a task until the node stops.
+//! 4. Use [`PubSub::subscribe`] and [`PubSub::publish`].
+//! 5. If the directory restarts, call [`PubSub::replay`].
 //!
-//! # At least once
-//! [`PubSub::publish_acknowledged`] waits until each subscribing node that is known then says that its subscriptions took the
-//! message, or did not, and sends it again over each new connection meanwhile. A message counts as taken when the
-//! application has received and dropped it. It is given to no subscription twice by one run of its node, as far as the 4,096 last
-//! numbers of a publisher are remembered. What waits to be acknowledged is bounded by
-//! [`unacked_bytes`](PubSubConfig::unacked_bytes) for each peer. Nothing is promised past the end of the call.
+//! # At-least-once delivery
+//! [`PubSub::publish_acknowledged`] waits until each known subscribing node reports the outcome, and
+//! retransmits on every new connection in the meantime. A message counts as *taken* once the application has
+//! received and dropped it. Each node remembers a publisher's last 4,096 such messages, and does not deliver
+//! them twice unless it restarts. [`unacked_bytes`](PubSubConfig::unacked_bytes) limits the unacknowledged
+//! data per peer. Delivery is not retried after the call returns.
 //!
 //! # Message ids
-//! The numbers of a publisher exclude what one process sends twice. Where a message may be published again by another one, or after a
-//! restart, [`Payload::id`] names it: each node gives its subscriptions one message of that id.
+//! Sequence numbers only detect duplicates from a single process. If a message may be republished by another
+//! node or after a restart, set [`Payload::id`]. Each node delivers only one message with that id.
 //!
-//! # What is promised
-//! Per publisher and topic in order, and nothing twice within one subscriber process (as far as the bounded window of
-//! [`window_topics`](PubSubConfig::window_topics) remembers). At most once, unless an acknowledgement
-//! is waited for: nothing is sent again. All queues are bounded; what finds no room is counted and shown to the caller. What a
-//! connection had under way when it broke is lost, and nobody is told; [`PubSub::silent_subscribers`] knows who does not answer. A
-//! message goes straight from its publisher to each subscribing node, in one copy a node.
+//! # Guarantees
+//! Messages from one publisher on one topic arrive in order, and without duplicates within one subscriber
+//! process, subject to [`window_topics`](PubSubConfig::window_topics). Delivery is at most once unless the
+//! publisher waits for acknowledgements. All queues are bounded, and dropped messages are counted and
+//! reported to the caller. Messages in flight when a connection breaks are lost without notice;
+//! [`PubSub::silent_subscribers`] lists unresponsive nodes. The publisher sends one copy directly to each
+//! subscribing node.
 //!
 //! # Retained values
-//! [`PubSub::publish_retained`] has a message kept as the last value of the topic; [`PubSub::subscribe_with_retained`] begins with those
-//! values, one for each topic, and [`PubSub::retained`] shows them. Whoever may publish on a topic may replace its value, and
-//! [clear](PubSub::clear_retained) it. A value that is published while somebody subscribes comes once, one way or the other.
+//! [`PubSub::publish_retained`] stores a message as the topic's last value.
+//! [`PubSub::subscribe_with_retained`] delivers these values first, one per topic, and [`PubSub::retained`]
+//! lists them. Any node that may publish on a topic may replace or [clear](PubSub::clear_retained) its value.
+//! A value published concurrently with a new subscription is delivered exactly once.
 //!
-//! Values are kept in [`LastValues`], if a program [has them](PubSub::keep_in). Otherwise the directory's nodes keep them, in memory: there a
-//! value takes up to [`RETAINED_BYTES_MAX`] bytes, outlives its publisher, and is lost if all that hold it stop at once.
+//! Values are stored in a [`LastValues`] implementation if [one is set](PubSub::keep_in), and otherwise in
+//! memory on the directory's nodes. There, a value is limited to [`RETAINED_BYTES_MAX`] bytes and outlives
+//! its publisher, but is lost if all its replicas stop at once.
 //!
 //! # Trees
-//! Where more nodes want one and the same pattern than [`direct_max`](PubSubConfig::direct_max), they pass messages on among
-//! themselves, in a [`tree`] ([`PubSub::with_trees`]). All that is promised holds there, too, but: nobody waits for a full
-//! subscriber ([`LagPolicy::Wait`] drops the new message); a filter is evaluated at the subscriber's node alone; a message that is missing is asked
-//! for, and given up and counted after five seconds. On such a topic, acknowledged messages are in order among themselves, and
-//! in none with the others. [`Published::by_trees`] says how many nodes a tree covers, [`PubSub::trees`] which trees a node is in.
+//! When more than [`direct_max`](PubSubConfig::direct_max) nodes subscribe to the same pattern, they forward
+//! messages among themselves in a [`tree`] (see [`PubSub::with_trees`]). The guarantees above still hold,
+//! with these exceptions:
 //!
-//! Any number of nodes may subscribe to one pattern. The directory names 1,000 of them. All others are reached by the tree alone, and
-//! do not answer [`publish_acknowledged`](PubSub::publish_acknowledged): it says how many they are. Queue groups are for nodes that
-//! the directory names.
+//! - Full subscribers are never waited for, so [`LagPolicy::Wait`] drops the new message.
+//! - Filters are evaluated only on the subscriber's node.
+//! - A missing message is requested from neighbours, and counted as lost after five seconds.
+//! - Acknowledged messages are ordered among themselves, but not relative to other messages.
 //!
-//! # What is not there
-//! A node that finds no room in the directory at a pattern's key, and too few others with this very pattern for a tree, cannot
-//! subscribe. Whether a peer is *in* a realm is for the [`Gate`](macula_proto::Gate) to know.
+//! [`Published::by_trees`] reports how many nodes the trees cover, and [`PubSub::trees`] lists a node's
+//! trees.
+//!
+//! Any number of nodes may subscribe to a pattern, but the directory lists only 1,000. The rest are reachable
+//! only through the tree and send no acknowledgements; [`publish_acknowledged`](PubSub::publish_acknowledged)
+//! reports their number. Only listed nodes can be in queue groups.
+//!
+//! # Limitations
+//! A node cannot subscribe if the pattern's directory key is full and too few nodes share that exact pattern
+//! to form a tree. Checking that a peer belongs to a realm is left to the [`Gate`](macula_proto::Gate).
 //!
 //! # Example
 //! ```
@@ -77,7 +88,7 @@
 //! let transport = MemoryNetwork::new(1).node(1);
 //! let directory = MemoryDirectoryNetwork::default().directory(transport.local().id);
 //! let clock = Arc::new(TokioClock::default());
-//! let epoch = 7; // drawn anew at each start
+//! let epoch = 7; // choose a new random value at each start
 //! let pubsub = PubSub::new(transport, directory, Arc::new(AllowAll), Arc::new(Unwatched), clock, epoch, PubSubConfig::default());
 //!
 //! let realm = Realm::default();
@@ -89,7 +100,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! This crate must not know about SWIM or the insides of Kademlia.
+//! This crate must not depend on SWIM or on the internals of Kademlia.
 
 mod bus;
 #[cfg(feature = "testing")]

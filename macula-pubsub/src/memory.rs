@@ -1,4 +1,4 @@
-//! A bus in memory: any number of nodes in one process, without transport or directory.
+//! An in-memory [`Bus`] for any number of nodes in one process, without a transport or directory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ use crate::{
     SubscribeOptions, Subscription,
 };
 
-/// Most subscriptions of one node.
+/// Maximum number of subscriptions per node.
 const SUBSCRIPTIONS_MAX: usize = 1_000_000;
 
-/// What the nodes of one in-memory mesh share.
+/// An in-memory mesh of [`MemoryBus`] nodes.
 ///
 /// ```
 /// use macula_proto::{NodeId, Realm};
@@ -48,7 +48,7 @@ pub struct MemoryBusNetwork {
     nodes: Arc<RwLock<BTreeMap<NodeId, Arc<Node>>>>,
 }
 
-/// One node of a [`MemoryBusNetwork`]. It is in every realm, and may do everything.
+/// A node of a [`MemoryBusNetwork`]. It belongs to every realm and has no access restrictions.
 #[derive(Clone, Debug)]
 pub struct MemoryBus {
     node: Arc<Node>,
@@ -60,12 +60,12 @@ struct Node {
     id: NodeId,
     local: LocalTable,
     once: Arc<Once>,
-    /// The number of this node's last message. Held while a message gets its place in every queue.
+    /// Sequence number of this node's last message. Locked while a message is being queued.
     order: Mutex<u64>,
 }
 
 impl MemoryBusNetwork {
-    /// The node `id`; the same for the same id.
+    /// Returns the node with this id, creating it if necessary.
     pub fn bus(&self, id: NodeId) -> MemoryBus {
         let new = || {
             let local = LocalTable::new(SUBSCRIPTIONS_MAX);
@@ -139,11 +139,11 @@ impl Bus for MemoryBus {
 /// Each node with its subscribers for a topic.
 type Matching = Vec<(Arc<Node>, Audience)>;
 
-/// A copy for the subscriptions of one node, and what becomes of it.
+/// A copy for one node's subscriptions, and the channel that reports its outcome.
 type TrackedCopy = (NodeId, Delivery, oneshot::Receiver<Outcome>);
 
 impl MemoryBus {
-    /// Gives the message its place in the queues of those who are in no group.
+    /// Queues a tracked message for all subscriptions outside queue groups.
     fn set_out(
         &self,
         realm: &Realm,
@@ -162,7 +162,7 @@ impl MemoryBus {
         (content, matching, copies)
     }
 
-    /// The next message, and whoever subscribes to its topic.
+    /// Numbers the next message and looks up its subscribers.
     fn number(&self, order: &mut u64, realm: &Realm, topic: &Name, payload: Payload) -> (Content, Matching) {
         *order += 1;
         let realm = realm.clone();
@@ -211,7 +211,7 @@ impl MemoryBus {
     }
 }
 
-/// The nodes of each queue group that wants the message, in the order in which they are tried.
+/// Returns the candidate nodes of each matching queue group, in the order to try them.
 fn members(matching: &Matching, content: &Content) -> BTreeMap<Group, Vec<Arc<Node>>> {
     let mut members: BTreeMap<Group, Vec<Arc<Node>>> = BTreeMap::new();
     for (node, audience) in matching {
@@ -231,7 +231,7 @@ fn members(matching: &Matching, content: &Content) -> BTreeMap<Group, Vec<Arc<No
     members
 }
 
-/// Asks the nodes of a group one after the other, each for an equal part of the time that is left.
+/// Tries a group's nodes in turn, giving each an equal share of the remaining time.
 async fn serve(
     group: &Group,
     members: &[Arc<Node>],

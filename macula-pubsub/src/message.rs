@@ -1,4 +1,4 @@
-//! Messages: what is published, what is received, and how it looks on the wire.
+//! Message types and their wire encoding.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -14,22 +14,22 @@ use crate::metrics::RefuseReason;
 use crate::send::group::{GROUPS_MAX, Scope};
 use crate::{Group, Pattern, PayloadError, SubscriptionId};
 
-/// Longest content type, in bytes.
+/// Maximum length of a content type, in bytes.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 128;
 
-/// Most headers of a message.
+/// Maximum number of headers per message.
 pub const HEADERS_MAX: usize = 32;
 
-/// Longest header name, in bytes.
+/// Maximum length of a header name, in bytes.
 pub const HEADER_NAME_BYTES_MAX: usize = 64;
 
-/// All headers of a message together, names and values, in bytes.
+/// Maximum total size of a message's header names and values, in bytes.
 pub const HEADERS_BYTES_MAX: usize = 16 * 1024;
 
-/// The header with a message's [id](Payload::id).
+/// Name of the header that holds a message's [id](Payload::id).
 pub const MESSAGE_ID: &str = "deduplication-id";
 
-/// What an application publishes: bytes, and what they are.
+/// The content and metadata that an application publishes.
 ///
 /// ```
 /// use macula_pubsub::Payload;
@@ -39,18 +39,18 @@ pub const MESSAGE_ID: &str = "deduplication-id";
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Payload {
-    /// The content; at most 1 MiB. It is never copied or looked at.
+    /// The content, up to 1 MiB. It is treated as opaque and never copied.
     pub bytes: Bytes,
-    /// How the content is encoded, as a media type; empty if it goes without saying.
+    /// Media type of the content, or empty if unspecified.
     pub content_type: Arc<str>,
-    /// The application's own headers.
+    /// Application-defined headers.
     pub headers: Headers,
 }
 
-/// A message's headers, in the publisher's order; a name may occur more than once.
+/// A message's headers, in insertion order. A name may occur more than once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Headers(
-    /// `None` instead of an empty list, so that most messages allocate nothing for it.
+    /// `None` rather than an empty list, so that messages without headers do not allocate.
     Option<Arc<Vec<Header>>>,
 );
 
@@ -63,16 +63,16 @@ type Header = (Box<str>, Bytes);
 pub struct Message {
     /// The content.
     pub payload: Bytes,
-    /// Grows with every message of this publisher and epoch on this topic. Not gapless: a gap is no proof of loss.
+    /// Sequence number, which increases per publisher, epoch and topic. A gap does not imply loss.
     pub sequence: u64,
-    /// Whether this is a retained value: published before the subscription was made, and kept by the directory.
+    /// Whether this is a retained value, published before the subscription was created.
     pub is_retained: bool,
-    /// The number of the retained value that says the same; 0 if none does.
+    /// Sequence number of the retained value with the same content, or 0 if there is none.
     pub(crate) retained_as: u64,
     pub(crate) envelope: Arc<Envelope>,
-    /// Its publisher waits for an acknowledgement.
+    /// Whether the publisher waits for an acknowledgement.
     pub(crate) is_awaited: bool,
-    /// For whoever waits for what becomes of it.
+    /// Reports the outcome when the message is dropped.
     pub(crate) receipt: Option<Receipt>,
 }
 
@@ -81,19 +81,19 @@ pub struct Message {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Envelope {
-    /// In which realm it was published.
+    /// The realm in which the message was published.
     pub realm: Realm,
-    /// On which topic.
+    /// The topic on which the message was published.
     pub topic: Name,
-    /// How the content is encoded, in the publisher's words; may be empty.
+    /// Media type of the content as given by the publisher. May be empty.
     pub content_type: Arc<str>,
-    /// The application's own headers.
+    /// Application-defined headers.
     pub headers: Headers,
-    /// Who published it, proven by the connection on which it came.
+    /// The authenticated publisher.
     pub publisher: NodeId,
-    /// Which run of the publisher's process; drawn anew at each start.
+    /// Identifies the publisher's process. Changes whenever the publisher restarts.
     pub epoch: u64,
-    /// Which subscription received it.
+    /// The subscription that received the message.
     pub subscription: SubscriptionId,
     /// That subscription's pattern.
     pub pattern: Pattern,
@@ -108,24 +108,24 @@ impl Deref for Message {
 }
 
 impl Message {
-    /// Whether its publisher had it kept as the topic's last value. [`is_retained`](Self::is_retained) says whether it is that value,
-    /// looked up later.
+    /// Returns whether the publisher retained this message. Unlike [`is_retained`](Self::is_retained), this
+    /// is also true for the live copy.
     pub const fn is_last_value(&self) -> bool {
         self.is_retained || self.retained_as > 0
     }
 
-    /// Whether its publisher waits for an acknowledgement.
+    /// Returns whether the publisher is waiting for an acknowledgement.
     pub const fn is_awaited(&self) -> bool {
         self.is_awaited && self.receipt.is_some()
     }
 
-    /// The [id](Payload::id) that its publisher gave it.
+    /// Returns the [id](Payload::id) set by the publisher, if any.
     pub fn id(&self) -> Option<&Bytes> {
         self.headers.id()
     }
 
-    /// Whether a retained value covers this message: it is the same message, or a newer one of the same
-    /// publisher and topic.
+    /// Returns whether the retained `value` is this message, or a newer one from the same publisher on the
+    /// same topic.
     pub fn is_said_by(&self, value: &Self) -> bool {
         let is_same = (1..=value.sequence).contains(&self.retained_as);
         let is_older = self.sequence <= value.sequence || is_same;
@@ -135,14 +135,14 @@ impl Message {
             && self.topic == value.topic
     }
 
-    /// Acknowledges the message now, if its publisher waits for that. Otherwise this happens when the message (and all its
-    /// clones) is dropped, unless by a panic.
+    /// Acknowledges the message now. Otherwise it is acknowledged when its last clone is dropped, except
+    /// during a panic.
     pub fn acknowledge(&mut self) {
         self.receipt = None;
     }
 
-    /// Says to a publisher that waits for an acknowledgement that the message was lost here. Dropping it does not take that
-    /// back.
+    /// Reports the message as lost to a publisher that waits for an acknowledgement. Dropping the message
+    /// afterwards does not acknowledge it.
     pub fn decline(&mut self) {
         if let Some(receipt) = self.receipt.take() {
             receipt.lost();
@@ -151,12 +151,12 @@ impl Message {
 }
 
 impl Payload {
-    /// A payload of these bytes, without content type or headers.
+    /// Creates a payload with no content type or headers.
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         Self { bytes: bytes.into(), ..Self::default() }
     }
 
-    /// Says how the bytes are encoded.
+    /// Sets the media type of the content.
     #[must_use]
     pub fn content_type(mut self, content_type: &str) -> Self {
         self.content_type = content_type.into();
@@ -170,12 +170,14 @@ impl Payload {
         self
     }
 
-    /// Gives it an id, in place of an earlier one: nodes give their subscriptions the messages of one id on one topic once, however often and
-    /// by whom they are published, as far as each remembers its last [`IDS_REMEMBERED`](crate::IDS_REMEMBERED) ids. So whoever does not know
-    /// whether a message was published may publish it again, also by another node.
+    /// Sets the message id used for deduplication, replacing any previous one.
     ///
-    /// It is the header [`MESSAGE_ID`]. An empty id is none. Nodes of earlier versions pass it on, and give their subscriptions
-    /// each repetition.
+    /// Each node delivers only one message per topic and id, among the last
+    /// [`IDS_REMEMBERED`](crate::IDS_REMEMBERED) ids it has seen. A caller that is unsure whether publishing
+    /// succeeded can therefore safely retry, even through another node.
+    ///
+    /// The id is sent in the [`MESSAGE_ID`] header, and is ignored if empty. Older versions pass the header
+    /// on but do not deduplicate.
     #[must_use]
     pub fn id(mut self, id: &str) -> Self {
         if let Some(headers) = self.headers.0.as_mut() {
@@ -184,10 +186,10 @@ impl Payload {
         self.header(MESSAGE_ID, id.to_owned())
     }
 
-    /// Whether it keeps to the limits.
+    /// Checks the payload against the size limits.
     ///
     /// # Errors
-    /// The first limit that it breaks.
+    /// Returns the first limit that is exceeded.
     pub fn check(&self) -> Result<(), PayloadError> {
         if self.bytes.len() > PAYLOAD_BYTES_MAX {
             return Err(PayloadError::Bytes(self.bytes.len()));
@@ -204,27 +206,27 @@ impl Headers {
         Self((!headers.is_empty()).then(|| Arc::new(headers)))
     }
 
-    /// The first value of a name.
+    /// Returns the first value of the header `name`.
     pub fn get(&self, name: &str) -> Option<&Bytes> {
         self.iter().find(|(found, _)| *found == name).map(|(_, value)| value)
     }
 
-    /// That of the message, unless it has none.
+    /// Returns the message id, if present and not empty.
     pub(crate) fn id(&self) -> Option<&Bytes> {
         self.get(MESSAGE_ID).filter(|id| !id.is_empty())
     }
 
-    /// All names and values, in order.
+    /// Iterates over the names and values in order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Bytes)> {
         self.0.iter().flat_map(|headers| headers.iter()).map(|(name, value)| (name.as_ref(), value))
     }
 
-    /// How many there are.
+    /// Returns the number of headers.
     pub fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |headers| headers.len())
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no headers.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
@@ -243,7 +245,7 @@ impl Headers {
     }
 }
 
-/// What all subscribers of one message share.
+/// The parts of a message that are the same for all subscribers.
 #[derive(Clone, Debug)]
 pub(crate) struct Content {
     pub(crate) realm: Realm,
@@ -252,7 +254,7 @@ pub(crate) struct Content {
     pub(crate) publisher: NodeId,
     pub(crate) epoch: u64,
     pub(crate) sequence: u64,
-    /// The number of the retained value that says the same; 0 if none does.
+    /// Sequence number of the retained value with the same content, or 0 if there is none.
     pub(crate) retained_as: u64,
 }
 
@@ -282,12 +284,12 @@ impl Content {
         }
     }
 
-    /// The frame for every remote subscriber in `scope`. The publisher's id is left out: it is the sender's.
+    /// Encodes the frame for the remote subscribers in `scope`.
     pub(crate) fn to_frame(&self, wait: Duration, scope: &Scope) -> Result<Frame, PayloadError> {
         self.to_frame_at(wait, scope, None, &[])
     }
 
-    /// The same, to be acknowledged under this number, or with its places in trees.
+    /// Like [`to_frame`](Self::to_frame), with an acknowledgement number or tree positions.
     pub(crate) fn to_frame_at(
         &self,
         wait: Duration,
@@ -299,12 +301,12 @@ impl Content {
         Frame::new(FrameKind::PUBLISH, &header, self.payload.bytes.clone()).map_err(PayloadError::Frame)
     }
 
-    /// The header for whoever wants the topic, without regard to groups.
+    /// Builds the wire header with the default scope.
     pub(crate) fn to_header(&self, wait: Duration) -> wire::Publish {
         self.to_wire(wait, &Scope::default(), None, Vec::new())
     }
 
-    /// The header. The publisher's id is left out.
+    /// Builds the wire header. The publisher's id is omitted because the connection identifies the sender.
     pub(crate) fn to_wire(
         &self,
         wait: Duration,
@@ -334,13 +336,13 @@ impl Content {
     }
 }
 
-/// Most places of a message in trees that are told, and read.
+/// Maximum number of tree positions sent or accepted per message.
 pub(crate) const PLACES_MAX: usize = 8;
 
-/// The place of a message among those of its publisher in one tree.
+/// Position of a message in its publisher's stream in one tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// The subscribers to this very pattern make the tree.
+    /// The pattern that identifies the tree.
     pub(crate) pattern: Pattern,
     pub(crate) run: u64,
     pub(crate) number: u64,
@@ -359,36 +361,36 @@ impl Place {
         }
     }
 
-    /// `None`: it cannot be one.
+    /// Decodes a position, or returns `None` if it is invalid.
     pub(crate) fn from_wire(place: &wire::TreePlace) -> Option<Self> {
         let wire::TreePlace { pattern, run, number, since, continued } = place;
-        // Nobody counts so far; and whoever adds to it must not overflow.
+        // Reject implausibly large numbers, so that later arithmetic cannot overflow.
         let is_numbered = (1..=*number).contains(since) && *number <= u64::MAX / 2;
         let pattern = pattern.parse().ok().filter(|_| is_numbered)?;
         Some(Self { pattern, run: *run, number: *number, since: *since, continued: *continued })
     }
 }
 
-/// A message as it came in, checked.
+/// A received and validated message.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     pub(crate) content: Content,
-    /// How long the publisher lets a full subscriber wait.
+    /// How long the publisher allows the message to wait for a full subscriber.
     pub(crate) wait: Duration,
-    /// Whom this copy is for.
+    /// The subscriptions that this copy is addressed to.
     pub(crate) scope: Scope,
-    /// If it is to be acknowledged.
+    /// Set if the publisher requests an acknowledgement.
     pub(crate) number: Option<Number>,
-    /// Where it belongs in trees that match its topic.
+    /// Positions in the trees that match the topic.
     pub(crate) places: Vec<Place>,
 }
 
-/// Why an incoming frame is refused.
+/// Reason for rejecting an incoming frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BadFrame {
-    /// Not the message it should be, or past a limit.
+    /// The frame cannot be decoded or exceeds a limit.
     Malformed,
-    /// It names another publisher than its sender.
+    /// The claimed publisher does not match the sender or the signature.
     Publisher,
 }
 
@@ -402,7 +404,7 @@ impl From<BadFrame> for RefuseReason {
 }
 
 impl Incoming {
-    /// Whether there is nothing special about it: many of its kind may share a frame.
+    /// Returns whether the message needs no special handling, and so may share a frame with others.
     pub(crate) fn is_plain(&self) -> bool {
         let Self { content, scope, number, places, .. } = self;
         content.retained_as == 0
@@ -418,7 +420,7 @@ impl Incoming {
         Self::from_wire(from, header, frame.into_payload())
     }
 
-    /// A message of which `from` is proven to be the publisher.
+    /// Decodes and validates a message whose publisher has been authenticated as `from`.
     pub(crate) fn from_wire(from: NodeId, header: wire::Publish, payload: Bytes) -> Result<Self, BadFrame> {
         if !header.publisher.is_empty() && header.publisher.as_ref() != from.as_bytes() {
             return Err(BadFrame::Publisher);

@@ -1,4 +1,4 @@
-//! What is counted.
+//! Prometheus metrics for pub/sub.
 
 use macula_transport::DurationHistogram;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
@@ -16,11 +16,11 @@ macro_rules! metrics {
         #[derive(Default, Debug, Clone)]
         pub struct PubSubMetrics {
             $(#[doc = $counts] pub $name: $metric,)*
-            /// What happens in trees.
+            /// Metrics for trees.
             pub tree: TreeMetrics,
             /// Payload sizes of published and received messages.
             pub message_bytes: SizeHistogram,
-            /// Time until everybody had taken a message that was to be acknowledged, or had been given up.
+            /// Time until a message was acknowledged by all subscribers or timed out.
             pub acknowledged_seconds: DurationHistogram,
         }
 
@@ -33,7 +33,7 @@ macro_rules! metrics {
                 let sizes = self.message_bytes.clone();
                 registry.register_with_unit("message", "Payload sizes of messages", Unit::Bytes, sizes);
                 let waited = self.acknowledged_seconds.clone();
-                registry.register_with_unit("acknowledgement", "Time until all had acknowledged a message", Unit::Seconds, waited);
+                registry.register_with_unit("acknowledgement", "Time until all subscribers acknowledged a message", Unit::Seconds, waited);
             }
         }
     };
@@ -70,7 +70,7 @@ metrics! {
     tree_slow: Counter = "Messages dropped because a neighbour in a tree was too slow";
 }
 
-/// Why a copy was lost.
+/// Reason for dropping a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum DropReason {
     /// The queue to the peer was full.
@@ -84,25 +84,25 @@ pub enum DropReason {
 /// Labels of [`PubSubMetrics::dropped`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct DropLabels {
-    /// Why.
+    /// Reason for dropping the copy.
     pub reason: DropReason,
 }
 
 /// Labels of [`PubSubMetrics::acknowledgements`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct AckLabels {
-    /// What became of the copy.
+    /// Outcome of the delivery.
     pub outcome: AckOutcome,
 }
 
-/// What became of a copy that is to be acknowledged.
+/// Outcome of an acknowledged delivery to one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum AckOutcome {
-    /// Everybody there who wants it took it.
+    /// Every matching subscription processed the message.
     Taken,
-    /// Nobody there wants it after all.
+    /// The node's filters rejected the message.
     Unwanted,
-    /// Not everybody there took it, as far as is known.
+    /// At least one subscription is not known to have processed the message.
     Missed,
 }
 
@@ -118,31 +118,31 @@ pub enum FilterPlace {
 /// Labels of [`PubSubMetrics::filtered`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct FilterLabels {
-    /// Where.
+    /// Where the filter was evaluated.
     pub place: FilterPlace,
 }
 
-/// Why something from a peer was refused.
+/// Reason for refusing input from a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum RefuseReason {
-    /// No message, or past a limit.
+    /// The input cannot be decoded or exceeds a limit.
     Malformed,
-    /// It names another publisher than its sender.
+    /// The claimed publisher does not match the sender or the signature.
     Publisher,
-    /// This node is not in its realm.
+    /// This node is not in the message's realm.
     Realm,
-    /// Policy says no.
+    /// The access policy forbids the operation.
     Forbidden,
-    /// A kind of frame that this version does not know.
+    /// The frame kind is unknown to this version.
     UnknownKind,
-    /// An interest record holds something that is no pattern.
+    /// An interest record contains an invalid entry.
     Interest,
 }
 
 /// Labels of [`PubSubMetrics::refused`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RefuseLabels {
-    /// Why.
+    /// Reason for refusing the input.
     pub reason: RefuseReason,
 }
 

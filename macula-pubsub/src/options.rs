@@ -1,4 +1,4 @@
-//! What a caller chooses, and what an operator configures.
+//! Per-call options and node configuration.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -9,32 +9,32 @@ use macula_proto::Realm;
 use crate::fanout::tree::TreeConfig;
 use crate::{Filter, FilterError, Group, GroupError};
 
-/// What happens to a message for a subscriber whose queue is full.
+/// Policy for messages that arrive while a subscriber's queue is full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LagPolicy {
-    /// The oldest queued messages go, and are counted. Holds nobody up.
+    /// Drop and count the oldest queued messages. Never blocks.
     #[default]
     DropOldest,
-    /// The new message waits for room, at most as long as its publisher allows
-    /// ([`PublishOptions::wait`]); then it is dropped and counted. While it waits, later messages of the same
-    /// peer wait behind it, for all subscribers on this node.
+    /// Wait for room for up to [`PublishOptions::wait`], then drop and count the new message. While it waits,
+    /// later messages from the same peer are delayed for all subscribers on this node.
     Wait,
 }
 
-/// What a subscription wants, and how its queue behaves.
+/// Options for a subscription and its queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SubscribeOptions {
-    /// Which messages of the topics it wants; all if there is none. Publishers do not send what no filter of a node lets
-    /// through, as far as the filters fit into its announcement. Default none.
+    /// Filter that messages must pass. Publishers apply it too, provided that it fits in the announcement.
+    /// Defaults to `None`.
     pub filter: Option<Filter>,
-    /// The queue group that it is in: of all subscriptions of the realm in this group, one gets each message. Default none.
+    /// Queue group to join. Each message goes to one of the realm's subscriptions in the group. Defaults to
+    /// `None`.
     pub group: Option<Group>,
-    /// Most messages that wait to be received. Default 1,024.
+    /// Maximum number of queued messages. Defaults to 1,024.
     pub queue_messages: NonZeroUsize,
-    /// Most payload bytes that wait to be received; a larger single message is taken into an empty queue.
-    /// Default 16 MiB.
+    /// Maximum total payload size of the queued messages. An empty queue accepts a single larger message.
+    /// Defaults to 16 MiB.
     pub queue_bytes: NonZeroUsize,
-    /// What happens when the queue is full. Default [`LagPolicy::DropOldest`].
+    /// Policy applied when the queue is full. Defaults to [`LagPolicy::DropOldest`].
     pub lag: LagPolicy,
 }
 
@@ -54,31 +54,30 @@ impl SubscribeOptions {
     /// Receives only the messages that pass this [`Filter`].
     ///
     /// # Errors
-    /// [`FilterError`]: where the text is no filter, and which rule it breaks.
+    /// Returns a [`FilterError`] with the position of the problem if `filter` is invalid.
     pub fn filter(mut self, filter: &str) -> Result<Self, FilterError> {
         self.filter = Some(filter.parse()?);
         Ok(self)
     }
 
-    /// Joins a queue group: each message goes to one of the group's subscriptions.
+    /// Joins a queue group, in which each message goes to only one subscription.
     ///
     /// # Errors
-    /// [`GroupError`]: which rule the name breaks.
+    /// Returns a [`GroupError`] if the name is invalid.
     pub fn group(mut self, group: &str) -> Result<Self, GroupError> {
         self.group = Some(group.parse()?);
         Ok(self)
     }
 }
 
-/// How long a message may be held up.
+/// Timeouts for publishing a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PublishOptions {
-    /// How long the message may wait for room: here, in the queue to a busy peer; there, at a full subscriber
-    /// that asked for [`LagPolicy::Wait`] (receivers cap that). Default zero: it is dropped for that peer or
-    /// subscriber, and counted.
+    /// Maximum time to wait for room, both in the send queue to a busy peer and at a full subscriber that
+    /// uses [`LagPolicy::Wait`]. Receivers cap this value. Defaults to zero, which drops and counts the copy.
     pub wait: Duration,
-    /// How long the message may wait for a connection to a peer that is not connected. Default 5 s.
-    /// Connected peers have it by then.
+    /// Maximum time to wait for a connection to a peer. Does not delay peers that are already connected.
+    /// Defaults to 5 s.
     pub connect: Duration,
 }
 
@@ -88,40 +87,41 @@ impl Default for PublishOptions {
     }
 }
 
-/// What an operator configures.
+/// Configuration of a [`PubSub`](crate::PubSub).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PubSubConfig {
-    /// The realms that this node is in. Default: the default realm.
+    /// The realms that this node belongs to. Defaults to the default realm.
     pub realms: BTreeSet<Realm>,
-    /// How long a topic that is not published to keeps its route and its watches. Default 5 min.
-    /// A route in use is kept fresh by its watches, so this is no bound on staleness.
+    /// How long an unused route and its watches stay cached. Watches keep routes up to date, so this does not
+    /// affect staleness. Defaults to 5 min.
     pub cache_ttl: Duration,
-    /// Most topics with a cached route; the least recently used go first. Default 10,000.
+    /// Maximum number of cached routes. The least recently used is evicted first. Defaults to 10,000.
     pub max_cache_size: NonZeroUsize,
-    /// How long the first publish of a topic waits to learn who subscribes. Default 5 s.
+    /// Timeout for looking up subscribers on the first publish to a topic. Defaults to 5 s.
     pub lookup_timeout: Duration,
-    /// How long connecting to a peer may take, in all. Default 10 s.
+    /// Overall timeout for connecting to a peer. Defaults to 10 s.
     pub dial_timeout: Duration,
-    /// Most bytes that wait for one peer's connection, besides the connection's own queue. Default 1 MiB.
+    /// Maximum number of bytes queued per peer, in addition to the connection's own queue. Defaults to 1 MiB.
     pub link_queue_bytes: usize,
-    /// Most bytes that are kept for one peer until it has acknowledged them. Default 4 MiB.
+    /// Maximum number of unacknowledged bytes per peer. Defaults to 4 MiB.
     pub unacked_bytes: usize,
-    /// The longest that a publisher's [`PublishOptions::wait`] is honoured by this node's subscribers. Default 5 s.
+    /// Upper limit that this node applies to a publisher's [`PublishOptions::wait`]. Defaults to 5 s.
     pub wait_max: Duration,
-    /// Most (publisher, topic) pairs in the de-duplication window. Default 65,536, about 20 MiB when full.
+    /// Maximum number of (publisher, topic) pairs in the deduplication window. Defaults to 65,536, which
+    /// takes about 20 MiB when full.
     pub window_topics: usize,
-    /// Most subscriptions of this node. Default 1,000,000.
+    /// Maximum number of subscriptions on this node. Defaults to 1,000,000.
     pub subscriptions_max: usize,
-    /// How many nodes with one and the same pattern a publisher sends a message to itself. If there are more, they pass
-    /// it on among themselves, in a [tree](crate::fanout::tree), until there are half as many. Default 64: a node keeps a hundred
-    /// connections.
+    /// Maximum number of nodes with the same pattern that a publisher sends to directly. Above this, they
+    /// form a [tree](crate::fanout::tree), which lasts until their number falls to half. Defaults to 64,
+    /// since a node keeps about a hundred connections.
     pub direct_max: usize,
-    /// In the trees of so many of its subscriptions' patterns this node takes part, at most; of further ones,
-    /// publishers send it a copy themselves. Default 8, of which each takes up to eight connections.
+    /// Maximum number of trees that this node joins. For further patterns, publishers send to it directly.
+    /// Each tree uses up to eight connections. Defaults to 8.
     pub trees_max: usize,
-    /// What bounds each tree.
+    /// Parameters for each tree.
     pub tree: TreeConfig,
-    /// How long the records of this node may take to be withdrawn at shutdown. Default 2 s.
+    /// Timeout for withdrawing this node's records at shutdown. Defaults to 2 s.
     pub shutdown_timeout: Duration,
 }
 

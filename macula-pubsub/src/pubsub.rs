@@ -1,4 +1,4 @@
-//! [`PubSub`]: one node's topics over a transport and a directory.
+//! [`PubSub`], the pub/sub service of one node.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,20 +37,22 @@ use crate::{
     SubscriptionInfo, SubscriptionState,
 };
 
-/// The window is split by publisher, so that connections do not wait for each other.
+/// Number of deduplication window shards. Sharding by publisher reduces contention between connections.
 pub(crate) const WINDOW_SHARDS: usize = 16;
 
-/// How often idle routes are looked for, as a part of their time to live.
+/// Number of sweeps for idle routes per `cache_ttl`.
 const SWEEPS_PER_TTL: u32 = 4;
 
-/// Is told the topic, the publisher and the headers of a message. It must not block.
+/// Callback that receives the topic, publisher and headers of a message. Must not block.
 pub type HeadersObserver = fn(&Name, &NodeId, &Headers);
 
-/// One node's topics. Cheap to clone; all clones are the same node.
+/// The pub/sub service of one node. Cheap to clone; clones share their state.
 ///
-/// Whoever owns it must do three things: give it every frame of its service
-/// ([`on_lane_frame_with`](Self::on_lane_frame_with)) and say when none is at hand ([`on_lane_pause`](Self::on_lane_pause)), [`run`](Self::run) it in one task, and
-/// [`replay`](Self::replay) after the directory was restarted.
+/// The owner must:
+/// - pass it every pub/sub frame with [`on_lane_frame_with`](Self::on_lane_frame_with), and call
+///   [`on_lane_pause`](Self::on_lane_pause) when no further frame is ready;
+/// - call [`run`](Self::run) in one task;
+/// - call [`replay`](Self::replay) after the directory restarts.
 pub struct PubSub<T: Transport, D: Directory> {
     pub(crate) inner: Arc<Inner<T, D>>,
 }
@@ -60,7 +62,7 @@ pub(crate) struct Inner<T: Transport, D: Directory> {
     pub(crate) me: NodeId,
     pub(crate) epoch: u64,
     pub(crate) gate: Arc<dyn Gate>,
-    /// By which generation of the gate this node's own subscriptions were looked at last.
+    /// Gate generation against which local subscriptions were last checked.
     heeded: AtomicU64,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) config: PubSubConfig,
@@ -70,29 +72,30 @@ pub(crate) struct Inner<T: Transport, D: Directory> {
     pub(crate) directory: D,
     pub(crate) announcer: Arc<Announcer<D, Sealed<Interests>>>,
     pub(crate) retained: Arc<Announcer<D, Sealed<RetainedTable>>>,
-    /// The realms of this node, and whether what its last run retained there was taken over.
+    /// For each realm, set once the values retained before the last restart have been recovered.
     pub(crate) resumed: BTreeMap<Realm, OnceCell<()>>,
     pub(crate) routes: Routes<D>,
     pub(crate) recent: Recent,
     pub(crate) windows: [Mutex<Window>; WINDOW_SHARDS],
     pub(crate) to_wake: ToWake,
-    /// How many messages of this node were to be acknowledged.
+    /// The last acknowledgement number assigned by this node.
     pub(crate) acknowledged: AtomicU64,
     pub(crate) acks: Arc<Acks>,
     pub(crate) once: Arc<Once>,
     pub(crate) tasks: TaskTracker,
-    /// Trees, if this node can sign for them.
+    /// Tree state, set by [`PubSub::with_trees`].
     pub(crate) fanout: OnceLock<Fanout>,
-    /// Where retained values are kept, if not in the directory.
+    /// Store for retained values. If unset, they are stored in the directory.
     pub(crate) shared: OnceLock<Shared>,
-    /// Is told of messages with headers that came here.
+    /// Called for each delivered remote message that has headers.
     pub(crate) observer: OnceLock<HeadersObserver>,
 }
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
-    /// The topics of the node that `transport` and `directory` belong to.
+    /// Creates the service for the node that `transport` and `directory` belong to.
     ///
-    /// `epoch` must be drawn anew for each call: subscribers tell by it that message numbers begin anew.
+    /// `epoch` must be a fresh random value. Subscribers use it to detect that sequence numbers have
+    /// restarted.
     pub fn new(
         transport: T,
         directory: D,
@@ -145,42 +148,46 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Takes part in [trees](crate::fanout::tree), as publisher and as subscriber, from now on. What others forward has to be signed;
-    /// `seed` is for random choices. Without this, every message is sent to each node directly. Call it once, before use.
+    /// Enables [trees](crate::fanout::tree) for both publishing and subscribing. Call it once, before use.
+    ///
+    /// `signer` and `verifier` authenticate forwarded messages, and `seed` seeds the random choice of peers.
+    /// Without trees, every message is sent directly to each node.
     #[must_use]
     pub fn with_trees(self, signer: Arc<dyn Signer>, verifier: Arc<dyn Verifier>, seed: u64) -> Self {
-        // A second call changes nothing.
+        // Only the first call takes effect.
         let _ = self.inner.fanout.set(Fanout::new(signer, verifier, seed));
         let _ = self.inner.routes.direct_max.set(self.inner.config.direct_max);
         self
     }
 
-    /// Has retained values kept there instead of in the directory, from now on, and opened by this reader. They are signed with the key of
-    /// [`with_trees`](Self::with_trees), so this comes after it. Call it once, before use.
+    /// Stores retained values in `values` instead of the directory, and verifies them with `reader`.
+    ///
+    /// Call it once, before use and after [`with_trees`](Self::with_trees), whose key signs the values.
     pub fn keep_in(&self, values: Arc<dyn LastValues>, reader: KeptReader) {
         let inner = &self.inner;
         if let Some(fanout) = inner.fanout.get() {
-            // A second call changes nothing.
+            // Only the first call takes effect.
             let _ = inner.shared.set(Shared::new(values, reader, fanout.signer.clone()));
         }
     }
 
-    /// Has this function told of each message with headers that comes from another node and has subscribers here. Call it once, before
+    /// Sets a callback for each remote message that has headers and local subscribers. Call it once, before
     /// use.
     pub fn observe_headers(&self, observer: HeadersObserver) {
-        // A second call changes nothing.
+        // Only the first call takes effect.
         let _ = self.inner.observer.set(observer);
     }
 
-    /// Subscribes to a topic or a family of topics.
+    /// Subscribes to a topic or pattern.
     ///
-    /// Returns once the directory's holders have the interest and each publisher that watches it knows, or its
-    /// watch lapsed ([`Subscription::announced`] says how many did). From then on nothing is missed that such a
-    /// publisher sends; one that publishes the topic for the first time looks the interest up before it sends.
-    /// If this node has the same interest announced already, this returns at once with what became of that.
+    /// Returns once the directory has stored the interest and every watching publisher has either been
+    /// notified or timed out (see [`Subscription::announced`]). No later message from a notified publisher is
+    /// missed, and new publishers look up the interest before sending. If this node has already announced the
+    /// same interest, returns immediately with the earlier result.
     ///
     /// # Errors
-    /// [`SubscribeError`]; after an error there is no subscription. Dropping the future undoes it too.
+    /// Returns a [`SubscribeError`] if the subscription could not be created. An error, or dropping the
+    /// future, leaves no subscription behind.
     pub async fn subscribe(
         &self,
         realm: &Realm,
@@ -190,8 +197,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.subscribe_from(realm, pattern, options, None, false).await
     }
 
-    /// The same. `shared`: into a queue that is there already. `is_behind`: values from before come first, and until they are received, what
-    /// follows must not get lost.
+    /// Subscribes, delivering into `shared` if given. `is_behind` raises the queue's limits until retained
+    /// values have been received.
     pub(crate) async fn subscribe_from(
         &self,
         realm: &Realm,
@@ -215,7 +222,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             inner.events,
             Debug,
             "subscription_added",
-            "a subscription was made",
+            "subscription added",
             realm = realm,
             pattern = subscriber.want.pattern,
         );
@@ -223,16 +230,16 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             inner.forget(&subscriber);
             return Err(SubscribeError::GroupsAnnounced(subscriber.want.pattern.clone()));
         };
-        // From here on, dropping the handle undoes everything.
+        // From here on, dropping the handle rolls everything back.
         let mut subscription = Subscription::new(subscriber, inner.clone());
         subscription.announced = inner.make_known(&subscription, &key).await?;
         Ok(subscription)
     }
 
-    /// Publishes with the default options.
+    /// Publishes a message with the default options.
     ///
     /// # Errors
-    /// As [`publish_with`](Self::publish_with).
+    /// See [`publish_with`](Self::publish_with).
     pub async fn publish(
         &self,
         realm: &Realm,
@@ -242,10 +249,12 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.publish_with(realm, topic, payload, PublishOptions::default()).await
     }
 
-    /// Takes back what `Subscription`s that were dropped left announced, and gives up idle routes, until `stop`.
-    /// Then every subscription ends, and this node's records are withdrawn, as far as
-    /// [`shutdown_timeout`](PubSubConfig::shutdown_timeout) allows; its retained values stay until they expire. Run it in one task; it may be started again
-    /// if that task died.
+    /// Runs background maintenance, such as withdrawing dropped subscriptions and evicting idle routes, until
+    /// `stop` is cancelled.
+    ///
+    /// It then ends all subscriptions and withdraws this node's interest records, within
+    /// [`shutdown_timeout`](PubSubConfig::shutdown_timeout). Retained values remain until they expire. Run
+    /// this in a single task, which may be restarted if it dies.
     pub async fn run(&self, stop: CancellationToken) {
         let inner = &self.inner;
         tokio::select! {
@@ -272,46 +281,49 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         }
     }
 
-    /// Announces every live subscription and every retained value again, for a directory that was restarted.
+    /// Announces all subscriptions and retained values again, after the directory has restarted.
     ///
     /// # Errors
-    /// The first failure. The rest was tried, and what failed is tried again by [`run`](Self::run).
+    /// Returns the first failure. All records are still attempted, and [`run`](Self::run) retries the failed
+    /// ones.
     pub async fn replay(&self) -> Result<(), DirectoryError> {
         let retained = self.inner.retained.replay().await;
         self.inner.announcer.replay().await.and(retained)
     }
 
-    /// What the gate answers has changed: routes are read again before they are used, and what this node has in the directory is sealed
-    /// anew where that has changed.
+    /// Signals that the gate's policy has changed. Routes are rebuilt before their next use, and this node's
+    /// records are resealed where necessary.
     pub fn policy_changed(&self) {
         self.inner.routes.outdate();
         self.inner.announcer.review();
         self.inner.retained.review();
     }
 
-    /// Somebody is gone, or back: routes are read again before they are used. Nothing is sent to those who are gone.
+    /// Signals that a node has died, left or returned. Routes are rebuilt before their next use, without the
+    /// nodes that are gone.
     pub fn liveness_changed(&self) {
         self.inner.routes.outdate();
         self.inner.forget_the_gone();
     }
 
-    /// The node was alone and has joined a mesh: who subscribes is looked up again before anything else is published.
+    /// Signals that this previously isolated node has joined a mesh. Subscribers are looked up again before
+    /// the next message is published.
     pub fn mesh_joined(&self) {
         self.inner.routes.look_anew(self.inner.clock.now(), &self.inner.metrics);
     }
 
-    /// The trees in which this node takes part, in order of realm and pattern.
+    /// Returns the trees that this node is a member of, sorted by realm and pattern.
     pub fn trees(&self) -> Vec<TreeInfo> {
         self.inner.trees()
     }
 
-    /// The live subscriptions, in order of id.
+    /// Returns the active subscriptions, sorted by id.
     pub fn subscriptions(&self) -> Vec<SubscriptionInfo> {
         self.inner.local.infos()
     }
 
-    /// This node's subscriptions to a topic, whatever their realm, and others whose pattern `is_like` it: for those who wonder why a
-    /// message does not arrive. At most 64 of each.
+    /// Returns the local subscriptions in any realm that match `topic`, and those whose pattern satisfies
+    /// `is_like`, up to 64 of each. Intended for diagnosing delivery problems.
     pub fn subscriptions_about(
         &self,
         topic: &Name,
@@ -321,7 +333,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.inner.local.about(topic, is_like)
     }
 
-    /// The topics with a cached route, in order of realm and topic.
+    /// Returns the cached routes, sorted by realm and topic.
     pub fn routes(&self) -> Vec<RouteInfo> {
         let inner = &self.inner;
         let now = self.inner.clock.now();
@@ -353,24 +365,24 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         registry.register("pubsub_route_overflows", help, self.inner.routes.cache.overflows().clone());
     }
 
-    /// What happens to its subscriptions.
+    /// Returns the source of subscription events.
     pub fn events(&self) -> &Events {
         &self.inner.events
     }
 
-    /// What is counted.
+    /// Returns the service's metrics.
     pub fn metrics(&self) -> &PubSubMetrics {
         &self.inner.metrics
     }
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Asks the gate about this node itself.
+    /// Checks whether the gate permits this node to perform `action`.
     pub(crate) fn check(&self, realm: &Realm, action: Action<'_>) -> Result<(), Forbidden> {
         self.gate.check(Access { peer: self.me, realm, action })
     }
 
-    /// Once the gate may answer differently, looks at this node's own subscriptions again.
+    /// Rechecks the local subscriptions if the policy has changed.
     pub(crate) fn heed_gate(&self) {
         let generation = self.gate.generation();
         if self.heeded.swap(generation, Ordering::AcqRel) != generation {
@@ -381,7 +393,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Delivers nothing more to a subscriber; says whether it was there.
+    /// Removes a subscriber, and returns whether it was present.
     fn forget(&self, subscriber: &Subscriber) -> bool {
         let was_there = self.local.remove(subscriber);
         if was_there {
@@ -391,7 +403,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 self.events,
                 Debug,
                 "subscription_removed",
-                "a subscription ended",
+                "subscription removed",
                 realm = subscriber.realm,
                 pattern = subscriber.want.pattern,
             );

@@ -1,4 +1,4 @@
-//! What lies in the directory for the members of a realm, sealed where the gate says so: the nodes that keep it may be in others.
+//! Sealing of directory records, since the nodes that store a realm's records may not belong to it.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -7,12 +7,12 @@ use bytes::Bytes;
 use macula_dht::{Directory, DirectoryError, Found, Records};
 use macula_proto::{Gate, Key, Realm};
 
-/// A table of records that knows for which realm each of them is.
+/// A table of records that each belong to a realm.
 pub(crate) trait InRealms: Records<Name = Key> {
     fn realm(&self, key: &Key) -> Option<&Realm>;
 }
 
-/// A table whose records are sealed on their way into the directory.
+/// A table whose records are sealed by the gate before they are announced.
 pub(crate) struct Sealed<R> {
     records: R,
     gate: Arc<dyn Gate>,
@@ -52,7 +52,7 @@ impl<R> DerefMut for Sealed<R> {
     }
 }
 
-/// Looks up what members of a realm have left at a key. What this node cannot open is left out.
+/// Looks up and unseals a realm's records at `key`, skipping those that cannot be unsealed.
 pub(crate) async fn find<D: Directory>(
     directory: D,
     gate: Arc<dyn Gate>,

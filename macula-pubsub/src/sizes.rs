@@ -1,4 +1,4 @@
-//! Sizes of messages, counted without a lock: every message passes here.
+//! A lock-free histogram of message sizes, since every message updates it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 
-/// Buckets of the histogram: up to 16 B, then each four times as large as the one before, up to 1 MiB; the last one has no bound.
+/// Number of buckets. Their bounds grow by a factor of four from 16 B to 1 MiB, and the last is unbounded.
 const BUCKETS: usize = 10;
-/// The first bucket's bound is two to the power of this.
+/// Base-2 logarithm of the first bucket's bound.
 const FIRST_BITS: u32 = 4;
 
 /// A histogram of sizes in bytes. Cloning it shares the counts.
@@ -22,7 +22,7 @@ struct Counts {
     sum: AtomicU64,
 }
 
-/// Sizes of messages that came together, to be [added](SizeHistogram::add) at once.
+/// Sizes of a batch of messages, to be [added](SizeHistogram::add) in one step.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sizes {
     buckets: [u32; BUCKETS],
@@ -30,13 +30,13 @@ pub(crate) struct Sizes {
 }
 
 impl SizeHistogram {
-    /// Counts one message.
+    /// Records the size of one message.
     pub fn observe(&self, bytes: usize) {
         self.0.buckets[bucket(bytes)].fetch_add(1, Relaxed);
         self.0.sum.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// How many were counted.
+    /// Returns the number of recorded messages.
     pub fn count(&self) -> u64 {
         self.0.buckets.iter().map(|count| count.load(Relaxed)).sum()
     }
@@ -56,7 +56,7 @@ impl Sizes {
     }
 }
 
-/// The first bucket whose bound is not below this size.
+/// Returns the index of the first bucket whose bound is at least `bytes`.
 fn bucket(bytes: usize) -> usize {
     let bits = usize::BITS - bytes.saturating_sub(1).leading_zeros();
     (bits.saturating_sub(FIRST_BITS).div_ceil(2) as usize).min(BUCKETS - 1)
@@ -70,7 +70,7 @@ impl EncodeMetric for SizeHistogram {
         };
         let counts = self.0.buckets.iter().map(|count| count.load(Relaxed));
         let buckets: Vec<(f64, u64)> = counts.enumerate().map(|(nth, count)| (bound(nth), count)).collect();
-        // Of the same moment as the buckets, so that they add up.
+        // Derive the count from the same snapshot, so that it matches the buckets.
         let count = buckets.iter().map(|(_, count)| count).sum();
         encoder.encode_histogram::<NoLabelSet>(self.0.sum.load(Relaxed) as f64, count, &buckets, None)
     }

@@ -1,7 +1,7 @@
-//! What a subscriber's node has to say to publishers that wait for acknowledgements.
+//! The subscriber side of acknowledged delivery.
 //!
-//! A publisher gives each message that is to be acknowledged a number. The node remembers what became of the number, so that it can
-//! say so again if the message comes again, and never gives its subscriptions one number twice.
+//! A publisher numbers each message that requires an acknowledgement. The receiving node records the outcome
+//! for each number, so that it can acknowledge a retransmission without delivering it twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,25 +19,25 @@ use crate::message::{Content, Incoming};
 use crate::metrics::RefuseReason;
 use crate::pubsub::Inner;
 
-/// How many numbers of one publisher a node remembers: the last so many.
+/// Number of recent acknowledgement numbers remembered per publisher.
 pub(crate) const REMEMBERED_MAX: usize = 4_096;
 
-/// How many publishers a node remembers numbers of.
+/// Maximum number of publishers to track.
 const PUBLISHERS_MAX: usize = 1_024;
 
-/// Most acknowledgements in one frame.
+/// Maximum number of acknowledgements per frame.
 const BATCH_MAX: usize = 512;
 
-/// A message that is to be acknowledged, in the publisher's count.
+/// Publisher-assigned identifier of a message that requires an acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Number(pub(crate) u64);
 
-/// What this node remembers of the numbers that publishers gave it, and has still to say.
+/// Recorded outcomes and unsent acknowledgements for all publishers.
 #[derive(Debug, Default)]
 pub(crate) struct Acks {
     publishers: Mutex<BTreeMap<NodeId, PublisherAcks>>,
     heard: AtomicU64,
-    /// Publishers to whom something is to be said, and nobody is saying it. Each at most once.
+    /// Publishers that have unsent acknowledgements but no sending task. Contains no duplicates.
     unheard: Mutex<VecDeque<NodeId>>,
     settled: Notify,
 }
@@ -45,29 +45,29 @@ pub(crate) struct Acks {
 #[derive(Debug, Default)]
 struct PublisherAcks {
     epoch: Option<u64>,
-    /// The epoch before this one, of which stragglers may come.
+    /// The previous epoch, from which delayed messages may still arrive.
     superseded: Option<u64>,
-    /// `None`: its subscriptions have it and are not done.
+    /// Outcome by number; `None` while subscriptions are still processing the message.
     numbers: BTreeMap<Number, Option<Outcome>>,
     to_say: VecDeque<(Number, Outcome)>,
-    /// Somebody is saying it, or is about to.
+    /// Whether a task is sending acknowledgements to this publisher, or is about to.
     saying: bool,
     heard: u64,
 }
 
-/// What is known of a number.
+/// Delivery status of an acknowledgement number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Known {
-    /// It comes for the first time, as far as is remembered.
+    /// Not seen before, or no longer remembered.
     New,
-    /// It came, and is not settled.
+    /// Received, but the outcome is not known yet.
     Open,
-    /// It is settled.
+    /// Processed with this outcome.
     Settled(Outcome),
 }
 
 impl Acks {
-    /// Looks a number up.
+    /// Returns the status of `number`.
     pub(crate) fn know(&self, publisher: NodeId, epoch: u64, number: Number) -> Known {
         let mut publishers = self.publishers.lock();
         let Some(known) = publishers.get_mut(&publisher).filter(|known| known.epoch == Some(epoch)) else {
@@ -81,7 +81,9 @@ impl Acks {
         }
     }
 
-    /// The next publisher to whom something is to be said: with [`next_batch`](Self::next_batch), to the end. Cancel-safe.
+    /// Waits for a publisher with unsent acknowledgements. Cancel-safe.
+    ///
+    /// The caller must then call [`next_batch`](Self::next_batch) until it returns `None`.
     pub(crate) async fn next_to_tell(&self) -> NodeId {
         loop {
             if let Some(publisher) = self.try_next_to_tell() {
@@ -91,12 +93,12 @@ impl Acks {
         }
     }
 
-    /// The same, if there is one now.
+    /// Returns a publisher with unsent acknowledgements, without waiting.
     pub(crate) fn try_next_to_tell(&self) -> Option<NodeId> {
         self.unheard.lock().pop_front()
     }
 
-    /// Remembers a number as open. `false`: it is known already, or of an earlier run of the publisher.
+    /// Records `number` as open. Returns `false` if it is a duplicate or belongs to the previous epoch.
     pub(crate) fn open(&self, publisher: NodeId, epoch: u64, number: Number) -> bool {
         let mut publishers = self.publishers.lock();
         if publishers.len() >= PUBLISHERS_MAX && !publishers.contains_key(&publisher) {
@@ -122,11 +124,11 @@ impl Acks {
         true
     }
 
-    /// A number is settled, or is to be answered again. May be called on any thread.
+    /// Records the outcome of `number` and queues an acknowledgement. May be called from any thread.
     pub(crate) fn settle(&self, publisher: NodeId, epoch: u64, number: Number, outcome: Outcome) {
         let mut publishers = self.publishers.lock();
         let Some(known) = publishers.get_mut(&publisher).filter(|known| known.epoch == Some(epoch)) else {
-            // It has started again since, or is forgotten.
+            // The publisher has restarted, or its entry was evicted.
             return;
         };
         if let Some(open) = known.numbers.get_mut(&number) {
@@ -141,7 +143,7 @@ impl Acks {
         }
     }
 
-    /// Notes what became of an open number. That is said only if the number comes again.
+    /// Records the outcome of an open number, to be acknowledged only if the message arrives again.
     pub(crate) fn settle_quietly(&self, publisher: NodeId, number: Number, outcome: Outcome) {
         let mut publishers = self.publishers.lock();
         if let Some(known) = publishers.get_mut(&publisher)
@@ -151,7 +153,7 @@ impl Acks {
         }
     }
 
-    /// What is to be said to a publisher next; `None` ends the duty to say it.
+    /// Takes the next batch of acknowledgements for `publisher`. After `None`, the sending task must stop.
     pub(crate) fn next_batch(&self, publisher: NodeId) -> Option<wire::PublishAcks> {
         let mut publishers = self.publishers.lock();
         let known = publishers.get_mut(&publisher)?;
@@ -174,7 +176,7 @@ impl Acks {
         Some(acks)
     }
 
-    /// The publisher cannot be told: it asks again.
+    /// Discards unsent acknowledgements for an unreachable publisher, which will retransmit.
     pub(crate) fn give_up(&self, publisher: NodeId) {
         if let Some(known) = self.publishers.lock().get_mut(&publisher) {
             known.to_say.clear();
@@ -183,7 +185,7 @@ impl Acks {
     }
 }
 
-/// Every number of a frame with its outcome.
+/// Iterates over the numbers and outcomes in an acknowledgement frame.
 pub(crate) fn read(acks: &wire::PublishAcks) -> impl Iterator<Item = (Number, Outcome)> {
     let lists = [
         (&acks.taken, Outcome::Taken),
@@ -199,7 +201,7 @@ pub(crate) fn read(acks: &wire::PublishAcks) -> impl Iterator<Item = (Number, Ou
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Whether a message that is to be acknowledged came before. If it is settled, that is said again.
+    /// Returns whether this is a retransmission, and repeats its acknowledgement if the outcome is known.
     pub(super) fn came_before(&self, incoming: &Incoming) -> bool {
         let Some(number) = incoming.number else { return false };
         let Content { publisher, epoch, .. } = incoming.content;
@@ -213,7 +215,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Says what became of a message that no subscription here gets, if its publisher wants to know.
+    /// Reports the outcome of an undelivered message, if the publisher asked for an acknowledgement.
     pub(super) fn answer(&self, incoming: &Incoming, outcome: Outcome) {
         let Some(number) = incoming.number else { return };
         let Content { publisher, epoch, .. } = incoming.content;
@@ -222,7 +224,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// A subscriber's node says what became of this node's messages.
+    /// Handles a peer's acknowledgements of messages published by this node.
     pub(super) fn on_acks(&self, from: NodeId, frame: &Frame) -> Result<(), RefuseReason> {
         let acks: wire::PublishAcks = frame.header().map_err(|_| RefuseReason::Malformed)?;
         if acks.epoch == self.epoch {
@@ -232,7 +234,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(())
     }
 
-    /// Tells publishers what became of their messages, for ever.
+    /// Sends acknowledgements to publishers as they become due. Never returns.
     pub(crate) async fn tell_publishers(self: &Arc<Self>) {
         loop {
             let publisher = self.acks.next_to_tell().await;
@@ -240,7 +242,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Tells those for whom there is something now.
+    /// Starts sending all acknowledgements that are currently queued.
     pub(crate) fn tell_waiting_publishers(self: &Arc<Self>) {
         while let Some(publisher) = self.acks.try_next_to_tell() {
             self.tasks.spawn(self.clone().tell(publisher));
@@ -255,7 +257,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 lane.send(frame.ok()?).await.ok()
             };
             if tokio::time::timeout(self.config.dial_timeout, told).await.ok().flatten().is_none() {
-                // It asks again over its next connection.
+                // The publisher retransmits on its next connection.
                 tracing::debug!(peer = %publisher.short(), "an acknowledgement could not be sent");
                 return self.acks.give_up(publisher);
             }
@@ -280,7 +282,7 @@ mod tests {
         assert_eq!(acks.try_next_to_tell(), Some(PUBLISHER));
         assert_eq!(know(1), Known::Settled(Outcome::Taken));
         acks.settle(PUBLISHER, 7, Number(1), Outcome::Taken);
-        assert_eq!(acks.try_next_to_tell(), None, "it is being said");
+        assert_eq!(acks.try_next_to_tell(), None, "a sender is already active");
         assert_eq!(acks.next_batch(PUBLISHER).unwrap().taken, [1, 1]);
         assert_eq!(acks.next_batch(PUBLISHER), None);
         acks.open(PUBLISHER, 7, Number(4));
@@ -302,11 +304,11 @@ mod tests {
         assert_eq!(acks.know(PUBLISHER, 7, Number(1)), Known::New, "the oldest is forgotten");
         assert_eq!(acks.know(PUBLISHER, 7, Number(2)), Known::Open);
         assert!(acks.open(PUBLISHER, 8, Number(1)));
-        assert!(!acks.open(PUBLISHER, 8, Number(1)), "known");
-        assert!(!acks.open(PUBLISHER, 7, Number(9)), "a straggler");
+        assert!(!acks.open(PUBLISHER, 8, Number(1)), "duplicate number");
+        assert!(!acks.open(PUBLISHER, 7, Number(9)), "previous epoch");
         assert_eq!(acks.know(PUBLISHER, 8, Number(2)), Known::New);
         acks.settle(PUBLISHER, 7, Number(2), Outcome::Taken);
-        assert_eq!(acks.try_next_to_tell(), None, "its publisher is gone");
+        assert_eq!(acks.try_next_to_tell(), None, "the publisher has restarted");
         for n in 0..2 * PUBLISHERS_MAX {
             let mut id = [2; 32];
             id[..8].copy_from_slice(&(n as u64).to_be_bytes());
@@ -314,6 +316,6 @@ mod tests {
             acks.know(PUBLISHER, 8, Number(1));
         }
         assert_eq!(acks.publishers.lock().len(), PUBLISHERS_MAX);
-        assert_eq!(acks.know(PUBLISHER, 8, Number(1)), Known::Open, "the least recently heard go first");
+        assert_eq!(acks.know(PUBLISHER, 8, Number(1)), Known::Open, "active publishers are not evicted");
     }
 }

@@ -1,4 +1,4 @@
-//! The audience of a message on this node, and delivery to it.
+//! Delivery of a message to the matching subscriptions on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -14,17 +14,17 @@ use crate::message::{Content, Envelope, Headers};
 use crate::send::group::Scope;
 use crate::{Group, Message, Payload};
 
-/// Mailboxes whose subscribers are to be woken up at the next pause; each at most once.
+/// Mailboxes to wake when the lane next goes idle. Contains no duplicates.
 pub(crate) type ToWake = Mutex<Vec<Arc<Mailbox>>>;
 
-/// Who gets a topic's messages here, and what those that follow each other have in common.
+/// The local subscribers of a topic, cached across consecutive messages along with their envelopes.
 #[derive(Debug, Default)]
 pub(crate) struct Audience {
-    /// One for each queue, in order of receiver: whoever locks several queues does so in the same order.
+    /// One target per queue, sorted by receiver so that queues are always locked in the same order.
     targets: Vec<Target>,
-    /// That of the local table when they were looked up.
+    /// Generation of the local table when `targets` was computed.
     generation: Option<u64>,
-    /// Somebody has a filter, or is in a queue group.
+    /// Whether any target has a filter or belongs to a queue group.
     is_choosy: bool,
     content_type: Arc<str>,
     headers: Headers,
@@ -33,52 +33,52 @@ pub(crate) struct Audience {
 #[derive(Debug)]
 struct Target {
     subscriber: Arc<Subscriber>,
-    /// Made for the first message that it gets.
+    /// Created on first delivery to this target.
     envelope: OnceLock<Arc<Envelope>>,
 }
 
-/// A message that is offered.
+/// A message and the parameters for delivering it locally.
 pub(crate) struct Offering<'a> {
     pub(crate) content: &'a Content,
-    /// Which subscribers it is for.
+    /// The subscriptions that this copy is addressed to.
     pub(crate) scope: &'a Scope,
     pub(crate) may_wait: bool,
-    /// Gives each copy a receipt.
+    /// Issues a receipt for each copy.
     pub(crate) tracker: Option<Tracker>,
-    /// Where to note who is to be woken up; without it, they are woken up at once.
+    /// Collects mailboxes to wake later. If `None`, subscribers are woken immediately.
     pub(crate) to_wake: Option<&'a ToWake>,
 }
 
-/// How far a message has come with this node's subscribers.
+/// Result of offering a message to the local subscribers.
 #[derive(Debug, Default)]
 pub(crate) struct Delivery {
-    /// Subscribers whose queue took it.
+    /// Number of subscribers that queued the message.
     pub(crate) taken: usize,
-    /// Copies lost because a queue was full: of this message, or older ones that it pushed out.
+    /// Number of copies lost to full queues, including older messages that this one evicted.
     pub(crate) lost: u64,
-    /// How many of the lost copies are of this message.
+    /// The part of `lost` that consists of copies of this message.
     pub(crate) refused: usize,
-    /// Groups of which a member was offered it.
+    /// Number of queue groups in which a member was offered the message.
     pub(crate) groups: usize,
-    /// Subscribers whose filter does not let it through.
+    /// Number of subscribers whose filter rejected the message.
     pub(crate) filtered: u64,
-    /// How often it was left out, as subscribers here were given a message of its id before.
+    /// Number of deliveries skipped because the message id had been seen before.
     pub(crate) repeated: usize,
     parked: Vec<Parked>,
 }
 
 impl Audience {
-    /// As of now, for a message like this one.
+    /// Looks up the current local subscribers for `content`.
     pub(crate) fn of(local: &LocalTable, content: &Content) -> Self {
         let mut audience = Self::default();
         audience.renew(local, content);
         audience
     }
 
-    /// Looks the subscribers up again if they may have changed.
+    /// Updates the targets if subscriptions have changed, and the envelopes if the headers have.
     pub(crate) fn renew(&mut self, local: &LocalTable, content: &Content) {
         let Payload { content_type, headers, .. } = &content.payload;
-        // Read first: a change in between makes this old at once.
+        // Read the generation first, so that a concurrent change invalidates the result.
         let generation = Some(local.generation());
         if self.generation != generation {
             let found = local.matching(&content.realm, &content.topic);
@@ -102,7 +102,7 @@ impl Audience {
         self.targets.is_empty()
     }
 
-    /// The groups of which a member's filter lets a message through.
+    /// Returns the queue groups that have a member whose filter accepts `payload`.
     pub(crate) fn groups(&self, payload: &Payload) -> BTreeSet<&Group> {
         let subscribers = self.targets.iter().map(|target| &target.subscriber);
         let members = subscribers.filter(|subscriber| subscriber.want.group.is_some());
@@ -110,8 +110,8 @@ impl Audience {
         willing.filter_map(|subscriber| subscriber.want.group.as_ref()).collect()
     }
 
-    /// Offers a message to each subscriber that its scope includes and whose filter lets it through, and to one of each
-    /// group, without waiting for any.
+    /// Offers a message to every subscriber in scope whose filter accepts it, choosing one member per queue
+    /// group. Never waits.
     pub(crate) fn offer(&self, offering: Offering<'_>) -> Delivery {
         let Offering { content, scope, .. } = offering;
         let mut delivery = Delivery::default();
@@ -137,7 +137,9 @@ impl Audience {
         delivery
     }
 
-    /// Queues a run in one step, if everybody has room for all of it and it `may_go`. `None`: its messages have to be offered one by one.
+    /// Queues a whole run at once, provided that every queue has room for it and `may_go` returns `true`.
+    ///
+    /// Returns `None` if the messages must be offered individually instead.
     pub(crate) fn offer_run(
         &self,
         content: &Content,
@@ -192,7 +194,7 @@ impl Delivery {
         });
     }
 
-    /// Gives a message to the member of a group with the shortest queue that has room; members with equal ones take turns.
+    /// Delivers to the group member with the shortest queue that has room, breaking ties round-robin.
     fn give_to_one(&mut self, mut members: Vec<&Target>, offering: &Offering<'_>) {
         let content = offering.content;
         let turn = (content.sequence % members.len() as u64) as usize;
@@ -201,7 +203,7 @@ impl Delivery {
         let before = (self.taken, self.refused, self.parked.len());
         for member in members {
             self.give(member, offering);
-            // Only one that has just gone changes nothing.
+            // The counts stay the same only if this member has just unsubscribed.
             if (self.taken, self.refused, self.parked.len()) != before {
                 self.groups += 1;
                 return;
@@ -209,19 +211,19 @@ impl Delivery {
         }
     }
 
-    /// Whether there is no copy, not even an earlier one, or one for which there is no room.
+    /// Returns whether no subscriber wanted the message. Duplicates and dropped copies count as wanted.
     pub(crate) fn is_for_nobody(&self) -> bool {
         self.taken + self.refused + self.repeated + self.parked.len() == 0
     }
 
-    /// All copies are offered. If there are none, whoever waits for what becomes of them hears why.
+    /// Finishes the delivery. If no copies were made, reports the reason to `tracker`.
     pub(crate) fn conclude(&self, tracker: Option<Tracker>) {
         if let Some(tracker) = tracker.filter(|_| self.is_for_nobody()) {
             tracker.none(if self.filtered == 0 { Outcome::Nobody } else { Outcome::Unwanted });
         }
     }
 
-    /// Adds the copies of the same message for others here.
+    /// Merges in the delivery of the same message to other local subscribers.
     pub(crate) fn extend(&mut self, others: Self) {
         self.taken += others.taken;
         self.lost += others.lost;
@@ -232,12 +234,12 @@ impl Delivery {
         self.parked.extend(others.parked);
     }
 
-    /// The numbers so far.
+    /// Returns the current counts, without the parked messages.
     pub(crate) fn tally(&self) -> Self {
         Self { parked: Vec::new(), ..*self }
     }
 
-    /// Waits for the subscribers that had no room, at most until `deadline`.
+    /// Waits until `deadline` for parked copies to be queued.
     pub(crate) async fn settle(mut self, deadline: Instant) -> Self {
         for parked in std::mem::take(&mut self.parked) {
             if parked.settle(deadline).await {
@@ -249,7 +251,7 @@ impl Delivery {
         self
     }
 
-    /// Counts one more offer.
+    /// Records the result of one offer.
     fn add(&mut self, offer: Offer) {
         match offer {
             Offer::Taken { evicted } => {
@@ -262,7 +264,7 @@ impl Delivery {
         }
     }
 
-    /// Whether nobody has to be waited for.
+    /// Returns whether no copies are waiting for queue space.
     pub(crate) fn is_settled(&self) -> bool {
         self.parked.is_empty()
     }

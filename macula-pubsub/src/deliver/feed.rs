@@ -1,4 +1,4 @@
-//! A feed: one queue that several subscriptions fill.
+//! Feeds: single queues shared by several subscriptions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,14 +12,16 @@ use crate::{
     LagPolicy, Message, Pattern, PubSub, SubscribeError, SubscribeOptions, Subscription, SubscriptionId,
 };
 
-/// One queue for the messages of several patterns: each message comes once, however many of them match it. Which patterns these are may
-/// change at any time. [`Envelope::subscription`](crate::Envelope) of its messages is the [id](Self::id) of the feed, and
-/// [`Envelope::pattern`](crate::Envelope) one of the patterns that match.
+/// A single queue for the messages of several patterns.
 ///
-/// It is for programs that pass messages on to many others, and so have thousands of patterns.
+/// Each message is delivered once, however many patterns match it. Patterns can be added and removed at any
+/// time. In delivered messages, [`Envelope::subscription`](crate::Envelope) is the feed's [id](Self::id) and
+/// [`Envelope::pattern`](crate::Envelope) is one of the matching patterns.
+///
+/// Intended for programs that forward messages to many clients and so have thousands of patterns.
 pub struct Feed(FeedHandle);
 
-/// Names a [`Feed`] to whoever adds patterns to it. Cheap to clone; does not keep the feed.
+/// Handle for adding patterns to a [`Feed`]. Cheap to clone; does not keep the feed open.
 #[derive(Clone)]
 pub struct FeedHandle {
     id: SubscriptionId,
@@ -27,27 +29,28 @@ pub struct FeedHandle {
     lag: LagPolicy,
 }
 
-/// One pattern of a [`Feed`]. Dropping it removes the pattern; the feed goes on.
+/// One pattern of a [`Feed`]. Dropping it removes the pattern but leaves the feed open.
 #[derive(Debug)]
 pub struct FeedInterest(Subscription);
 
-/// The queue that a subscription shares with others.
+/// An existing queue for a new subscription to deliver into.
 pub(crate) struct SharedQueue<'a> {
     pub(crate) id: SubscriptionId,
     pub(crate) mailbox: &'a Arc<Mailbox>,
 }
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
-    /// A queue without patterns yet. Filter and group of the options do not count.
+    /// Creates a feed with no patterns. The filter and group in `options` are ignored.
     pub fn feed(&self, options: &SubscribeOptions) -> Feed {
         let mailbox = Arc::new(Mailbox::new(options));
         Feed(FeedHandle { id: self.inner.local.add_feed(&mailbox), mailbox, lag: options.lag })
     }
 
-    /// Has a feed get the messages of another pattern. Returns once the pattern is announced, as [`subscribe`](Self::subscribe) does.
+    /// Adds a pattern to a feed. Like [`subscribe`](Self::subscribe), returns once the pattern has been
+    /// announced.
     ///
     /// # Errors
-    /// [`SubscribeError`]; then the feed goes on as before.
+    /// Returns a [`SubscribeError`] if the pattern could not be added. The feed is then unchanged.
     pub async fn subscribe_into(
         &self,
         feed: &FeedHandle,
@@ -61,23 +64,24 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 }
 
 impl Feed {
-    /// The handle by which patterns are added to this feed.
+    /// Returns the handle for adding patterns to this feed.
     pub const fn handle(&self) -> &FeedHandle {
         &self.0
     }
 
-    /// Which feed: no subscription of the node has this id.
+    /// Returns the feed's id, which differs from that of every subscription on this node.
     pub const fn id(&self) -> SubscriptionId {
         self.0.id
     }
 
-    /// The next messages: waits until there is one, and adds all that are queued to `messages`, at most `messages_max`. Returns how
-    /// many; zero stands for the end of the node. Cancel-safe.
+    /// Waits for a message, then appends up to `messages_max` queued messages to `messages`. Cancel-safe.
+    ///
+    /// Returns the number appended, or zero once the node has shut down.
     pub async fn recv_many(&mut self, messages: &mut Vec<Message>, messages_max: usize) -> usize {
         self.0.mailbox.recv_many(messages, messages_max).await
     }
 
-    /// How many messages were lost because this feed lagged.
+    /// Returns the number of messages dropped because this feed lagged.
     pub fn lagged(&self) -> u64 {
         self.0.mailbox.counts().lagged
     }
@@ -90,17 +94,17 @@ impl FeedHandle {
 }
 
 impl FeedInterest {
-    /// The pattern that the feed receives.
+    /// Returns the subscribed pattern.
     pub fn pattern(&self) -> &Pattern {
         self.0.pattern()
     }
 
-    /// In which realm.
+    /// Returns the realm of the pattern.
     pub fn realm(&self) -> &Realm {
         self.0.realm()
     }
 
-    /// What became of the announcement.
+    /// Returns the result of announcing the pattern.
     pub fn announced(&self) -> Announced {
         self.0.announced()
     }

@@ -1,7 +1,7 @@
-//! Headings: what messages of one publisher and topic have in common, which is all of their header but the sequence number.
+//! Topic aliases: short numbers that stand for a whole message header, apart from the sequence number.
 //!
-//! A publisher may give a heading a number. Further messages that come on the same lane under that number are shorter, and nothing
-//! of them needs to be decoded or looked up again.
+//! A publisher may assign an alias to a header. Later messages on the same lane carry only the alias, so they
+//! are smaller and the receiver does not have to decode the header or look up subscribers again.
 
 use bytes::Bytes;
 use macula_proto::{NodeId, Permit, wire};
@@ -10,27 +10,27 @@ use crate::deliver::audience::Audience;
 use crate::deliver::window::Slot;
 use crate::message::{BadFrame, Incoming};
 
-/// A lane has so many numbers, from 1 on. A number that is given again stands for the later heading.
+/// Number of aliases per lane, counted from 1. Reassigning an alias replaces its header.
 pub(crate) const NUMBERS_MAX: u32 = 1_024;
 
-/// Longer headers get no number, in bytes.
+/// Maximum size in bytes of a header that can be given an alias.
 pub(crate) const NUMBERED_BYTES_MAX: usize = 512;
 
-/// See the module.
+/// A decoded message header, with the lookups cached for messages that share it.
 #[derive(Debug)]
 pub(crate) struct Heading {
-    /// The last message; without payload once it is delivered.
+    /// The most recent message. Its payload is cleared after delivery.
     pub(crate) incoming: Incoming,
     pub(crate) audience: Audience,
-    /// Where the topic is in the window of its publisher.
+    /// Position of the topic in the deduplication window.
     pub(crate) slot: Option<Slot>,
-    /// The message did not come from its publisher.
+    /// Whether the message was forwarded by a node other than its publisher.
     pub(crate) is_relayed: bool,
-    /// That its publisher may publish there.
+    /// Cached permission of the publisher to publish on this topic.
     pub(crate) permit: Permit,
 }
 
-/// The headings that have numbers on one lane.
+/// The topic aliases of one lane.
 #[derive(Debug, Default)]
 pub(crate) struct Numbered(Vec<Option<Box<Heading>>>);
 
@@ -47,7 +47,9 @@ impl Heading {
 }
 
 impl Numbered {
-    /// That of a header of `bytes`. One without a number is put into `other`.
+    /// Resolves a header that is `bytes` long, registering its alias if it defines one.
+    ///
+    /// A header without an alias is stored in `other`.
     pub(crate) fn heading<'h>(
         &'h mut self,
         from: NodeId,
@@ -63,7 +65,7 @@ impl Numbered {
             return Err(BadFrame::Malformed);
         }
         let at = number as usize - 1;
-        // Every message has a topic: without one, the header refers to an earlier one.
+        // A header without a topic refers to an alias defined earlier.
         if !header.topic.is_empty() {
             let heading = Heading::new(Incoming::from_wire(from, header, Bytes::new())?);
             if self.0.len() <= at {

@@ -1,4 +1,4 @@
-//! This node's subscribers.
+//! The table of local subscriptions.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Acquire, Ordering::Release};
@@ -17,10 +17,10 @@ use crate::{
     SubscriptionInfo, SubscriptionState, Trie,
 };
 
-/// Most subscriptions to one topic that are described.
+/// Maximum number of subscriptions reported for one topic.
 const DESCRIBED_MAX: usize = 64;
 
-/// Most subscriptions that are looked through for similar patterns.
+/// Maximum number of subscriptions searched for similar patterns.
 const SEARCHED_MAX: usize = 10_000;
 
 #[derive(Debug)]
@@ -30,18 +30,18 @@ pub(crate) struct Subscriber {
     pub(crate) want: Want,
     pub(crate) lag: LagPolicy,
     pub(crate) mailbox: Arc<Mailbox>,
-    /// Whose mailbox that is: this subscription's, or a feed's.
+    /// Owner of the mailbox: either this subscription or a feed.
     pub(crate) receiver: SubscriptionId,
-    /// The gate has said no since it was made: it gets nothing until that changes.
+    /// Whether the gate has since forbidden this subscription. It receives nothing while this is set.
     is_forbidden: AtomicBool,
 }
 
 #[derive(Debug)]
 pub(crate) struct LocalTable {
     state: RwLock<State>,
-    /// Counts changes of who subscribes.
+    /// Incremented whenever the set of subscribers changes.
     generation: AtomicU64,
-    /// Set while `state` is locked.
+    /// Only written while `state` is locked.
     closed: AtomicBool,
     subscriptions_max: usize,
 }
@@ -50,9 +50,9 @@ pub(crate) struct LocalTable {
 struct State {
     realms: BTreeMap<Realm, Trie<SubscriptionId, Arc<Subscriber>>>,
     by_id: BTreeMap<SubscriptionId, Arc<Subscriber>>,
-    /// How many subscriptions there are in each queue group.
+    /// Number of subscriptions per queue group.
     groups: BTreeMap<(Realm, Group), usize>,
-    /// How many subscriptions in no queue group there are of each pattern.
+    /// Number of subscriptions per pattern, excluding queue groups.
     plain: BTreeMap<(Realm, Pattern), usize>,
     feeds: Vec<Weak<Mailbox>>,
     feeds_made: u64,
@@ -110,7 +110,7 @@ impl LocalTable {
         Ok(subscriber)
     }
 
-    /// An id for a feed, whose mailbox is closed with the others.
+    /// Allocates an id for a feed, and registers its mailbox to be closed on shutdown.
     pub(crate) fn add_feed(&self, mailbox: &Arc<Mailbox>) -> SubscriptionId {
         let mut state = self.state.write();
         if self.is_closed() {
@@ -119,11 +119,11 @@ impl LocalTable {
         state.feeds.retain(|feed| feed.strong_count() > 0);
         state.feeds.push(Arc::downgrade(mailbox));
         state.feeds_made += 1;
-        // Subscriptions count from the other end.
+        // Feed ids count down so that they never collide with subscription ids.
         SubscriptionId(u64::MAX - state.feeds_made)
     }
 
-    /// Takes a subscriber out, and what waits for it alone. Returns whether it was there.
+    /// Removes a subscriber and discards its queue, unless that is shared. Returns whether it was present.
     pub(crate) fn remove(&self, subscriber: &Subscriber) -> bool {
         let mut state = self.state.write();
         if state.by_id.remove(&subscriber.id).is_none() {
@@ -144,12 +144,13 @@ impl LocalTable {
         true
     }
 
-    /// While this stands, [`matching`](Self::matching) says the same. Read it first.
+    /// Returns a counter that changes whenever the result of [`matching`](Self::matching) may change. Read it
+    /// before calling `matching`.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Acquire)
     }
 
-    /// Who wants messages of `topic`.
+    /// Returns the permitted subscribers whose pattern matches `topic`.
     pub(crate) fn matching(&self, realm: &Realm, topic: &Name) -> Vec<Arc<Subscriber>> {
         let mut found = Vec::new();
         if let Some(trie) = self.state.read().realms.get(realm) {
@@ -159,7 +160,7 @@ impl LocalTable {
         found
     }
 
-    /// The subscriptions to a topic in whatever realm, and others whose pattern `is_like` it, in order of id.
+    /// Describes the subscriptions in any realm that match `topic` or satisfy `is_like`, sorted by id.
     pub(crate) fn about(&self, topic: &Name, is_like: impl Fn(&Pattern) -> bool) -> Vec<SubscriptionState> {
         let mut found: BTreeMap<SubscriptionId, Arc<Subscriber>> = BTreeMap::new();
         let state = self.state.read();
@@ -177,7 +178,7 @@ impl LocalTable {
         found.values().map(|subscriber| subscriber.state()).collect()
     }
 
-    /// Asks for each subscriber again whether it may be one.
+    /// Rechecks every subscription against the access policy.
     pub(crate) fn review(&self, may_subscribe: impl Fn(&Realm, &Pattern) -> bool, events: &Events) {
         let mut has_changed = false;
         for subscriber in self.state.read().by_id.values() {
@@ -191,7 +192,7 @@ impl LocalTable {
                         events,
                         Warn,
                         "subscription_forbidden",
-                        "the policy forbids this subscription: it gets no more messages",
+                        "subscription is now forbidden by policy and will receive no more messages",
                         realm = realm,
                         pattern = pattern,
                     );
@@ -203,12 +204,12 @@ impl LocalTable {
         }
     }
 
-    /// Whether a subscription in no queue group has this very pattern.
+    /// Returns whether a subscription outside any queue group has exactly this pattern.
     pub(crate) fn has_plain(&self, realm: &Realm, pattern: &Pattern) -> bool {
         self.state.read().plain.contains_key(&(realm.clone(), pattern.clone()))
     }
 
-    /// No more subscribers; those that there are receive what is queued and then their end.
+    /// Rejects new subscriptions. Existing ones end after their queued messages have been received.
     pub(crate) fn close(&self) {
         let state = self.state.write();
         self.closed.store(true, Release);
@@ -245,7 +246,7 @@ fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
 }
 
 impl Subscriber {
-    /// Queues retained values that its filter lets through. Returns how many are queued, and how many found no room.
+    /// Queues the retained values that pass the filter. Returns the numbers queued and dropped.
     pub(crate) fn put_retained(&self, values: &[Content]) -> (usize, u64) {
         let values = values.iter().filter(|content| self.accepts(&content.payload));
         let messages = values

@@ -1,15 +1,16 @@
-//! The bounded queue between whoever delivers and one subscriber.
+//! The bounded message queue of one subscriber.
 //!
 //! ```text
 //!   offer ──▶ [ parked ]──▶[ queue ]──▶ recv
 //!               Wait only    bounded in messages and bytes
 //! ```
 //!
-//! A message that finds the queue full pushes out the oldest (`DropOldest`), or is parked (`Wait`) until there is
-//! room or its time is up. What is parked keeps its place: nothing overtakes it. Whoever has more than half of a full queue pushes out its own
-//! messages first.
+//! When the queue is full, a new message either evicts the oldest (`DropOldest`) or is parked until there is
+//! room or its deadline passes (`Wait`). Parked messages are never overtaken. A publisher that occupies more
+//! than half of a full queue has its own messages evicted first.
 //!
-//! Retained values come first. While they are looked up and until they are received, there is more room for what follows them.
+//! Retained values are delivered first. Until they have been looked up and received, the queue's limits are
+//! raised so that live messages are not lost.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,30 +29,31 @@ use crate::deliver::run::Run;
 use crate::message::Envelope;
 use crate::{LagPolicy, Message, SubscribeOptions};
 
-/// Room for messages of a subscriber that is behind, as it has retained values to receive first; more if its queue is larger anyway.
+/// Minimum queue capacity while a subscriber is catching up on retained values.
 const BEHIND_MESSAGES_MAX: usize = 65_536;
 const BEHIND_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// A message that says the same as a retained value comes no later than this: its publisher has the value kept first, and then sends it.
+/// How long live messages are checked against delivered retained values. A publisher stores the value first
+/// and sends the live message afterwards, within this time.
 const MARKED_MAX: Duration = Duration::from_secs(60);
 
-/// What became of an offered message.
+/// Result of offering a message to a mailbox.
 #[derive(Debug)]
 pub(crate) enum Offer {
-    /// It is in the queue, or the subscriber has its retained value. So many older ones had to go for it.
+    /// The message was queued, or the subscriber already has it as a retained value.
     Taken {
-        /// Pushed out by this message.
+        /// Number of older messages evicted to make room.
         evicted: u64,
     },
-    /// The queue is full and there is no time to wait.
+    /// The queue is full and the message may not wait.
     Dropped,
-    /// The subscriber is gone.
+    /// The subscription has ended.
     Gone,
-    /// It waits for room: [`Parked::settle`] it.
+    /// The message is waiting for room; see [`Parked::settle`].
     Parked(Parked),
 }
 
-/// A message that waits for room. Dropping this gives the message up.
+/// A message waiting for queue space. Dropping this handle discards the message.
 #[derive(Debug)]
 pub(crate) struct Parked {
     mailbox: Arc<Mailbox>,
@@ -66,13 +68,13 @@ pub(crate) struct Mailbox {
     bytes_max: usize,
     lag: LagPolicy,
     filled: Notify,
-    /// It has messages of which its subscriber was not told, and somebody will.
+    /// Whether a deferred wake-up is already scheduled.
     will_be_woken: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Retained values that come before the queue, and take no room in it.
+    /// Retained values, which are delivered before `queue` and do not count towards its limits.
     first: Queue,
     queue: Queue,
     is_behind: bool,
@@ -80,9 +82,10 @@ struct State {
     next_ticket: u64,
     closed: bool,
     counts: Counts,
-    /// Retained values that the subscriber has, until something newer of their publisher and topic comes, or [`MARKED_MAX`] is over.
+    /// Retained values given to the subscriber. An entry is removed when a newer message arrives from the
+    /// same publisher on that topic, or after [`MARKED_MAX`].
     retained: BTreeMap<(NodeId, Name), RetainedMark>,
-    /// Since when.
+    /// When `retained` was last filled.
     marked: Option<Instant>,
 }
 
@@ -99,23 +102,23 @@ struct Waiting {
     admitted: oneshot::Sender<()>,
 }
 
-/// Room for a run. As long as this lives, nobody else queues anything.
+/// Reserved space for a run. Holds the mailbox's lock.
 #[derive(Debug)]
 pub(crate) struct Room<'a> {
     mailbox: &'a Mailbox,
     state: MutexGuard<'a, State>,
 }
 
-/// How a mailbox has fared.
+/// Statistics of a mailbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
-    /// Messages waiting now.
+    /// Number of queued messages.
     pub(crate) queued: usize,
-    /// Their payloads, in bytes.
+    /// Total payload size of the queued messages, in bytes.
     pub(crate) queued_bytes: usize,
-    /// Messages that the subscriber took.
+    /// Number of messages received by the subscriber.
     pub(crate) delivered: u64,
-    /// Messages lost because the subscriber lagged.
+    /// Number of messages dropped because the subscriber lagged.
     pub(crate) lagged: u64,
 }
 
@@ -131,22 +134,22 @@ impl Mailbox {
         }
     }
 
-    /// Offers a message; never waits. `may_wait`: whether the publisher allows parking at all.
+    /// Offers a message without blocking. It can be parked only if `may_wait` is set.
     pub(crate) fn offer(self: &Arc<Self>, message: Message, may_wait: bool) -> Offer {
         let offer = self.offer_quietly(message, may_wait);
         self.wake();
         offer
     }
 
-    /// The same, but the subscriber is not woken up yet: [`wake`](Self::wake) does that once for many messages. It is woken
-    /// up before when the queue gets half full, and when it is full.
+    /// Like [`offer`](Self::offer), but leaves it to the caller to [`wake`](Self::wake) the subscriber once
+    /// per batch. The subscriber is still woken when the queue becomes half full or full.
     pub(crate) fn offer_quietly(self: &Arc<Self>, message: Message, may_wait: bool) -> Offer {
         let mut state = self.state.lock();
         if state.closed {
             return Offer::Gone;
         }
         if state.has_marks() && state.has_newer(&message) {
-            // The subscriber has what it says.
+            // The subscriber already has this message as a retained value.
             message.receipt.iter().for_each(Receipt::received);
             return Offer::Taken { evicted: 0 };
         }
@@ -173,12 +176,12 @@ impl Mailbox {
         offer
     }
 
-    /// Room for plain messages that came together; `None` if they have to be offered one by one.
+    /// Reserves room for a run, or returns `None` if its messages must be offered individually.
     pub(crate) fn room_for(&self, run: &Run) -> Option<Room<'_>> {
         let mut state = self.state.lock();
         let is_plain = !state.closed && !state.has_marks() && state.parked.is_empty();
         let has_room = match self.lag {
-            // The oldest make room.
+            // Older messages can be evicted.
             LagPolicy::DropOldest => run.messages <= self.messages_max && run.bytes <= self.bytes_max,
             LagPolicy::Wait => self.has_room_for(&state, run.messages, run.bytes),
         };
@@ -193,27 +196,29 @@ impl Mailbox {
         }
     }
 
-    /// Notes that the subscriber is to be [woken up](Self::wake), unless that is noted already.
+    /// Schedules a call to [`wake`](Self::wake), unless one is already scheduled.
     pub(crate) fn wake_later(self: &Arc<Self>, to_wake: &ToWake) {
         if !self.will_be_woken.swap(true, AcqRel) {
             to_wake.lock().push(self.clone());
         }
     }
 
-    /// Lets the subscriber look.
+    /// Wakes the subscriber.
     pub(crate) fn wake(&self) {
-        // Before: who puts a message from here on owes it anew.
+        // Clear the flag first, so that a concurrent offer schedules another wake-up.
         self.will_be_woken.store(false, Release);
         self.filled.notify_one();
     }
 
-    /// Retained values will be put first: what is offered from now on must not get lost until they are received.
+    /// Raises the queue's limits until the subscriber has received the retained values being looked up.
     pub(crate) fn fall_behind(&self) {
         self.state.lock().is_behind = true;
     }
 
-    /// Puts retained values before everything else: all of them if the subscriber [is behind](Self::fall_behind), else as far as there is
-    /// room. Those that [come as messages](crate::deliver::queue::Queued::brings) are left out. Returns how many are queued, and how many found no room.
+    /// Queues retained values ahead of all other messages. Returns the numbers queued and dropped.
+    ///
+    /// After [`fall_behind`](Self::fall_behind), all values are accepted; otherwise only those that fit.
+    /// Values [covered by a live message](crate::deliver::queue::Queued::brings) are skipped.
     pub(crate) fn put_first(&self, messages: Vec<Message>) -> (usize, u64) {
         let mut state = self.state.lock();
         let queued = state.queue.queued();
@@ -244,13 +249,14 @@ impl Mailbox {
         (taken, lost)
     }
 
-    /// Whether a message of so many bytes finds no room now, and how many are queued: less is better.
+    /// Returns whether the queue is too full for a message of this size, and its length. Less loaded
+    /// mailboxes compare lower.
     pub(crate) fn load(&self, message_bytes: usize) -> (bool, usize) {
         let state = self.state.lock();
         (!state.parked.is_empty() || !self.has_room(&state, message_bytes), state.queue.len())
     }
 
-    /// The next message, once there is one; `None` when closed and empty. Cancel-safe.
+    /// Waits for the next message. Returns `None` once the mailbox is closed and empty. Cancel-safe.
     pub(crate) async fn recv(&self) -> Option<Message> {
         loop {
             {
@@ -262,12 +268,12 @@ impl Mailbox {
                     return None;
                 }
             }
-            // There is one receiver, and a notification that finds none waiting is kept for it.
+            // No wake-up is lost: there is a single receiver, and `Notify` stores a permit for it.
             self.filled.notified().await;
         }
     }
 
-    /// As [`recv`](Self::recv), for up to `messages_max`, which are added to `messages`; returns how many.
+    /// Like [`recv`](Self::recv), but appends up to `messages_max` messages and returns their number.
     pub(crate) async fn recv_many(&self, messages: &mut Vec<Message>, messages_max: usize) -> usize {
         let before = messages.len();
         loop {
@@ -283,12 +289,12 @@ impl Mailbox {
         }
     }
 
-    /// The next message if there is one.
+    /// Returns the next message without waiting.
     pub(crate) fn try_recv(&self) -> Option<Message> {
         self.take(&mut self.state.lock())
     }
 
-    /// Takes no more messages. What is queued can still be received; what is parked is given up.
+    /// Stops accepting messages. Queued messages can still be received, while parked ones are dropped.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
@@ -298,13 +304,13 @@ impl Mailbox {
         self.filled.notify_one();
     }
 
-    /// As [`close`](Self::close), when nobody is left to receive anything: whoever still knows the mailbox keeps no messages.
+    /// Closes the mailbox and frees its messages, since other handles may outlive the receiver.
     pub(crate) fn abandon(&self) {
         self.close();
         let mut state = self.state.lock();
         let queued = (std::mem::take(&mut state.first), std::mem::take(&mut state.queue));
         drop(state);
-        // Receipts say so to publishers, once nothing is locked.
+        // Dropping receipts notifies publishers, so it must happen outside the lock.
         drop(queued);
     }
 
@@ -318,7 +324,7 @@ impl Mailbox {
     }
 
     fn has_room(&self, state: &State, message_bytes: usize) -> bool {
-        // One message larger than the whole bound must not be stuck for ever.
+        // An empty queue accepts any message, or an oversized one could never be delivered.
         state.queue.is_empty() || self.has_room_for(state, 1, message_bytes)
     }
 
@@ -331,7 +337,7 @@ impl Mailbox {
         queue.len() + messages <= messages_max && queue.bytes() + bytes <= bytes_max
     }
 
-    /// Takes old messages out until there is room for some of this publisher, or nothing is left.
+    /// Evicts old messages until the new ones fit or the queue is empty. Returns the number evicted.
     fn make_room(&self, state: &mut State, publisher: &NodeId, messages: usize, bytes: usize) -> u64 {
         let mut evicted = 0;
         while !self.has_room_for(state, messages, bytes) && !state.queue.is_empty() {
@@ -362,7 +368,7 @@ impl Mailbox {
         Some(message)
     }
 
-    /// Takes messages until there is none, or `messages` has grown to so many.
+    /// Moves messages into `messages` until the queue is empty or `len_max` is reached.
     fn take_many(&self, state: &mut State, messages: &mut Vec<Message>, len_max: usize) {
         while messages.len() < len_max {
             let taken = match state.first.is_empty() {
@@ -381,12 +387,12 @@ impl Mailbox {
         }
     }
 
-    /// Ends the time in which there is more room, once the queue does without it.
+    /// Restores the normal limits once the retained values are consumed and the queue fits within them.
     fn catch_up(&self, state: &mut State) {
         let State { first, queue, is_behind, .. } = state;
         if *is_behind && first.is_empty() {
             *is_behind = queue.len() > self.messages_max || queue.bytes() > self.bytes_max;
-            // It may have held a hundred thousand.
+            // Free the buffer, which may have grown very large.
             *first = Queue::default();
         }
     }
@@ -396,14 +402,14 @@ impl Mailbox {
         while state.parked.front().is_some_and(|front| self.has_room(state, front.message.payload.len())) {
             let Some(waiting) = state.parked.pop_front() else { return };
             state.queue.push_back(waiting.message);
-            // Whoever parked it may have stopped waiting; the message is in the queue all the same.
+            // The message stays queued even if the sender has stopped waiting.
             let _ = waiting.admitted.send(());
         }
     }
 }
 
 impl State {
-    /// Whether messages have to be compared with retained values.
+    /// Returns whether incoming messages must still be checked against retained values.
     fn has_marks(&mut self) -> bool {
         let are_old = |marked: Instant| marked.elapsed() >= MARKED_MAX;
         if !self.retained.is_empty() && self.marked.is_some_and(are_old) {
@@ -412,7 +418,7 @@ impl State {
         !self.retained.is_empty()
     }
 
-    /// Whether the subscriber has a retained value that says the same as this message, or something newer.
+    /// Returns whether the subscriber already has this message, or a newer one, as a retained value.
     fn has_newer(&mut self, message: &Message) -> bool {
         let source = (message.publisher, message.topic.clone());
         let Some(mark) = self.retained.get(&source) else { return false };
@@ -426,7 +432,7 @@ impl State {
 }
 
 impl Room<'_> {
-    /// Queues the messages. Returns how many older ones had to go for them. The subscriber is not woken up, as by
+    /// Queues the run and returns the number of evicted messages. Defers the wake-up like
     /// [`offer_quietly`](Mailbox::offer_quietly).
     pub(crate) fn put(mut self, run: Run, envelope: Arc<Envelope>) -> u64 {
         let evicted = self.mailbox.make_room(&mut self.state, &envelope.publisher, run.messages, run.bytes);
@@ -438,7 +444,7 @@ impl Room<'_> {
 }
 
 impl Parked {
-    /// Waits until the message is in the queue, at most until `deadline`. Returns whether it got there.
+    /// Waits until `deadline` for the message to be queued, and returns whether it was.
     pub(crate) async fn settle(mut self, deadline: Instant) -> bool {
         match tokio::time::timeout_at(deadline, &mut self.admitted).await {
             Ok(admitted) => admitted.is_ok(),
@@ -446,7 +452,7 @@ impl Parked {
         }
     }
 
-    /// Takes the message out of the line; returns whether it still was there.
+    /// Discards the message if it is still parked, and returns whether it was.
     fn give_up(&self) -> bool {
         let mut state = self.mailbox.state.lock();
         let Some(at) = state.parked.iter().position(|waiting| waiting.ticket == self.ticket) else {

@@ -54,7 +54,7 @@ fn the_queue_is_bounded_in_bytes_too() {
     }
     assert_eq!(mailbox.counts().queued_bytes, 8);
     mailbox.offer(message(5, 50), false);
-    assert_eq!(received(&mailbox), [5], "a message larger than the bound stands alone");
+    assert_eq!(received(&mailbox), [5], "an oversized message evicts all others");
 }
 
 #[test]
@@ -101,7 +101,7 @@ async fn what_is_parked_is_admitted_in_order_and_not_overtaken() {
     assert_eq!(mailbox.recv().await.unwrap().sequence, 1);
     let deadline = Instant::now() + Duration::from_secs(1);
     assert!(second.settle(deadline).await);
-    assert!(!third.settle(deadline).await, "nobody receives: its time runs out");
+    assert!(!third.settle(deadline).await, "times out while the queue stays full");
     assert_eq!(received(&mailbox), [2]);
     assert_eq!(mailbox.counts().lagged, 2);
 }
@@ -159,7 +159,7 @@ fn a_subscriber_is_woken_up_once_for_many_messages_but_before_its_queue_is_full(
     assert!(woken.take(), "half full");
 }
 
-/// Whether a waker was used.
+/// Records whether a waker was called.
 #[derive(Clone, Default)]
 struct Woken(Arc<AtomicBool>);
 
@@ -185,7 +185,7 @@ fn retained(sequence: u64, publisher: u8) -> Message {
     in_envelope(message, |envelope| envelope.publisher = NodeId::from_bytes([publisher; 32]))
 }
 
-/// A message that is also retained, under that number.
+/// Returns a live message that was also stored as retained value number `retained_as`.
 fn kept(sequence: u64, retained_as: u64) -> Message {
     Message { retained_as, ..message(sequence, 1) }
 }
@@ -195,7 +195,7 @@ fn retained_values_come_first_and_what_they_say_does_not_come_again() {
     let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
     mailbox.offer(in_envelope(message(9, 1), |envelope| envelope.topic = "b".parse().unwrap()), false);
     assert_eq!(mailbox.put_first(vec![retained(4, 1), retained(3, 2)]), (2, 0));
-    // Older, the same, and another with what the retained one says; then something new.
+    // The first three are covered by the retained value; the last two are newer.
     for late in [message(2, 1), message(4, 1), kept(5, 4), kept(7, 6), message(8, 1)] {
         assert!(matches!(mailbox.offer(late, false), Offer::Taken { evicted: 0 }));
     }
@@ -215,7 +215,7 @@ fn a_message_that_a_retained_value_says_counts_as_taken() {
 
 #[test]
 fn a_retained_value_is_left_out_where_a_message_brings_it_or_another_one() {
-    // Its message is still to come, or is there, or is that of another publisher.
+    // The queued message is older than the value, is the value itself, or is another publisher's value.
     for (queued, value) in [(message(5, 1), (7, 1)), (kept(8, 7), (7, 1)), (kept(8, 7), (9, 2))] {
         let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
         mailbox.offer(queued, false);
@@ -261,7 +261,7 @@ async fn messages_are_queued_together_again_some_time_after_the_last_retained_va
     mailbox.put_first(vec![retained(4, 1)]);
     let (run, ..) = Run::read(5, "hello".into(), false);
     tokio::time::advance(MARKED_MAX / 2).await;
-    assert!(mailbox.room_for(&run).is_none(), "one of them may say the same");
+    assert!(mailbox.room_for(&run).is_none(), "the run may duplicate a retained value");
     tokio::time::advance(MARKED_MAX / 2).await;
     assert!(mailbox.room_for(&run).is_some());
 }
@@ -277,5 +277,5 @@ fn whoever_is_behind_gets_all_retained_values_and_whatever_follows() {
     mailbox.offer(message(15, 1), false);
     assert_eq!(received(&mailbox), (2..9).chain(10..16).collect::<Vec<_>>());
     (16..20).for_each(|n| drop(mailbox.offer(message(n, 1), false)));
-    assert_eq!(received(&mailbox), [18, 19], "then the queue is as long as it was to be");
+    assert_eq!(received(&mailbox), [18, 19], "the normal limit applies again");
 }

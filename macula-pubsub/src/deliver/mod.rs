@@ -1,13 +1,13 @@
-//! A message's way in: from a peer's frame to the queue of each subscription.
+//! The receive path, from a peer's frame to each subscription's queue.
 //!
 //! ```text
-//!   receive.rs          may it come, and did it come before? (window.rs)
-//!     ├ heading.rs      what messages of one topic have in common; known by number after the first
-//!     ├ run.rs          the messages of one frame
-//!     └ audience.rs     the subscriptions that get them, from local.rs
-//!         └ mailbox.rs  the bounded queue of one subscription ──▶ subscription.rs, the application's end
-//!   receipt.rs, acks.rs what became of messages that are to be acknowledged
-//!   once.rs             messages with an id, which may come from several publishers
+//!   receive.rs          checks permissions and drops duplicates (window.rs)
+//!     ├ alias.rs        resolves topic aliases to cached headers
+//!     ├ run.rs          splits a frame into messages
+//!     └ audience.rs     finds the matching subscriptions in local.rs
+//!         └ mailbox.rs  bounded queue of one subscription ──▶ subscription.rs, the public handle
+//!   receipt.rs, acks.rs track and acknowledge the outcome of delivery
+//!   dedup.rs            deduplicates by message id, across publishers
 //! ```
 
 pub(crate) mod acks;

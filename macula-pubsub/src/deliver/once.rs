@@ -1,12 +1,12 @@
-//! Messages with an id: this node's subscriptions are given one of each, whoever publishes it and however often.
+//! Deduplication by message id, regardless of which node published the message.
 //!
 //! ```text
-//!   first copy ──▶ open ── all are done with it ──▶ taken, or lost
-//!                   ▲                                    │
-//!   repetition ─────┴── hears what becomes of the first ─┘
+//!   first copy ──▶ open ── all subscribers finish ──▶ taken or lost
+//!                   ▲                                      │
+//!   duplicate ──────┴── shares the first copy's outcome ◀──┘
 //! ```
 //!
-//! A message that no application received is forgotten, so that its repetition is another try.
+//! If no application received the first copy, its id is forgotten so that a retry can be delivered.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -22,42 +22,43 @@ use crate::deliver::receipt::{Outcome, Receipt, Tracker};
 use crate::message::Content;
 use crate::send::group::Scope;
 
-/// A node remembers at least so many message ids, the last ones, and at most twice as many. They take 10 MB at most.
+/// Minimum number of recent message ids that a node remembers. It holds at most twice as many, in up to 10
+/// MB.
 pub const IDS_REMEMBERED: usize = 100_000;
 
-/// Most repetitions of one message that wait for what becomes of it. Further ones hear that it was not taken.
+/// Maximum number of duplicates waiting for the first copy's outcome. Further ones are reported as lost.
 const REPETITIONS_MAX: usize = 64;
 
-/// The ids that a node has seen.
+/// The message ids that this node has seen.
 #[derive(Debug, Default)]
 pub(crate) struct Once(Mutex<Ids>);
 
-/// Names a message with an id, and for whom it is: for subscriptions in one queue group, or in none.
+/// Hash of a message's realm, topic and id, and of the queue group it is addressed to, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IdKey(u128);
 
 #[derive(Debug, Default)]
 struct Ids {
     recent: BTreeMap<IdKey, Given>,
-    /// What was recent until there were too many.
+    /// The previous contents of `recent`, moved here when it filled up.
     older: BTreeMap<IdKey, Given>,
 }
 
-/// What became of the first copy.
+/// Delivery state of the first copy with a given id.
 #[derive(Debug)]
 enum Given {
-    /// Subscriptions have it, and are not done.
+    /// Subscriptions are still processing it.
     Open(Arc<Waiting>),
     Settled {
         is_taken: bool,
     },
 }
 
-/// Receipts of those who wait for what becomes of it.
+/// Receipts to complete with the first copy's outcome.
 type Waiting = Mutex<Vec<Receipt>>;
 
 impl Once {
-    /// Offers a message to subscribers here. If it has an id, those who were given that before are left out.
+    /// Offers a message to local subscribers, skipping those that have already been given its id.
     pub(crate) fn offer(self: &Arc<Self>, audience: &Audience, offering: Offering<'_>) -> Delivery {
         let Some(id) = offering.content.payload.headers.id() else { return audience.offer(offering) };
         let Offering { content, scope, may_wait, tracker, to_wake } = offering;
@@ -78,7 +79,8 @@ impl Once {
         delivery
     }
 
-    /// Begins to give a message, unless it was given before. `receipt` hears what becomes of it, or what became of it then.
+    /// Starts delivering `key`, or returns `None` if it is a duplicate. Either way, `receipt` gets the
+    /// outcome of the first copy.
     fn begin(self: &Arc<Self>, key: IdKey, receipt: Option<Receipt>) -> Option<Tracker> {
         let mut ids = self.0.lock();
         match ids.get(key) {
@@ -104,10 +106,10 @@ impl Once {
         }))
     }
 
-    /// All who were given a message are done with it.
+    /// Records the outcome once all subscribers have finished with a message.
     fn settle(&self, key: IdKey, waiting: &Arc<Waiting>, outcome: Outcome, is_received: bool) {
         let mut ids = self.0.lock();
-        // It may be so old that it was forgotten, and came again since.
+        // The entry may have been evicted and recreated by a later copy.
         let is_this = |given: &Given| matches!(given, Given::Open(of) if Arc::ptr_eq(of, waiting));
         if let Some(given) = ids.get(key).filter(|given| is_this(given)) {
             if is_received {
@@ -156,7 +158,7 @@ impl IdKey {
         Self(first_half(&digest))
     }
 
-    /// How far a node is from it, in an order that differs from id to id.
+    /// Returns the XOR distance to `node`, which orders nodes differently for each id.
     pub(crate) fn distance(self, node: &NodeId) -> u128 {
         self.0 ^ first_half(node.as_bytes())
     }
@@ -176,7 +178,7 @@ mod tests {
         IdKey(n as u128)
     }
 
-    /// Somebody who waits for what becomes of a message.
+    /// Returns a tracker and the channel on which it reports the outcome.
     fn publisher() -> (Tracker, mpsc::Receiver<Outcome>) {
         let (tell, told) = mpsc::sync_channel(1);
         (Tracker::new(move |outcome| tell.send(outcome).unwrap()), told)
@@ -186,14 +188,14 @@ mod tests {
     fn a_repetition_hears_what_becomes_of_the_first_and_no_earlier() {
         let once = Arc::new(Once::default());
         let (first, told_first) = publisher();
-        let given = once.begin(key(1), Some(first.receipt())).expect("it is the first");
+        let given = once.begin(key(1), Some(first.receipt())).expect("first copy");
         let copy = given.receipt();
         drop((first, given));
         let (again, told_again) = publisher();
         assert!(once.begin(key(1), Some(again.receipt())).is_none());
         drop(again);
         copy.received();
-        assert!(told_first.try_recv().is_err() && told_again.try_recv().is_err(), "it is being worked on");
+        assert!(told_first.try_recv().is_err() && told_again.try_recv().is_err(), "still being processed");
         drop(copy);
         assert_eq!((told_first.try_recv(), told_again.try_recv()), (Ok(Outcome::Taken), Ok(Outcome::Taken)));
         let (late, told_late) = publisher();
@@ -209,14 +211,14 @@ mod tests {
         let given = once.begin(key(1), Some(first.receipt())).unwrap();
         drop((given.receipt(), given, first));
         assert_eq!(told.try_recv(), Ok(Outcome::Lagged), "it was pushed out of its queue");
-        let given = once.begin(key(1), None).expect("another try");
+        let given = once.begin(key(1), None).expect("a retry is delivered");
         let copy = given.receipt();
         drop(given);
         copy.received();
         copy.lost();
         drop(copy);
         let (again, told) = publisher();
-        assert!(once.begin(key(1), Some(again.receipt())).is_none(), "its handler began");
+        assert!(once.begin(key(1), Some(again.receipt())).is_none(), "the first copy was received");
         drop(again);
         assert_eq!(told.try_recv(), Ok(Outcome::Lagged));
     }
@@ -232,7 +234,7 @@ mod tests {
         assert!((0..=IDS_REMEMBERED).all(give));
         assert!(!give(0) && !give(1) && !give(IDS_REMEMBERED));
         assert!((0..IDS_REMEMBERED).all(|n| give(IDS_REMEMBERED + 1 + n)));
-        assert!(give(0), "that was too long ago");
+        assert!(give(0), "the oldest id has been evicted");
         let ids = once.0.lock();
         assert!(ids.recent.len() + ids.older.len() <= 2 * IDS_REMEMBERED);
     }

@@ -1,4 +1,4 @@
-//! What waits for one subscriber, in order.
+//! FIFO storage for the messages of one subscriber.
 //!
 //! ```text
 //!   ┌─────────┬─────────┬────────────────────────┐
@@ -6,8 +6,7 @@
 //!   └─────────┴─────────┴────────────────────────┘
 //! ```
 //!
-//! Plain messages that came in one frame stay together until they are taken: they are put here in one step, and cut apart on the
-//! thread of whoever takes them.
+//! Plain messages from one frame are queued as a single entry, and only split up on the receiving thread.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,29 +21,29 @@ use crate::message::Envelope;
 pub(crate) struct Queue {
     entries: VecDeque<Entry>,
     messages: usize,
-    /// Of their payloads.
+    /// Total payload size.
     bytes: usize,
-    /// Whose message came first since the queue was empty.
+    /// Publisher of the first message since the queue was last empty.
     first: Option<NodeId>,
-    /// There were messages of others since then.
+    /// Whether other publishers' messages have been queued since then.
     is_mixed: bool,
-    /// So many messages go before it is looked again who has most.
+    /// Number of evictions before the next search for a dominant publisher.
     even_for: usize,
 }
 
-/// Of what a queue has too much.
+/// The limit that a queue has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scarce {
     Messages,
     Bytes,
 }
 
-/// What waits on which topics, as far as that decides about retained values.
+/// Summary of the queued messages, used to skip redundant retained values.
 #[derive(Debug, Default)]
 pub(crate) struct Queued {
-    /// Topics with a message that is retained itself.
+    /// Topics with a queued message that was itself retained.
     retained: BTreeSet<Name>,
-    /// The lowest number of a message, for each publisher, run of its process, and topic.
+    /// Lowest queued sequence number by publisher, epoch and topic.
     lowest: BTreeMap<(NodeId, u64, Name), u64>,
 }
 
@@ -55,7 +54,7 @@ enum Entry {
 }
 
 impl Queue {
-    /// How many messages there are.
+    /// Returns the number of messages.
     pub(crate) const fn len(&self) -> usize {
         self.messages
     }
@@ -64,7 +63,7 @@ impl Queue {
         self.messages == 0
     }
 
-    /// Of all payloads.
+    /// Returns the total payload size.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -100,8 +99,10 @@ impl Queue {
         Some(message)
     }
 
-    /// Drops the oldest message for one of `publisher`; or, if one publisher has more than half of the queue, some of its own, so that it does not
-    /// push out what others say. Returns how many.
+    /// Evicts messages to make room for one from `publisher`, and returns their number.
+    ///
+    /// Normally evicts the oldest message. If one publisher occupies more than half of the queue, evicts
+    /// several of its messages instead, so that it cannot crowd out the others.
     pub(crate) fn make_room(&mut self, publisher: &NodeId, scarce: Scarce) -> usize {
         if self.is_mixed && self.even_for == 0 {
             let few = (self.messages / 8).max(1);
@@ -114,7 +115,8 @@ impl Queue {
         usize::from(self.pop_front().is_some())
     }
 
-    /// Who has more than half of what is scarce, if one more message of `publisher` counts.
+    /// Returns the publisher that would use more than half of the scarce resource, counting one more message
+    /// from `publisher`.
     fn loudest(&self, publisher: &NodeId, scarce: Scarce) -> Option<NodeId> {
         let mut amounts: BTreeMap<&NodeId, usize> = BTreeMap::new();
         for entry in &self.entries {
@@ -125,7 +127,7 @@ impl Queue {
             *amounts.entry(&envelope.publisher).or_default() +=
                 if scarce == Scarce::Messages { messages } else { bytes };
         }
-        // Of as many bytes as others have.
+        // Assume that the new message has the average size.
         *amounts.entry(publisher).or_default() +=
             if scarce == Scarce::Messages { 1 } else { self.bytes / self.messages.max(1) };
         let all: usize = amounts.values().sum();
@@ -155,7 +157,8 @@ impl Queue {
         dropped
     }
 
-    /// If the first messages are a run, takes up to `messages_max` of them, and adds them to `messages`; returns how many.
+    /// If the first entry is a run, moves up to `messages_max` of its messages into `messages`. Returns the
+    /// number moved.
     pub(crate) fn take_run(&mut self, messages: &mut Vec<Message>, messages_max: usize) -> usize {
         let Some(Entry::Run(run, envelope)) = self.entries.front_mut() else { return 0 };
         let taken = run.messages.min(messages_max);
@@ -169,7 +172,7 @@ impl Queue {
         taken
     }
 
-    /// What there is of each topic.
+    /// Summarizes the queued messages by topic.
     pub(crate) fn queued(&self) -> Queued {
         let mut queued = Queued::default();
         for entry in &self.entries {
@@ -187,7 +190,7 @@ impl Queue {
         queued
     }
 
-    /// Before a message of this publisher is queued.
+    /// Tracks whether the queue mixes publishers. Must be called before each push.
     fn note(&mut self, publisher: &NodeId) {
         if self.messages == 0 {
             (self.first, self.is_mixed, self.even_for) = (Some(*publisher), false, 0);
@@ -203,11 +206,11 @@ impl Queue {
 }
 
 impl Queued {
-    /// Whether what a retained value says, or something in its place, is queued as a message, or will be: then the value need not come first.
-    /// Other messages of its topic follow it.
+    /// Returns whether a retained value is redundant, because it or its replacement is or will be queued as a
+    /// live message.
     pub(crate) fn brings(&self, value: &Message) -> bool {
         let source = (value.publisher, value.epoch, value.topic.clone());
-        // A value with a higher number than a message here was published since the subscription stands.
+        // A value no older than a queued message was published after the subscription began.
         let is_new = self.lowest.get(&source).is_some_and(|lowest| *lowest <= value.sequence);
         is_new || self.retained.contains(&value.topic)
     }

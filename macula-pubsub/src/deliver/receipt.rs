@@ -1,10 +1,11 @@
-//! Receipts: whether the subscriptions of one node took a message that is to be acknowledged.
+//! Receipts, which track whether a node's subscriptions processed a message.
 //!
 //! ```text
 //!   tracker ─┬─ receipt in a queue ── received ── dropped by the application ──▶ taken
-//!            └─ receipt in a queue ── pushed out, or its subscription ended ───▶ lost
-//!                     when the last is gone, whoever tracks the message is told once
+//!            └─ receipt in a queue ── evicted, or its subscription ended ──────▶ lost
 //! ```
+//!
+//! The tracker's callback runs once, when the last receipt is dropped.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,34 +14,34 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// What became of a message at one node.
+/// Outcome of delivering a message on one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// All who wanted it took it.
+    /// Every matching subscription processed the message.
     Taken,
-    /// Some who wanted it lost it.
+    /// At least one matching subscription lost the message.
     Lagged,
-    /// No subscription there is for this topic, or this group, any more.
+    /// The node no longer has a subscription for this topic or group.
     Nobody,
-    /// Subscriptions there are for the topic; no filter of theirs let it through.
+    /// Subscriptions match the topic, but their filters rejected the message.
     Unwanted,
-    /// Policy there says no.
+    /// The node's policy forbids the message.
     Refused,
-    /// It came there once, so long ago that nobody remembers what became of it.
+    /// The message arrived earlier, and its outcome is no longer known.
     Forgotten,
 }
 
-/// Is told the outcome, and whether an application received a copy.
+/// Callback that receives the outcome, and whether any application received a copy.
 type Tell = Box<dyn FnOnce(Outcome, bool) + Send>;
 
-/// Hands out the receipts of one message.
+/// Issues the receipts for one message.
 #[derive(Debug)]
 pub(crate) struct Tracker {
     message: Arc<Shared>,
     is_awaited: bool,
 }
 
-/// Goes with one subscription's copy. All clones are one.
+/// Tracks one subscription's copy of a message. Clones refer to the same copy.
 #[derive(Debug, Clone)]
 pub(crate) struct Receipt(Arc<Copy>);
 
@@ -56,12 +57,13 @@ struct Shared {
 }
 
 impl Tracker {
-    /// `tell` is called once, when all receipts are gone.
+    /// Creates a tracker that calls `tell` once all receipts have been dropped.
     pub(crate) fn new(tell: impl FnOnce(Outcome) + Send + 'static) -> Self {
         Self::noting(true, |outcome, _| tell(outcome))
     }
 
-    /// The same, and `tell` hears whether an application received a copy. `is_awaited`: the publisher waits for the outcome.
+    /// Like [`new`](Self::new), but also tells the callback whether any application received a copy.
+    /// `is_awaited` indicates whether the publisher waits for the outcome.
     pub(crate) fn noting(is_awaited: bool, tell: impl FnOnce(Outcome, bool) + Send + 'static) -> Self {
         let tell: Tell = Box::new(tell);
         let message = Arc::new(Shared {
@@ -72,27 +74,27 @@ impl Tracker {
         Self { message, is_awaited }
     }
 
-    /// Whether the publisher waits for the outcome.
+    /// Returns whether the publisher waits for the outcome.
     pub(crate) const fn is_awaited(&self) -> bool {
         self.is_awaited
     }
 
-    /// Tells a receiver.
+    /// Creates a tracker that reports the outcome on a channel.
     pub(crate) fn with_outcome() -> (Self, oneshot::Receiver<Outcome>) {
         let (tell, outcome) = oneshot::channel();
         let tell = move |outcome| {
-            // Nobody may wait any more.
+            // The receiver may have been dropped.
             let _ = tell.send(outcome);
         };
         (Self::new(tell), outcome)
     }
 
-    /// For one more copy.
+    /// Issues a receipt for another copy.
     pub(crate) fn receipt(&self) -> Receipt {
         Receipt(Arc::new(Copy { received: AtomicBool::new(false), message: self.message.clone() }))
     }
 
-    /// There are no copies, for this reason.
+    /// Reports `outcome` as the reason why no copies were made.
     pub(crate) fn none(self, outcome: Outcome) {
         if let Some((kept, _)) = self.message.tell.lock().as_mut() {
             *kept = outcome;
@@ -101,13 +103,13 @@ impl Tracker {
 }
 
 impl Receipt {
-    /// The application has the copy: from now on, dropping it means that it was taken.
+    /// Marks the copy as received by the application, so that dropping it counts as success.
     pub(crate) fn received(&self) {
         self.0.received.store(true, Ordering::Release);
         self.0.message.received.store(true, Ordering::Release);
     }
 
-    /// The application could not do with it what it should.
+    /// Marks the copy as not processed by the application.
     pub(crate) fn lost(&self) {
         self.0.message.lost.store(true, Ordering::Release);
     }
@@ -185,7 +187,7 @@ mod tests {
         receipt.received();
         let handler = std::panic::AssertUnwindSafe(move || {
             let _kept = receipt;
-            panic!("the handler fails, as it should in this test");
+            panic!("deliberate panic in the handler");
         });
         assert!(std::panic::catch_unwind(handler).is_err());
         assert_eq!(told.try_recv(), Ok(Outcome::Lagged));

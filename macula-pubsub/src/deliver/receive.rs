@@ -1,9 +1,9 @@
-//! The one way in of all messages: check, match, keep order, queue.
+//! Entry point for incoming messages: validates, deduplicates, matches and queues them.
 //!
 //! ```text
-//!   frame of a lane ─▶ heading ─┐
-//!                               ├─▶ came before? ─▶ window ─▶ audience ─▶ queues of subscribers
-//!   message of a tree ──────────┘
+//!   lane frame ─▶ topic alias ─┐
+//!                              ├─▶ retransmission check ─▶ window ─▶ audience ─▶ subscriber queues
+//!   tree message ──────────────┘
 //! ```
 
 use std::sync::Arc;
@@ -26,17 +26,17 @@ use crate::metrics::RefuseReason;
 use crate::pubsub::{Inner, PubSub, WINDOW_SHARDS};
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
-    /// As [`on_lane_frame_with`](Self::on_lane_frame_with), from a peer that was not told that this node knows numbered topics.
+    /// Like [`on_lane_frame_with`](Self::on_lane_frame_with), for peers that were not offered topic aliases.
     pub async fn on_lane_frame(&self, from: NodeId, frame: Frame) {
         self.on_lane_frame_with(from, frame, &mut LaneMemory::default()).await;
     }
 
-    /// Takes a frame of this service that `from` sent on a lane, and queues its messages for the subscribers here. `memory` is that of
-    /// the lane.
+    /// Handles a pub/sub frame that `from` sent on a lane, and queues its messages for local subscribers.
+    /// `memory` holds the lane's topic aliases.
     ///
-    /// Await it before reading the lane's next frame: it waits only if a full subscriber asked for
-    /// [`LagPolicy::Wait`](crate::LagPolicy::Wait) and the publisher allows it, and for at most
-    /// [`wait_max`](crate::PubSubConfig::wait_max). What is wrong with a frame is counted and the frame dropped.
+    /// Await this before reading the lane's next frame. It waits only if a full subscription uses
+    /// [`LagPolicy::Wait`](crate::LagPolicy::Wait) and the publisher allows waiting, and then for at most
+    /// [`wait_max`](crate::PubSubConfig::wait_max). Invalid frames are counted and dropped.
     pub async fn on_lane_frame_with(&self, from: NodeId, frame: Frame, memory: &mut LaneMemory) {
         let inner = &self.inner;
         let taken = match frame.kind() {
@@ -54,8 +54,10 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         }
     }
 
-    /// Tells subscribers of messages that came with the last frames. They are told once for many, so whoever calls
-    /// [`on_lane_frame`](Self::on_lane_frame) must call this as soon as no further frame is at hand.
+    /// Wakes the subscribers that recent frames were delivered to.
+    ///
+    /// Wake-ups are batched, so callers of [`on_lane_frame`](Self::on_lane_frame) must call this whenever no
+    /// further frame is ready.
     pub fn on_lane_pause(&self) {
         self.inner.wake_subscribers();
     }
@@ -107,7 +109,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.gate.admit(access).map_err(|_| RefuseReason::Forbidden)
     }
 
-    /// Queues all that is left of a run in one step, if there is nothing special about it and everybody has room. Says whether it did.
+    /// Queues the rest of a plain run in one step if every subscriber has room. Returns whether it did.
     fn deliver_run(&self, heading: &mut Heading, run: &Run) -> bool {
         let Heading { incoming, audience, slot, .. } = heading;
         if !incoming.is_plain() {
@@ -115,7 +117,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         incoming.content.sequence = run.sequence;
         let content = &incoming.content;
-        // Held until the messages have their places in every queue, as in `deliver`.
+        // As in `deliver`, hold the lock until the messages are in every queue.
         let mut window = self.window(content);
         let is_fresh = || window.check(content, slot, false) == Verdict::Fresh;
         let Some(delivery) = audience.offer_run(content, run, &self.to_wake, is_fresh) else { return false };
@@ -126,7 +128,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         true
     }
 
-    /// Queues the next message. Never waits.
+    /// Queues the next message of `run` without waiting.
     fn deliver_next(self: &Arc<Self>, heading: &mut Heading, run: &mut Run) -> Delivery {
         let content = &mut heading.incoming.content;
         (content.sequence, content.payload.bytes) = (run.sequence, run.next_payload());
@@ -138,12 +140,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         } else {
             self.deliver(heading, Some(&self.to_wake))
         };
-        // The heading may be kept, and the message is not.
+        // The header may stay cached, so release the payload.
         heading.incoming.content.payload.bytes = Bytes::new();
         delivery
     }
 
-    /// Queues a message for those who want it here, unless it came before. `to_wake`: where to note who is to be woken up.
+    /// Queues a message for the matching local subscribers unless it is a duplicate. If `to_wake` is given,
+    /// wake-ups are deferred to it.
     pub(crate) fn deliver(self: &Arc<Self>, heading: &mut Heading, to_wake: Option<&ToWake>) -> Delivery {
         let Heading { incoming, audience, slot, is_relayed, .. } = heading;
         let Incoming { content, scope, number, wait, .. } = &*incoming;
@@ -153,12 +156,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             self.answer(incoming, Outcome::Nobody);
             return Delivery::default();
         }
-        // Held until the message has its place in every queue: two connections of one publisher must not mix.
+        // Hold the lock until the message is in every queue, so that two connections from one publisher
+        // cannot interleave.
         let mut window = self.window(content);
-        // Otherwise it comes once, but late, or in an order of its own.
+        // Handed-over messages and those ordered separately may arrive late without being duplicates.
         let is_in_order = !scope.handed_over && !scope.apart;
         let is_stale = is_in_order && window.check(content, slot, *is_relayed) == Verdict::Stale;
-        // It may be on its way by another connection of the publisher.
+        // The same message may be in progress on another connection from the publisher.
         if is_stale && !self.came_before(incoming) {
             self.answer(incoming, Outcome::Forgotten);
         }
@@ -183,7 +187,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         delivery
     }
 
-    /// Shows the headers of a message that was queued to whoever observes them. Messages that travel together have none.
+    /// Passes a delivered message's headers to the observer. Batched messages never have headers.
     fn show_headers(&self, content: &Content) {
         let Content { topic, publisher, payload, .. } = content;
         if !payload.headers.is_empty()
@@ -193,7 +197,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// That of a message's publisher.
+    /// Locks the window shard for the message's publisher.
     fn window(&self, content: &Content) -> MutexGuard<'_, Window> {
         self.windows[usize::from(content.publisher.as_bytes()[0]) % WINDOW_SHARDS].lock()
     }

@@ -1,26 +1,27 @@
-//! Messages that came in one frame: they differ in nothing but number and payload.
+//! Runs: messages from one frame that differ only in sequence number and payload.
 
 use bytes::Bytes;
 use macula_proto::{first_payload, next_payload};
 
 use crate::sizes::Sizes;
 
-/// One or more messages that follow each other. Cloning it shares their payloads.
+/// One or more consecutive messages. Clones share the payloads.
 #[derive(Debug, Clone)]
 pub(crate) struct Run {
-    /// The number of the first.
+    /// Sequence number of the first message.
     pub(crate) sequence: u64,
-    /// How many there are.
+    /// Number of messages.
     pub(crate) messages: usize,
-    /// Of their payloads.
+    /// Total payload size.
     pub(crate) bytes: usize,
-    /// As in the frame: each after its length, if it `is_series`.
+    /// The payloads as encoded in the frame, each prefixed by its length if `is_series` is set.
     payloads: Bytes,
     is_series: bool,
 }
 
 impl Run {
-    /// Reads the messages of a frame, up to the first that is not whole. Returns also their sizes, and whether that is all of the frame.
+    /// Parses a frame's messages, stopping at a truncated one. Also returns their sizes, and whether the
+    /// whole frame was consumed.
     pub(crate) fn read(sequence: u64, payloads: Bytes, is_series: bool) -> (Self, Sizes, bool) {
         let mut messages = 0;
         let mut bytes = 0;
@@ -40,10 +41,10 @@ impl Run {
         (Self { sequence, messages, bytes, payloads, is_series }, sizes, is_whole)
     }
 
-    /// Takes the payload of the first message, which there must be.
+    /// Removes the first message and returns its payload. The run must not be empty.
     pub(crate) fn next_payload(&mut self) -> Bytes {
         let payload = match self.is_series {
-            true => next_payload(&mut self.payloads).expect("its messages were counted"),
+            true => next_payload(&mut self.payloads).expect("payloads were validated when the run was read"),
             false => std::mem::take(&mut self.payloads),
         };
         self.sequence = self.sequence.wrapping_add(1);

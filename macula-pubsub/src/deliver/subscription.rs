@@ -1,4 +1,4 @@
-//! A subscriber's handle.
+//! The application's handle to a subscription.
 
 use std::fmt;
 use std::future::Future;
@@ -12,7 +12,7 @@ use crate::deliver::local::Subscriber;
 use crate::message::Content;
 use crate::{Filter, Group, LagPolicy, Message, Pattern};
 
-/// Which subscription; unique within one node's run.
+/// Identifier of a subscription, unique on one node until it restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SubscriptionId(pub u64);
 
@@ -22,8 +22,8 @@ impl fmt::Display for SubscriptionId {
     }
 }
 
-/// A live subscription. Dropping it ends it: nothing more is queued from that moment; its announcement is taken
-/// back in the background.
+/// An active subscription. Dropping it stops delivery immediately and withdraws its announcement in the
+/// background.
 pub struct Subscription {
     subscriber: Arc<Subscriber>,
     pub(crate) announced: Announced,
@@ -31,60 +31,60 @@ pub struct Subscription {
     home: Arc<dyn Home>,
 }
 
-/// What became of the retained values for a new subscription.
+/// Result of looking up the retained values for a new subscription.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetainedReport {
-    /// How many values wait to be received.
+    /// Number of values queued.
     pub queued: usize,
-    /// How many values found no room in the queue.
+    /// Number of values that did not fit in the queue.
     pub lost: u64,
-    /// How many look-ups failed, timed out or were incomplete. If any did, there may be more values.
+    /// Number of lookups that failed, timed out or were incomplete. If nonzero, values may be missing.
     pub failed: usize,
 }
 
-/// One subscription, for operators.
+/// Settings and statistics of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubscriptionInfo {
     /// The subscription's id.
     pub id: SubscriptionId,
-    /// In which realm.
+    /// The subscription's realm.
     pub realm: Realm,
     /// The topic or pattern that it subscribes to.
     pub pattern: Pattern,
     /// The filter that messages must pass, if any.
     pub filter: Option<Filter>,
-    /// The queue group that it is in.
+    /// The queue group, if any.
     pub group: Option<Group>,
-    /// What happens when it lags.
+    /// Policy applied when the queue is full.
     pub lag: LagPolicy,
-    /// Messages waiting to be received.
+    /// Number of queued messages.
     pub queued: usize,
-    /// Their payloads, in bytes.
+    /// Total payload size of the queued messages, in bytes.
     pub queued_bytes: usize,
-    /// Messages it has received.
+    /// Number of messages received by the application.
     pub delivered: u64,
-    /// Messages it lost because it lagged.
+    /// Number of messages dropped because the subscriber lagged.
     pub dropped: u64,
 }
 
-/// One subscription, and whether it gets anything at the moment.
+/// A subscription and any conditions that currently block delivery to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SubscriptionState {
-    /// What it is.
+    /// Settings and statistics.
     pub info: SubscriptionInfo,
-    /// Its queue has no room for another message.
+    /// Whether the queue is full.
     pub is_full: bool,
-    /// The policy has forbidden it since it was made: it gets nothing.
+    /// Whether a policy change has forbidden the subscription, so that it receives nothing.
     pub is_barred: bool,
 }
 
-/// Where a subscription is at home, so that it can leave.
+/// The bus that owns a subscription.
 pub(crate) trait Home: Send + Sync {
-    /// It is gone: deliver nothing more to it. Must not block.
+    /// Stops delivery to `subscriber`. Must not block.
     fn leave(&self, subscriber: &Subscriber);
 
-    /// Waits until its announcement is taken back.
+    /// Waits until the announcement of `subscriber` has been withdrawn.
     fn left<'a>(&'a self, subscriber: &'a Subscriber) -> Left<'a>;
 }
 
@@ -95,57 +95,60 @@ impl Subscription {
         Self { subscriber, announced: Announced::default(), retained: RetainedReport::default(), home }
     }
 
-    /// The next message, in each publisher's order on each topic. `None` once the node shut down and everything
-    /// queued was received. Cancel-safe.
+    /// Waits for the next message. Cancel-safe.
+    ///
+    /// Messages from one publisher on one topic arrive in order. Returns `None` once the node has shut down
+    /// and the queue is empty.
     pub async fn recv(&mut self) -> Option<Message> {
         self.subscriber.mailbox.recv().await
     }
 
-    /// The next messages, as [`recv`](Self::recv) would return them one by one: waits until there is one, and adds all that are
-    /// queued to `messages`, at most `messages_max`. Returns how many; zero stands for the end. Cancel-safe.
+    /// Waits for a message, then appends up to `messages_max` queued messages to `messages`. Cancel-safe.
     ///
-    /// For subscribers of many messages a second: the queue is locked once for all of them.
+    /// Returns the number appended, or zero once the subscription has ended. At high message rates this is
+    /// faster than [`recv`](Self::recv), because the queue is locked only once.
     pub async fn recv_many(&mut self, messages: &mut Vec<Message>, messages_max: usize) -> usize {
         self.subscriber.mailbox.recv_many(messages, messages_max).await
     }
 
-    /// The next message if one is queued.
+    /// Returns the next message if one is queued.
     pub fn try_recv(&mut self) -> Option<Message> {
         self.subscriber.mailbox.try_recv()
     }
 
-    /// Which subscription this is.
+    /// Returns the subscription's id.
     pub fn id(&self) -> SubscriptionId {
         self.subscriber.id
     }
 
-    /// The topic or pattern that it subscribes to.
+    /// Returns the subscribed topic or pattern.
     pub fn pattern(&self) -> &Pattern {
         &self.subscriber.want.pattern
     }
 
-    /// The filter that messages must pass, if any.
+    /// Returns the filter that messages must pass, if any.
     pub fn filter(&self) -> Option<&Filter> {
         self.subscriber.want.filter.as_ref()
     }
 
-    /// The queue group that it is in.
+    /// Returns the queue group, if any.
     pub fn group(&self) -> Option<&Group> {
         self.subscriber.want.group.as_ref()
     }
 
-    /// In which realm.
+    /// Returns the subscription's realm.
     pub fn realm(&self) -> &Realm {
         &self.subscriber.realm
     }
 
-    /// What became of the announcement: who holds it, and how many watching publishers may not know yet.
+    /// Returns the result of the announcement: how many nodes store it, and how many watching publishers may
+    /// not have seen it yet.
     pub fn announced(&self) -> Announced {
         self.announced
     }
 
-    /// What became of the retained values, if it was made
-    /// [with them](crate::PubSub::subscribe_with_retained).
+    /// Returns the result of the retained value lookup made by
+    /// [`subscribe_with_retained`](crate::PubSub::subscribe_with_retained).
     pub fn retained(&self) -> RetainedReport {
         self.retained
     }
@@ -155,16 +158,16 @@ impl Subscription {
         self.retained = RetainedReport { queued, lost, failed };
     }
 
-    /// How many messages were lost because this subscriber lagged.
+    /// Returns the number of messages dropped because this subscriber lagged.
     pub fn lagged(&self) -> u64 {
         self.subscriber.mailbox.counts().lagged
     }
 
-    /// Ends the subscription and waits until its announcement is taken back.
+    /// Ends the subscription and waits until its announcement has been withdrawn.
     ///
     /// # Errors
-    /// Why the directory could not be told yet. It is tried again in the background; nothing is delivered
-    /// any more in any case.
+    /// Fails if the directory could not be updated, which is then retried in the background. Delivery stops
+    /// regardless.
     pub async fn unsubscribe(self) -> Result<(), DirectoryError> {
         self.home.leave(&self.subscriber);
         self.home.left(&self.subscriber).await

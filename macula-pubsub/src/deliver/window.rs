@@ -1,15 +1,14 @@
-//! What was already received: order kept, duplicates excluded.
+//! The deduplication window, which enforces per-publisher ordering.
 //!
-//! For each (publisher, realm, topic) the window remembers the highest sequence number of the publisher's
-//! current epoch. A message passes if its number is higher. So among those messages that pass, order is the
-//! publisher's and nothing passes twice; a message that comes late (over an older connection, say) is refused
-//! rather than delivered out of order.
+//! For each publisher, realm and topic, the window stores the highest sequence number seen in the publisher's
+//! current epoch, and accepts only higher ones. A late message, for example from an older connection, is
+//! dropped rather than delivered out of order.
 //!
-//! Whoever is in a tree can send others signed messages of a publisher's earlier run again. So what comes by way of others does not end
-//! the run that is known: it is counted beside it.
+//! Any member of a tree can replay signed messages from a publisher's earlier epoch. Relayed messages
+//! therefore never replace the current epoch, and are tracked separately.
 //!
-//! The window is bounded. When it is full, the least recently heard half of its topics is forgotten: a duplicate
-//! that comes after that passes.
+//! When the window is full, the least recently active half of its entries is evicted. Duplicates on those
+//! topics then go undetected.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +20,7 @@ use crate::message::Content;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Fresh,
-    /// Seen before, or later than one that was seen.
+    /// A duplicate, or older than a message already accepted.
     Stale,
 }
 
@@ -31,11 +30,11 @@ pub(crate) struct Window {
     marks: Vec<Mark>,
     entries_max: usize,
     heard: u64,
-    /// Counts how often slots became invalid.
+    /// Number of evictions, each of which invalidates all slots.
     forgotten: u64,
 }
 
-/// Where a topic's mark is, to find it again without its name.
+/// Cached position of a topic's entry, which saves a lookup by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slot {
     at: usize,
@@ -45,17 +44,17 @@ pub(crate) struct Slot {
 #[derive(Debug, Clone, Copy)]
 struct Mark {
     epoch: u64,
-    /// The epoch before this one: its stragglers are refused. Epochs have no order, so that a publisher whose
-    /// clock was set back is not mute.
+    /// The previous epoch, whose delayed messages are rejected. Epochs are not ordered, so that a publisher
+    /// is still heard after its clock is set back.
     superseded: Option<u64>,
     sequence: u64,
     heard: u64,
-    /// The epoch and the highest number of what others handed on last of another run.
+    /// Epoch and highest sequence number of the latest relayed messages from a different epoch.
     relayed: Option<(u64, u64)>,
 }
 
 impl Window {
-    /// A window of at most `entries_max` topics, each publisher's counted on its own.
+    /// Creates a window that tracks up to `entries_max` pairs of publisher and topic.
     pub(crate) fn new(entries_max: usize) -> Self {
         Self {
             slots: BTreeMap::new(),
@@ -66,8 +65,10 @@ impl Window {
         }
     }
 
-    /// Looks at a message and remembers it. `slot` is where its topic's mark was found last.
-    /// `is_relayed`: it did not come from its publisher.
+    /// Checks whether a message is new, and records it.
+    ///
+    /// `slot` caches the position of the topic's entry. `is_relayed` indicates that the message was forwarded
+    /// by a node other than its publisher.
     pub(crate) fn check(&mut self, content: &Content, slot: &mut Option<Slot>, is_relayed: bool) -> Verdict {
         self.heard += 1;
         let heard = self.heard;
@@ -94,7 +95,7 @@ impl Window {
         Verdict::Fresh
     }
 
-    /// Notes that a topic, whose message was just found to be fresh, has come as far as this number.
+    /// Advances a topic to `sequence`, after its message was found to be fresh.
     pub(crate) fn advance(&mut self, slot: Option<Slot>, sequence: u64) {
         if let Some(slot) = slot {
             self.marks[slot.at].sequence = sequence;
@@ -176,7 +177,7 @@ mod tests {
         assert_eq!(
             window.check(&content("b", 1, 1), &mut None, false),
             Verdict::Fresh,
-            "each topic counts for itself"
+            "topics are tracked separately"
         );
     }
 
@@ -187,7 +188,7 @@ mod tests {
         assert_eq!(
             window.check(&content("a", 3, 1), &mut None, false),
             Verdict::Fresh,
-            "whatever the clock said at its start"
+            "a lower epoch is accepted too"
         );
         assert_eq!(window.check(&content("a", 9, 101), &mut None, false), Verdict::Stale);
         assert_eq!(window.check(&content("a", 3, 2), &mut None, false), Verdict::Fresh);
@@ -200,12 +201,12 @@ mod tests {
             window.check(&content("a", epoch, sequence), &mut None, is_relayed) == Verdict::Fresh
         };
         assert!(is_fresh(5, 10, false));
-        assert!(is_fresh(3, 7, true), "nobody remembers it");
-        assert!(!is_fresh(3, 7, true), "but once");
-        assert!(is_fresh(5, 11, false) && is_fresh(5, 12, true), "it goes on");
-        assert!(is_fresh(6, 2, true), "its next run is heard of by way of others");
-        assert!(!is_fresh(6, 2, false) && is_fresh(6, 3, false), "and then from itself");
-        assert!(!is_fresh(5, 13, true) && !is_fresh(5, 13, false), "which ends the one before");
+        assert!(is_fresh(3, 7, true), "an unknown epoch is accepted");
+        assert!(!is_fresh(3, 7, true), "its duplicate is rejected");
+        assert!(is_fresh(5, 11, false) && is_fresh(5, 12, true), "the current epoch continues");
+        assert!(is_fresh(6, 2, true), "the next epoch first arrives relayed");
+        assert!(!is_fresh(6, 2, false) && is_fresh(6, 3, false), "the next epoch then arrives directly");
+        assert!(!is_fresh(5, 13, true) && !is_fresh(5, 13, false), "the previous epoch is superseded");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Doing what a tree's machine asks for.
+//! Executes the effects produced by the tree state machines.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::pubsub::Inner;
 use crate::send::link::{Link, Offered, Sent};
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Carries out effects, and those that follow from them. Returns to how many nodes messages were pushed.
+    /// Executes `effects` and any that they trigger. Returns the number of copies pushed to peers.
     pub(super) fn carry_out(
         self: &Arc<Self>,
         state: &mut State,
@@ -82,7 +82,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         pushed
     }
 
-    /// The way to somebody; kept while it is a neighbour.
+    /// Returns the link to `to`, which stays cached while the peer is a neighbour.
     fn link_of(&self, state: &mut State, tree: &TreeKey, to: &Contact) -> Arc<Link> {
         let Some(member) = state.members.get_mut(tree) else { return self.routes.link(to) };
         member.ways.entry(to.id).or_insert_with(|| self.routes.link(to)).clone()
@@ -94,7 +94,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.hand(link, frame, move |inner| inner.link_failed(&tree, &peer))
     }
 
-    /// Hands a frame to a link. `failed` is called if there is no connection in time; `false`: there is no room.
+    /// Queues a frame on a link, returning `false` if it is full. Calls `failed` if connecting fails or times
+    /// out.
     pub(super) fn hand(
         self: &Arc<Self>,
         link: &Arc<Link>,
@@ -125,17 +126,19 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Gives a message that came by a tree to the subscribers here. It never waits for any: others wait behind it. `is_unlisted`: this
-    /// node may have no record in the directory.
+    /// Delivers a tree message to local subscribers, never waiting for one because that would stall the tree.
+    ///
+    /// `is_unlisted` indicates that this node may have no record in the directory.
     pub(super) fn deliver_carried(self: &Arc<Self>, carried: &Carried, is_unlisted: bool) {
         let content = carried.content().clone();
         let mut scope = carried.scope().clone();
         if let Some(number) = carried.number() {
-            // Whoever has a record gets this one directly. Both copies come if its publisher has just learnt of that.
+            // Listed nodes receive this message directly. Both copies arrive if the publisher has only just
+            // seen this node's record.
             if !is_unlisted || !self.acks.open(content.publisher, content.epoch, number) {
                 return;
             }
-            // No receipt comes of this copy. If the other one comes later, its publisher must not wait for one.
+            // This copy has no receipt, so the publisher must not be left waiting if the direct copy follows.
             self.acks.settle_quietly(content.publisher, number, Outcome::Forgotten);
             scope.handed_over = false;
         }

@@ -1,10 +1,10 @@
-//! Taking part in trees.
+//! A subscriber's membership in trees.
 //!
 //! ```text
 //!   subscribed ── invited, or asked for a link ──▶ joining ── linked for a while ──▶ announced
-//!       ▲                                             ▲  └── no link any more ◀────────┘ │
-//!       │                                             └──────────────────────────────────┘
-//!       └── left ◀── a while later ◀── taken back ◀── too few subscribers are left
+//!       ▲                                             ▲  └── all links lost ◀────────────┘ │
+//!       │                                             └────────────────────────────────────┘
+//!       └── left ◀── grace period ◀── withdrawn ◀── too few subscribers remain
 //! ```
 
 use std::collections::BTreeMap;
@@ -26,47 +26,48 @@ use crate::metrics::RefuseReason;
 use crate::pubsub::Inner;
 use crate::send::link::Link;
 
-/// Who has been linked for so long, and up to twice as long, says so: by then the tree holds together.
+/// Minimum time a node stays linked before announcing its membership, so that the tree can stabilize.
+/// Randomized up to twice this value.
 pub(super) const LINKED_FOR: Duration = Duration::from_secs(3);
 
-/// How often a node looks whether its tree is still worth while, at least; up to twice as long.
+/// Minimum interval between checks that a tree is still needed. Randomized up to twice this value.
 const REVIEW_EVERY: Duration = Duration::from_secs(300);
 
-/// How often it asks the directory for others while it has no link.
+/// Interval between directory lookups for peers while a node has no links.
 const LOOKS_EVERY: Duration = Duration::from_secs(10);
 
-/// How often subscriptions are compared with trees.
+/// Interval at which tree memberships are reconciled with subscriptions.
 pub(super) const TENDED_EVERY: Duration = Duration::from_secs(1);
 
-/// A tree in which this node takes part, for operators.
+/// Status of a tree that this node is a member of.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeInfo {
-    /// In which realm.
+    /// The tree's realm.
     pub realm: Realm,
-    /// Of the subscribers to this very pattern.
+    /// The exact pattern that the tree's members subscribe to.
     pub pattern: Pattern,
-    /// This node's links, in order of id.
+    /// This node's links, sorted by peer id.
     pub links: Vec<LinkInfo>,
-    /// Whether publishers leave this node to the tree; otherwise they send it a copy themselves.
+    /// Whether this node has announced its membership. Until it does, publishers send it copies directly.
     pub is_announced: bool,
-    /// How many times the last message that came was sent on its way here.
+    /// Hop count of the most recently received message.
     pub last_hops: u32,
 }
 
-/// This node's part in one tree.
+/// This node's state in one tree.
 pub(super) struct Member {
     pub(super) tree: Tree<Carried>,
-    /// The ways to those that something is said to.
+    /// Cached outgoing links to neighbours.
     pub(super) ways: BTreeMap<NodeId, Arc<Link>>,
     pub(super) is_announced: bool,
-    /// How long it has to be linked before it says so.
+    /// Time to stay linked before announcing membership.
     linked_for: Duration,
     pub(super) leaves_at: Option<Timestamp>,
     reviewed_at: Timestamp,
-    /// When the directory may be asked for others (again).
+    /// Earliest time of the next directory lookup for peers.
     looks_at: Timestamp,
     last_hops: u32,
-    /// How many links there were a moment ago.
+    /// Number of links at the previous maintenance pass.
     links: usize,
 }
 
@@ -84,7 +85,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         state.members.iter().map(info).collect()
     }
 
-    /// A frame about a tree.
+    /// Handles a tree protocol frame.
     pub(crate) fn on_tree_frame(self: &Arc<Self>, from: NodeId, frame: Frame) -> Result<(), RefuseReason> {
         if self.fanout.get().is_none() {
             return Err(RefuseReason::UnknownKind);
@@ -97,13 +98,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Err(RefuseReason::Realm);
         }
         match said {
-            // Whoever it comes from: what counts is that this node subscribes.
+            // The sender need not be checked: an invitation only takes effect if this node subscribes.
             Said::Invite(others) => self.on_invitation(&key, others),
             Said::Word(sender, word) => self.on_word(&sender, &key, word),
         }
     }
 
-    /// A copy that came directly and has a place in a tree in which this node takes part goes through that. Says whether it does.
+    /// Passes a directly received message through the reorder buffers of the trees that it belongs to.
+    /// Returns `false` if this node is in none of them.
     pub(crate) fn stage(self: &Arc<Self>, incoming: &Incoming) -> bool {
         let Some(fanout) = self.fanout.get().filter(|_| !incoming.places.is_empty()) else { return false };
         let now = self.clock.now();
@@ -122,7 +124,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         is_staged
     }
 
-    /// Sees to the trees, for ever.
+    /// Runs tree maintenance. Never returns.
     pub(crate) async fn tend_trees(self: &Arc<Self>) {
         let Some(fanout) = self.fanout.get() else { return std::future::pending().await };
         loop {
@@ -135,7 +137,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Says goodbye to all neighbours.
+    /// Leaves all trees and notifies their neighbours.
     pub(crate) fn leave_trees(self: &Arc<Self>) {
         let Some(fanout) = self.fanout.get() else { return };
         let mut state = fanout.state.lock();
@@ -144,7 +146,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         state.publications.clear();
     }
 
-    /// Somebody is gone: links to them are over.
+    /// Drops the links to nodes that have died or left.
     pub(crate) fn forget_the_gone(self: &Arc<Self>) {
         let Some(fanout) = self.fanout.get() else { return };
         let now = self.clock.now();
@@ -156,7 +158,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.plan(&mut state);
     }
 
-    /// Wakes the task that tends the trees, if something is due before it looks again.
+    /// Wakes the maintenance task if a deadline now falls before its next scheduled run.
     pub(super) fn plan(&self, state: &mut State) {
         let first = state.members.values().filter_map(|member| member.tree.deadline()).min();
         if let (Some(first), Some(fanout)) = (first, self.fanout.get())
@@ -167,7 +169,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// No link, and nobody known to ask for one: the directory knows others.
+    /// Looks up more peers in the directory, for a member that has no links and no candidates.
     pub(super) fn look_for_others(self: &Arc<Self>, state: &mut State, key: &TreeKey) {
         let now = self.clock.now();
         if let Some(member) = state.members.get_mut(key)
@@ -200,7 +202,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             self.plan(&mut state);
             return Ok(());
         }
-        // Its sender believes that this node takes part.
+        // The sender wrongly considers this node a member.
         let leave = Contact { id: from, addrs: Vec::new() };
         self.say(&key, &leave, &Word::Leave);
         drop(state);
@@ -216,7 +218,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(())
     }
 
-    /// A publisher has too many subscribers to send to each.
+    /// Joins a tree at the invitation of a publisher that has too many subscribers to send to directly.
     pub(super) fn invited(&self, state: &mut State, key: &TreeKey, others: Vec<Contact>) {
         let is_member = state.members.contains_key(key);
         state.left.remove(key);
@@ -239,7 +241,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             && !is_linked
             && spans.iter().any(|span| span.stream.origin == self.me)
         {
-            // Whoever gets copies from their publisher asks that for those that did not come.
+            // A node that receives copies directly requests missing ones from the publisher.
             self.answer_own(&state, key, from, spans);
             return Ok(());
         }
@@ -252,7 +254,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Ok(());
         }
         let Some(member) = state.members.get_mut(key) else {
-            // A neighbour of a run of this node that is over.
+            // The sender was a neighbour before this node restarted.
             if matches!(word, Word::Have(_)) {
                 self.say(key, from, &Word::Leave);
             }
@@ -265,21 +267,22 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(())
     }
 
-    /// Whether a node may say something about a tree. Of neighbours that is known: see [`drop_forbidden`](Self::drop_forbidden).
+    /// Checks that `peer` may send frames for this tree. Neighbours have already been checked by
+    /// [`drop_forbidden`](Self::drop_forbidden).
     fn may_speak(&self, state: &mut State, peer: NodeId, key: &TreeKey) -> Result<(), RefuseReason> {
         self.drop_forbidden(state);
         let is_linked = || state.members.get(key).is_some_and(|member| member.tree.is_linked(&peer));
         if self.gate.is_counting() && is_linked() { Ok(()) } else { self.may_take_part(peer, key) }
     }
 
-    /// Somebody who may not subscribe may not take part either.
+    /// Checks that `peer` may subscribe to the tree's pattern, which membership requires.
     fn may_take_part(&self, peer: NodeId, key: &TreeKey) -> Result<(), RefuseReason> {
         let action = Action::Subscribe(key.pattern.as_str());
         let access = Access { peer, realm: &key.realm, action };
         self.gate.admit(access).map_err(|_| RefuseReason::Forbidden)
     }
 
-    /// Once the gate may answer differently, gives up links to those that may not subscribe any more.
+    /// After a policy change, drops the links to peers that may no longer subscribe.
     pub(super) fn drop_forbidden(&self, state: &mut State) {
         let generation = self.gate.generation();
         if std::mem::replace(&mut state.heeded, generation) == generation {
@@ -293,14 +296,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Says something to somebody who is no neighbour.
+    /// Sends a control message to a node that is not a neighbour.
     fn say(self: &Arc<Self>, key: &TreeKey, to: &Contact, word: &Word) {
         if let Ok(frame) = wire::word(key, &self.transport.local(), word) {
             self.hand(&self.routes.link(to), frame, |_| {});
         }
     }
 
-    /// Takes part in a tree, if this node subscribes to its pattern and is not in too many already.
+    /// Becomes a member of a tree, if this node subscribes to its pattern and is below `trees_max`. Returns
+    /// whether it is now a member.
     pub(super) fn take_part(&self, state: &mut State, key: &TreeKey) -> bool {
         let now = self.clock.now();
         if state.members.contains_key(key) {
@@ -326,7 +330,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             last_hops: 0,
             links: 0,
         };
-        tracing::debug!(pattern = %key.pattern, "takes part in a tree");
+        tracing::debug!(pattern = %key.pattern, "joined a tree");
         state.members.insert(key.clone(), member);
         self.metrics.trees.set(state.members.len() as i64);
         true
@@ -343,13 +347,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         tracing::debug!(pattern = %key.pattern, "left a tree");
     }
 
-    /// Has this node's subscription say whether it is in the tree.
+    /// Updates the tree membership flag in this node's interest record.
     pub(super) fn announce_tree(&self, key: &TreeKey, is_in: bool) {
         let changed = self.announcer.with(|interests| interests.set_tree(&key.realm, &key.pattern, is_in));
         self.announcer.sync_later(changed);
     }
 
-    /// Does what is due. Returns how long nothing is.
+    /// Runs all due maintenance, and returns the time until the next run.
     fn tend(self: &Arc<Self>) -> Duration {
         let Some(fanout) = self.fanout.get() else { return TENDED_EVERY };
         self.enter_again(fanout);
@@ -386,7 +390,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             member.ways.retain(|peer, _| links.iter().any(|link| link.peer == *peer));
         }
         if member.tree.is_unlisted() && links.len() < member.links {
-            // Whoever left may have had a record, so that there is room for another one.
+            // The departed neighbour may have freed a slot in the directory.
             member.reviewed_at = now;
         }
         member.links = links.len();

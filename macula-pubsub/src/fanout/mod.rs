@@ -1,22 +1,24 @@
-//! Fan-out by trees: where more nodes want one pattern than a publisher should send to itself.
+//! Tree-based fan-out, for patterns with too many subscribing nodes to send to directly.
 //!
 //! ```text
 //!   publisher                                     nodes with the same pattern
 //!     │  few: a copy to each ─────────────────────▶ ○ ○ ○
-//!     │  many: ┌ to those not in the tree yet ────▶ ○          with an invitation
-//!     │        └ to a few that are ───────────────▶ ○ ──▶ ○ ──▶ ○ …
+//!     │  many: ┌ to each non-member ──────────────▶ ○          with an invitation
+//!     │        └ to a few members ────────────────▶ ○ ──▶ ○ ──▶ ○ …
 //! ```
 //!
-//! Who takes part says so in its interest record; so a publisher knows whom the tree covers, and sends to all others itself.
-//! Nobody is left out while a tree comes into being, grows, or is given up: a node says that it takes part once it is linked,
-//! and takes it back before it leaves. All copies of a message, direct or by the tree, have one number in it, and pass one
-//! [stage](crate::fanout::tree) at the receiver: whichever comes first counts, in the publisher's order.
+//! Members announce their membership in their interest records, so a publisher knows which nodes the tree
+//! covers and sends directly to the rest. A node announces membership only once it is linked, and withdraws
+//! it before leaving, so no messages are missed while a tree forms, grows or dissolves. Direct and forwarded
+//! copies of a message share one number and pass through the same [reorder buffer](crate::fanout::tree),
+//! which delivers whichever arrives first, in the publisher's order.
 //!
-//! A key of the directory names 1,000 nodes at most. Whoever finds no room there gets into the tree through some of those, and is
-//! known by it alone, so that it may have any number of nodes. Until publishers use the tree, those neighbours ask them for copies that
-//! they can pass on.
+//! A directory key lists at most 1,000 nodes. Further nodes are *unlisted*: they join the tree through listed
+//! ones and are reachable only through it, so a tree can grow to any size. Until publishers start using the
+//! tree, the neighbours of unlisted nodes request forwardable copies on their behalf.
 //!
-//! [`publisher`] is the publisher's side, [`member`] and [`roster`] are the subscriber's; [`carry`] does what the machines ask for.
+//! [`publisher`] implements the publisher side, [`member`] and [`roster`] the subscriber side, and [`driver`]
+//! executes the effects of the state machines.
 
 mod carry;
 mod member;
@@ -41,34 +43,34 @@ use crate::Pattern;
 use member::Member;
 use publisher::Publication;
 
-/// The nodes of a realm that subscribe to this very pattern.
+/// Identifies a tree by the realm and the exact pattern that its members subscribe to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct TreeKey {
     pub(crate) realm: Realm,
     pub(crate) pattern: Pattern,
 }
 
-/// All trees of one node.
+/// A node's state for all trees.
 pub(crate) struct Fanout {
     pub(crate) signer: Arc<dyn Signer>,
     verifier: Arc<dyn Verifier>,
     state: Mutex<State>,
-    /// Something is due sooner than before.
+    /// Notified when a deadline moves earlier.
     woken: Notify,
 }
 
 struct State {
-    /// Those in which this node takes part as a subscriber.
+    /// Trees that this node is a member of.
     members: BTreeMap<TreeKey, Member>,
-    /// Those to which it publishes.
+    /// Trees that this node publishes to.
     publications: BTreeMap<TreeKey, Publication>,
-    /// Those that this node left because they were too small, and when. Neighbours that are still there do not bring it
-    /// back; publishers may.
+    /// Trees that this node left for being too small, with the time it left. Only a publisher's invitation
+    /// makes it rejoin, not a request from a remaining neighbour.
     left: BTreeMap<TreeKey, Timestamp>,
     rng: StdRng,
-    /// By which generation of the gate neighbours were looked at last.
+    /// Gate generation against which neighbours were last checked.
     heeded: u64,
-    /// When the next thing is due, as far as the task that sees to it knows.
+    /// Time at which the maintenance task is next scheduled to run.
     planned: Timestamp,
 }
 

@@ -1,4 +1,4 @@
-//! The publisher's side of trees: messages get numbers, and enter through a few of the nodes that take part.
+//! The publisher side of trees: numbers messages and injects them through a few entry nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,44 +20,45 @@ use crate::metrics::DropReason;
 use crate::pubsub::Inner;
 use crate::send::link::Link;
 
-/// A publisher that is no subscriber hands its messages to so many: one of them would be enough while none of them fails.
+/// Number of entry nodes used by a publisher that is not a member. All but one are for redundancy.
 const ENTRIES: usize = 3;
 
-/// How far back a node that hears of the publisher for the first time begins.
+/// How far back a node starts when it first hears from a publisher.
 const BEGINS_BEFORE: Duration = Duration::from_secs(5);
 
-/// What was published so recently is handed to whoever takes the place of an entry that failed.
+/// Maximum age of the messages replayed to the replacement of a failed entry node.
 const HANDED_AGAIN: Duration = Duration::from_secs(10);
 
-/// A message that no node of the tree took is handed to some again after this time.
+/// Delay before retrying a message that no entry node accepted.
 const ENTERS_AGAIN: Duration = Duration::from_millis(500);
 
-/// A node is not invited again within this time.
+/// Minimum interval between invitations to the same node.
 const INVITED_EVERY: Duration = Duration::from_secs(30);
 
-/// Invitations with one message, at most.
+/// Maximum number of invitations sent per published message.
 const INVITED_AT_ONCE: usize = 64;
 
-/// Where one message goes by trees.
+/// The trees that one message is published to, and its position in each.
 #[derive(Default)]
 pub(crate) struct Spread {
     pub(crate) places: Vec<Place>,
     rosters: Vec<Arc<TreeSubscribers>>,
 }
 
-/// What a publisher knows of one tree.
+/// A publisher's state for one tree.
 pub(super) struct Publication {
     run: u64,
     last: u64,
     cache: Cache<Carried>,
-    /// Through whom messages enter the tree: always the same, as long as that works.
+    /// The entry nodes, which stay the same until one fails or leaves.
     entries: BTreeMap<NodeId, Arc<Link>>,
-    /// The last message that none of them took, and when they are to be asked again: nothing that follows may show that it is missing.
+    /// The latest message that no entry node accepted, and when to retry it. There may be no later message to
+    /// reveal the gap.
     unentered: Option<(Parcel<Carried>, Timestamp)>,
     roster: Arc<TreeSubscribers>,
     invited: BTreeMap<NodeId, Timestamp>,
     made: Timestamp,
-    /// There were messages without numbers before.
+    /// Whether messages were sent directly, without tree numbers, before this tree was used.
     continued: bool,
     pub(super) used: Timestamp,
 }
@@ -90,7 +91,7 @@ impl Publication {
         }
     }
 
-    /// Takes in who takes part now. Entries that do not any more are given up.
+    /// Adopts a new roster, and drops entry nodes that are no longer members.
     fn renew(&mut self, roster: &Arc<TreeSubscribers>) {
         if !Arc::ptr_eq(&self.roster, roster) {
             self.roster = roster.clone();
@@ -98,7 +99,7 @@ impl Publication {
         }
     }
 
-    /// Gives the next message its place.
+    /// Assigns a position to the next message.
     fn place(&mut self, now: Timestamp, roster: &Arc<TreeSubscribers>) -> Place {
         self.renew(roster);
         self.last += 1;
@@ -113,7 +114,7 @@ impl Publication {
         }
     }
 
-    /// Somebody through whom messages can enter; rather somebody with a connection.
+    /// Picks a new entry node at random, preferring connected ones.
     fn draw(&self, but: Option<&NodeId>, rng: &mut impl Rng) -> Option<Arc<Link>> {
         let free = || {
             let members = self.roster.members.iter();
@@ -132,7 +133,7 @@ impl Publication {
         self.entries.values().cloned().collect()
     }
 
-    /// Notes whether an entry took a message.
+    /// Schedules or cancels a retry, depending on whether an entry node accepted the message.
     fn note(&mut self, now: Timestamp, parcel: &Parcel<Carried>, has_entered: bool) {
         if has_entered {
             self.unentered.take_if(|(before, _)| before.number <= parcel.number);
@@ -141,13 +142,13 @@ impl Publication {
         }
     }
 
-    /// The message that is to be handed to entries again now.
+    /// Takes the message whose retry is due, if any.
     fn due(&mut self, now: Timestamp) -> Option<Parcel<Carried>> {
         let (parcel, _) = self.unentered.take_if(|(_, at)| *at <= now)?;
         (now.since(self.used) <= HANDED_AGAIN).then_some(parcel)
     }
 
-    /// Who is to be invited now.
+    /// Returns the nodes to invite now, and records them as invited.
     fn invite(&mut self, now: Timestamp) -> Vec<Arc<Link>> {
         self.invited.retain(|_, at| now.since(*at) < INVITED_EVERY);
         let outside = self.roster.outside.iter().filter(|link| !self.invited.contains_key(&link.peer()));
@@ -156,14 +157,15 @@ impl Publication {
         invited
     }
 
-    /// Some of those who want the pattern.
+    /// Returns a random sample of the pattern's subscribers.
     fn some_others(&self, rng: &mut impl Rng) -> Vec<Contact> {
         self.roster.contacts.iter().cloned().sample(rng, CONTACTS_MAX)
     }
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Gives a message of this node its place in each tree that is for it. Hold the topic's order, so that it is the trees', too.
+    /// Assigns a message its position in each matching tree. The caller must hold the topic's order lock, so
+    /// that tree order matches topic order.
     pub(crate) fn places(&self, subscribers: &Subscribers, last_sequence: u64) -> Spread {
         let Some(fanout) = self.fanout.get().filter(|_| !subscribers.trees.is_empty()) else {
             return Spread::default();
@@ -178,8 +180,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Spread { places: rosters.iter().map(place).collect(), rosters }
     }
 
-    /// Hands a message to its trees, and invites those who should take part. With a `number`, it is sent for acknowledgement to those
-    /// that the directory names. Returns how many nodes it was handed to.
+    /// Sends a message into its trees and invites non-members. Returns the number of nodes it was handed to.
+    ///
+    /// `number` is set if listed nodes also receive the message directly, for acknowledgement.
     pub(crate) fn spread(
         self: &Arc<Self>,
         content: &Content,
@@ -199,7 +202,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         handed
     }
 
-    /// A message enters the tree: through this node itself if it takes part, else through a few that do.
+    /// Injects a message into a tree: through this node if it is a linked member, otherwise through entry
+    /// nodes.
     fn enter(self: &Arc<Self>, state: &mut State, tree: &TreeKey, parcel: Parcel<Carried>) -> usize {
         self.drop_forbidden(state);
         let now = self.clock.now();
@@ -234,7 +238,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         handed
     }
 
-    /// Has messages enter their trees that no node took when they were published.
+    /// Retries messages that no entry node accepted.
     pub(super) fn enter_again(self: &Arc<Self>, fanout: &Fanout) {
         let now = self.clock.now();
         let due =
@@ -250,7 +254,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Who takes part in a tree by now, as far as that is known for the topic of one of its messages.
+    /// Returns the current roster of `tree` from the cached route of the message's topic.
     fn roster(&self, tree: &TreeKey, content: &Content) -> Option<Arc<TreeSubscribers>> {
         let route = self.routes.known(&content.realm, &content.topic, self.clock.now())?;
         let mut order = route.order()?;
@@ -274,7 +278,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         has_room
     }
 
-    /// An entry has no connection, or does not take part. What was published lately goes to another one.
+    /// Replaces an entry node that is unreachable or has left, and replays recent messages to its successor.
     pub(super) fn replace_entry(self: &Arc<Self>, state: &mut State, tree: &TreeKey, failed: &NodeId) {
         let State { publications, rng, .. } = &mut *state;
         let Some(publication) = publications.get_mut(tree) else { return };
@@ -296,23 +300,23 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let State { publications, rng, .. } = &mut *state;
         let Some(publication) = publications.get_mut(tree) else { return };
         if publication.roster.contacts.len() <= self.config.direct_max {
-            // Some are in the tree still, and leave it one after the other: nobody is to come back.
+            // The tree is dissolving, so members that have left must not be invited back.
             return;
         }
         for link in publication.invite(self.clock.now()) {
             let others = publication.some_others(rng);
             if let Ok(frame) = wire::invitation(tree, &self.transport.local(), &others) {
                 self.metrics.tree_invitations.inc();
-                // It has just been sent a message: this queues behind it. If it is lost, it is sent again later.
+                // The invitation queues behind the message just sent. If lost, it is repeated later.
                 self.hand(&link, frame, |_| {});
             }
         }
-        // A publisher that subscribes itself takes part as all others.
+        // A publisher that also subscribes joins like any other node.
         let known = publication.some_others(rng);
         self.invited(state, tree, known);
     }
 
-    /// Somebody asks this node, as a publisher, for its own messages.
+    /// Answers a request for messages that this node published.
     pub(super) fn answer_own(self: &Arc<Self>, state: &State, key: &TreeKey, to: &Contact, spans: &[Span]) {
         let Some(publication) = state.publications.get(key) else { return };
         let numbers =

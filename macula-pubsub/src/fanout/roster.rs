@@ -1,9 +1,9 @@
-//! Trees and the directory: how a node finds the others that want the same, and what it does if there is no room for its record.
+//! Finding a tree's members in the directory, and joining when there is no room for this node's record.
 //!
 //! ```text
-//!                ┌─ there is room: publishers see the record, send directly, and invite into the tree if there are many
+//!                ┌─ listed: publishers see the record and send directly, or invite the node to a tree
 //!   subscribe ───┤
-//!                └─ there is none: the node gets into the tree by itself, through some of those that have a record
+//!                └─ unlisted: the node joins the tree on its own, through listed nodes
 //! ```
 
 use std::sync::Arc;
@@ -22,30 +22,30 @@ use crate::fanout::tree::Tree;
 use crate::interest::keys;
 use crate::pubsub::Inner;
 
-/// After that, the neighbours of a node have been linked for so long that they have said so. Publishers that send to each of few
-/// subscribers see by that alone that there is a tree.
+/// Time by which a node's neighbours will have announced their membership. Publishers with few subscribers
+/// learn of the tree only from those announcements.
 const REACHED_AFTER: Duration = LINKED_FOR.saturating_mul(3);
 
-/// Between two looks whether that is so.
+/// Polling interval while waiting to join a tree.
 const JOINED_YET: Duration = Duration::from_millis(50);
 
-/// How long a node tries to get into a tree.
+/// Timeout for joining a tree.
 const JOINS_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long a node stays in a tree after it said that it does not take part any more: publishers see that at once.
+/// Time a node stays in a tree after withdrawing its membership, while publishers switch to direct copies.
 const STAYS_FOR: Duration = Duration::from_secs(10);
 
-/// How many others subscribe to a tree's pattern.
+/// Number of other nodes that subscribe to a tree's pattern.
 pub(super) struct Crowd {
-    /// Those that the directory names.
+    /// Subscribers listed in the directory.
     listed: usize,
-    /// With those that it has no room for: they are taken to be like the others.
+    /// Estimated total, extrapolated to the records that the directory did not return.
     all: usize,
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Makes a subscription known to publishers: by a record in the directory or, where there is no room for one more, by the tree
-    /// of all who want the same.
+    /// Makes a subscription reachable by publishers: through a directory record or, if the key is full, by
+    /// joining the pattern's tree.
     pub(crate) async fn make_known(
         self: &Arc<Self>,
         subscription: &Subscription,
@@ -74,14 +74,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Ok(Announced::default());
         }
         if is_refused {
-            // Another subscription to the same pattern may have had a record, and needs it again.
+            // Another subscription to the same pattern may still need its record.
             set_unlisted(false);
             self.rely_on_tree(&tree, false);
         }
         Err(announced.err().unwrap_or_else(|| DirectoryError::Refused("the key is full".into())))
     }
 
-    /// Gets into a tree, and waits until publishers reach this node by it. `false`: there is none, or it cannot be reached.
+    /// Joins a tree and waits until publishers reach this node through it. Returns `false` if there is no
+    /// tree or it is unreachable.
     async fn join(self: &Arc<Self>, key: &TreeKey) -> bool {
         let take_part = |fanout: &&Fanout| {
             let mut state = fanout.state.lock();
@@ -94,7 +95,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if all < self.config.direct_max / 2 {
             return false;
         }
-        // Publishers give messages to so many a place in the tree from the first one on. One of these may be the publisher.
+        // Above `direct_max`, publishers use the tree from their first message. One listed node may be the
+        // publisher itself.
         let is_crowded = listed > self.config.direct_max + 1;
         let is_reached = |tree: &Tree<Carried>, now: Timestamp| match is_crowded {
             true => tree.is_settled(now),
@@ -113,7 +115,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Publishers reach this node by a tree alone from now on, or not any more.
+    /// Sets whether publishers can reach this node only through the tree.
     fn rely_on_tree(self: &Arc<Self>, key: &TreeKey, is_unlisted: bool) {
         let Some(fanout) = self.fanout.get() else { return };
         let mut state = fanout.state.lock();
@@ -124,7 +126,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Learns of others from the directory.
+    /// Looks up the tree's other subscribers in the directory, and adds some to the passive view.
     pub(super) async fn look(&self, key: &TreeKey) -> Option<Crowd> {
         let found = self.routes.find(key, &self.gate).await.ok()?;
         let others = subscribers(&found, key, self.me).filter(|other| !self.routes.is_gone(&other.id));
@@ -141,7 +143,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Some(Crowd { listed, all })
     }
 
-    /// Looks whether a tree is still worth while, and whether there is room for this node's record by now.
+    /// Checks whether a tree is still needed or, if this node is unlisted, whether its record now fits.
     pub(super) async fn review(self: Arc<Self>, key: TreeKey) {
         if !self.announcer.with(|interests| interests.is_listed(&key.realm, &key.pattern)) {
             return self.announce_again(&key).await;
@@ -163,7 +165,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Tries to get a record of this node into the directory: without some, nobody would find the tree.
+    /// Retries announcing this node's record. Without listed members, new nodes could not find the tree.
     async fn announce_again(self: &Arc<Self>, key: &TreeKey) {
         let set_unlisted = |is_unlisted| {
             self.announcer.with(|interests| interests.set_unlisted(&key.realm, &key.pattern, is_unlisted))
@@ -172,13 +174,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if self.announcer.sync(&at).await.is_err() {
             return self.announcer.sync_later(set_unlisted(true));
         }
-        // Until then, something may come that was sent before its publisher knew the record.
+        // Messages sent before their publisher saw the record may still be in flight.
         tokio::time::sleep(STAYS_FOR).await;
         self.rely_on_tree(key, false);
     }
 }
 
-/// Those who subscribe to the tree's pattern, other than this node.
+/// Returns the other nodes that subscribe to the tree's pattern.
 fn subscribers(found: &Found, key: &TreeKey, me: NodeId) -> impl Iterator<Item = Contact> {
     let wants = move |record: &&macula_dht::Record| {
         let wants = keys::decode(&record.value).wants;

@@ -1,4 +1,4 @@
-//! How trees talk on the wire: words and messages to frames, and back.
+//! Wire encoding of tree messages and control messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::fanout::tree::{Body, CONTACTS_MAX, Parcel, SPANS_MAX, Span, StreamId,
 use crate::message::{BadFrame, Content, Incoming, Place};
 use crate::send::group::Scope;
 
-/// The steps of [`wire::TreeLink`].
+/// Values of the `step` field in [`wire::TreeLink`].
 mod step {
     pub(super) const ASK: u32 = 1;
     pub(super) const ASK_URGENTLY: u32 = 2;
@@ -29,7 +29,7 @@ mod step {
     pub(super) const INVITE: u32 = 9;
 }
 
-/// A message in a tree. Cheap to clone.
+/// Content of a tree message. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Carried(Arc<Inside>);
 
@@ -37,19 +37,19 @@ pub(crate) struct Carried(Arc<Inside>);
 struct Inside {
     content: Content,
     scope: Scope,
-    /// If those that the directory names are sent it directly as well, to be acknowledged.
+    /// Acknowledgement number, if listed nodes also receive the message directly.
     number: Option<Number>,
-    /// What others can check; `None` for what came directly, and goes no further.
+    /// The publisher's signature, or `None` for a direct copy, which cannot be forwarded.
     signed: Option<wire::Signed>,
 }
 
 impl Carried {
-    /// What came directly from its publisher.
+    /// Wraps a copy received directly from its publisher.
     pub(crate) fn direct(content: Content, scope: Scope) -> Self {
         Self(Arc::new(Inside { content, scope, number: None, signed: None }))
     }
 
-    /// A message of this node, signed.
+    /// Signs a message published by this node.
     pub(crate) fn seal(
         content: Content,
         number: Option<Number>,
@@ -57,7 +57,8 @@ impl Carried {
         payload_hash: Bytes,
         signer: &dyn Signer,
     ) -> Self {
-        // Older nodes give what was handed over to members of the groups named, which are none, and get it directly.
+        // Older versions receive acknowledged messages directly. Marking this copy as handed over, with no
+        // groups, makes them ignore it.
         let scope = Scope { grouped: true, handed_over: number.is_some(), ..Scope::default() };
         let publish = wire::Publish {
             publisher: Bytes::copy_from_slice(content.publisher.as_bytes()),
@@ -80,7 +81,7 @@ impl Carried {
         &self.0.scope
     }
 
-    /// Whether it came directly from its publisher.
+    /// Returns whether this is a direct copy from the publisher.
     pub(crate) fn is_direct(&self) -> bool {
         self.0.signed.is_none()
     }
@@ -97,12 +98,12 @@ impl Body for Carried {
     }
 }
 
-/// The hash of a payload, as it is signed.
+/// Returns the payload hash that the signature covers.
 pub(crate) fn hash(payload: &Bytes) -> Bytes {
     Bytes::copy_from_slice(&Sha256::digest(payload))
 }
 
-/// The frame of a message; `None` for one that goes no further.
+/// Encodes a message, or returns `None` if it cannot be forwarded.
 pub(crate) fn message(parcel: &Parcel<Carried>) -> Option<Result<Frame, ProtoError>> {
     let Inside { content, signed, .. } = &*parcel.body.0;
     let header =
@@ -110,7 +111,7 @@ pub(crate) fn message(parcel: &Parcel<Carried>) -> Option<Result<Frame, ProtoErr
     Some(Frame::new(FrameKind::TREE_MESSAGE, &header, content.payload.bytes.clone()))
 }
 
-/// Reads and checks a message that came by a tree.
+/// Decodes a tree message and verifies its signature.
 pub(crate) fn read_message(
     frame: Frame,
     verifier: &dyn Verifier,
@@ -135,7 +136,7 @@ pub(crate) fn read_message(
     Ok((key, Parcel { hops: header.hops, answer: header.answer, ..parcel }))
 }
 
-/// A message at its place.
+/// Combines a message with its position in a tree.
 pub(crate) fn parcel(place: &Place, body: Carried) -> Parcel<Carried> {
     Parcel {
         stream: StreamId { origin: body.content().publisher, run: place.run },
@@ -148,15 +149,15 @@ pub(crate) fn parcel(place: &Place, body: Carried) -> Parcel<Carried> {
     }
 }
 
-/// What somebody says.
+/// A decoded control frame.
 #[derive(Debug)]
 pub(crate) enum Said {
     Word(Contact, Word),
-    /// Please take part in the tree; these are, or are going to be.
+    /// An invitation to join the tree, with some current or prospective members.
     Invite(Vec<Contact>),
 }
 
-/// The frame of a word, as `me` says it.
+/// Encodes a control message sent by `me`.
 pub(crate) fn word(key: &TreeKey, me: &Contact, word: &Word) -> Result<Frame, ProtoError> {
     let link = |step, others: &[Contact]| link(key, me, step, others);
     match word {
@@ -184,7 +185,7 @@ pub(crate) fn word(key: &TreeKey, me: &Contact, word: &Word) -> Result<Frame, Pr
     }
 }
 
-/// The frame of an invitation.
+/// Encodes an invitation.
 pub(crate) fn invitation(key: &TreeKey, me: &Contact, others: &[Contact]) -> Result<Frame, ProtoError> {
     link(key, me, step::INVITE, others)
 }
@@ -201,7 +202,7 @@ fn link(key: &TreeKey, me: &Contact, step: u32, others: &[Contact]) -> Result<Fr
     Frame::new(FrameKind::TREE_LINK, &link, Bytes::new())
 }
 
-/// Reads a word that `from` said; `None`: it is none.
+/// Decodes a control frame received from `from`, or returns `None` if it is malformed.
 pub(crate) fn read_word(from: NodeId, frame: &Frame) -> Option<(TreeKey, Said)> {
     let sender = Contact { id: from, addrs: Vec::new() };
     match frame.kind() {
@@ -229,7 +230,7 @@ fn read_link(from: Contact, link: &wire::TreeLink) -> Option<(TreeKey, Said)> {
         step::ASK | step::ASK_URGENTLY => {
             let sender = Contact::from_wire(link.sender.as_ref()).ok()?;
             let urgent = link.step == step::ASK_URGENTLY;
-            // Where it is, is its own word; who it is, is proven.
+            // The addresses are taken on trust, but the id must match the authenticated peer.
             let is_itself = sender.id == from.id;
             return is_itself.then_some((key, Said::Word(sender, Word::Ask { urgent })));
         }
@@ -313,7 +314,7 @@ mod tests {
         assert_eq!(shape(&received), shape(&sent));
         assert_eq!(received.body.content().payload, sent.body.content().payload);
         assert_eq!((received.body.content().epoch, received.body.content().sequence), (7, 9));
-        assert!(received.body.scope().grouped, "no queue group is served by a tree");
+        assert!(received.body.scope().grouped, "trees do not serve queue groups");
         assert_eq!(message(&received).unwrap().unwrap(), message(&sent).unwrap().unwrap());
     }
 
@@ -368,6 +369,6 @@ mod tests {
         let invited = read_word(contact(1).id, &invitation(&key(), &contact(1), &[contact(2)]).unwrap());
         assert!(matches!(invited, Some((_, Said::Invite(others))) if others == [contact(2)]));
         let forged = word(&key(), &contact(1), &Word::Ask { urgent: true }).unwrap();
-        assert!(read_word(contact(2).id, &forged).is_none(), "nobody asks in another's name");
+        assert!(read_word(contact(2).id, &forged).is_none(), "a forged sender is rejected");
     }
 }

@@ -1,4 +1,4 @@
-//! Where an interest is announced, and where a publisher looks for it.
+//! Directory keys and record values for subscriptions.
 //!
 //! ```text
 //!   subscription          announced at                    a publisher of a.b.c resolves
@@ -7,8 +7,8 @@
 //!   *.b     #             prefix (root)
 //! ```
 //!
-//! A node has one record at a key, whose value lists what it wants there: patterns, and the filters that narrow them. What
-//! does not fit into a record is left out so that the node wants more, never less. Everything here is pure.
+//! A node has one record per key, listing its patterns and their filters. If they do not all fit, the record
+//! is simplified so that it matches more messages, never fewer. This module performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,33 +21,34 @@ use prost::Message as _;
 use crate::sealed::InRealms;
 use crate::{Filter, Group, Pattern};
 
-/// How many literal segments of a pattern choose its key, at most.
+/// Maximum number of leading literal segments that determine a pattern's key.
 pub const PREFIX_DEPTH: usize = 4;
 
-/// Largest value of an interest record, in bytes; it is the directory's own limit.
+/// Maximum size of an interest record's value in bytes, as imposed by the directory.
 pub const INTEREST_BYTES_MAX: usize = 1024;
 
-/// What this node announces leaves room for a seal.
+/// Size limit for this node's own records, which leaves room for a seal.
 const ANNOUNCED_BYTES_MAX: usize = INTEREST_BYTES_MAX - SEAL_BYTES_MAX;
 
-/// Most patterns that an interest record may list, and most conditions.
+/// Maximum number of patterns in an interest record, and also of conditions.
 pub const INTEREST_PATTERNS_MAX: usize = 128;
 
-/// Kinds of subscriptions at a key, beyond which their filters are left out: several filters of a pattern may come to one.
+/// Number of distinct interests at a key above which filters are omitted without trying to encode them.
+/// Exceeds the pattern limit because several filters can collapse into one entry.
 const WANTS_TRIED_MAX: usize = 4 * INTEREST_PATTERNS_MAX;
 
-/// One thing that a node wants: the messages of a topic or a family of topics, or those that pass a filter.
+/// An interest in the messages that match a pattern and an optional filter.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Want {
-    /// Which topics.
+    /// The topic or pattern.
     pub pattern: Pattern,
-    /// Which of their messages; all if there is none.
+    /// The filter that messages must pass, if any.
     pub filter: Option<Filter>,
-    /// With whom it shares them.
+    /// The queue group, if any.
     pub group: Option<Group>,
 }
 
-/// The key at which a subscription is announced.
+/// Returns the key at which a subscription to `pattern` is announced.
 pub fn announced_at(realm: &Realm, pattern: &Pattern) -> Key {
     if pattern.is_exact() {
         topic_key(realm, pattern.as_str())
@@ -56,14 +57,15 @@ pub fn announced_at(realm: &Realm, pattern: &Pattern) -> Key {
     }
 }
 
-/// The keys at which subscriptions that match `topic` can be: its own, and those of its prefixes down to
-/// [`PREFIX_DEPTH`], the realm's root included.
+/// Returns the keys at which subscriptions matching `topic` can be announced: the topic's own key, and those
+/// of its prefixes from the root to [`PREFIX_DEPTH`].
 pub fn resolved_at(realm: &Realm, topic: &Name) -> Vec<Key> {
     let prefixes = prefixes(topic).map(|prefix| prefix_key(realm, prefix));
     std::iter::once(topic_key(realm, topic.as_str())).chain(prefixes).collect()
 }
 
-/// The prefixes of a topic down to [`PREFIX_DEPTH`], the root and the topic itself included.
+/// Iterates over the prefixes of `topic` from the empty one to [`PREFIX_DEPTH`] segments, which may include
+/// the whole topic.
 pub(crate) fn prefixes(topic: &Name) -> impl Iterator<Item = &str> {
     let ends = topic.segments().take(PREFIX_DEPTH).scan(0, |end, segment| {
         *end += segment.len() + usize::from(*end > 0);
@@ -72,8 +74,8 @@ pub(crate) fn prefixes(topic: &Name) -> impl Iterator<Item = &str> {
     std::iter::once(0).chain(ends).map(|end| &topic.as_str()[..end])
 }
 
-/// Reads the value of another node's record. What is no pattern is left out and counted; a filter that this version cannot
-/// read counts as none.
+/// Decodes another node's interest record. Invalid patterns are skipped and counted, and filters that this
+/// version cannot parse are ignored.
 pub fn decode(value: &Bytes) -> Decoded {
     let message = Some(value).filter(|value| value.len() <= INTEREST_BYTES_MAX);
     let message = message.and_then(|value| macula_proto::decode::<wire::Interest>(value.clone()).ok());
@@ -98,14 +100,14 @@ pub fn decode(value: &Bytes) -> Decoded {
     decoded
 }
 
-/// What an interest record says.
+/// The contents of an interest record.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Decoded {
-    /// What the announcer wants, as far as it belongs to the record's key.
+    /// The announcer's interests at the record's key.
     pub wants: Vec<Want>,
-    /// The patterns in whose trees it is.
+    /// Patterns whose trees the announcer is a member of.
     pub trees: Vec<Pattern>,
-    /// How many entries were no patterns, or too many.
+    /// Number of entries that were invalid or over the limit.
     pub invalid: usize,
 }
 
@@ -126,13 +128,13 @@ impl Decoded {
                     }
                 },
             };
-            // An empty text is no filter either.
+            // An empty string fails to parse, and so also means no filter.
             self.wants.push(Want { pattern: pattern.clone(), filter: condition.filter.parse().ok(), group });
         }
     }
 }
 
-/// This node's own interest, by key.
+/// This node's interests, grouped by directory key.
 #[derive(Debug, Default)]
 pub(crate) struct Interests {
     keys: BTreeMap<Key, AtKey>,
@@ -141,23 +143,25 @@ pub(crate) struct Interests {
 #[derive(Debug)]
 struct AtKey {
     realm: Realm,
-    /// Stands for all patterns at this key when they do not fit into one record.
+    /// A pattern that covers all others at this key, announced when they do not fit in one record.
     covering: Pattern,
-    /// How many subscriptions there are of each kind.
+    /// Number of subscriptions per interest.
     wants: BTreeMap<Want, usize>,
-    /// How many of these kinds are in no group, by pattern.
+    /// Number of distinct interests per pattern, excluding queue groups.
     plain: BTreeMap<Pattern, usize>,
-    /// Those that are in one.
+    /// The interests that belong to a queue group.
     grouped: BTreeSet<Want>,
-    /// The patterns in whose trees this node is.
+    /// Patterns whose trees this node is a member of.
     trees: BTreeSet<Pattern>,
-    /// Those that are left out, because the directory has no room for more nodes: publishers reach this one by their trees.
+    /// Patterns omitted because the directory key is full. Publishers reach this node through their trees.
     unlisted: BTreeSet<Pattern>,
 }
 
 impl Interests {
-    /// One more subscription wants this. Returns where it is to be announced; `None` if it cannot be, because the groups
-    /// at that key would not fit into a record: of them nothing may be left out.
+    /// Adds a subscription and returns the key to announce it at.
+    ///
+    /// Returns `None` if the queue groups at that key would no longer fit in a record, since they cannot be
+    /// omitted.
     pub(crate) fn add(&mut self, realm: &Realm, want: &Want) -> Option<Key> {
         let key = announced_at(realm, &want.pattern);
         let at_key = self.keys.entry(key).or_insert_with(|| AtKey::new(realm, &want.pattern));
@@ -169,7 +173,7 @@ impl Interests {
         Some(key)
     }
 
-    /// One subscription less wants this.
+    /// Removes a subscription and returns the key to update.
     pub(crate) fn remove(&mut self, realm: &Realm, want: &Want) -> Key {
         let key = announced_at(realm, &want.pattern);
         if let Some(at_key) = self.keys.get_mut(&key) {
@@ -181,13 +185,12 @@ impl Interests {
         key
     }
 
-    /// This node is in the tree of a pattern, or not any more. Returns where that is to be announced; `None`: it changes
-    /// nothing.
+    /// Sets this node's membership in a pattern's tree. Returns the key to update, or `None` if unchanged.
     pub(crate) fn set_tree(&mut self, realm: &Realm, pattern: &Pattern, is_in: bool) -> Option<Key> {
         self.mark(realm, pattern, is_in, |at_key| &mut at_key.trees)
     }
 
-    /// The tree of a pattern is all that publishers reach this node by, or not any more. Returns the same.
+    /// Sets whether a pattern is omitted from the record. Returns the key to update, or `None` if unchanged.
     pub(crate) fn set_unlisted(
         &mut self,
         realm: &Realm,
@@ -197,7 +200,7 @@ impl Interests {
         self.mark(realm, pattern, is_unlisted, |at_key| &mut at_key.unlisted)
     }
 
-    /// Whether this node announces that it wants a pattern.
+    /// Returns whether this node announces `pattern` in the directory.
     pub(crate) fn is_listed(&self, realm: &Realm, pattern: &Pattern) -> bool {
         let at_key = self.keys.get(&announced_at(realm, pattern));
         at_key.is_some_and(|at_key| !at_key.unlisted.contains(pattern))
@@ -236,7 +239,7 @@ impl AtKey {
         let covering = if first.is_exact() {
             first.clone()
         } else {
-            // No longer than any pattern at this key: each has at least one segment behind the prefix.
+            // This is never too long, since every pattern at this key has a segment after the prefix.
             let text = match first.literal_prefix(PREFIX_DEPTH) {
                 "" => "#".to_owned(),
                 prefix => format!("{prefix}.#"),
@@ -278,8 +281,10 @@ impl AtKey {
         }
     }
 
-    /// Everything if it fits; else without the filters of those who are in no group; else with the pattern that covers
-    /// all of them. What is too much to fit is not even looked through. `None`: there is nothing to announce.
+    /// Encodes the record, or returns `None` if there is nothing to announce.
+    ///
+    /// If it is too large, drops the filters of ungrouped subscriptions, then the tree flags, and finally
+    /// falls back to the covering pattern.
     fn encode(&self) -> Option<Bytes> {
         let is_listed = |pattern: &Pattern| !self.unlisted.contains(pattern);
         if self.grouped.is_empty() && !self.plain.keys().any(is_listed) {
@@ -295,14 +300,14 @@ impl AtKey {
             .or_else(|| encode(unfiltered()?, &self.trees))
             .or_else(|| encode(unfiltered()?, &BTreeSet::new()))
             .or_else(|| self.encode_covering());
-        Some(encoded.expect("what does not fit even so is not added"))
+        Some(encoded.expect("`add` rejects interests that do not fit with the covering pattern"))
     }
 
     fn encode_covering(&self) -> Option<Bytes> {
         encode(self.with_groups([&self.covering]), &BTreeSet::new())
     }
 
-    /// Everything of these patterns, and what is in groups.
+    /// Returns unfiltered interests in `plain`, followed by all queue group interests.
     fn with_groups<'a>(&'a self, plain: impl IntoIterator<Item = &'a Pattern>) -> impl Iterator<Item = Want> {
         let plain =
             plain.into_iter().map(|pattern| Want { pattern: pattern.clone(), filter: None, group: None });
@@ -310,7 +315,7 @@ impl AtKey {
     }
 }
 
-/// Counts one less; whether that was the last.
+/// Decrements the count for `key`, and returns whether it reached zero.
 fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) -> bool {
     let Some(count) = counts.get_mut(key) else { return false };
     *count -= 1;
@@ -321,10 +326,10 @@ fn count_down<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) -> bool {
     was_last
 }
 
-/// The conditions under which a pattern is wanted: its groups, and its filters.
+/// The combinations of group and filter with which a pattern is subscribed.
 type Conditions = BTreeSet<(Option<Group>, Option<Filter>)>;
 
-/// The record's value for these wants; `None` if they are too many.
+/// Encodes `wants` as a record value, or returns `None` if they do not fit.
 fn encode(wants: impl IntoIterator<Item = Want>, trees: &BTreeSet<Pattern>) -> Option<Bytes> {
     let mut by_pattern: BTreeMap<Pattern, Conditions> = BTreeMap::new();
     for want in wants {
@@ -337,7 +342,7 @@ fn encode(wants: impl IntoIterator<Item = Want>, trees: &BTreeSet<Pattern>) -> O
         if trees.contains(&pattern) {
             in_trees.push(u8::try_from(index).ok()?);
         }
-        // Who wants all messages of a pattern anyway has no use for a filter.
+        // An unfiltered subscription makes the other ungrouped filters redundant.
         if conditions.contains(&(None, None)) {
             conditions.retain(|(group, filter)| group.is_some() || filter.is_none());
         }

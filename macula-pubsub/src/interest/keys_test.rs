@@ -129,7 +129,7 @@ fn trees_are_named_beside_their_pattern_while_there_is_room() {
     for n in 0..100 {
         interests.add(&realm, &want(&format!("a.*.some-long-segment-{n}")));
     }
-    assert_eq!(trees(&interests), [], "what covers all patterns has no tree");
+    assert_eq!(trees(&interests), [], "the covering pattern has no tree");
     for n in 0..100 {
         interests.remove(&realm, &want(&format!("a.*.some-long-segment-{n}")));
     }
@@ -151,7 +151,7 @@ fn patterns_whose_trees_reach_this_node_can_be_left_out() {
     assert_eq!(listed(&interests).unwrap(), [want("a.#"), want_in("a.*", "workers")]);
     interests.remove(&realm, &want("a.*"));
     interests.add(&realm, &want("a.*"));
-    assert!(interests.is_listed(&realm, &pattern("a.*")), "a new subscription begins anew");
+    assert!(interests.is_listed(&realm, &pattern("a.*")), "a new subscription is listed again");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn groups_are_listed_whole_or_refused() {
     let added = added.count();
     assert!((10..100).contains(&added), "{added}");
     assert_eq!(listed(&interests).len(), 1 + groups.len() + added);
-    assert!(interests.add(&realm, &want("a.*")).is_some(), "what is in no group always finds room");
+    assert!(interests.add(&realm, &want("a.*")).is_some(), "ungrouped interests always fit");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Who subscribes to a topic as the directory says it, for those who wonder why a message does not arrive.
+//! Lists a topic's subscribers from the directory, for diagnosing delivery problems.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,23 +11,25 @@ use tokio::time::Instant;
 use crate::interest::keys::{self, Want};
 use crate::pubsub::{Inner, PubSub};
 
-/// A remote node that subscribes to a topic, and what keeps this one from sending to it.
+/// A remote subscriber of a topic, with any reasons why this node does not send to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KnownSubscriber {
-    /// Which node.
+    /// The subscriber's node id.
     pub node: NodeId,
-    /// What it wants of the topic. Empty if it is gone, and nobody knows any more.
+    /// Its interests that match the topic. Empty if the node is gone and its record is no longer available.
     pub wants: Vec<Want>,
-    /// Why it is sent nothing, if this node's policy forbids it to subscribe.
+    /// The refusal, if this node's policy forbids the subscription.
     pub forbidden: Option<Forbidden>,
-    /// Whether it is dead, or has left.
+    /// Whether the node has died or left.
     pub is_gone: bool,
 }
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
-    /// The remote nodes that subscribe to a topic, in order of id, and how many look-ups did not succeed within this time. Publishing
-    /// to the topic asks the same, and leaves out those that are gone or may not subscribe.
+    /// Returns the remote subscribers of a topic sorted by id, and the number of lookups that did not succeed
+    /// within `within`.
+    ///
+    /// Publishing uses the same lookups, but skips nodes that are gone or forbidden.
     pub async fn known_subscribers(
         &self,
         realm: &Realm,
@@ -43,7 +45,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
                 .iter()
                 .for_each(|record| self.inner.note_subscriber(record, (realm, topic), &mut known));
         }
-        // Notes who is gone since the last message.
+        // Refreshing the plan records the nodes lost since the last message.
         if let Some(mut order) = route.order() {
             self.inner.plan_for(&route, &mut order.plan);
         }

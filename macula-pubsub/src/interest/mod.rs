@@ -1,4 +1,4 @@
-//! Who wants what: announced by subscribers in the directory, and looked up by publishers.
+//! Interest records, which subscribers announce in the directory and publishers look up.
 
 pub(crate) mod keys;
 pub(crate) mod known;

@@ -1,4 +1,4 @@
-//! Who subscribes to a topic, cached: routes, the watches that keep them true, and the links that they share.
+//! The route cache: each topic's subscribers, kept up to date by directory watches.
 //!
 //! ```text
 //!   (realm, topic) ─▶ Route ─▶ Watch of the topic's key      ┐ shared between
@@ -6,7 +6,7 @@
 //!                       └────▶ peers, as of the sum of the watches' generations
 //! ```
 //!
-//! The list of peers is good while that sum stands. After a change at any key, the next message has it made anew.
+//! The list of peers is valid while that sum is unchanged, and is otherwise rebuilt for the next message.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,7 +28,7 @@ use crate::sealed;
 use crate::send::link::{Link, LinkLimits};
 use crate::send::plan::Plan;
 
-/// Most nodes that are remembered as lost to a topic.
+/// Maximum number of lost subscribers remembered per topic.
 const LOST_MAX: usize = 16;
 
 pub(crate) struct Routes<D> {
@@ -40,20 +40,21 @@ pub(crate) struct Routes<D> {
     me: NodeId,
     link_limits: LinkLimits,
     resent: Counter,
-    /// No route that was given up has used a sequence number above this. New routes begin here, so that numbers
-    /// of a topic never go back.
+    /// Highest sequence number used by any retired route. New routes start here, so that a topic's numbers
+    /// never decrease.
     sequence_floor: AtomicU64,
-    /// Counts changes of policy and of who is gone, which make every list of subscribers old.
+    /// Incremented on policy and liveness changes, which invalidate all subscriber lists.
     outside_generation: AtomicU64,
-    /// See [`PubSubConfig::direct_max`](crate::PubSubConfig::direct_max). Until it is set, this node sends to all directly.
+    /// See [`PubSubConfig::direct_max`](crate::PubSubConfig::direct_max). Trees are not used until this is
+    /// set.
     pub(crate) direct_max: OnceLock<usize>,
 }
 
-/// The watches that routes share, by key.
+/// Directory watches shared between routes.
 #[derive(Default)]
 struct SharedWatches {
     by_key: BTreeMap<Key, Weak<Watch>>,
-    /// How many were in use at the last pruning.
+    /// Number of watches in use at the last pruning.
     live: usize,
 }
 
@@ -65,47 +66,47 @@ impl SharedWatches {
     }
 }
 
-/// Who subscribes to one topic.
+/// An entry in the route cache.
 pub(crate) type Route = Cached<TopicRoute>;
 
-/// What is known of one topic.
+/// Routing state of one topic.
 pub(crate) struct TopicRoute {
     realm: Realm,
     topic: Name,
     watches: Vec<Arc<Watch>>,
     order: Mutex<Order>,
-    /// Every look-up succeeded once.
+    /// Whether every lookup has succeeded at least once.
     complete: AtomicBool,
-    /// It was given up. Set while `order` is locked.
+    /// Whether the route was evicted. Only written while `order` is locked.
     retired: AtomicBool,
-    /// Held by whoever waits for the look-ups until their message is dispatched: first come, first served.
+    /// Held from waiting for lookups until dispatch, so that messages leave in FIFO order.
     pub(crate) turn: tokio::sync::Mutex<()>,
-    /// That this node may publish there.
+    /// Cached permission for this node to publish on the topic.
     pub(crate) permit: Permit,
-    /// Nodes that got the topic's messages, and were gone when that was noticed.
+    /// Former subscribers that were found to have died or left.
     lost: Mutex<BTreeSet<NodeId>>,
 }
 
-/// Held while a message gets its number and its place in every queue.
+/// State that is locked while a message is numbered and queued.
 #[derive(Debug)]
 pub(crate) struct Order {
     pub(crate) last_sequence: u64,
-    /// The plan that the last message went by.
+    /// The plan used for the previous message.
     pub(crate) plan: Option<Box<Plan>>,
 }
 
-/// A cached topic, for operators.
+/// Status of a cached route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouteInfo {
-    /// In which realm.
+    /// The topic's realm.
     pub realm: Realm,
     /// The topic.
     pub topic: Name,
-    /// Remote nodes that want it, as far as is known; in order of id.
+    /// Known remote subscribers, sorted by id.
     pub peers: Vec<NodeId>,
-    /// The number of the last message that this node published on it.
+    /// Sequence number of the last message that this node published on the topic.
     pub last_sequence: u64,
-    /// How long ago that was.
+    /// Time since the route was last used.
     pub idle: Duration,
 }
 
@@ -133,7 +134,7 @@ impl<D: Directory> Routes<D> {
         }
     }
 
-    /// The topic's route, which is made if there is none.
+    /// Returns the topic's route, creating it if necessary.
     pub(crate) fn get(
         &self,
         realm: &Realm,
@@ -152,23 +153,24 @@ impl<D: Directory> Routes<D> {
         route
     }
 
-    /// The topic's route, if there is one.
+    /// Returns the topic's route if it is cached.
     pub(crate) fn known(&self, realm: &Realm, topic: &Name, now: Timestamp) -> Option<Arc<Route>> {
         self.cache.get(&(realm.clone(), topic.clone()), now)
     }
 
-    /// Has the subscribers of every topic listed anew.
+    /// Invalidates the subscriber lists of all topics.
     pub(crate) fn outdate(&self) {
         self.outside_generation.fetch_add(1, Ordering::Release);
     }
 
-    /// Gives up all routes and what was found for them: the next message waits for new answers, whoever still holds an old route.
+    /// Discards all routes and watches, so that the next message waits for fresh lookups even if an old route
+    /// is still referenced.
     pub(crate) fn look_anew(&self, now: Timestamp, metrics: &PubSubMetrics) {
         self.watches.lock().by_key.clear();
         self.sweep(now, Duration::ZERO, metrics);
     }
 
-    /// Gives up routes that were not used for `ttl`, and what only they needed.
+    /// Evicts routes that have been idle for `ttl`, along with unused watches and links.
     pub(crate) fn sweep(&self, now: Timestamp, ttl: Duration, metrics: &PubSubMetrics) {
         self.cache.expire(now, ttl, |route| self.retire(route, metrics));
         metrics.route_cache.set(self.cache.len() as i64);
@@ -176,13 +178,13 @@ impl<D: Directory> Routes<D> {
         self.links.lock().retain(|_, link| link.strong_count() > 0);
     }
 
-    /// All topics, in no order.
+    /// Returns all cached routes in arbitrary order.
     pub(crate) fn all(&self) -> Vec<Arc<Route>> {
         self.cache.iter().collect()
     }
 
     fn make(&self, realm: &Realm, topic: &Name) -> TopicRoute {
-        // A predecessor has raised the floor before it left the cache.
+        // Any previous route for this topic raised the floor before leaving the cache.
         let last_sequence = self.sequence_floor.load(Ordering::Acquire);
         TopicRoute {
             realm: realm.clone(),
@@ -211,16 +213,16 @@ impl<D: Directory> Routes<D> {
         watch
     }
 
-    /// While this stands, [`subscribers`](Self::subscribers) says the same.
+    /// Returns a counter that changes whenever the result of [`subscribers`](Self::subscribers) may change.
     pub(crate) fn generation(&self, route: &Route, gate: &dyn Gate) -> u64 {
         let changes: u64 = route.watches.iter().map(|watch| watch.generation()).sum();
-        // All of them only grow.
+        // All counters are monotonic, so any change alters the sum.
         (changes + self.outside_generation.load(Ordering::Acquire)).wrapping_add(gate.generation())
     }
 
-    /// Who wants the topic now.
+    /// Builds the current list of the topic's remote subscribers.
     pub(crate) fn subscribers(&self, route: &Route, gate: &dyn Gate, metrics: &PubSubMetrics) -> Subscribers {
-        // Taken before the records are read: a change in between makes this list old at once.
+        // Read the generation first, so that a concurrent change invalidates the result.
         let generation = self.generation(route, gate);
         let mut peers = BTreeMap::new();
         let topic = (&route.realm, &route.topic);
@@ -244,7 +246,7 @@ impl<D: Directory> Routes<D> {
         subscribers
     }
 
-    /// Remembers those who are gone among the nodes that got a topic's messages until now.
+    /// Records which of a topic's previous subscribers have died or left.
     pub(crate) fn note_lost(&self, route: &Route, peers: Vec<NodeId>) {
         let gone = peers.into_iter().filter(|id| self.is_gone(id));
         let mut lost = route.lost.lock();
@@ -254,12 +256,12 @@ impl<D: Directory> Routes<D> {
         }
     }
 
-    /// Whether a node is known to be gone.
+    /// Returns whether a node is known to have died or left.
     pub(crate) fn is_gone(&self, id: &NodeId) -> bool {
         self.liveness.is_gone(id)
     }
 
-    /// Looks up who wants a pattern.
+    /// Looks up the interest records at the key of a tree's pattern.
     pub(crate) async fn find(&self, tree: &TreeKey, gate: &Arc<dyn Gate>) -> Result<Found, DirectoryError> {
         let key = keys::announced_at(&tree.realm, &tree.pattern);
         sealed::find(self.directory.clone(), gate.clone(), tree.realm.clone(), key).await
@@ -278,7 +280,7 @@ impl<D: Directory> Routes<D> {
         link
     }
 
-    /// Has whoever still holds a route take a new one.
+    /// Marks a route as evicted, so that its remaining users fetch a new one.
     fn retire(&self, route: &Route, metrics: &PubSubMetrics) -> bool {
         let order = route.order.lock();
         route.retired.store(true, Ordering::Release);
@@ -289,7 +291,7 @@ impl<D: Directory> Routes<D> {
 }
 
 impl TopicRoute {
-    /// Waits until it is known who subscribes, at most until `deadline`. Returns how many look-ups did not succeed.
+    /// Waits until `deadline` for the subscriber lookups. Returns the number that did not succeed.
     pub(crate) async fn ready(&self, deadline: Instant) -> usize {
         if self.complete.load(Ordering::Acquire) {
             return 0;
@@ -299,7 +301,7 @@ impl TopicRoute {
         for watch in &self.watches {
             match tokio::time::timeout_at(deadline, watch.ready()).await {
                 Ok(Ok(_)) => {}
-                // A node that has met nobody has nobody to miss.
+                // A node without peers has no subscribers to miss.
                 Ok(Err(DirectoryError::NoPeers)) => alone = true,
                 Ok(Err(_)) | Err(_) => failed += 1,
             }
@@ -308,7 +310,7 @@ impl TopicRoute {
         failed
     }
 
-    /// Waits while look-ups fail and are tried again, at most until `deadline`.
+    /// Waits until `deadline` for failed lookups to be retried.
     pub(crate) async fn retried(&self, deadline: Instant) {
         if !self.complete.load(Ordering::Acquire) {
             for watch in &self.watches {
@@ -325,22 +327,22 @@ impl TopicRoute {
         &self.topic
     }
 
-    /// Whether everybody who subscribes is known, and no message waits for that.
+    /// Returns whether all lookups have succeeded and no message is still waiting for them.
     pub(crate) fn is_complete(&self) -> bool {
         self.complete.load(Ordering::Acquire) && self.turn.try_lock().is_ok()
     }
 
-    /// Whether it was given up: the topic's next message needs another one.
+    /// Returns whether the route was evicted and must not be used for further messages.
     pub(crate) fn is_retired(&self) -> bool {
         self.retired.load(Ordering::Acquire)
     }
 
-    /// Nodes that got the topic's messages, and were gone once; they may be back.
+    /// Returns former subscribers that died or left. They may have returned since.
     pub(crate) fn lost(&self) -> BTreeSet<NodeId> {
         self.lost.lock().clone()
     }
 
-    /// What the directory says now.
+    /// Returns the current result of each watch.
     pub(crate) fn found(&self) -> impl Iterator<Item = Arc<Found>> {
         self.watches.iter().map(|watch| watch.current())
     }
@@ -349,7 +351,7 @@ impl TopicRoute {
         self.found().map(|found| found.estimate.saturating_sub(found.records.len())).sum()
     }
 
-    /// The right to send the next message; `None` if this route was given up meanwhile.
+    /// Locks the topic for sending a message, or returns `None` if the route was evicted.
     pub(crate) fn order(&self) -> Option<MutexGuard<'_, Order>> {
         let order = self.order.lock();
         (!self.is_retired()).then_some(order)

@@ -1,4 +1,4 @@
-//! Who wants a topic, as the directory's records say it: what a publisher reads before it sends.
+//! A topic's remote subscribers, derived from interest records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,94 +13,96 @@ use crate::send::group::{GROUPS_MAX, Member};
 use crate::send::link::Link;
 use crate::{Filter, Group, Pattern, Payload};
 
-/// The peers that want a topic.
+/// The peers that subscribe to a topic.
 #[derive(Debug, Default)]
 pub(crate) struct Subscribers {
     pub(crate) generation: u64,
-    /// Those that want all of its messages, in order of id.
+    /// Peers that want every message, sorted by id.
     pub(crate) links: Vec<Arc<Link>>,
-    /// Those that want some of them, in order of id.
+    /// Peers that only have filtered subscriptions, sorted by id.
     selective: Vec<SelectivePeer>,
-    /// Those that take turns, in order of id.
+    /// Peers with members of each queue group, sorted by id.
     groups: BTreeMap<Group, Vec<SelectivePeer>>,
-    /// The trees in which the topic's messages are spread.
+    /// The trees that carry the topic's messages.
     pub(crate) trees: Vec<Arc<TreeSubscribers>>,
-    /// Of `links`, those that no tree covers, if there are trees.
+    /// The subset of `links` that no tree covers. Empty if there are no trees.
     uncovered: Vec<Arc<Link>>,
-    /// How many peers the trees cover.
+    /// Number of peers covered by trees.
     pub(crate) covered: usize,
-    /// How many more records there seem to be than the directory gave.
+    /// Estimated number of records that the directory did not return.
     pub(crate) unnamed: usize,
 }
 
-/// A peer, and which messages it wants.
+/// A peer and the messages that it wants.
 #[derive(Debug)]
 struct SelectivePeer {
     link: Arc<Link>,
     selection: Selection,
-    /// It gets all messages by a tree.
+    /// Whether the peer receives all messages through a tree.
     is_covered: bool,
 }
 
-/// The subscribers to one pattern that are too many to send to each.
+/// The subscribers of a pattern that is delivered through a tree.
 #[derive(Debug)]
 pub(crate) struct TreeSubscribers {
     pub(crate) tree: TreeKey,
-    /// Who takes part in the tree.
+    /// Subscribers that are members of the tree.
     pub(crate) members: Vec<Arc<Link>>,
-    /// Who should.
+    /// Subscribers that have not joined yet.
     pub(crate) outside: Vec<Arc<Link>>,
-    /// Where some of all of them are.
+    /// Contact details of both members and non-members.
     pub(crate) contacts: Vec<Contact>,
 }
 
-/// Which messages of a topic a peer wants.
+/// The messages of a topic that a peer wants.
 #[derive(Debug, Clone, Default)]
 struct Selection {
     everything: bool,
-    /// Otherwise what one of these lets through.
+    /// Unless `everything` is set, a message must pass one of these filters.
     filters: Vec<Filter>,
 }
 
-/// What one peer wants of a topic, from all its records.
+/// A peer's interest in a topic, merged from all its records.
 #[derive(Debug)]
 pub(crate) struct PeerInterest {
     sequence: u64,
-    /// What its newest record says of where it is.
+    /// Contact details from the peer's newest record.
     pub(crate) contact: Contact,
     plain: Option<Selection>,
     groups: BTreeMap<Group, Selection>,
-    /// The patterns that it wants itself, and whether it is in their trees.
+    /// The peer's ungrouped patterns, and whether it is a member of each one's tree.
     patterns: BTreeMap<Pattern, bool>,
 }
 
-/// Who gets one message, besides [`Subscribers::links`].
+/// The recipients of one message in addition to [`Subscribers::links`].
 #[derive(Debug, Default)]
 pub(crate) struct Chosen {
     pub(crate) links: Vec<Arc<Link>>,
-    /// The peers that can serve each group; at least one each.
+    /// Candidate peers for each queue group. No list is empty.
     pub(crate) groups: BTreeMap<Group, Vec<Member>>,
 }
 
 impl Subscribers {
-    /// Nobody yet.
+    /// Creates an empty list.
     pub(crate) fn new(generation: u64, unnamed: usize) -> Self {
         Self { generation, unnamed, ..Self::default() }
     }
 
-    /// Whether [`links`](Self::links) is all there is: nobody has filters, is in a group, or in a tree.
+    /// Returns whether there are no filters, queue groups or trees, so that [`links`](Self::links) lists all
+    /// recipients.
     pub(crate) fn is_plain(&self) -> bool {
         self.selective.is_empty() && self.groups.is_empty() && self.trees.is_empty()
     }
 
-    /// Whom to send every message oneself: all that want it, but for those that trees cover.
+    /// Returns the unfiltered subscribers that no tree covers.
     pub(crate) fn direct(&self) -> &[Arc<Link>] {
         if self.trees.is_empty() { &self.links } else { &self.uncovered }
     }
 
-    /// Who wants this very message. `all`: also those that trees cover.
+    /// Evaluates filters to select the recipients of `payload`. Includes peers covered by trees if `all` is
+    /// set.
     pub(crate) fn choose(&self, payload: &Payload, all: bool, metrics: &PubSubMetrics) -> Chosen {
-        // Many peers may have one filter; it is evaluated once.
+        // Many peers may share a filter, so evaluate each only once.
         let mut verdicts: BTreeMap<&Filter, bool> = BTreeMap::new();
         let mut accepts = |filter| *verdicts.entry(filter).or_insert_with(|| filter.accepts(payload));
         let mut chosen = Chosen::default();
@@ -121,7 +123,7 @@ impl Subscribers {
         chosen
     }
 
-    /// Every peer that may get a message, in order of id.
+    /// Returns every peer that may receive a message, sorted by id.
     pub(crate) fn peers(&self) -> Vec<NodeId> {
         let selective = self.selective.iter().chain(self.groups.values().flatten()).map(|peer| &peer.link);
         let mut peers: Vec<NodeId> = self.links.iter().chain(selective).map(|link| link.peer()).collect();
@@ -130,7 +132,8 @@ impl Subscribers {
         peers
     }
 
-    /// The peers that may get a message: each by itself, and those of a queue group together, of whom one gets it.
+    /// Iterates over sets of interchangeable recipients: a single peer for an ordinary subscription, or all
+    /// peers of a queue group.
     pub(crate) fn takers(&self) -> impl Iterator<Item = Vec<NodeId>> {
         let selective = self.selective.iter().map(|peer| &peer.link);
         let alone = self.links.iter().chain(selective).map(|link| vec![link.peer()]);
@@ -174,7 +177,7 @@ impl Selection {
     }
 }
 
-/// Adds what a record says to what is known of its announcer.
+/// Merges a record into its announcer's entry in `peers`.
 pub(crate) fn collect(
     record: &Record,
     (realm, topic): (&Realm, &Name),
@@ -204,7 +207,7 @@ pub(crate) fn collect(
                 known.patterns.insert(want.pattern, is_in);
                 known.plain.get_or_insert_default().add(want.filter);
             }
-            // A node is in no more groups than that, unless it lies.
+            // A well-behaved node never exceeds this limit.
             Some(group) if known.groups.len() < GROUPS_MAX || known.groups.contains_key(&group) => {
                 known.groups.entry(group).or_default().add(want.filter);
             }
@@ -213,7 +216,7 @@ pub(crate) fn collect(
     }
 }
 
-/// What the record's announcer wants of the topic, and may have.
+/// Decodes a record, keeping the interests that match the topic and that the policy permits.
 fn allowed(
     record: &Record,
     (realm, topic): (&Realm, &Name),
@@ -238,7 +241,8 @@ fn allowed(
     decoded
 }
 
-/// The patterns whose messages go by trees: those that more of these peers want than `direct_max`, or in whose trees some are.
+/// Returns the patterns delivered through trees: those with more than `direct_max` subscribers or with
+/// existing members.
 pub(crate) fn trees(peers: &BTreeMap<NodeId, PeerInterest>, direct_max: usize) -> BTreeSet<Pattern> {
     let patterns = || peers.values().flat_map(|wanted| &wanted.patterns);
     let mut trees: BTreeSet<Pattern> =
@@ -253,7 +257,7 @@ pub(crate) fn trees(peers: &BTreeMap<NodeId, PeerInterest>, direct_max: usize) -
 }
 
 impl TreeSubscribers {
-    /// Those of `peers` that want the tree's pattern.
+    /// Collects the `peers` that subscribe to the tree's pattern.
     pub(crate) fn new(
         tree: TreeKey,
         peers: &BTreeMap<NodeId, PeerInterest>,

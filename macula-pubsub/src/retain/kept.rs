@@ -1,11 +1,11 @@
-//! Retained values in a store of their own, where a program has one: [`LastValues`].
+//! [`LastValues`], the interface to a dedicated store for retained values.
 //!
 //! ```text
-//!   publisher ── signs ──▶ KeptValue ──▶ LastValues ──▶ opened by whoever takes it in, or shows it
+//!   publisher ── signs ──▶ StoredValue ──▶ LastValues ──▶ verified when stored or read
 //! ```
 //!
-//! A value says itself what it is, when it was published and until when it counts, and its publisher signs all of that. So whoever keeps
-//! it or passes it on can neither change it nor show an old one as if it were new.
+//! The publisher signs a value's topic, content, publication time and expiry. Nodes that store or forward it
+//! can therefore neither modify it nor present an old value as new.
 
 use std::collections::{BTreeMap, HashSet};
 use std::future::Future;
@@ -26,24 +26,25 @@ use crate::metrics::RefuseReason;
 use crate::retain::last_value::Claim;
 use crate::retain::older::open_record;
 
-/// Largest content of a retained message that [`LastValues`] keep, in bytes.
+/// Maximum payload size of a retained message in [`LastValues`], in bytes.
 pub const KEPT_BYTES_MAX: usize = 64 * 1024;
 
-/// Largest [`KeptValue`], in bytes: with topic, headers and signature.
+/// Maximum size of a [`KeptValue`] in bytes, including topic, headers and signature.
 pub const KEPT_VALUE_BYTES_MAX: usize = KEPT_BYTES_MAX + HEADERS_BYTES_MAX + 2 * 1024;
 
-/// What [`LastValues`] answer, once they can.
+/// The future returned by the methods of [`LastValues`].
 pub type Keeping<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Where the last value of each topic is kept, other than in the directory: it outlives its publisher, and the restart of every node.
+/// A store for the last value of each topic. Unlike in the directory, values survive a restart of all nodes.
 ///
-/// Of two values of a topic, the one with the greater [`KeptMark`] stays.
+/// Of two values for a topic, the one with the greater [`KeptMark`] wins.
 pub trait LastValues: Send + Sync + 'static {
-    /// Keeps a value, unless a later one is there. Returns how many nodes have it. These are all that are asked for it, unless one does not
-    /// answer in time.
+    /// Stores a value unless a newer one exists, and returns the number of nodes that have it. That includes
+    /// every node that reads query, unless one times out.
     ///
     /// # Errors
-    /// [`DirectoryError::Refused`]: it is not kept. With others, this node has it, and the others get it later.
+    /// [`DirectoryError::Refused`] means that the value was not stored. After any other error, it is stored
+    /// locally and replicated later.
     fn keep<'a>(
         &'a self,
         realm: &'a Realm,
@@ -51,16 +52,17 @@ pub trait LastValues: Send + Sync + 'static {
         value: KeptValue,
     ) -> Keeping<'a, Result<usize, DirectoryError>>;
 
-    /// The value of a topic, also if its time is over.
+    /// Returns a topic's value, even if it has expired.
     fn last<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> Keeping<'a, KeptFound>;
 
-    /// The values of all topics that begin so; those of which the time is over only if `with_over`.
+    /// Returns the values of all topics that start with `prefix`, including expired ones if `with_over` is
+    /// set.
     fn find<'a>(&'a self, realm: &'a Realm, prefix: &'a str, with_over: bool) -> Keeping<'a, KeptFound>;
 
-    /// Whether members are around that know of retained values in the directory alone.
+    /// Returns whether the mesh has members that only support retained values in the directory.
     fn has_older_members(&self) -> bool;
 
-    /// The lasting records that this node holds for the directory, as their announcers signed them.
+    /// Returns the persistent directory records stored on this node, as signed by their announcers.
     fn directory_records(&self) -> Keeping<'_, Vec<wire::Signed>>;
 
     /// Returns whether a value with this time lies too far in the future to be accepted, by this node's clock. If so, a value with a
@@ -74,74 +76,76 @@ pub trait LastValues: Send + Sync + 'static {
         true
     }
 
-    /// Is told whether somebody relies on the records of publishers that are gone: if not, the directory may drop them after some days.
+    /// Sets whether any member still depends on the directory records of departed publishers. If not, the
+    /// directory may drop them after a few days.
     fn rely_on_directory(&self, _is_so: bool) {}
 }
 
-/// A topic's last value, as [`LastValues`] keep it.
+/// A topic's last value, as stored in [`LastValues`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptValue {
-    /// The value with its proof, at most [`KEPT_VALUE_BYTES_MAX`].
+    /// The encoded and signed value, at most [`KEPT_VALUE_BYTES_MAX`] bytes.
     pub bytes: Bytes,
-    /// What it says of itself.
+    /// The version contained in `bytes`.
     pub mark: KeptMark,
 }
 
-/// What decides which value of a topic is the last one. The value itself says so: see [`KeptReader::mark`].
+/// Version of a retained value, which determines the newest one for a topic. See [`KeptReader::mark`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeptMark {
-    /// When it was published, by its publisher's clock, and later than all that the publisher knew of.
+    /// Publication time by the publisher's clock, advanced past all values that the publisher knew of.
     pub at: UnixMillis,
-    /// Who published it.
+    /// The node that published the value.
     pub publisher: NodeId,
-    /// Tells the values of a publisher apart. It grows while the publisher runs.
+    /// Distinguishes values from the same publisher. Increases until the publisher restarts.
     pub number: u64,
-    /// From then on the topic has no value.
+    /// Expiry time, if any.
     pub until: Option<UnixMillis>,
 }
 
-/// What [`LastValues`] found.
+/// Result of a query to [`LastValues`].
 #[derive(Clone, Debug, Default)]
 pub struct KeptFound {
-    /// One for each topic, in any order.
+    /// One value per topic, in arbitrary order.
     pub values: Vec<FoundValue>,
-    /// How many questions had no full answer: there may be more values, or newer ones.
+    /// Number of incomplete queries. If nonzero, values may be missing or stale.
     pub failed: usize,
 }
 
-/// A value that was found.
+/// A value returned by [`LastValues`].
 #[derive(Clone, Debug)]
 pub struct FoundValue {
-    /// Of which topic.
+    /// The value's topic.
     pub topic: Name,
-    /// As it was [kept](KeptValue::bytes).
+    /// The [encoded value](KeptValue::bytes).
     pub bytes: Bytes,
-    /// Whether this node has checked its signature before, when it took the value in.
+    /// Whether this node already verified the signature when it stored the value.
     pub is_proven: bool,
 }
 
-/// Opens values, and checks that they are signed by somebody who may publish them. Clones check each value once for all of them.
+/// Decodes stored values and verifies that an authorized publisher signed them. Clones share a cache of
+/// verified signatures.
 #[derive(Clone)]
 pub struct KeptReader {
     gate: Arc<dyn Gate>,
     verifier: Arc<dyn Verifier>,
     known: Arc<Mutex<Known>>,
-    /// Hashes with a secret key: nobody can make a value that passes for another one.
+    /// Randomly keyed, so that an attacker cannot craft a collision with a verified value.
     hashes: RandomState,
 }
 
-/// What need not be worked out again. A signature takes 50 µs, and a value may come from several nodes.
+/// Cache of verification results. Verifying takes 50 µs, and a value may arrive from several nodes.
 #[derive(Default)]
 struct Known {
-    /// Hashes of values with good signatures.
+    /// Hashes of values with valid signatures.
     values: HashSet<u64>,
     signers: BTreeMap<[u8; 32], (PublicKey, NodeId)>,
 }
 
-/// So many signatures are checked together.
+/// Number of signatures verified per batch.
 const PROVEN_TOGETHER: usize = 512;
 
-/// Past this, they are forgotten.
+/// Size at which the cache is cleared.
 const KNOWN_VALUES_MAX: usize = 250_000;
 const KNOWN_SIGNERS_MAX: usize = 10_000;
 
@@ -162,25 +166,27 @@ impl Known {
 }
 
 impl KeptReader {
-    /// One that asks this gate.
+    /// Creates a reader that authorizes publishers with `gate`.
     pub fn new(gate: Arc<dyn Gate>, verifier: Arc<dyn Verifier>) -> Self {
         Self { gate, verifier, known: Arc::default(), hashes: RandomState::new() }
     }
 
-    /// What a value says of itself, for whoever takes it in; `None` if it is none of this topic, or not signed by somebody who may publish
-    /// there.
+    /// Verifies a value and returns its version. Returns `None` if it belongs to another topic or is not
+    /// signed by an authorized publisher.
     pub fn mark(&self, realm: &Realm, topic: &Name, value: &Bytes) -> Option<KeptMark> {
         Some(self.claim(realm, topic, value, false).ok()?.mark())
     }
 
-    /// When a value is over, with all that was ever kept on its topic before; `None` if it does not say so. Then nobody needs to remember it.
+    /// Returns the time by which this value and all its predecessors have expired, if the value specifies
+    /// one. It can be deleted after that.
     pub fn gone_by(&self, value: &Bytes) -> Option<UnixMillis> {
         let signed = decode::<wire::KeptValue>(value.clone()).ok()?.value?;
         let said: wire::Retained = decode(signed.body).ok()?;
         (said.gone_unix_ms > 0).then_some(UnixMillis(said.gone_unix_ms))
     }
 
-    /// Checks the signatures of many values together, so that [`mark`](Self::mark) need not. If one of a batch is bad, that batch is left to it.
+    /// Verifies signatures in batches, to speed up later calls to [`mark`](Self::mark). If a batch fails,
+    /// `mark` verifies its values individually.
     pub fn prove(&self, values: &[&Bytes]) {
         for some in values.chunks(PROVEN_TOGETHER) {
             let hashes: Vec<_> = some.iter().map(|value| self.hashes.hash_one(&value[..])).collect();
@@ -209,7 +215,7 @@ impl KeptReader {
         Some(SignedBytes { key, domain, bytes: &signed.body, signature })
     }
 
-    /// The key that something is said to be signed with, and whose it is.
+    /// Returns the claimed signer's public key and node id.
     fn key_of(&self, signed: &wire::Signed) -> Option<(PublicKey, NodeId)> {
         let key: [u8; 32] = signed.public_key.as_ref().try_into().ok()?;
         if let Some(known) = self.known.lock().signers.get(&key) {
@@ -242,13 +248,13 @@ impl KeptReader {
         self.gate.check(access).map(|()| claim).map_err(|_| RefuseReason::Forbidden)
     }
 
-    /// Who is said to have signed a value.
+    /// Returns the claimed signer of a value, without verifying it.
     fn signer(&self, kept: &wire::KeptValue) -> Option<NodeId> {
         let (_, signer) = self.key_of(kept.value.as_ref().or(kept.record.as_ref())?)?;
         Some(signer)
     }
 
-    /// Who has signed it.
+    /// Verifies the signature of a value and returns its signer.
     fn proven_signer(&self, kept: &wire::KeptValue, value: &Bytes) -> Option<NodeId> {
         let hash = self.hashes.hash_one(&value[..]);
         if !self.known.lock().values.contains(&hash) {

@@ -1,11 +1,11 @@
-//! Retained values: where they are kept, and how they are found.
+//! Directory keys and indexes for retained values.
 //!
 //! ```text
-//!   value of a.b            at  retained  a.b          the message itself, one record for each publisher
-//!   its name, in an index   at  prefixes  (root), a, a.b   for whoever subscribes to a pattern
+//!   value of a.b      at  retained  a.b               the message, in one record per publisher
+//!   index entry       at  prefixes  (root), a, a.b    the topic name, for pattern subscriptions
 //! ```
 //!
-//! A publisher's index at a prefix is cut into shards of a record each. Everything here is pure.
+//! A publisher's index for a prefix is split into shards of one record each. This module performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,24 +20,25 @@ use crate::interest::keys::prefixes;
 use crate::sealed::InRealms;
 use crate::{PREFIX_DEPTH, Pattern};
 
-/// Largest record of a retained message in the directory, in bytes. [`LastValues`](crate::LastValues) keep larger ones.
+/// Maximum size of a retained record in the directory, in bytes. [`LastValues`](crate::LastValues) supports
+/// larger values.
 pub const RETAINED_BYTES_MAX: usize = 1024;
 
-/// Most topics of which one node has retained values in the directory.
+/// Maximum number of topics for which one node can retain values in the directory.
 pub const RETAINED_TOPICS_MAX: usize = 1_000;
 
-/// Most shards of one node's index at a prefix: with the longest topics, three fit into a shard.
+/// Maximum number of shards in one node's index for a prefix. A shard holds at least three topics.
 pub(crate) const SHARDS_MAX: usize = RETAINED_TOPICS_MAX / 3 + 1;
 
-/// Most topics that a shard of another node may list.
+/// Maximum number of topics accepted from another node's shard.
 const SHARD_TOPICS_MAX: usize = 512;
 
-/// The key at which the retained values of a topic are.
+/// Returns the directory key of a topic's retained values.
 pub fn retained_at(realm: &Realm, topic: &Name) -> Key {
     Key::derive("retained", realm, topic.as_str())
 }
 
-/// The key of a shard of the indexes that a pattern's topics are in.
+/// Returns the key of a shard in the index that covers `pattern`.
 pub(crate) fn index_at(realm: &Realm, pattern: &Pattern, shard: usize) -> Key {
     shard_at(realm, pattern.literal_prefix(PREFIX_DEPTH), shard)
 }
@@ -46,38 +47,38 @@ pub(crate) fn shard_at(realm: &Realm, prefix: &str, shard: usize) -> Key {
     Key::derive("retained-index", realm, &format!("{prefix}/{shard}"))
 }
 
-/// A retained message, ready for its record.
+/// A retained message, encoded as a record value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RetainedValue {
     sequence: u64,
     bytes: Bytes,
 }
 
-/// There are as many retained values of this node as there may be.
+/// This node has reached [`RETAINED_TOPICS_MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RetainedFull;
 
 impl RetainedValue {
-    /// A message's record, with the message's number.
+    /// Wraps the record of the message with this sequence number.
     pub(crate) const fn new(sequence: u64, record: Bytes) -> Self {
         Self { sequence, bytes: record }
     }
 
-    /// That of a record which this node's last run left. Its number is of another epoch: every value of this run is newer.
+    /// Wraps a record from before the last restart, which any new value supersedes.
     pub(crate) const fn left(record: Bytes) -> Self {
         Self { sequence: 0, bytes: record }
     }
 }
 
-/// What a shard of another node's index says.
+/// A decoded index shard.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Listed {
-    /// How many shards there are, if this is the first.
+    /// Total number of shards. Only set in the first one.
     pub(crate) shards: usize,
     pub(crate) topics: Vec<Name>,
 }
 
-/// Reads a shard of another node's index. What is no topic, or too much, is left out.
+/// Decodes another node's index shard, skipping invalid and excess topics.
 pub(crate) fn read_shard(value: &Bytes) -> Listed {
     let value = Some(value).filter(|value| value.len() <= RETAINED_BYTES_MAX);
     let shard = value.and_then(|value| macula_proto::decode::<wire::RetainedIndex>(value.clone()).ok());
@@ -92,7 +93,7 @@ pub(crate) struct RetainedTable {
     values: BTreeMap<(Realm, Name), RetainedValue>,
     indexes: BTreeMap<Prefix, Index>,
     at_key: BTreeMap<Key, RecordOf>,
-    /// While nobody relies on them, the directory has none.
+    /// Whether the records are withheld from the directory because no member needs them.
     is_hidden: bool,
 }
 
@@ -104,7 +105,7 @@ enum RecordOf {
     Shard(Prefix, usize),
 }
 
-/// The topics with one prefix.
+/// The topics that share a prefix.
 #[derive(Debug, Default)]
 struct Index {
     shards: Vec<Shard>,
@@ -117,7 +118,7 @@ struct Shard {
 }
 
 impl RetainedTable {
-    /// Retains a value unless a newer one is. Returns the keys of the records that change.
+    /// Stores a value unless a newer one exists. Returns the keys of the changed records.
     pub(crate) fn set(
         &mut self,
         realm: &Realm,
@@ -150,7 +151,7 @@ impl RetainedTable {
         Ok(keys)
     }
 
-    /// Forgets a value. Returns the keys of the records that change; none if there was no value.
+    /// Removes a topic's value, if any. Returns the keys of the changed records.
     pub(crate) fn clear(&mut self, realm: &Realm, topic: &Name) -> Vec<Key> {
         if self.values.remove(&(realm.clone(), topic.clone())).is_none() {
             return Vec::new();
@@ -172,7 +173,7 @@ impl RetainedTable {
         keys
     }
 
-    /// The same for the value with this number.
+    /// Like [`clear`](Self::clear), but only if the value has this sequence number.
     pub(crate) fn clear_if(&mut self, realm: &Realm, topic: &Name, sequence: u64) -> Vec<Key> {
         let there = self.values.get(&(realm.clone(), topic.clone()));
         let is_this = there.is_some_and(|value| value.sequence == sequence);
@@ -188,22 +189,22 @@ impl RetainedTable {
         }
     }
 
-    /// How many values the directory is to have.
+    /// Returns the number of values announced in the directory.
     pub(crate) fn len(&self) -> usize {
         if self.is_hidden { 0 } else { self.values.len() }
     }
 
-    /// Whether the directory is to have records at all.
+    /// Sets whether the records are announced in the directory.
     pub(crate) const fn show(&mut self, is_shown: bool) {
         self.is_hidden = !is_shown;
     }
 
-    /// Where its records are.
+    /// Returns the keys of all records.
     pub(crate) fn keys(&self) -> Vec<Key> {
         self.at_key.keys().copied().collect()
     }
 
-    /// The values of this run, with their numbers.
+    /// Returns the realm, topic and sequence number of each value retained since the last restart.
     pub(crate) fn of_this_run(&self) -> Vec<(Realm, Name, u64)> {
         let new = self.values.iter().filter(|(_, value)| value.sequence > 0);
         new.map(|((realm, topic), value)| (realm.clone(), topic.clone(), value.sequence)).collect()
@@ -229,7 +230,7 @@ impl InRealms for RetainedTable {
 }
 
 impl Index {
-    /// Lists a topic; returns the shards that change.
+    /// Adds a topic and returns the changed shards.
     fn add(&mut self, topic: &Name) -> BTreeSet<usize> {
         let bytes = listed_len(topic);
         let room = self.shards.iter().position(|shard| shard.bytes + bytes <= SHARD_BYTES_MAX);
@@ -239,11 +240,11 @@ impl Index {
         });
         self.shards[at].bytes += bytes;
         self.shards[at].topics.insert(topic.clone());
-        // The first says how many there are.
+        // The first shard holds the shard count.
         if room.is_none() { BTreeSet::from([0, at]) } else { BTreeSet::from([at]) }
     }
 
-    /// Lists a topic no more; returns the shards that change.
+    /// Removes a topic and returns the changed shards.
     fn remove(&mut self, topic: &Name) -> BTreeSet<usize> {
         let Some(at) = self.shards.iter().position(|shard| shard.topics.contains(topic)) else {
             return BTreeSet::new();
@@ -265,10 +266,10 @@ impl Index {
     }
 }
 
-/// Room for topics in a shard's record, besides the number of shards and a seal.
+/// Space for topics in a shard, excluding the shard count and the seal.
 const SHARD_BYTES_MAX: usize = RETAINED_BYTES_MAX - 8 - SEAL_BYTES_MAX;
 
-/// What a topic takes in a record: its tag, its length in at most two bytes, its text.
+/// Returns an upper bound on a topic's encoded size: a tag, up to two length bytes, and the name.
 fn listed_len(topic: &Name) -> usize {
     3 + topic.as_str().len()
 }

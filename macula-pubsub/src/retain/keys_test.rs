@@ -46,12 +46,12 @@ fn what_others_announce_is_checked() {
     assert_eq!(listed, Listed { shards: SHARDS_MAX, topics: vec![name("a.b")] });
 }
 
-/// Everything that the table says, by key.
+/// Returns all of the table's records by key.
 fn all(table: &RetainedTable) -> BTreeMap<Key, Bytes> {
     table.keys().into_iter().map(|key| (key, table.value(&key).unwrap())).collect()
 }
 
-/// The topics in the index where the subscribers of `pattern` look.
+/// Returns the topics in the index that covers `pattern`.
 fn listed(table: &RetainedTable, pattern: &Pattern) -> BTreeSet<Name> {
     let realm = Realm::default();
     let shard = |shard| table.value(&index_at(&realm, pattern, shard)).map(|value| read_shard(&value));

@@ -1,6 +1,6 @@
-//! Which of the retained values of a topic is the last one.
+//! Conflict resolution between the retained values of a topic.
 //!
-//! Each publisher has a record of its own at the topic's key, which nobody else can change. So the last word is found by reading all
+//! Each publisher has its own record at the topic's key, which no other node can change. Readers compare all
 //! of them:
 //!
 //! ```text
@@ -9,8 +9,9 @@
 //!   c: cleared   at 1008 ┘
 //! ```
 //!
-//! Whoever publishes or clears looks first, and is later than all that is there, whatever the clocks say. A record may say no time: one
-//! of the first release, or one without room for it. It counts as of its last announcement, until a newer one names it.
+//! A node reads the existing records before publishing or clearing, and picks a later timestamp even if its
+//! clock is behind. Records from the first release, and those without room for one, have no timestamp. They
+//! are ordered by their last announcement, until a newer record explicitly replaces them.
 
 use std::collections::BTreeSet;
 
@@ -24,52 +25,53 @@ use crate::message::{Content, Headers, header_to_wire};
 use crate::retain::kept::KeptMark;
 use crate::retain::keys::RETAINED_BYTES_MAX;
 
-/// From here on, a time leaves no room for later ones: it is the year 3084.
+/// Upper bound on valid timestamps (the year 3084), which leaves room for later ones.
 const TIME_MAX: u64 = 1 << 45;
 
-/// Most records that a newer one names.
+/// Maximum number of records that a new one explicitly replaces.
 const REPLACES_MAX: usize = 16;
 
-/// What one publisher says of a topic.
+/// One publisher's value or tombstone for a topic.
 #[derive(Debug)]
 pub(crate) struct Claim {
     pub(crate) publisher: NodeId,
-    /// Tells it from others of the topic.
+    /// Distinguishes this claim from others on the topic.
     number: u64,
     time: u64,
-    /// Its publisher says a time, and one can be later.
+    /// Whether the claim has a valid timestamp.
     is_timed: bool,
     replaces: Vec<u64>,
-    /// `None`: the topic has no value any more.
+    /// The value, or `None` for a tombstone.
     pub(crate) value: Option<Content>,
-    /// From then on it has none.
+    /// Expiry time of the value.
     until: Option<UnixMillis>,
-    /// When it is over with all that was there before, if its publisher knew that.
+    /// Time by which this claim and all its predecessors have expired, if the publisher knew it.
     gone: Option<UnixMillis>,
-    /// It stands in the directory, or stood there.
+    /// Whether the claim originated as a directory record.
     pub(crate) is_record: bool,
 }
 
-/// What makes a claim the last one.
+/// The timestamp and replacement list that make a new claim supersede existing ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rank {
     time: u64,
     replaces: Vec<u64>,
 }
 
-/// So many bytes do not fit into a record.
+/// The encoded size of a value that does not fit in a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TooLarge(pub(crate) usize);
 
 impl Claim {
-    /// Reads a publisher's record; `None` if it is not about `topic`, or breaks a limit.
+    /// Decodes a publisher's record. Returns `None` if it belongs to another topic or exceeds a limit.
     pub(crate) fn read(realm: &Realm, topic: &Name, record: &Record) -> Option<Self> {
         let bytes = Some(&record.value).filter(|value| value.len() <= RETAINED_BYTES_MAX)?;
         let said = macula_proto::decode::<wire::Retained>(bytes.clone()).ok()?;
         Self::of(realm, topic, record.announcer.id, said, record.sequence)
     }
 
-    /// That of a publisher who `said` this, and `announced` it under this number; `None` as above.
+    /// Validates a decoded value like [`read`](Self::read). `announced` is the sequence number of its
+    /// directory record, or 0 if it has none.
     pub(crate) fn of(
         realm: &Realm,
         topic: &Name,
@@ -113,7 +115,7 @@ impl Claim {
         self.is_timed
     }
 
-    /// The same at this time, when its value may be over.
+    /// Drops the value if it has expired at `now`.
     pub(crate) fn at(mut self, now: UnixMillis) -> Self {
         if self.until.is_some_and(|until| until <= now) {
             self.value = None;
@@ -121,18 +123,19 @@ impl Claim {
         self
     }
 
-    /// What decides whether it is the last one where values are kept.
+    /// Returns the version by which the store orders this claim.
     pub(crate) const fn mark(&self) -> KeptMark {
         let Self { publisher, number, time, until, .. } = *self;
         KeptMark { at: UnixMillis(time), publisher, number, until }
     }
 }
 
-/// Members that know the directory alone may be away for so long, and then bring back what they had retained.
+/// Longest absence, in milliseconds, after which a directory-only member is expected to return with its old
+/// values.
 const AWAY_MAX: u64 = 30 * 86_400_000;
 
-/// When all of these claims are over, and a new one that counts `until` then; `None` if that is not known. Whoever keeps the new one can forget
-/// it then: there is nothing left that could come back.
+/// Returns the time by which `claims` and a new claim expiring at `until` have all expired, if known. After
+/// that, the new claim can be deleted without an old value reappearing.
 pub(crate) fn gone_by(claims: &[Claim], until: UnixMillis) -> Option<UnixMillis> {
     let gone = |claim: &Claim| match claim.is_record {
         true => Some(UnixMillis(until.0.saturating_add(AWAY_MAX))),
@@ -141,12 +144,12 @@ pub(crate) fn gone_by(claims: &[Claim], until: UnixMillis) -> Option<UnixMillis>
     claims.iter().try_fold(until, |latest, claim| Some(latest.max(gone(claim)?)))
 }
 
-/// The topic's value: what the last of these claims says.
+/// Returns the value of the winning claim.
 pub(crate) fn last_value<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> Option<&'a Content> {
     last_claim(claims)?.value.as_ref()
 }
 
-/// The last of these claims; the last one here, if several say the same.
+/// Returns the winning claim. Ties go to the last one in the iterator.
 pub(crate) fn last_claim<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> Option<&'a Claim> {
     let replaced: BTreeSet<u64> = claims.clone().flat_map(|claim| claim.replaces.iter().copied()).collect();
     let standing = claims.filter(|claim| !replaced.contains(&claim.number));
@@ -154,11 +157,11 @@ pub(crate) fn last_claim<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) ->
 }
 
 impl Rank {
-    /// That of a new claim of `me`, which knows of these.
+    /// Returns a rank with which a new claim by `me` supersedes `claims`.
     pub(crate) fn after(claims: &[Claim], me: &NodeId, now: UnixMillis) -> Self {
         let (timed, untimed): (Vec<_>, Vec<_>) = claims.iter().partition(|claim| claim.is_timed);
         let latest = timed.iter().map(|claim| claim.time).max().unwrap_or(0);
-        // Its own is replaced anyway.
+        // This node's own record is overwritten anyway.
         let others = untimed.iter().filter(|claim| claim.publisher != *me);
         Self {
             time: now.0.min(TIME_MAX).max(latest + 1),
@@ -175,7 +178,7 @@ impl Rank {
         UnixMillis(self.time)
     }
 
-    /// What a [`wire::KeptValue`] says of a message, which is the topic's value until then, and of what was there before.
+    /// Builds the body of a [`wire::KeptValue`] that expires at `until`. See [`gone_by`] for `gone`.
     pub(crate) fn of_kept(
         &self,
         content: &Content,
@@ -202,10 +205,10 @@ impl Rank {
         }
     }
 
-    /// The record of a message.
+    /// Encodes a message as a directory record.
     pub(crate) fn of_value(&self, content: &Content) -> Result<Bytes, TooLarge> {
         let mut value = self.of_message(content);
-        // The message itself is worth more.
+        // Drop ordering metadata rather than reject the message.
         if value.encoded_len() > RETAINED_BYTES_MAX {
             value.replaces.clear();
         }
@@ -218,7 +221,7 @@ impl Rank {
         }
     }
 
-    /// The record of a topic that has no value any more; of `content`, only who says so counts.
+    /// Encodes a tombstone. Only the epoch and sequence number of `content` are used.
     pub(crate) fn of_none(&self, content: &Content) -> Bytes {
         self.said_by(content).encode_to_vec().into()
     }

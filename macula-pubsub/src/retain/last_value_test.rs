@@ -43,16 +43,16 @@ fn a_value_fills_a_record_and_no_more() {
     let rank = Rank { time: 1_800_000_000_000, replaces: vec![7; REPLACES_MAX] };
     let of = |bytes| rank.of_value(&content(1, 1, Payload::new(vec![0; bytes])));
     let largest = (900..RETAINED_BYTES_MAX).rev().find(|bytes| of(*bytes).is_ok()).unwrap();
-    assert_eq!(of(largest).unwrap().len(), RETAINED_BYTES_MAX, "it says nothing about others then");
+    assert_eq!(of(largest).unwrap().len(), RETAINED_BYTES_MAX, "ordering metadata is dropped to fit");
     assert_eq!(of(largest + 1), Err(TooLarge(RETAINED_BYTES_MAX + 1)));
 }
 
-/// What somebody does with the topic.
+/// An operation on the topic.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Publish,
     Clear,
-    /// The record is signed anew, as each one is now and then.
+    /// The periodic re-announcement of a record.
     AnnounceAgain,
 }
 
@@ -70,7 +70,7 @@ struct Topic {
 }
 
 impl Topic {
-    /// A node does something; `clock`: what time it is for it, or none if it is one of the first release.
+    /// Applies a step. `clock` is the node's local time, or `None` for a node of the first release.
     fn take(&mut self, publisher: u8, step: Step, clock: Option<u64>) {
         self.now += 1_000;
         let claims: Vec<Claim> = self.records.values().filter_map(read).collect();
@@ -83,7 +83,7 @@ impl Topic {
                 }
                 return;
             }
-            // The first release clears nobody else's value.
+            // The first release cannot clear another node's value.
             (Step::Clear, None) => return,
             (Step::Clear, Some(rank)) => {
                 self.last = None;
@@ -104,7 +104,7 @@ impl Topic {
 }
 
 proptest! {
-    /// Clocks may say anything.
+    /// Holds for arbitrary clock skew.
     #[test]
     fn who_knew_of_the_others_has_the_last_word(
         clocks: [u64; 4],
@@ -117,7 +117,7 @@ proptest! {
         }
     }
 
-    /// Node 0 is of the first release: it looks at nothing and says no time.
+    /// Node 0 runs the first release, which neither reads other records nor sets a timestamp.
     #[test]
     fn a_node_of_the_first_release_may_be_among_them(
         steps in prop::collection::vec((0_u8..4, any_step()), 1..40),

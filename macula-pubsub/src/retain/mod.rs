@@ -1,4 +1,4 @@
-//! Retained values: the last message of a topic, for those who subscribe later.
+//! Retained values: the last message of each topic, stored for later subscribers.
 
 pub(crate) mod kept;
 pub(crate) mod keys;

@@ -1,18 +1,19 @@
-//! Members that know of retained values in the directory alone: those of the first release, and programs without shared state.
+//! Compatibility with *legacy* members, which only support retained values in the directory: nodes of the
+//! first release, and programs without shared state.
 //!
 //! ```text
-//!   none around      values are shared, and nobody looks at the directory
-//!   some appear      this node announces there, too, which of its values still stand
-//!   while they stay  values are written to both places and read from both; the last word counts
-//!   the last goes    whoever holds records of the directory puts what is newer into shared state, as its publisher signed it;
-//!                    this node withdraws its own, and drops those that nobody renews after two days
+//!   none present     values live in shared state, and the directory is not consulted
+//!   one joins        this node also announces its current values in the directory
+//!   while present    values are written to and read from both; the newest wins
+//!   the last leaves  nodes that hold directory records copy newer ones, still signed, to shared state;
+//!                    this node withdraws its own, and drops unrenewed ones after two days
 //! ```
 //!
-//! One of them may have been cut off, and come back with a value that was cleared. So what takes the place of such a value is remembered for
-//! 30 days, in shared state as well.
+//! A partitioned legacy member may return with a value that has since been cleared. The replacement of such a
+//! value is therefore remembered for 30 days, in shared state as well.
 //!
-//! What older members cannot have is hidden from them: values of more than a record, or with a lifetime. All of this can go with the last
-//! program that keeps retained values in the directory.
+//! Values that exceed a record or have a lifetime are hidden from legacy members. This module can be removed
+//! once no program stores retained values in the directory.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -32,13 +33,13 @@ use crate::retain::last_value::{Claim, Rank, last_claim};
 use crate::retain::shared::Shared;
 use crate::retain::values::some_at_a_time;
 
-/// How often it is looked whether older members have come or gone.
+/// Interval between checks for legacy members.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// All nodes have taken over what older members left after so long.
+/// Time allowed for all nodes to migrate the records of departed legacy members.
 const TAKEN_OVER_AFTER: Duration = Duration::from_secs(30);
 
-/// Reads the record of a publisher that kept a value in the directory.
+/// Decodes a retained value from a signed directory record.
 pub(super) fn open_record(
     realm: &Realm,
     topic: &Name,
@@ -47,7 +48,7 @@ pub(super) fn open_record(
     gate: &dyn Gate,
 ) -> Option<Claim> {
     let record: wire::DhtRecord = decode(signed.body.clone()).ok()?;
-    // Its key says of which topic it is.
+    // The key identifies the topic.
     let key = retained_at(realm, topic);
     let is_of_topic = record.key == key.as_bytes()[..] && !record.withdrawn;
     let value = Some(record.value).filter(|value| is_of_topic && value.len() <= RETAINED_BYTES_MAX)?;
@@ -56,7 +57,8 @@ pub(super) fn open_record(
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Lets older members see a topic's new value, which takes the place of these. If they cannot have it, they see none.
+    /// Mirrors a topic's new value, which supersedes `before`, to the directory. If legacy members cannot
+    /// represent it, they see no value.
     pub(super) async fn show_to_older(
         &self,
         shared: &Shared,
@@ -70,8 +72,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if shared.has_older()
             && let Err(error) = self.resume_retained(realm).await
         {
-            // An index without them would hide the values that this node left there.
-            return tracing::debug!(%error, %topic, "older members do not see a retained value");
+            // Announcing an incomplete index would hide this node's earlier values.
+            return tracing::debug!(%error, %topic, "could not mirror a retained value for older members");
         }
         let record = rank.of_value(content).ok().filter(|_| can_have);
         let has_older = shared.has_older();
@@ -90,7 +92,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         let mut told = Ok(());
         if shown.is_none() || !has_older {
-            // The next ones would see what earlier ones have left.
+            // Without a tombstone, future legacy members would see the superseded records.
             told = self.retained.leave(&retained_at(realm, topic), rank.of_none(content)).await;
         }
         let in_step = self.retained.sync_all(keys).await;
@@ -99,7 +101,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Follows whether there are older members, for ever.
+    /// Reacts to legacy members joining and leaving. Never returns.
     pub(crate) async fn tend_older(&self) {
         let Some(shared) = self.shared.get() else { return std::future::pending().await };
         if !shared.has_older() {
@@ -124,7 +126,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Has this node's values announced in the directory, or withdrawn.
+    /// Announces this node's values in the directory, or withdraws them.
     fn show_records(&self, are_shown: bool) {
         let (keys, shown) = self.retained.with(|table| {
             table.show(are_shown);
@@ -153,7 +155,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             let claims = self.open_values(shared, &realm, found).await;
             let is_own = |content: &Content| content.publisher == self.me && content.sequence == number;
             if !claims.iter().any(|(_, claim)| claim.value.as_ref().is_some_and(is_own)) {
-                // Somebody has replaced or cleared it since.
+                // The value has since been replaced or cleared.
                 changed.extend(self.retained.with(|table| table.clear_if(&realm, &topic, number)));
             }
         }
@@ -161,7 +163,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.show_records(true);
     }
 
-    /// Puts what is newer into shared state, of all topics of which this node holds records for the directory.
+    /// Copies the directory records stored on this node to shared state, where they are newer.
     async fn take_over_from_older(&self, shared: &Shared) {
         let mut at_key: BTreeMap<Bytes, Vec<wire::Signed>> = BTreeMap::new();
         for signed in shared.values.directory_records().await {
@@ -170,14 +172,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
         }
         for records in at_key.into_values() {
-            // Some may say that there is no value, and no topic.
+            // Tombstones do not contain the topic.
             if let Some((realm, topic)) = records.iter().find_map(|signed| self.topic_of(signed)) {
                 self.take_over_topic(shared, realm, &topic, records).await;
             }
         }
     }
 
-    /// The topic of a retained value in the directory, and its realm, which the key alone tells.
+    /// Returns the realm and topic of a retained record. The realm can only be inferred from the key.
     fn topic_of(&self, signed: &wire::Signed) -> Option<(&Realm, Name)> {
         let record: wire::DhtRecord = decode(signed.body.clone()).ok()?;
         let key = Key::from_bytes(record.key.as_ref().try_into().ok()?);
@@ -205,7 +207,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
         }
         let found = shared.values.last(realm, topic).await.values;
-        // Behind the others: of two that say the same, the last one counts.
+        // Append the shared value last, so that it wins ties.
         claims.extend(self.open_values(shared, realm, found).await.into_iter().map(|(_, claim)| claim));
         let last = last_claim(claims.iter());
         let at = last.and_then(|last| claims.iter().position(|claim| std::ptr::eq(claim, last)));

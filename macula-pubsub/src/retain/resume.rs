@@ -1,11 +1,11 @@
-//! What this node retained before it was restarted.
+//! Recovery of the values that this node retained before restarting.
 //!
 //! ```text
-//!   first publish_retained or clear_retained in a realm ─▶ own index at the root ─▶ own values ─▶ into the table
+//!   first publish_retained or clear_retained in a realm ─▶ read own root index ─▶ read own values
 //! ```
 //!
-//! Of each publisher there is one record at a key. So the first index of a new run replaces that of the last, and would hide every value
-//! that it does not list: nothing is retained or cleared before the old index has been read.
+//! A publisher has one record per key, so a new index overwrites the old one and would hide the values that
+//! it does not list. The old index must therefore be read before anything is retained or cleared.
 
 use macula_dht::{Directory, DirectoryError, Record};
 use macula_proto::{Key, Name, Realm};
@@ -18,12 +18,12 @@ use crate::retain::values::some_at_a_time;
 use crate::sealed;
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Takes over what the last run left in a realm, if that is not done yet. Whoever comes meanwhile waits.
+    /// Recovers this node's earlier values in `realm`, once. Concurrent callers wait for the result.
     pub(crate) async fn resume_retained(&self, realm: &Realm) -> Result<(), DirectoryError> {
-        // In other realms, this node retains nothing.
+        // This node retains nothing in other realms.
         let Some(resumed) = self.resumed.get(realm) else { return Ok(()) };
         match resumed.get_or_try_init(|| self.take_over(realm)).await {
-            // Who knows nobody has nobody to ask.
+            // Without peers there is nothing to recover from.
             Ok(()) | Err(DirectoryError::NoPeers) => Ok(()),
             Err(error) => Err(error),
         }
@@ -33,10 +33,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let topics = self.listed_before(realm).await?.into_iter().take(RETAINED_TOPICS_MAX);
         let wanted = topics.map(|topic| (retained_at(realm, &topic), topic)).collect();
         let mut values = self.own_records(realm, wanted).await?;
-        // A value may have gone before the index that lists it.
+        // A value may have expired before its index entry.
         let is_value = |claim: Claim| claim.value.is_some();
         values.retain(|(topic, record)| Claim::read(realm, topic, record).is_some_and(is_value));
-        // As many as there is room for.
+        // Stop when the table is full.
         let keys: Vec<Vec<Key>> = self.retained.with(|table| {
             let set = |(topic, record): (Name, Record)| {
                 table.set(realm, &topic, RetainedValue::left(record.value)).ok()
@@ -47,7 +47,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(())
     }
 
-    /// All topics in this node's index, as it stands in the directory.
+    /// Returns the topics in this node's index in the directory.
     async fn listed_before(&self, realm: &Realm) -> Result<Vec<Name>, DirectoryError> {
         let first = self.own_records(realm, vec![(shard_at(realm, "", 0), ())]).await?;
         let Some(((), first)) = first.first() else { return Ok(Vec::new()) };
@@ -58,7 +58,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(first.topics.into_iter().chain(others).collect())
     }
 
-    /// Looks up this node's own records at these keys. If one look-up fails, all do.
+    /// Looks up this node's own records at the given keys. Fails if any lookup fails.
     async fn own_records<X: Send + 'static>(
         &self,
         realm: &Realm,

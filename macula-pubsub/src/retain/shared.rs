@@ -1,11 +1,12 @@
-//! Retained values of programs that keep them in [`LastValues`]: the same promises as with the directory, for more and larger values.
+//! Retained values in a [`LastValues`] store, which offers the directory's guarantees for more and larger
+//! values.
 //!
 //! ```text
-//!   publish_retained ─▶ later than what is there: signed, kept by all that are asked for it ─▶ then publish, as any message
-//!   subscribe_with_retained ─▶ subscribe, then ask for the values ─▶ they come first, whatever the queue has room for
+//!   publish_retained ─▶ sign with a later timestamp ─▶ store on all replicas ─▶ publish as usual
+//!   subscribe_with_retained ─▶ subscribe ─▶ query the store ─▶ queue first, regardless of limits
 //! ```
 //!
-//! Members that know of the directory alone are served by `older.rs`.
+//! `legacy.rs` handles members that only support the directory.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -26,15 +27,15 @@ use crate::retain::last_value::{Claim, Rank, gone_by, last_value};
 use crate::retain::values::{Kept, Values};
 use crate::{Pattern, Payload, RetainError};
 
-/// So many values are opened at once. More are opened by threads of their own: each costs a signature.
+/// Maximum number of values verified inline. Larger sets are verified on blocking threads.
 const OPENED_AT_ONCE_MAX: usize = 64;
 
-/// Where this node's retained values are kept, if not in the directory.
+/// The store for retained values, with the means to sign and verify them.
 pub(crate) struct Shared {
     pub(super) values: Arc<dyn LastValues>,
     pub(super) reader: KeptReader,
     signer: Arc<dyn Signer>,
-    /// Older members were seen, and what they left has not been taken over since.
+    /// Whether legacy members were seen and their records have not been migrated yet.
     pub(super) had_older: AtomicBool,
 }
 
@@ -43,12 +44,12 @@ impl Shared {
         Self { values, reader, signer, had_older: AtomicBool::new(false) }
     }
 
-    /// Whether the directory counts as well.
+    /// Returns whether the directory must be consulted as well.
     pub(super) fn has_older(&self) -> bool {
         self.has_older_members() || self.had_older.load(Relaxed)
     }
 
-    /// Whether older members are there now.
+    /// Returns whether legacy members are currently present.
     pub(super) fn has_older_members(&self) -> bool {
         let are_there = self.values.has_older_members();
         if are_there {
@@ -57,7 +58,8 @@ impl Shared {
         are_there
     }
 
-    /// A message that is the topic's value until then, after these claims. `failed`: there may be others.
+    /// Signs `content` as the successor of `claims`, expiring at `until`. A nonzero `failed` means that
+    /// `claims` may be incomplete.
     fn seal(
         &self,
         rank: &Rank,
@@ -75,7 +77,7 @@ impl Shared {
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Has a message kept as the topic's value, for so long if that is said.
+    /// Stores a message as the topic's value, with an optional lifetime.
     pub(super) async fn keep_shared(
         &self,
         shared: &Shared,
@@ -89,15 +91,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if bytes > KEPT_BYTES_MAX {
             return Err(RetainError::TooLarge(bytes));
         }
-        // Who cannot ask what is there goes by the clock.
+        // If the existing values cannot be read, the local clock determines the order.
         let before = self.said_of(shared, realm, topic).await;
         let mut content = self.content(realm, topic, payload);
-        // From now on: the value may have a time that is hours ahead, as somebody with a wrong clock has published there before.
+        // Measure the lifetime from now, since a skewed predecessor can push the timestamp hours ahead.
         let now = self.clock.unix();
         let until = |rank: &Rank| {
             let millis = u64::try_from(lifetime?.as_millis()).unwrap_or(u64::MAX);
             let until = now.0.saturating_add(millis.max(1));
-            // If it were over at its own time, it would say that the topic is cleared.
+            // An expiry equal to the timestamp would mark a tombstone.
             Some(UnixMillis(until + u64::from(until == rank.time().0)))
         };
         let stored = self.store_after(shared, &mut content, &before, until).await;
@@ -109,7 +111,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(Kept { payload: content.payload, number: content.sequence, holders: kept })
     }
 
-    /// Leaves a topic without a value. Says whether there was one that this node may clear.
+    /// Clears a topic's value. Returns whether there was one that this node may clear.
     pub(super) async fn clear_shared(
         &self,
         shared: &Shared,
@@ -126,7 +128,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return Ok(false);
         }
         let mut content = self.content(realm, topic, Payload::new(""));
-        // A value that is over as soon as it is there.
+        // A tombstone is a value that expires at its own timestamp.
         let stored = self.store_after(shared, &mut content, &before, |rank| Some(rank.time())).await;
         if let Some((rank, kept)) = stored {
             kept?;
@@ -144,7 +146,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         before: &(Vec<Claim>, usize),
         until: impl Fn(&Rank) -> Option<UnixMillis>,
     ) -> Option<(Rank, Result<usize, DirectoryError>)> {
-        // Nothing may come in between: of two messages of this node, the later one has both the greater number and time.
+        // Do not await here: this node's timestamps and sequence numbers must increase together.
         let now = self.clock.unix();
         let rank = self.rank(&before.0);
         content.sequence = self.reserve(&content.realm, &content.topic);
@@ -164,7 +166,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Some((rank, kept))
     }
 
-    /// The values of all topics that match.
+    /// Returns the values of all topics that match `pattern`.
     pub(super) async fn find_shared(&self, shared: &Shared, realm: &Realm, pattern: &Pattern) -> Values {
         let has_older = shared.has_older();
         let KeptFound { mut values, mut failed } = match pattern.as_str().parse::<Name>() {
@@ -176,7 +178,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if has_older {
             let mut all = self.claims_of(realm, pattern, &mut failed).await;
             for (topic, claim) in claims {
-                // Behind the others: of two that say the same, the last one counts.
+                // Append the shared value last, so that it wins ties.
                 all.entry(topic).or_default().push(claim);
             }
             return Values::of_claims(&all, failed);
@@ -186,7 +188,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Values { contents, failed }
     }
 
-    /// All that is said of a topic, what is shared last; and how many had no answer.
+    /// Returns all claims on a topic, with the shared one last, and the number of failed lookups.
     async fn said_of(&self, shared: &Shared, realm: &Realm, topic: &Name) -> (Vec<Claim>, usize) {
         let mut claims = Vec::new();
         let mut failed = 0;
@@ -202,7 +204,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         (claims, failed + found.failed)
     }
 
-    /// Reads values as they are now. Those that are none, or of somebody who may not publish there, are left out and counted.
+    /// Verifies and decodes values, applying their expiry. Invalid and unauthorized ones are counted and
+    /// skipped.
     pub(super) async fn open_values(
         &self,
         shared: &Shared,

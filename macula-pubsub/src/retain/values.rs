@@ -1,13 +1,12 @@
-//! Keeping a topic's last value for those who subscribe later.
+//! Publishing, clearing and looking up retained values.
 //!
 //! ```text
-//!   publish_retained ─▶ later than all that others retain there: record at the topic's key, name in the index
-//!                       ─▶ then publish, as any message
-//!   subscribe_with_retained ─▶ subscribe, then look the values up ─▶ first in the queue
+//!   publish_retained ─▶ store with a later timestamp, add to the index ─▶ publish as usual
+//!   subscribe_with_retained ─▶ subscribe ─▶ look up the values ─▶ queue them first
 //! ```
 //!
-//! The value is announced before it is published, and looked up after the subscription stands: so whoever subscribes
-//! meanwhile gets it one way or the other, and of both ways once.
+//! A value is stored before it is published, and looked up only after the subscription is active. A
+//! concurrent subscriber therefore receives it by at least one path, and the mailbox removes duplicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,25 +32,25 @@ use crate::{
     RetainError, SubscribeError, SubscribeOptions, Subscription,
 };
 
-/// Look-ups at the same time.
+/// Maximum number of concurrent lookups.
 const LOOKUPS_MAX: usize = 16;
 
-/// Most topics of which the values are looked up at once.
+/// Maximum number of topics looked up for one pattern.
 const TOPICS_READ_MAX: usize = 10_000;
 
-/// What became of a message that is to be retained.
+/// Result of publishing a retained message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retained {
-    /// To whom the message was handed.
+    /// Delivery counts for the live message.
     pub published: Published,
-    /// How many nodes hold the value for those who subscribe later.
+    /// Number of nodes that store the value.
     pub holders: usize,
 }
 
 /// A retained value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetainedMessage {
-    /// On which topic it was published.
+    /// The topic on which the value was published.
     pub topic: Name,
     /// The content, with its type and headers.
     pub payload: Payload,
@@ -59,32 +58,33 @@ pub struct RetainedMessage {
     pub publisher: NodeId,
 }
 
-/// The retained values that were found.
+/// Result of looking up retained values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RetainedFound {
-    /// The last one of each topic, in order of topic.
+    /// The last value of each topic, sorted by topic.
     pub values: Vec<RetainedMessage>,
-    /// How many look-ups failed, timed out or were incomplete. If any did, there may be more or newer values.
+    /// Number of lookups that failed, timed out or were incomplete. If nonzero, values may be missing or
+    /// stale.
     pub failed: usize,
 }
 
-/// A value that is kept, and is to be published next.
+/// A value that has been stored but not yet published.
 pub(super) struct Kept {
     pub(super) payload: Payload,
-    /// That of the value.
+    /// Sequence number of the stored value.
     pub(super) number: u64,
-    /// How many nodes hold it, or why that is not known.
+    /// Number of nodes that store the value, or the error from storing it.
     pub(super) holders: Result<usize, DirectoryError>,
 }
 
-/// The same, before it is shown.
+/// Internal form of [`RetainedFound`].
 pub(super) struct Values {
     pub(super) contents: Vec<Content>,
     pub(super) failed: usize,
 }
 
 impl Values {
-    /// What is said last of each topic.
+    /// Selects the winning value of each topic.
     pub(super) fn of_claims(claims: &BTreeMap<Name, Vec<Claim>>, failed: usize) -> Self {
         let last = |claims: &Vec<Claim>| last_value(claims.iter()).cloned();
         Self { contents: claims.values().filter_map(last).collect(), failed }
@@ -92,21 +92,22 @@ impl Values {
 }
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
-    /// Publishes one message and has it kept as the last value of the topic, for those who subscribe
-    /// [with retained values](Self::subscribe_with_retained) later.
+    /// Publishes a message and stores it as the topic's last value, for later calls to
+    /// [`subscribe_with_retained`](Self::subscribe_with_retained).
     ///
-    /// A topic has one value, in place of whatever anybody retained there before, until it is replaced or cleared. With
-    /// [`LastValues`](Self::keep_in), it has up to [`KEPT_BYTES_MAX`](crate::KEPT_BYTES_MAX) bytes.
+    /// The value replaces any previous one, regardless of its publisher, and remains until it is replaced or
+    /// cleared. With a [`LastValues`](Self::keep_in) store, it may have up to
+    /// [`KEPT_BYTES_MAX`](crate::KEPT_BYTES_MAX) bytes.
     ///
-    /// Without these, the directory's nodes closest to the topic's key keep it in memory, and can read it. They keep it when this process
-    /// is gone, too, and replace lost copies; it is lost if all of them stop at once. It takes at most
-    /// [`RETAINED_BYTES_MAX`](crate::RETAINED_BYTES_MAX) bytes, and a node has at most
-    /// [`RETAINED_TOPICS_MAX`](crate::RETAINED_TOPICS_MAX) of them. What the same node retained before it was restarted is looked up when
-    /// something is first retained or cleared in the realm, which takes longer for that.
+    /// Without a store, the directory nodes closest to the topic's key hold the value in memory, and can read
+    /// it. They keep it after this process exits and replace lost replicas, but it is lost if all of them
+    /// stop at once. Each value is then limited to [`RETAINED_BYTES_MAX`](crate::RETAINED_BYTES_MAX) bytes,
+    /// and each node to [`RETAINED_TOPICS_MAX`](crate::RETAINED_TOPICS_MAX) values. The first retain or clear
+    /// in a realm takes longer, because it recovers this node's values from before its last restart.
     ///
     /// # Errors
-    /// [`RetainError`]. Only with [`Directory`](RetainError::Directory) and
-    /// [`Unresolved`](crate::PublishError::Unresolved) has anything been sent.
+    /// Returns a [`RetainError`]. Nothing has been sent, except after [`Directory`](RetainError::Directory)
+    /// and [`Unresolved`](crate::PublishError::Unresolved).
     pub async fn publish_retained(
         &self,
         realm: &Realm,
@@ -117,10 +118,10 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.inner.retain(realm, topic, payload, options, None).await
     }
 
-    /// The same, but the topic has no value any more after this time.
+    /// Like [`publish_retained`](Self::publish_retained), but the value expires after `lifetime`.
     ///
     /// # Errors
-    /// The same, and [`RetainError::Lifetime`] without [`LastValues`](Self::keep_in).
+    /// Also returns [`RetainError::Lifetime`] if there is no [`LastValues`](Self::keep_in) store.
     pub async fn publish_retained_for(
         &self,
         realm: &Realm,
@@ -132,11 +133,11 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.inner.retain(realm, topic, payload, options, Some(lifetime)).await
     }
 
-    /// The same as both, and waits until everybody who subscribes now took it, as
-    /// [`publish_acknowledged`](Self::publish_acknowledged) does. `within` counts from when the value is kept.
+    /// Retains a message, then publishes it like [`publish_acknowledged`](Self::publish_acknowledged).
+    /// `within` starts once the value has been stored.
     ///
     /// # Errors
-    /// The same.
+    /// See [`publish_retained_for`](Self::publish_retained_for).
     pub async fn publish_retained_acknowledged(
         &self,
         realm: &Realm,
@@ -149,10 +150,11 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.retain_until_taken(realm, topic, payload, options.into(), lifetime, within).await
     }
 
-    /// The same, and sends the message as [`publish_to_all`](Self::publish_to_all) does. The value is kept in any case.
+    /// Retains a message, then publishes it like [`publish_to_all`](Self::publish_to_all). The value is
+    /// stored even if the message is not sent.
     ///
     /// # Errors
-    /// The same.
+    /// See [`publish_retained_for`](Self::publish_retained_for).
     pub async fn publish_retained_to_all(
         &self,
         realm: &Realm,
@@ -190,12 +192,14 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         }
     }
 
-    /// Has the retained value of a topic kept no longer, whoever published it. Says whether there was one that this node may clear: that
-    /// of another node takes the right to publish there.
+    /// Clears a topic's retained value, regardless of its publisher.
+    ///
+    /// Returns whether there was a value that this node may clear. Clearing another node's value requires
+    /// permission to publish on the topic.
     ///
     /// # Errors
-    /// Why the directory could not be told yet; that is tried again in the background. Or why what is retained could not be looked up;
-    /// then nothing has changed.
+    /// Fails if the current value could not be looked up, in which case nothing changes, or if the directory
+    /// could not be updated, which is retried in the background.
     pub async fn clear_retained(&self, realm: &Realm, topic: &Name) -> Result<bool, DirectoryError> {
         let inner = &self.inner;
         if !inner.config.realms.contains(realm) {
@@ -213,7 +217,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         inner.metrics.retained.set(inner.retained.with(|table| table.len()) as i64);
         let mut told = Ok(());
         if was_there && is_left && may_clear {
-            // Without a last word of this node, that of another one would be shown again.
+            // Without a tombstone, another node's value would reappear.
             let mut content = inner.content(realm, topic, Payload::new(""));
             content.sequence = inner.reserve(realm, topic);
             let record = inner.rank(&claims).of_none(&content);
@@ -223,21 +227,25 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         told.and(in_step).map(|_| was_there && (may_clear || !is_left))
     }
 
-    /// The retained values of a topic, or of a family of topics.
+    /// Returns the retained values of all topics that match `pattern`.
     ///
     /// # Errors
-    /// [`SubscribeError::NotInRealm`] or [`SubscribeError::Forbidden`]: it takes the same right as to subscribe.
+    /// Returns [`SubscribeError::NotInRealm`] or [`SubscribeError::Forbidden`] unless this node may subscribe
+    /// to `pattern`.
     pub async fn retained(&self, realm: &Realm, pattern: &Pattern) -> Result<RetainedFound, SubscribeError> {
         let Values { contents, failed } = self.inner.may_find_retained(realm, pattern).await?;
         let shown = |Content { topic, payload, publisher, .. }| RetainedMessage { topic, payload, publisher };
         Ok(RetainedFound { values: contents.into_iter().map(shown).collect(), failed })
     }
 
-    /// The same for a feed that has the pattern already, in order of topic, and how many look-ups failed. Whoever passes them on puts them
-    /// before what has come since, and leaves out what [`is_said_by`](Message::is_said_by) them.
+    /// Returns the retained values for a pattern already added to `feed`, sorted by topic, and the number of
+    /// failed lookups.
+    ///
+    /// The caller should forward them before live messages, and skip the live messages that they
+    /// [cover](Message::is_said_by).
     ///
     /// # Errors
-    /// The same.
+    /// See [`retained`](Self::retained).
     pub async fn retained_for(
         &self,
         feed: &FeedHandle,
@@ -250,13 +258,15 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         Ok((contents.iter().map(message).collect(), failed))
     }
 
-    /// As [`subscribe`](Self::subscribe); the retained values are the first messages of the subscription
-    /// ([`is_retained`](crate::Message::is_retained)), and then comes all that was published meanwhile.
-    /// [`Subscription::retained`] says how many values there are, and how many look-ups failed. Values that are kept in the directory come
-    /// as far as the queue has room for them, others in any case.
+    /// Like [`subscribe`](Self::subscribe), but delivers the [retained](crate::Message::is_retained) values
+    /// first, followed by everything published in the meantime.
+    ///
+    /// [`Subscription::retained`] reports the number of values and failed lookups. Values from the directory
+    /// are delivered only as far as they fit in the queue; values from a store are always delivered.
     ///
     /// # Errors
-    /// [`SubscribeError`]; queue groups get no retained values. That a look-up fails is no error.
+    /// Returns a [`SubscribeError`], in particular if `options` names a queue group. Failed lookups are not
+    /// errors.
     pub async fn subscribe_with_retained(
         &self,
         realm: &Realm,
@@ -293,7 +303,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Has a message kept as the topic's value, if this node may publish it.
+    /// Stores a message as the topic's value, if this node may publish it.
     async fn keep(
         &self,
         realm: &Realm,
@@ -309,7 +319,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         self.may_publish(realm, topic, &payload)?;
         self.resume_retained(realm).await.map_err(RetainError::Earlier)?;
-        // Who cannot ask what is there goes by the clock.
+        // If the existing values cannot be read, the local clock determines the order.
         let rank = self.rank(&self.claims(realm, topic).await.unwrap_or_default());
         let mut content = self.content(realm, topic, payload);
         content.sequence = self.reserve(realm, topic);
@@ -326,7 +336,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(Kept { payload: content.payload, number: content.sequence, holders })
     }
 
-    /// A number for a retained value: lower than those of all later messages on the topic.
+    /// Reserves a sequence number for a retained value, lower than that of any later message on the topic.
     pub(super) fn reserve(&self, realm: &Realm, topic: &Name) -> u64 {
         loop {
             let route = self.routes.get(realm, topic, self.clock.now(), &self.metrics);
@@ -337,13 +347,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// What is said of a topic by those who may.
+    /// Looks up the claims of authorized publishers on a topic in the directory.
     pub(super) async fn claims(&self, realm: &Realm, topic: &Name) -> Result<Vec<Claim>, DirectoryError> {
         let directory = self.directory.clone();
         let gate = self.gate.clone();
         match sealed::find(directory, gate, realm.clone(), retained_at(realm, topic)).await {
             Ok(found) => Ok(self.read_claims(realm, topic, &found)),
-            // Who knows nobody has nobody to ask.
+            // Without peers there are no records to find.
             Err(DirectoryError::NoPeers) => Ok(Vec::new()),
             Err(error) => Err(error),
         }
@@ -361,12 +371,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         found.records.iter().filter_map(read).collect()
     }
 
-    /// That of a new word of this node after these.
+    /// Returns a rank with which a new claim by this node supersedes `claims`.
     pub(super) fn rank(&self, claims: &[Claim]) -> Rank {
         Rank::after(claims, &self.me, self.clock.unix())
     }
 
-    /// The values of all topics that match, if this node may subscribe to them.
+    /// Looks up the values that match `pattern`, if this node may subscribe to it.
     async fn may_find_retained(&self, realm: &Realm, pattern: &Pattern) -> Result<Values, SubscribeError> {
         if !self.config.realms.contains(realm) {
             return Err(SubscribeError::NotInRealm(realm.clone()));
@@ -389,7 +399,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         values
     }
 
-    /// What the directory says of all topics that match, for at most as long as a look-up may take.
+    /// Looks up the directory's claims on all matching topics, within `lookup_timeout`.
     pub(super) async fn claims_of(
         &self,
         realm: &Realm,
@@ -410,7 +420,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         found.into_iter().map(read).collect()
     }
 
-    /// The topics that match and have a value, from the indexes.
+    /// Reads the matching topics from the directory's indexes.
     async fn listed(
         &self,
         realm: &Realm,
@@ -444,7 +454,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         topics
     }
 
-    /// Looks up many keys, some at a time. What fails, is not answered by the deadline, or in part only, is counted.
+    /// Looks up many keys concurrently. Failed, late and incomplete lookups are added to `failed`.
     async fn find_all<X: Send + 'static>(
         &self,
         realm: &Realm,
@@ -470,7 +480,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 }
 
-/// Does many look-ups, [`LOOKUPS_MAX`] at the same time. The answers are in no order.
+/// Runs `lookups`, up to [`LOOKUPS_MAX`] at a time. The results are in arbitrary order.
 pub(crate) async fn some_at_a_time<F>(lookups: impl Iterator<Item = F>) -> Vec<Result<F::Output, JoinError>>
 where
     F: Future<Output: Send> + Send + 'static,

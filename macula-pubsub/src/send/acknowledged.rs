@@ -1,9 +1,9 @@
-//! Publishing until everybody who should has the message: at least once.
+//! At-least-once publishing.
 //!
 //! ```text
-//!   number ─▶ link ── sent ── again on each new connection ──▶ subscriber's node
+//!   number ─▶ link ── sent, and resent on each new connection ──▶ subscriber's node
 //!     ▲                                                             │ receipts of its subscriptions
-//!     └──────────── PUBLISHED: what became of the number ◀──────────┘
+//!     └──────────── PUBLISHED frame with the outcome ◀──────────────┘
 //! ```
 
 use std::sync::Arc;
@@ -30,39 +30,39 @@ use crate::send::link::Link;
 use crate::send::progress::{Pending, Progress};
 use crate::{Group, Payload, PayloadError, PublishError, PublishOptions};
 
-/// How often it is checked whether a connection still stands over which something is unacknowledged.
+/// Interval between checks of the connections that have unacknowledged messages.
 const RESUME_EVERY: Duration = Duration::from_millis(200);
 
-/// A peer that is known to be dead has this long to let itself be dialled, in case it lives.
+/// Grace period for connecting to a peer that has been declared dead, in case it is still alive.
 const LOST_AFTER: Duration = Duration::from_secs(1);
 
-/// Who took a message, and who did not.
+/// Result of an acknowledged publish.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Acknowledged {
-    /// Nodes of which every subscription that wants the message took it, in order of id; this node may be one of them.
+    /// Nodes on which every matching subscription processed the message, sorted by id. May include this node.
     pub taken: Vec<NodeId>,
-    /// The other nodes with subscriptions for it, as far as is known, in order of id.
+    /// The other known subscribing nodes, sorted by id.
     pub missed: Vec<Missed>,
-    /// Queue groups with the node whose member took it, in order of name.
+    /// Queue groups that processed the message, each with the node that did so, sorted by name.
     pub groups: Vec<(Group, NodeId)>,
-    /// Queue groups of which no member took it.
+    /// Queue groups in which no member processed the message.
     pub unserved: Vec<Group>,
     /// An upper bound on the remote nodes that the directory did not list, as there are too many. They get
     /// the message through a fan-out tree, and do not acknowledge it.
     pub unnamed: usize,
-    /// Look-ups that did not succeed in time: others may have missed it.
+    /// Number of lookups that did not succeed in time. If nonzero, subscribers may have been missed.
     pub unresolved: usize,
 }
 
 impl Acknowledged {
-    /// Whether everybody who should took it.
+    /// Returns whether every subscriber is known to have processed the message.
     pub fn is_complete(&self) -> bool {
         self.missed.is_empty() && self.unserved.is_empty() && self.unnamed == 0 && self.unresolved == 0
     }
 }
 
 impl Acknowledged {
-    /// What became of the copy for one node.
+    /// Records the outcome for one node.
     pub(crate) fn note(&mut self, node: NodeId, outcome: Result<Outcome, MissReason>) {
         match outcome {
             Ok(Outcome::Unwanted) => {}
@@ -72,43 +72,44 @@ impl Acknowledged {
     }
 }
 
-/// A node that did not take a message, as far as is known.
+/// A node that is not known to have processed a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Missed {
     /// The node's id.
     pub node: NodeId,
-    /// Why it did not take the message.
+    /// The reason for the miss.
     pub reason: MissReason,
 }
 
-/// Why a node did not take a message.
+/// Reason why a node did not acknowledge a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MissReason {
-    /// A subscription there lost it: its queue was full, it ended, or its handler panicked.
+    /// A subscription lost the message because its queue was full, it ended, or its handler panicked.
     #[error("a subscription there dropped it")]
     Lagged,
-    /// There is no subscription any more.
+    /// The node no longer has a matching subscription.
     #[error("it no longer subscribes")]
     Gone,
-    /// Policy there says no.
+    /// The node's policy forbids the message.
     #[error("forbidden there")]
     Refused,
-    /// There was no connection within the deadline. It certainly did not get it.
+    /// No connection was established before the deadline. The node did not receive the message.
     #[error("no connection")]
     Unreachable,
-    /// It did not answer within the deadline. It may have it, and may still take it.
+    /// The node did not answer before the deadline. It may have received the message, and may still process
+    /// it.
     #[error("no answer")]
     Silent,
     /// That node has too much unacknowledged data, so the message was not sent to it.
     #[error("too many messages to it are unacknowledged")]
     Full,
-    /// It got it and does not know any more what became of it.
+    /// The node received the message, but no longer knows the outcome.
     #[error("it has forgotten whether the message was taken")]
     Forgotten,
 }
 
-/// A copy for one node, which is sent until it is acknowledged or given up: when this is dropped.
+/// A copy for one node, which is retransmitted until it is acknowledged or this handle is dropped.
 pub(crate) struct Errand {
     link: Arc<Link>,
     number: Number,
@@ -122,21 +123,23 @@ impl Drop for Errand {
 }
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
-    /// Publishes one message and waits until everybody who subscribes now took it, for at most `within`.
+    /// Publishes a message and waits up to `within` for all current subscribers to acknowledge it.
     ///
-    /// A copy that may be lost with its connection is sent again over the next one. A node's subscriptions get it once all
-    /// the same, as long as its process lives and fewer than 4,096 newer messages of this kind came from this node. "Took it" means
-    /// that the application received the message and dropped it ([`Message::acknowledge`](crate::Message::acknowledge)). A
-    /// queue group took it when one member did; members are asked one after the other, each for an equal part of the time that
-    /// is left, so that a slow one and the next may both get it. [`PublishOptions::wait`] counts at full subscribers as
-    /// always. Messages on one topic arrive in order, also those that are sent again, except within groups.
+    /// A subscription acknowledges a message when the application drops it or calls
+    /// [`Message::acknowledge`](crate::Message::acknowledge). Copies that may have been lost with a
+    /// connection are resent on the next one. The receiver discards duplicates, unless it has restarted or
+    /// has since received 4,096 newer acknowledged messages from this node.
     ///
-    /// A node that is known to be dead, and cannot be dialled, is not waited for.
+    /// A queue group needs one acknowledgement. Its members are tried in turn, each for an equal share of the
+    /// remaining time, so a slow member and its successor may both receive the message.
+    /// [`PublishOptions::wait`] applies to full subscribers as usual. Messages on one topic arrive in order
+    /// even when resent, except within queue groups.
     ///
-    /// Nothing is promised past the end of this call, or of this process: dropping the future gives up what was not taken yet.
+    /// Nodes that are known to be dead and cannot be reached are not waited for. Retransmission stops when
+    /// the call returns, the future is dropped or the process exits.
     ///
     /// # Errors
-    /// [`PublishError`], never [`Unresolved`](PublishError::Unresolved). Nothing has been sent then.
+    /// Returns a [`PublishError`] other than [`Unresolved`](PublishError::Unresolved) if nothing was sent.
     pub async fn publish_acknowledged(
         &self,
         realm: &Realm,
@@ -149,14 +152,17 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         Ok(self.inner.publish_until_taken(route, payload, options.into(), within).await?)
     }
 
-    /// As [`publish_acknowledged`](Self::publish_acknowledged), but the message is sent only once all subscribers are looked up. That may
-    /// take `within`, too. If it does not succeed, nothing was sent, and [`Acknowledged::unresolved`] is not zero.
+    /// Like [`publish_acknowledged`](Self::publish_acknowledged), but sends the message only once all
+    /// subscribers have been looked up.
     ///
-    /// No node is left out because too much is [unacknowledged](crate::PubSubConfig::unacked_bytes) by it. The caller bounds how many such
-    /// messages are under way: each is kept until its call ends.
+    /// The lookups get their own timeout of `within`. If they fail, nothing is sent and
+    /// [`Acknowledged::unresolved`] is nonzero.
+    ///
+    /// [`unacked_bytes`](crate::PubSubConfig::unacked_bytes) does not apply. Each message is buffered until
+    /// its call returns, so the caller must limit the number of concurrent calls.
     ///
     /// # Errors
-    /// The same.
+    /// See [`publish_acknowledged`](Self::publish_acknowledged).
     pub async fn publish_to_all(
         &self,
         realm: &Realm,
@@ -172,7 +178,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Publishes what may be published, and waits until everybody who subscribes took it.
+    /// Publishes an already authorized message and waits for its acknowledgements.
     pub(crate) async fn publish_until_taken(
         self: &Arc<Self>,
         route: Arc<Route>,
@@ -190,7 +196,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(Acknowledged { unresolved, ..acknowledged })
     }
 
-    /// Has a copy sent until it is acknowledged. Gives the peer back if too much is unacknowledged.
+    /// Sends a copy with retransmission. Fails with the peer's id if it has too much unacknowledged data.
     pub(crate) fn entrust(
         &self,
         link: &Arc<Link>,
@@ -203,7 +209,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(Errand { link: link.clone(), number, outcome })
     }
 
-    /// That of the next message that is to be acknowledged.
+    /// Allocates the next acknowledgement number.
     pub(super) fn next_number(&self) -> Number {
         Number(self.acknowledged.fetch_add(1, Relaxed) + 1)
     }
@@ -253,7 +259,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         acknowledged
     }
 
-    /// Waits for what becomes of one copy, and says at which node.
+    /// Waits for the outcome of one copy, and returns it with the node's id.
     pub(super) async fn follow(
         &self,
         mut errand: Errand,
@@ -265,7 +271,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         (link.peer(), outcome)
     }
 
-    /// Asks the members of a group one after the other, until one takes the message. Returns its node.
+    /// Tries a group's members in turn until one acknowledges the message, and returns its node.
     pub(super) async fn serve_group(
         &self,
         content: &Content,
@@ -326,7 +332,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.outcome(&mut errand, &[link], until).await
     }
 
-    /// Waits for what becomes of a copy, and meanwhile sees to the connections of all `links`.
+    /// Waits for the outcome of one copy, reconnecting any of `links` as needed in the meantime.
     async fn outcome(
         &self,
         errand: &mut Errand,
@@ -340,7 +346,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             if let Ok(outcome) = tokio::time::timeout_at(next_check, &mut errand.outcome).await {
                 return read_outcome(outcome.ok());
             }
-            // As with messages that are published from now on.
+            // Stop waiting for dead peers, which new messages would skip as well.
             let is_lost = self.routes.is_gone(&peer) && !self.transport.is_connected(&peer);
             lost_at = lost_at.or_else(|| Some(Instant::now())).filter(|_| is_lost);
             if next_check == until || lost_at.is_some_and(|at| at.elapsed() >= LOST_AFTER) {
@@ -357,7 +363,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 }
 
-/// `None`: it did not come.
+/// Converts an outcome to a result. `None` means that no acknowledgement arrived.
 pub(crate) fn read_outcome(outcome: Option<Outcome>) -> Result<Outcome, MissReason> {
     match outcome {
         Some(outcome @ (Outcome::Taken | Outcome::Unwanted)) => Ok(outcome),

@@ -1,11 +1,11 @@
-//! Dispatch: each message gets its number, and goes to everybody in the topic's plan. It never waits.
+//! Numbers each message and hands it to the recipients in the topic's plan, without waiting.
 //!
 //! ```text
-//!   plan + payload ─▶ number ─┬─ plain ──▶ links to other nodes, queues of this node's subscribers
-//!                             └─ filters, queue groups, trees, acknowledgements ──▶ `special.rs`
+//!   plan + payload ─▶ number ─┬─ plain ──▶ links to other nodes, queues of local subscribers
+//!                             └─ filters, queue groups, trees, acknowledgements ──▶ selective.rs
 //! ```
 //!
-//! What could not leave at once is left in the message's [`Progress`].
+//! Copies that cannot be sent immediately are tracked in the message's [`Progress`].
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -30,21 +30,22 @@ use crate::send::progress::Progress;
 use crate::sizes::Sizes;
 use crate::{Payload, PayloadError, PublishOptions, Published};
 
-/// What goes before a payload that shares a frame.
+/// Maximum size of the length prefix of a payload in a shared frame.
 const LENGTH_BYTES_MAX: usize = 4;
 
-/// Payloads from this size on leave in frames of their own, and are not copied for that.
+/// Payloads of at least this size get their own frame, which avoids copying them.
 const ALONE_BYTES_MIN: usize = 4 * 1024;
 
-/// What is asked for with a message.
+/// Delivery requirements for a message.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Terms {
     pub(crate) options: PublishOptions,
-    /// The number of the retained value that says the same; 0 if none does.
+    /// Sequence number of the retained value with the same content, or 0 if there is none.
     pub(crate) retained_as: u64,
-    /// Whether each node is to say what became of it.
+    /// Whether each node must report the outcome.
     pub(crate) is_acknowledged: bool,
-    /// Whether it is sent to all subscribers or to none: see [`publish_to_all`](crate::PubSub::publish_to_all).
+    /// Whether to send only if all subscribers are known; see
+    /// [`publish_to_all`](crate::PubSub::publish_to_all).
     pub(crate) is_to_all: bool,
 }
 
@@ -55,7 +56,7 @@ impl From<PublishOptions> for Terms {
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Gives a message its number and its place in every queue. Nothing has been sent after an error.
+    /// Numbers a message and queues it for every recipient. On error, nothing has been sent.
     pub(crate) fn dispatch(
         self: &Arc<Self>,
         route: &Route,
@@ -82,7 +83,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         progress
     }
 
-    /// The same for plain messages that follow each other, as many as share a frame. `None`: the next one has to go by itself.
+    /// Dispatches as many consecutive plain messages as fit in one frame. Returns `None` if the next message
+    /// must be sent on its own.
     pub(crate) fn dispatch_many(
         &self,
         route: &Route,
@@ -104,7 +106,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut sizes = Sizes::default();
         let mut count = 0_usize;
         let mut frame = header.builder(order.last_sequence + 1, bytes);
-        // There must be room for a whole header, too.
+        // Leave room for a full header, in case a peer has no alias yet.
         let fits = |next: &Payload, frame: &SeriesBuilder<'_>| {
             can_share(next)
                 && next.content_type == content_type
@@ -129,7 +131,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Some(progress)
     }
 
-    /// Gives everybody the plan's message as it is.
+    /// Sends the plan's message unchanged to every subscriber.
     fn send_plainly(&self, plan: &mut Plan, options: PublishOptions) -> Result<Progress, PayloadError> {
         let Plan { content, there, here, known, .. } = plan;
         let payload = &content.payload.bytes;
@@ -142,7 +144,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(progress)
     }
 
-    /// Hands messages to the nodes that subscribe: under the number of their header where it is known, else with all of it.
+    /// Sends a batch to each subscribing node, using a topic alias where possible and the full header
+    /// otherwise.
     fn send_batch(
         &self,
         batch: &Batch<'_>,
@@ -175,7 +178,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         link.offer(frame, may_wait(options), &self.transport, &self.tasks)
     }
 
-    /// Queues a message for subscribers of this node, and counts.
+    /// Queues a message for local subscribers and updates the metrics.
     pub(crate) fn offer_here(
         &self,
         audience: &Audience,
@@ -192,22 +195,22 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 }
 
-/// Counting.
+/// Metrics.
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Counts what became of messages that were just handed to peers.
+    /// Counts the copies that were just handed to peers.
     pub(crate) fn count_sent(&self, there: &Subscribers, progress: &mut Progress) {
         progress.published.unnamed = there.unnamed;
         self.count_copies(&Published::default(), &progress.published, progress.messages);
     }
 
-    /// Counts what became of copies to peers since `before`, of so many messages that went together.
+    /// Counts the remote copies settled since `before`, for a batch of `messages`.
     pub(crate) fn count_copies(&self, before: &Published, now: &Published, messages: usize) {
         self.metrics.sent.inc_by((messages * (now.peers - before.peers)) as u64);
         self.metrics.drop_copies(DropReason::PeerFull, (now.dropped - before.dropped) as u64);
         self.metrics.drop_copies(DropReason::PeerFailed, (now.failed - before.failed) as u64);
     }
 
-    /// Counts what became of copies to subscribers here since `before`.
+    /// Counts the local copies settled since `before`.
     pub(crate) fn count_delivery(&self, before: &Delivery, now: &Delivery) {
         let taken = now.taken - before.taken;
         self.metrics.delivered.inc_by(taken as u64);
@@ -220,7 +223,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 }
 
-/// Whether a message may share a frame with others.
+/// Returns whether a message may share a frame with others.
 fn can_share(payload: &Payload) -> bool {
     payload.headers.is_empty() && payload.bytes.len() < ALONE_BYTES_MIN
 }

@@ -1,4 +1,4 @@
-//! Publishing a message and seeing what becomes of each copy, and when: for those who wonder why one does not arrive.
+//! Publishing with a per-copy report of outcome and timing, for diagnosing delivery problems.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,45 +16,46 @@ use crate::send::dispatch::Terms;
 use crate::send::progress::{Pending, Progress};
 use crate::{Group, MissReason, Payload, PublishError, PublishOptions};
 
-/// What became of a message that was [followed](PubSub::publish_followed).
+/// Result of [`PubSub::publish_followed`].
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Followed {
-    /// How long it took to learn who subscribes.
+    /// Time taken to look up the subscribers.
     pub looked_up: Duration,
-    /// A copy for each node and queue group, in the order in which it was known what became of it.
+    /// One entry per node and queue group, in order of completion.
     pub copies: Vec<FollowedCopy>,
-    /// Remote nodes at most that the directory did not name, as there are too many: they get the message by a tree.
+    /// Upper bound on the remote nodes that the directory did not list. They receive the message through a
+    /// tree.
     pub unnamed: usize,
-    /// Look-ups that did not succeed in time: others may have missed it.
+    /// Number of lookups that did not succeed in time. If nonzero, subscribers may have been missed.
     pub unresolved: usize,
 }
 
-/// What became of one copy of a message.
+/// Outcome and timing of one copy of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FollowedCopy {
-    /// The node that it was for; `None` if no member of its queue group took it.
+    /// The receiving node, or `None` if no member of the queue group processed the message.
     pub node: Option<NodeId>,
-    /// The queue group that it was for.
+    /// The queue group that the copy was addressed to, if any.
     pub group: Option<Group>,
-    /// How it ended.
+    /// Outcome of the delivery.
     pub outcome: CopyOutcome,
-    /// When that was known, since the message left.
+    /// Time from sending until the outcome was known.
     pub took: Duration,
 }
 
-/// How it ended for a copy of a message.
+/// Outcome of delivering one copy of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CopyOutcome {
     /// The application received the message and dropped it.
     Taken,
-    /// No filter there let it through.
+    /// The node's filters rejected the message.
     Filtered,
-    /// No member of the queue group took it.
+    /// No member of the queue group processed the message.
     Unserved,
-    /// The node did not take it, as far as is known.
+    /// The node is not known to have processed the message.
     Missed(MissReason),
 }
 
@@ -68,14 +69,15 @@ impl From<Result<Outcome, MissReason>> for CopyOutcome {
     }
 }
 
-/// For whom a copy was, and what became of it.
+/// The node, queue group and outcome of a copy.
 type Fate = (Option<NodeId>, Option<Group>, CopyOutcome);
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
-    /// As [`publish_acknowledged`](Self::publish_acknowledged), but says of each copy what became of it and when.
+    /// Like [`publish_acknowledged`](Self::publish_acknowledged), but reports the outcome and timing of each
+    /// copy.
     ///
     /// # Errors
-    /// The same.
+    /// See [`publish_acknowledged`](Self::publish_acknowledged).
     pub async fn publish_followed(
         &self,
         realm: &Realm,
@@ -139,7 +141,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         while let Some(fate) = fates.join_next().await {
             match fate {
                 Ok(fate) => copies.push(copy(fate)),
-                Err(error) => tracing::error!(%error, "could not follow a copy of a message"),
+                Err(error) => tracing::error!(%error, "could not trace a copy of a message"),
             }
         }
         copies

@@ -1,4 +1,4 @@
-//! Queue groups: subscriptions that share the work. One member of a group gets each message.
+//! Queue groups, in which each message is delivered to only one subscription.
 //!
 //! ```text
 //!                        picks a node of the group, in turn
@@ -15,13 +15,14 @@ use macula_proto::NodeId;
 use crate::deliver::once::IdKey;
 use crate::send::link::Link;
 
-/// Longest name of a queue group, in bytes.
+/// Maximum length of a queue group name, in bytes.
 pub const GROUP_BYTES_MAX: usize = 64;
 
-/// Most queue groups that one node is in.
+/// Maximum number of queue groups per node.
 pub const GROUPS_MAX: usize = 64;
 
-/// The name of a queue group. Of all subscriptions of a realm in one group, whatever their patterns, one gets each message.
+/// The name of a queue group. Each message goes to one of the realm's subscriptions in the group, even if
+/// their patterns differ.
 ///
 /// ```
 /// use macula_pubsub::Group;
@@ -34,14 +35,14 @@ pub const GROUPS_MAX: usize = 64;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Group(Arc<str>);
 
-/// Which rule the name of a group breaks.
+/// A queue group name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// Empty, or too long.
+    /// The name is empty or too long.
     #[error("the name of a group has 1 to {GROUP_BYTES_MAX} bytes, not {0}")]
     Length(usize),
-    /// A character outside the alphabet.
+    /// The name contains an invalid character.
     #[error("`{group}` holds {found:?}: the name of a group is made of A-Z, a-z, 0-9, `_`, `-` and `.`")]
     Character {
         /// The name as given.
@@ -52,7 +53,7 @@ pub enum GroupError {
 }
 
 impl Group {
-    /// The name.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -85,21 +86,23 @@ impl fmt::Debug for Group {
     }
 }
 
-/// Which of a node's subscriptions one copy is for. The default is for a publisher that knows of no group with members
-/// elsewhere: every subscription, and of each group one member.
+/// The subscriptions on a node that a copy is addressed to.
+///
+/// The default addresses every ungrouped subscription and one member of each group. It is used when the
+/// publisher knows of no remote group members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Scope {
-    /// The publisher picked nodes for groups: of groups, only those in `groups` are served here.
+    /// Whether the publisher chose a node for each group, so that only those in `groups` are served.
     pub(crate) grouped: bool,
     pub(crate) groups: Vec<Group>,
-    /// Another node could not be given it: it is for `groups` only, and comes late.
+    /// Whether the copy failed over from another node. It is then only for `groups`, and may be out of order.
     pub(crate) handed_over: bool,
-    /// It is in no order with what comes by trees.
+    /// Whether the copy is ordered independently of tree messages.
     pub(crate) apart: bool,
 }
 
 impl Scope {
-    /// A copy for this group alone, or for subscriptions of none.
+    /// Returns the scope of a single group, or of the ungrouped subscriptions.
     pub(crate) fn only(group: Option<&Group>) -> Self {
         match group {
             None => Self { grouped: true, ..Self::default() },
@@ -107,12 +110,12 @@ impl Scope {
         }
     }
 
-    /// A copy that another node could not be given.
+    /// Returns the scope of a copy that failed over from another node.
     pub(crate) fn handed_over(group: Group) -> Self {
         Self { grouped: true, groups: vec![group], handed_over: true, apart: false }
     }
 
-    /// Whether a copy is for subscriptions of this group, or for those of none.
+    /// Returns whether the scope includes `group`, where `None` means the ungrouped subscriptions.
     pub(crate) fn includes(&self, group: Option<&Group>) -> bool {
         match group {
             None => !self.handed_over,
@@ -124,13 +127,13 @@ impl Scope {
 /// A node with members of a group.
 #[derive(Debug, Clone)]
 pub(crate) enum Member {
-    /// The publisher's own.
+    /// The publishing node itself.
     Here,
     There(Arc<Link>),
 }
 
 impl Member {
-    /// Bytes that wait to be sent there, if there is a connection.
+    /// Returns the number of bytes queued for the node, or `None` if it is not connected.
     fn pending_bytes(&self) -> Option<usize> {
         match self {
             Self::Here => Some(0),
@@ -138,7 +141,7 @@ impl Member {
         }
     }
 
-    /// Whether to try others first.
+    /// Returns whether other members should be tried first.
     fn passes(&self) -> bool {
         match self {
             Self::Here => false,
@@ -147,7 +150,7 @@ impl Member {
     }
 }
 
-/// The nodes that can serve a group, in the order in which they are tried.
+/// The candidate nodes for a group, in the order to try them.
 #[derive(Debug, Clone)]
 pub(crate) struct Pick {
     pub(crate) group: Group,
@@ -155,10 +158,10 @@ pub(crate) struct Pick {
 }
 
 impl Pick {
-    /// Among `members`, at least one, those of `publisher`'s message number `sequence` in turn. Those that could not be
-    /// reached lately come last. Of the first two, the one to which less waits to be sent comes first.
+    /// Orders the nonempty `members` round-robin by `sequence`, with recently unreachable ones last. Of the
+    /// first two, the one with the shorter send queue is preferred.
     pub(crate) fn new(group: Group, mut members: Vec<Member>, publisher: &NodeId, sequence: u64) -> Self {
-        // Publishers begin at different members.
+        // Offset by publisher, so that publishers start at different members.
         let turn = sequence.wrapping_add(u64::from(publisher.as_bytes()[0]));
         let count = members.len();
         members.rotate_left((turn % count.max(1) as u64) as usize);
@@ -169,13 +172,13 @@ impl Pick {
         {
             std::mem::swap(first, second);
         }
-        // Taken from the end.
+        // Candidates are popped from the end.
         members.reverse();
         Self { group, members }
     }
 
-    /// Among `members`, in an order that the message's id decides, whoever publishes it: a repetition comes to the node that knows it. Those
-    /// that could not be reached lately come last.
+    /// Orders `members` by message id, so that a duplicate from any publisher reaches the node that saw the
+    /// original. Recently unreachable ones come last.
     pub(crate) fn of_id(id: IdKey, group: Group, mut members: Vec<Member>, publisher: &NodeId) -> Self {
         members.sort_by_cached_key(|member| {
             let node = match member {
@@ -188,12 +191,12 @@ impl Pick {
         Self { group, members }
     }
 
-    /// How many can still be tried.
+    /// Returns the number of remaining candidates.
     pub(crate) fn left(&self) -> usize {
         self.members.len()
     }
 
-    /// The next to try. Nodes that do not answer come last.
+    /// Takes the next candidate, preferring responsive nodes.
     pub(crate) fn next(&mut self, is_silent: impl Fn(&NodeId) -> bool) -> Option<Member> {
         let is_silent = |member: &Member| matches!(member, Member::There(link) if is_silent(&link.peer()));
         for _ in 1..self.members.len() {

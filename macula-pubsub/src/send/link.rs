@@ -1,16 +1,16 @@
-//! The way to one peer: its lane, and the frames that wait for it.
+//! The outgoing link to one peer: its lane and the frames queued for it.
 //!
 //! ```text
-//!             offer: the lane takes it
+//!             offer: sent on the lane
 //!   ┌───────┐◀──────────────────────────┐
-//!   │ ready │                           │ nothing waits any more
+//!   │ ready │                           │ queue is empty
 //!   └───┬───┘                       ┌───┴──────┐
-//!       │ no lane, or it is full    │ draining │  one task sends what waits, in order;
-//!       └──────────────────────────▶└──────────┘  new frames queue behind
+//!       │ no lane, or lane is full  │ draining │  one task sends the queued frames in order;
+//!       └──────────────────────────▶└──────────┘  new frames join the queue
 //! ```
 //!
-//! The first frame to a peer dials; while that lasts, only this peer's frames wait. Frames never overtake each
-//! other. What waits is bounded, and is given up when whoever published it stops waiting.
+//! The first frame to a peer triggers a dial, which delays only that peer's frames. Frames are never
+//! reordered. The queue is bounded, and a frame is discarded when its publisher stops waiting.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::deliver::heading::NUMBERS_MAX;
 use crate::deliver::receipt::Outcome;
 use crate::send::plan::{Batch, by_number};
 
-/// How many messages for a queue group a peer is not picked for after it could not be reached.
+/// Number of queue group selections for which an unreachable peer is tried last.
 const PASSES: u32 = 32;
 
 #[derive(Debug)]
@@ -36,11 +36,11 @@ pub(crate) struct Link {
     peer: NodeId,
     state: Mutex<State>,
     limits: LinkLimits,
-    /// Counts frames that are sent again.
+    /// Counts retransmitted frames.
     resent: Counter,
 }
 
-/// What bounds a link.
+/// Queue limits and dial timeout of a link.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LinkLimits {
     pub(crate) waiting_bytes_max: usize,
@@ -50,53 +50,53 @@ pub(crate) struct LinkLimits {
 
 #[derive(Debug)]
 struct State {
-    /// Where the directory says that the peer is.
+    /// The peer's addresses according to the directory.
     contact: Contact,
     lane: Option<LaneSender>,
-    /// How many lanes there were. Headers are numbered anew on each.
+    /// Number of lanes opened so far. Topic aliases are only valid on one lane.
     lanes: u64,
-    /// How many headers got a number on this one; `None` if its peer knows no numbers.
+    /// Number of aliases assigned on the current lane, or `None` if the peer does not support them.
     numbers: Option<u32>,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
-    /// Frames that are sent again on each new connection, until they are forgotten.
+    /// Frames to resend on each new connection until they are acknowledged or abandoned.
     unacked: BTreeMap<Number, Unacked>,
     unacked_bytes: usize,
     draining: bool,
-    /// What is being sent waits for room in the lane.
+    /// Whether the drain task is waiting for room in the lane.
     blocked: bool,
-    /// How often the peer is passed over before it is picked for a queue group again.
+    /// Remaining queue group selections for which this peer is tried last.
     passes: u32,
 }
 
 #[derive(Debug)]
 struct Waiting {
     frame: Frame,
-    /// Whoever wants to know whether it was sent. It is given up once nobody does.
+    /// Reports whether the frame was sent. The frame is discarded if the receiver is dropped.
     tell: oneshot::Sender<Sent>,
 }
 
 #[derive(Debug)]
 struct Unacked {
     frame: Frame,
-    /// Whoever waits for the acknowledgement.
+    /// Reports the acknowledgement.
     tell: oneshot::Sender<Outcome>,
-    /// A lane took it at least once.
+    /// Whether the frame was written to a lane at least once.
     was_sent: bool,
-    /// Of its last try, if it had to wait for that.
+    /// Result of the latest attempt, if it was queued.
     sent: Option<oneshot::Receiver<Sent>>,
 }
 
-/// How it ended for a frame that had to wait.
+/// Result of sending a queued frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sent {
-    /// A lane took it.
+    /// The frame was written to a lane.
     Yes,
-    /// There was no connection.
+    /// No connection could be established.
     Failed,
 }
 
-/// What a frame waits for, in the end.
+/// The resource that a queued frame is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WaitsFor {
     Connection,
@@ -105,22 +105,22 @@ pub(crate) enum WaitsFor {
 
 #[derive(Debug)]
 pub(crate) enum Offered {
-    /// The lane took it.
+    /// The frame was written to the lane.
     Sent,
-    /// There is no room.
+    /// The frame was dropped for lack of room.
     Full,
-    /// It waits. Dropping the receiver gives it up.
+    /// The frame was queued. Dropping the receiver discards it.
     Waits(WaitsFor, oneshot::Receiver<Sent>),
 }
 
-/// How a peer knows the header of a topic's plain messages.
+/// The topic alias that a peer holds for the header of a topic's plain messages.
 #[derive(Debug, Default)]
 pub(crate) struct KnownHeader {
-    /// The lane on which it was sent with a number.
+    /// The lane on which the alias was assigned.
     lane: u64,
-    /// How many headers had got a number there by then.
+    /// Number of aliases assigned on that lane at the time, used to detect reuse.
     nth: u32,
-    /// What goes with further messages in its place: the number.
+    /// The encoded short header that refers to the alias.
     brief: Option<Series>,
 }
 
@@ -146,13 +146,13 @@ impl Link {
         self.peer
     }
 
-    /// Bytes that wait here and in the lane; `None` if there is no lane.
+    /// Returns the number of bytes queued here and in the lane, or `None` if there is no lane.
     pub(crate) fn pending_bytes(&self) -> Option<usize> {
         let state = self.state.lock();
         Some(state.waiting_bytes + state.lane.as_ref()?.queued_bytes())
     }
 
-    /// Waits until the lane has taken all that it is given to write, if there is one.
+    /// Waits until the lane's writer has taken everything queued on it.
     pub(crate) async fn taken(&self) {
         let lane = self.state.lock().lane.clone();
         if let Some(lane) = lane {
@@ -160,8 +160,8 @@ impl Link {
         }
     }
 
-    /// Whether to try others first, because this peer is being dialled or could not be reached lately. Asking counts:
-    /// after [`PASSES`] times it is tried again.
+    /// Returns whether other group members should be tried first, because this peer is being dialled or was
+    /// recently unreachable. The backoff ends after [`PASSES`] calls.
     pub(crate) fn passes(&self) -> bool {
         let mut state = self.state.lock();
         let passes = state.passes > 0 || (state.lane.is_none() && state.draining);
@@ -169,7 +169,7 @@ impl Link {
         passes
     }
 
-    /// The directory's newest word on where the peer is.
+    /// Updates the peer's addresses from the directory.
     pub(crate) fn learn(&self, contact: &Contact) {
         let mut state = self.state.lock();
         if state.contact != *contact {
@@ -177,8 +177,8 @@ impl Link {
         }
     }
 
-    /// Sends messages at once: under the number of their header, or with a header that gets one. `None`: a whole header has to be
-    /// [offered](Self::offer).
+    /// Sends a batch immediately under a topic alias, assigning one if necessary. Returns `None` if the
+    /// caller must [`offer`](Self::offer) a frame with the full header instead.
     pub(crate) fn send_briefly(
         &self,
         batch: &Batch<'_>,
@@ -196,7 +196,7 @@ impl Link {
             state.sends(batch.under(brief).ok()?)
         } else {
             let number = numbers % NUMBERS_MAX + 1;
-            // Even if there is no room now: whatever had this number may be forgotten.
+            // Count the alias even if sending fails, since its previous header may no longer be valid.
             state.numbers = Some(numbers + 1);
             let is_sent = state.sends(batch.frame(number).ok()?.into());
             let brief = by_number(number).ok().filter(|_| is_sent);
@@ -205,13 +205,13 @@ impl Link {
         };
         match is_sent {
             true => Some(Offered::Sent),
-            // There is no room, and it may not wait for any.
+            // The lane is full, so drop the batch unless it may wait.
             false => (!may_wait && state.lane.is_some()).then_some(Offered::Full),
         }
     }
 
-    /// Sends a frame, or queues it behind those that wait. Never waits itself. `may_wait`: whether it may queue
-    /// for room; for a connection it always may.
+    /// Sends or queues a frame without blocking. A frame can always wait for a connection, but waits for room
+    /// only if `may_wait` is set.
     pub(crate) fn offer<T: Transport>(
         self: &Arc<Self>,
         frame: Frame,
@@ -225,7 +225,7 @@ impl Link {
             Attempt::Lost => return Offered::Full,
             Attempt::Back(frame) => frame,
         };
-        // Behind frames that wait for nothing, it waits no longer than they do: that is no want of room.
+        // Queuing behind frames that are not blocked does not count as waiting for room.
         let waits_for = if state.lane.is_some() && (state.blocked || !state.draining) {
             WaitsFor::Room
         } else {
@@ -243,8 +243,10 @@ impl Link {
         Offered::Waits(waits_for, sent)
     }
 
-    /// Sends a frame, and sends it again on each new connection, before all that is newer, until it is
-    /// [acknowledged](Self::acknowledge) or [forgotten](Self::forget). `None`: too much is unacknowledged, and it `may_refuse`.
+    /// Sends a frame, and resends it ahead of newer frames on each new connection until it is
+    /// [acknowledged](Self::acknowledge) or [abandoned](Self::forget).
+    ///
+    /// Returns `None` if `may_refuse` is set and too much data is unacknowledged.
     pub(crate) fn entrust<T: Transport>(
         self: &Arc<Self>,
         number: Number,
@@ -270,20 +272,20 @@ impl Link {
         Some(outcome)
     }
 
-    /// The peer says what became of a frame.
+    /// Handles the peer's acknowledgement of a frame.
     pub(crate) fn acknowledge(&self, number: Number, outcome: Outcome) {
         let unacked = self.state.lock().take_unacked(number);
-        // Nobody may wait any more.
+        // The publisher may have stopped waiting.
         let _ = unacked.map(|unacked| unacked.tell.send(outcome));
     }
 
-    /// Nobody waits for this one any more. Returns whether a lane took it at least once.
+    /// Abandons an unacknowledged frame. Returns whether it was ever written to a lane.
     pub(crate) fn forget(&self, number: Number) -> bool {
         let unacked = self.state.lock().take_unacked(number);
         unacked.is_some_and(|mut unacked| !unacked.waits() && unacked.was_sent)
     }
 
-    /// Dials if the connection is gone and something is unacknowledged.
+    /// Reconnects if the lane is closed and frames are unacknowledged.
     pub(crate) fn resume<T: Transport>(self: &Arc<Self>, transport: &T, tasks: &TaskTracker) {
         let mut state = self.state.lock();
         let stands = state.lane.as_ref().is_some_and(|lane| !lane.is_closed());
@@ -296,7 +298,7 @@ impl Link {
         tasks.spawn(self.clone().drain(transport.clone()));
     }
 
-    /// Has frames sent that wait, unless that goes on already.
+    /// Spawns the drain task if frames are queued and it is not already running.
     fn start_to_drain<T: Transport>(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, State>,
@@ -309,7 +311,7 @@ impl Link {
         }
     }
 
-    /// Sends what is unacknowledged and what waits, until nothing does.
+    /// Resends unacknowledged frames, then sends queued frames until none remain.
     async fn drain<T: Transport>(self: Arc<Self>, transport: T) {
         if self.state.lock().owes() && self.lane(&transport).await.is_none() {
             self.fail_all();
@@ -320,11 +322,11 @@ impl Link {
     }
 
     async fn send<T: Transport>(&self, transport: &T, mut waiting: Waiting) {
-        // A lane may have ended since it was last used: then one new connection is due.
+        // The lane may have closed since its last use, so allow one reconnect.
         for _ in 0..2 {
             let Some(lane) = self.lane(transport).await else { break };
             if waiting.tell.is_closed() {
-                // Its publisher has said meanwhile that the peer did not get it.
+                // The publisher has already reported this copy as undelivered.
                 return;
             }
             let sent = match lane.try_send(waiting.frame) {
@@ -333,7 +335,7 @@ impl Link {
                     let sent = tokio::select! {
                         biased;
                         sent = lane.send(frame) => Some(sent),
-                        // Nobody waits for it any more.
+                        // The publisher stopped waiting.
                         () = waiting.tell.closed() => None,
                     };
                     self.state.lock().blocked = false;
@@ -345,7 +347,7 @@ impl Link {
             match sent {
                 Ok(()) => {
                     self.state.lock().passes = 0;
-                    // Nobody may wait for it any more.
+                    // The publisher may have stopped waiting.
                     let _ = waiting.tell.send(Sent::Yes);
                     return;
                 }
@@ -376,11 +378,11 @@ impl Link {
                 Some(lane)
             }
             Ok(Err(error)) => {
-                tracing::debug!(peer = %self.peer.short(), %error, "no lane to a subscriber");
+                tracing::debug!(peer = %self.peer.short(), %error, "could not open a lane to a subscriber");
                 None
             }
             Err(_) => {
-                tracing::debug!(peer = %self.peer.short(), "no lane to a subscriber in time");
+                tracing::debug!(peer = %self.peer.short(), "timed out opening a lane to a subscriber");
                 None
             }
         }
@@ -407,7 +409,7 @@ impl Link {
         }
     }
 
-    /// On a new lane: first what older ones may have lost.
+    /// Resends on a new lane the frames that earlier lanes may have lost.
     async fn send_again(&self, lane: &LaneSender) -> Result<(), LaneError> {
         let unacked: Vec<(Number, Frame)> = {
             let mut state = self.state.lock();
@@ -435,7 +437,7 @@ enum Attempt {
 }
 
 impl Unacked {
-    /// Whether it is among the frames that wait.
+    /// Returns whether the frame is still in the send queue.
     fn waits(&mut self) -> bool {
         let sent = self.sent.as_mut().map(oneshot::Receiver::try_recv);
         self.was_sent |= sent == Some(Ok(Sent::Yes));
@@ -444,7 +446,7 @@ impl Unacked {
 }
 
 impl State {
-    /// Puts a frame behind those that wait.
+    /// Appends a frame to the send queue.
     fn wait(&mut self, frame: Frame) -> oneshot::Receiver<Sent> {
         let (tell, sent) = oneshot::channel();
         self.waiting_bytes += frame.wire_len();
@@ -458,7 +460,7 @@ impl State {
         Some(unacked)
     }
 
-    /// Whether a new lane has to carry something again.
+    /// Returns whether a new lane is needed to resend unacknowledged frames.
     fn owes(&mut self) -> bool {
         self.lane.is_none() && self.unacked.values_mut().any(|unacked| !unacked.waits())
     }
@@ -467,7 +469,7 @@ impl State {
         matches!(self.try_send(what), Attempt::Sent)
     }
 
-    /// Hands the message to the lane if nothing is before it.
+    /// Writes to the lane, unless earlier frames are still queued.
     fn try_send(&mut self, what: Outgoing<'_>) -> Attempt {
         let Some(lane) = self.lane.as_ref().filter(|_| !self.draining) else {
             return Attempt::Back(what.into());
@@ -484,7 +486,7 @@ impl State {
     }
 }
 
-/// Opens a lane, and says what its peer can do.
+/// Opens a lane and returns it with the peer's capabilities.
 async fn dial<T: Transport>(
     transport: &T,
     contact: Contact,
@@ -492,7 +494,7 @@ async fn dial<T: Transport>(
     use TransportError::{NoAddress, Unreachable, WrongPeer};
     let peer = contact.id;
     let lane = match transport.lane(peer, LaneId::DATA).await {
-        // The address book knows nothing, or nothing that is still true: take the record's word.
+        // The address book has no working address, so try those in the interest record.
         Err(NoAddress(_) | Unreachable { .. } | WrongPeer { .. }) if !contact.addrs.is_empty() => {
             transport.connect(Target::Contact(contact)).await?;
             transport.lane(peer, LaneId::DATA).await?
@@ -522,13 +524,13 @@ mod tests {
         let frame = || Frame::new(FrameKind::PUBLISH, &wire::Publish::default(), Bytes::new()).unwrap();
         let offer = || link.offer(frame(), false, &transport, &TaskTracker::new());
         let (lane, mut queue) = lane_queue(10_000);
-        // The task that sends what waits has just sent the last frame, and has not said so yet.
+        // The drain task has sent its last frame, but has not yet cleared `draining`.
         link.state.lock().lane = Some(lane);
         link.state.lock().draining = true;
         assert!(matches!(offer(), Offered::Waits(WaitsFor::Connection, _)));
         link.state.lock().blocked = true;
         assert!(matches!(offer(), Offered::Full));
-        // It is done: the lane takes frames directly.
+        // Once draining ends, frames go straight to the lane.
         (link.state.lock().blocked, link.state.lock().draining) = (false, false);
         assert!(matches!(offer(), Offered::Sent));
         queue.close();
@@ -553,7 +555,7 @@ mod tests {
         asked.acknowledge(Number(1), Outcome::Lagged);
         assert_eq!(outcome.await, Ok(Outcome::Taken));
         let given_up = entrust(2).unwrap();
-        assert!(asked.forget(Number(2)), "a lane took it");
+        assert!(asked.forget(Number(2)), "the frame was written to a lane");
         asked.acknowledge(Number(2), Outcome::Taken);
         assert!(given_up.await.is_err());
     }

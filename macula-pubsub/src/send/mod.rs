@@ -1,12 +1,12 @@
-//! A message's way out: from `publish` to the lane of each subscribing node.
+//! The send path, from `publish` to the lane of each subscribing node.
 //!
 //! ```text
-//!   publish.rs, publisher.rs   may it be published, and on which topic?
-//!     └ plan.rs                who gets the topic's messages (from `interest/`, and who subscribes here)
-//!         └ dispatch.rs        gives the message its number, and hands it to everybody
-//!             ├ link.rs        one node: its lane, and what waits for it
-//!             └ special.rs     what is not the same for everybody: group.rs, filters, trees, acknowledged.rs, followed.rs
-//!   progress.rs, pause.rs      waits for what could not leave at once, and lets those run who send
+//!   publish.rs, publisher.rs   check permissions and find the topic's route
+//!     └ plan.rs                lists the remote (`interest/`) and local recipients
+//!         └ dispatch.rs        numbers the message and hands it to the recipients
+//!             ├ link.rs        lane and send queue of one peer
+//!             └ selective.rs   filters, trees, group.rs, acknowledged.rs, traced.rs
+//!   progress.rs, pause.rs      wait for queued copies and yield to the sending tasks
 //! ```
 
 pub(crate) mod acknowledged;

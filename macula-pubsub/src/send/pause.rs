@@ -1,7 +1,7 @@
-//! Pauses of whoever publishes one message after the other, and never has to wait.
+//! Pacing for publishers that publish in a tight loop.
 //!
-//! Those who send the messages may share the publisher's thread, so they must get their turn. If they have a thread of their own, a
-//! publisher that is quicker would fill the lanes for nothing: messages that may not wait would be dropped.
+//! The tasks that write to lanes may share the publisher's thread, so the publisher must yield to them. If
+//! they run on another thread, a faster publisher would overflow the lanes and have its messages dropped.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -13,24 +13,24 @@ use tokio::time::timeout;
 use crate::send::link::Link;
 use crate::{PublishError, Published};
 
-/// A thread pauses after so many bytes. The more leave together, the less each message costs.
+/// Number of bytes a thread publishes between pauses. Larger batches reduce the cost per message.
 const TURN_BYTES: usize = 128 * 1024;
 
-/// Each message counts as so many at least.
+/// Minimum size charged per message.
 const MESSAGE_BYTES_MIN: usize = 256;
 
-/// The pause lasts until the lanes are taken to which more than this is queued: half of what they hold.
+/// Backlog above which a pause waits for a lane to drain. This is half of a lane's capacity.
 const BACKLOG_BYTES: usize = 256 * 1024;
 
-/// But no longer than this: a node that is slower loses messages that may not wait.
+/// Maximum length of a pause. Slower peers lose the messages that may not wait.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 thread_local! {
-    /// Published by this thread since its last pause.
+    /// Bytes published by this thread since its last pause.
     static PUBLISHED_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Counts a message, and says whether a pause is due after it.
+/// Accounts for a message, and returns whether to pause after it.
 pub(super) fn is_due(message_bytes: usize) -> bool {
     let published = PUBLISHED_BYTES.get() + message_bytes.max(MESSAGE_BYTES_MIN);
     let is_due = published >= TURN_BYTES;
@@ -38,12 +38,12 @@ pub(super) fn is_due(message_bytes: usize) -> bool {
     is_due
 }
 
-/// The pause after a message that went to these nodes.
+/// Yields, and briefly waits for any of `links` that have a backlog.
 pub(super) fn after(
     published: Published,
     links: &[Arc<Link>],
 ) -> impl Future<Output = Result<Published, PublishError>> + Send + use<> {
-    // Nobody waits for a node that has no room at all: it may be gone.
+    // Do not wait once copies are being dropped, since the peer may be dead.
     let is_behind = |link: &&Arc<Link>| published.dropped == 0 && link.pending_bytes() > Some(BACKLOG_BYTES);
     let behind: Vec<Arc<Link>> = links.iter().filter(is_behind).cloned().collect();
     async move {

@@ -1,12 +1,12 @@
-//! Plans: who gets the messages of a topic, and what they have in common.
+//! Send plans, which cache a topic's recipients and the header shared by its messages.
 //!
 //! ```text
-//!   who subscribes elsewhere, as the directory says ─┐
-//!                                                    ├─▶ Plan ─▶ `dispatch.rs`
-//!   who subscribes here ─────────────────────────────┘
+//!   remote subscribers, from the directory ─┐
+//!                                           ├─▶ Plan ─▶ dispatch.rs
+//!   local subscribers ──────────────────────┘
 //! ```
 //!
-//! A plan is kept with the topic's route until somebody subscribes or leaves.
+//! A plan is stored in the topic's route until the subscribers change.
 
 use std::time::Duration;
 
@@ -25,34 +25,34 @@ use crate::pubsub::Inner;
 use crate::send::dispatch::Terms;
 use crate::send::link::KnownHeader;
 
-/// See the module.
+/// The cached recipients and header of a topic.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    /// The message that is on its way out; in between, the last one without its payload.
+    /// The message being sent. Between sends, the previous message without its payload.
     pub(crate) content: Content,
-    /// How long it may wait for room.
+    /// How long the message may wait for room.
     wait: Duration,
-    /// The subscribers elsewhere.
+    /// Remote subscribers.
     pub(crate) there: Subscribers,
-    /// This node's own.
+    /// Local subscribers.
     pub(crate) here: Audience,
-    /// How the nodes that want all messages know the header of the last ones, in their order. Empty until it comes a second time.
+    /// Topic alias for each unfiltered remote subscriber, in the same order. Empty until a header repeats.
     pub(crate) known: Vec<KnownHeader>,
 }
 
-/// Plain messages with one header: the same for everybody.
+/// Plain messages that share a header and go to every subscriber.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Batch<'a> {
-    /// The first one; `payload` stands for its own.
+    /// The first message. Its payload is ignored in favour of `payload`.
     pub(crate) content: &'a Content,
     pub(crate) wait: Duration,
-    /// That of the only message; of several, each after its length.
+    /// A single payload or, if `are_several` is set, a series of length-prefixed ones.
     pub(crate) payload: &'a Bytes,
     pub(crate) are_several: bool,
 }
 
 impl Plan {
-    /// Takes the next message in.
+    /// Loads the next message, resetting the aliases if its header differs.
     pub(crate) fn load(&mut self, sequence: u64, payload: Payload, terms: Terms) {
         let Self { content, wait, there, known, .. } = self;
         let has_same_header = content.sequence > 0
@@ -67,13 +67,13 @@ impl Plan {
         (content.sequence, content.payload, content.retained_as) = (sequence, payload, terms.retained_as);
     }
 
-    /// The plan is kept, and the payload is not.
+    /// Releases the payload and headers, since the plan stays cached.
     pub(crate) fn unload(&mut self) {
         let Payload { bytes, headers, .. } = &mut self.content.payload;
         (*bytes, *headers) = (Bytes::new(), Headers::default());
     }
 
-    /// Whether everybody gets the loaded message as it is.
+    /// Returns whether every subscriber gets the loaded message unchanged.
     pub(crate) fn is_plain(&self) -> bool {
         let Content { payload, retained_as, .. } = &self.content;
         self.there.is_plain() && payload.headers.is_empty() && *retained_as == 0
@@ -81,14 +81,14 @@ impl Plan {
 }
 
 impl Batch<'_> {
-    /// With all of their header, which gets a number if that is not 0.
+    /// Encodes the batch with its full header, assigning it the alias `number` unless that is 0.
     pub(crate) fn frame(&self, number: u32) -> Result<Frame, ProtoError> {
         let header = wire::Publish { number, ..self.content.to_header(self.wait) };
         let kind = if self.are_several { FrameKind::PUBLISH_SERIES } else { FrameKind::PUBLISH };
         Frame::new(kind, &header, self.payload.clone())
     }
 
-    /// With a header that the node knows but for the number of the first message.
+    /// Encodes the batch with an aliased header.
     pub(crate) fn under<'a>(&'a self, header: &'a Series) -> Result<Outgoing<'a>, ProtoError> {
         Ok(if self.are_several {
             Outgoing::Frame(header.frame(self.content.sequence, self.payload.clone())?)
@@ -98,16 +98,16 @@ impl Batch<'_> {
     }
 }
 
-/// The header of messages whose own is known by this number.
+/// Builds the short header that refers to the alias `number`.
 pub(crate) fn by_number(number: u32) -> Result<Series, ProtoError> {
     let kinds = SeriesKinds { one: FrameKind::PUBLISH, many: FrameKind::PUBLISH_SERIES };
     let number = wire::Publish { number, ..wire::Publish::default() };
-    // Between the fields before it, of which there are none, and the number comes the sequence: field 5.
+    // The sequence number (field 5) is encoded first, followed by the alias.
     Series::new(kinds, &[], 5, &number.encode_to_vec())
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// The topic's plan as of now. `kept` is that of its last message.
+    /// Returns the plan cached in `kept`, rebuilding it if the subscribers have changed.
     pub(crate) fn plan_for<'p>(&self, route: &Route, kept: &'p mut Option<Box<Plan>>) -> &'p mut Plan {
         let generation = self.routes.generation(route, &*self.gate);
         if let Some(old) = kept.take_if(|plan| plan.there.generation != generation) {

@@ -1,4 +1,4 @@
-//! How far messages have come: what left at once, and what waits for a connection, for room, or for the next node of a queue group.
+//! Tracking of copies that wait for a connection, for room, or for another node of a queue group.
 
 use macula_dht::Directory;
 use macula_proto::NodeId;
@@ -15,43 +15,43 @@ use crate::send::group::{Member, Pick, Scope};
 use crate::send::link::{Offered, Sent, WaitsFor};
 use crate::{PublishOptions, Published, Sending};
 
-/// How far messages have come that left together.
+/// Delivery progress of a batch of messages.
 pub(crate) struct Progress {
     pub(crate) published: Published,
-    /// How many they are.
+    /// Number of messages in the batch.
     pub(crate) messages: usize,
-    /// What is left to do; for most messages, nothing.
+    /// Outstanding work, which most messages do not have.
     pub(crate) pending: Option<Box<Pending>>,
 }
 
-/// What is left to do for messages that were dispatched.
+/// Outstanding work for dispatched messages.
 #[derive(Default)]
 pub(crate) struct Pending {
     /// Copies that wait for a connection or for room.
     waiting: Vec<WaitingCopy>,
-    /// That to this node's subscribers, unless it is settled.
+    /// The local delivery, if it has parked copies.
     pub(crate) delivery: Delivery,
-    /// Queue groups of which nobody was given it yet, and the message for them.
+    /// Queue groups that have not been served yet. `content` holds the message for them.
     pub(crate) unserved: Vec<Pick>,
     pub(crate) content: Option<Content>,
-    /// Copies that are sent until they are acknowledged.
+    /// Copies awaiting acknowledgement.
     pub(crate) errands: Vec<Errand>,
-    /// Nodes that were sent none, because too much is unacknowledged.
+    /// Nodes skipped because they have too much unacknowledged data.
     pub(crate) full: Vec<NodeId>,
-    /// Tells what became of it here.
+    /// Reports the outcome of the local delivery.
     pub(crate) outcome: Option<oneshot::Receiver<Outcome>>,
 }
 
-/// A copy that could not leave at once.
+/// A copy that could not be sent immediately.
 struct WaitingCopy {
     what_for: WaitsFor,
     sent: oneshot::Receiver<Sent>,
-    /// The groups that it is for.
+    /// The queue groups that this copy serves.
     picks: Vec<Pick>,
 }
 
 impl Progress {
-    /// That of so many messages, before they are handed to anybody.
+    /// Creates the initial progress for a batch of `messages`.
     pub(crate) fn of(messages: usize) -> Self {
         Self { published: Published::default(), messages, pending: None }
     }
@@ -60,7 +60,7 @@ impl Progress {
         self.pending.get_or_insert_default()
     }
 
-    /// Notes what became of a copy that is also for these groups.
+    /// Records the result of offering a copy that also serves the groups in `picks`.
     pub(crate) fn add(&mut self, offered: Offered, picks: Vec<Pick>) {
         match offered {
             Offered::Sent => {
@@ -79,7 +79,7 @@ impl Progress {
         }
     }
 
-    /// Notes that a copy is sent until it is acknowledged, or why not.
+    /// Records a copy awaiting acknowledgement, or the peer that had no room for it.
     pub(crate) fn entrust(&mut self, entrusted: Result<Errand, NodeId>) {
         match entrusted {
             Ok(errand) => self.pending().errands.push(errand),
@@ -87,7 +87,7 @@ impl Progress {
         }
     }
 
-    /// Notes how the delivery to this node's subscribers began.
+    /// Records the initial result of the local delivery.
     pub(crate) fn add_local(&mut self, delivery: Delivery, outcome: Option<oneshot::Receiver<Outcome>>) {
         if let Some(outcome) = outcome.filter(|_| !delivery.is_for_nobody()) {
             self.pending().outcome = Some(outcome);
@@ -99,7 +99,7 @@ impl Progress {
         }
     }
 
-    /// Notes queue groups whose members are asked later, and keeps the message if any group may still need it.
+    /// Defers serving `picks`, and keeps the message if any group may still need it.
     pub(crate) fn serve_later(&mut self, picks: Vec<Pick>, content: &Content) {
         if !picks.is_empty() {
             self.pending().unserved.extend(picks);
@@ -111,7 +111,7 @@ impl Progress {
 }
 
 impl Published {
-    /// Adds what became of copies for this node's subscribers.
+    /// Adds the counts of a local delivery.
     fn add_local(&mut self, delivery: &Delivery) {
         self.local += delivery.taken;
         self.dropped += delivery.refused;
@@ -120,7 +120,7 @@ impl Published {
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Messages that were dispatched, for whoever wants to know to whom they were handed.
+    /// Wraps the progress of dispatched messages for the caller to await.
     pub(crate) fn sending(&self, progress: Progress, options: PublishOptions) -> Sending<'_> {
         match progress.pending {
             None => Sending::Done(progress.published),
@@ -128,7 +128,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Waits for what had to wait, and counts.
+    /// Waits for the outstanding copies and updates the metrics.
     pub(crate) async fn settle(&self, progress: Progress, options: PublishOptions) -> Published {
         let Progress { mut published, messages, pending } = progress;
         let Some(pending) = pending else { return published };
@@ -152,7 +152,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         published.add_local(&self.settle_delivery(delivery, now + options.wait).await);
         let deadline = Instant::now() + options.connect.max(options.wait);
         for (pick, content) in unserved.into_iter().zip(content.iter().cycle()) {
-            // Boxed, so that who publishes without groups does not carry its state.
+            // Boxed to keep this future small when there are no queue groups.
             match Box::pin(self.hand_over(content, pick, options, deadline)).await {
                 Some(local) => {
                     (published.groups, published.local) = (published.groups + 1, published.local + local);
@@ -164,8 +164,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         published
     }
 
-    /// Offers a message to the next nodes of a group, for at most as long as it may wait. Returns how many subscriptions of this node
-    /// have it now; `None`: nobody took it.
+    /// Fails over to a group's remaining nodes until `deadline`. Returns the number of local subscriptions
+    /// that got the message, or `None` if no node accepted it.
     async fn hand_over(
         &self,
         content: &Content,
@@ -197,7 +197,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         None
     }
 
-    /// Waits for this node's subscribers that had no room, and counts.
+    /// Waits for parked local copies and updates the metrics.
     pub(crate) async fn settle_delivery(&self, delivery: Delivery, deadline: Instant) -> Delivery {
         let before = delivery.tally();
         let delivery = delivery.settle(deadline).await;

@@ -1,4 +1,4 @@
-//! Publishing, at most once: what applications call, and the route that each message takes.
+//! The API for at-most-once publishing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,15 +21,15 @@ use crate::{Payload, PayloadError, PublishError, PublishOptions, Sending};
 /// [`publish_acknowledged`](PubSub::publish_acknowledged) tells who received it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Published {
-    /// Remote nodes to which it was sent: their connections took it. It arrives unless the connection breaks, which can take more than
-    /// a minute to be noticed; [`silent_subscribers`](PubSub::silent_subscribers) knows who does not answer. Whether its subscribers
-    /// then lag is theirs to count.
+    /// Remote nodes whose connection accepted the message. It arrives unless the connection breaks, which can
+    /// take over a minute to detect; see [`silent_subscribers`](PubSub::silent_subscribers). Messages dropped
+    /// by lagging subscribers are counted on their own node.
     pub peers: usize,
-    /// Subscriptions of this node that have it in their queues.
+    /// Local subscriptions that queued the message.
     pub local: usize,
     /// Copies dropped because a peer's queue, or the queue of a subscription of this node, was full.
     pub dropped: usize,
-    /// Remote nodes to which there was no connection in time.
+    /// Remote nodes that could not be connected to in time.
     pub failed: usize,
     /// Remote nodes that got nothing because the directory did not list them: beyond a certain size, its
     /// answers are samples. This is an estimate and an upper bound, as some of them may not want this topic.
@@ -37,9 +37,9 @@ pub struct Published {
     /// Remote nodes that get it through a fan-out tree: see [`direct_max`](crate::PubSubConfig::direct_max).
     /// Those that this node sends it to also count in `peers`. Above 1,000, this is an estimate.
     pub by_trees: usize,
-    /// Queue groups of which a member was given it: a remote node's connection, or a subscription of this node.
+    /// Queue groups for which the message was handed to a remote node's connection or a local subscription.
     pub groups: usize,
-    /// Queue groups that did not get it, as none of their nodes had a connection and room.
+    /// Queue groups that missed the message because all their nodes were unreachable or full.
     pub unserved: usize,
 }
 
@@ -60,25 +60,26 @@ impl Published {
     }
 }
 
-/// A subscriber's node that is connected, and has not answered for a while.
+/// A subscribing node that is connected but unresponsive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SilentNode {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// For how long it has acknowledged nothing of what it was sent.
+    /// Time for which the node has not acknowledged any data.
     pub silent_for: Duration,
 }
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
-    /// Publishes one message: directly to every remote node that wants it, and to this node's own subscribers.
+    /// Publishes a message to all remote and local subscribers.
     ///
-    /// The first message on a topic waits until it is known who subscribes
-    /// ([`lookup_timeout`](crate::PubSubConfig::lookup_timeout)). A node that has met no other sends it to nobody
-    /// remote, which is no error. Messages on one topic leave in the order in which they pass this point; a peer
-    /// that is slow, or not connected yet, delays this call, not the other peers.
+    /// The first message on a topic waits up to [`lookup_timeout`](crate::PubSubConfig::lookup_timeout) for
+    /// the subscribers to be looked up. A node without peers delivers only locally, which is not an error.
+    /// Messages on one topic are sent in call order. A slow or unconnected peer delays this call, but not
+    /// delivery to other peers.
     ///
     /// # Errors
-    /// [`PublishError`]. Only with [`Unresolved`](PublishError::Unresolved) has anything been sent.
+    /// Returns a [`PublishError`]. Nothing has been sent, except after
+    /// [`Unresolved`](PublishError::Unresolved).
     pub async fn publish_with(
         &self,
         realm: &Realm,
@@ -89,10 +90,10 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.begin(realm, topic, payload, options)?.end().await
     }
 
-    /// Begins to publish one message: most have left when this returns.
+    /// Starts publishing a message. Most messages have already been sent when this returns.
     ///
     /// # Errors
-    /// The same.
+    /// See [`publish_with`](Self::publish_with).
     pub fn begin(
         &self,
         realm: &Realm,
@@ -103,10 +104,11 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.begin_on(&self.inner.route_for(realm, topic, &payload)?, payload, options)
     }
 
-    /// The same by the topic's text, which is not read again if this node published to the topic lately.
+    /// Like [`begin`](Self::begin), but takes the topic as a string. Recently used topics are not parsed
+    /// again.
     ///
     /// # Errors
-    /// The same, and the rule that the name breaks.
+    /// Also fails with a [`NameError`] if the topic is invalid.
     pub fn begin_to<E: From<PublishError> + From<NameError>>(
         &self,
         realm: &Realm,
@@ -121,7 +123,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         Ok(self.begin_on(&route, payload, options)?)
     }
 
-    /// Dispatches a message that may be published: at once, if it is known who subscribes.
+    /// Dispatches an already authorized message, immediately if the subscribers are known.
     pub(crate) fn begin_on(
         &self,
         route: &Arc<Route>,
@@ -145,15 +147,18 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         Ok(Sending::Waits(Box::pin(inner.publish(route.clone(), payload, options.into()))))
     }
 
-    /// Nodes that subscribe to a topic to which this node has published lately, and that have not answered for a second or more, in
-    /// order of id. What they are sent arrives once they answer again. If their connection is given up before that, it is lost, unless it
-    /// is [acknowledged](Self::publish_acknowledged). Those of a queue group count if none of them answers: others get its messages.
+    /// Returns the subscribers of a recently used topic that have been unresponsive for at least a second,
+    /// sorted by id.
+    ///
+    /// Messages sent to them arrive once they recover. If the connection times out first, the messages are
+    /// lost, unless they were [acknowledged](Self::publish_acknowledged) publishes. The nodes of a queue
+    /// group are reported only if all of them are unresponsive.
     pub fn silent_subscribers(&self, realm: &Realm, topic: &Name) -> Vec<SilentNode> {
         let inner = &self.inner;
         let Some(route) = inner.routes.known(realm, topic, inner.clock.now()) else { return Vec::new() };
         let Some(mut order) = route.order() else { return Vec::new() };
         let silent_for = |node: NodeId| Some((node, inner.transport.silent_for(&node)?));
-        // Nobody, if one of them answers.
+        // Yields `None` if any of the nodes is responsive.
         let all_silent = |takers: Vec<NodeId>| takers.into_iter().map(silent_for).collect::<Option<Vec<_>>>();
         let silent: BTreeMap<NodeId, Duration> =
             inner.plan_for(&route, &mut order.plan).there.takers().filter_map(all_silent).flatten().collect();
@@ -162,7 +167,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// The topic's route, if this node may publish the payload there. Nothing is looked up for what it may not.
+    /// Checks that this node may publish `payload` on `topic`, and only then looks up the route.
     pub(crate) fn route_for(
         &self,
         realm: &Realm,
@@ -190,7 +195,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(())
     }
 
-    /// The same for a topic that is published to often: the gate is asked again once it may answer differently.
+    /// Like [`may_publish`](Self::may_publish), but caches the gate's answer until the policy changes.
     pub(crate) fn may_publish_on(&self, route: &Route, payload: &Payload) -> Result<(), PublishError> {
         if self.local.is_closed() {
             return Err(PublishError::Closed);
@@ -207,7 +212,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(self.check(realm, Action::Publish(topic))?)
     }
 
-    /// A message of this node that has no number yet.
+    /// Builds a message from this node, without a sequence number.
     pub(crate) fn content(&self, realm: &Realm, topic: &Name, payload: Payload) -> Content {
         Content {
             realm: realm.clone(),
@@ -220,7 +225,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    /// Publishes what may be published, once it is known who subscribes.
+    /// Publishes an already authorized message once the subscribers have been looked up.
     pub(crate) async fn publish(
         self: &Arc<Self>,
         route: Arc<Route>,
@@ -237,7 +242,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(published)
     }
 
-    /// Finds out who wants a message, at most until `deadline`, and dispatches it. Returns also how many look-ups did not succeed.
+    /// Looks up the subscribers until `deadline`, then dispatches the message. Also returns the number of
+    /// failed lookups.
     pub(crate) async fn look_up(
         self: &Arc<Self>,
         mut route: Arc<Route>,
@@ -247,7 +253,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Result<(Progress, usize), PayloadError> {
         loop {
             {
-                // Otherwise a later message would overtake this one as soon as the look-ups are done.
+                // Prevents a later message from overtaking this one when the lookups finish.
                 let _turn = route.turn.lock().await;
                 if terms.is_to_all {
                     route.retried(deadline).await;
@@ -261,12 +267,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                     return Ok((self.dispatch(&route, &mut order, payload, terms)?, unresolved));
                 }
             }
-            // It was given up just now.
+            // The route was evicted in the meantime.
             route = self.route(route.realm(), route.topic());
         }
     }
 
-    /// The topic's route. Those of topics that were published to lately are at hand.
+    /// Returns the topic's route, trying the recently used ones first.
     pub(crate) fn route(&self, realm: &Realm, topic: &Name) -> Arc<Route> {
         if let Some(route) = self.recent.find(realm, topic.as_str()) {
             return route.clone();

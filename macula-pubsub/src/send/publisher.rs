@@ -1,4 +1,4 @@
-//! A topic to publish to often.
+//! A handle for publishing repeatedly to one topic.
 
 use std::iter::Peekable;
 use std::pin::Pin;
@@ -13,8 +13,8 @@ use crate::interest::route::Route;
 use crate::pubsub::PubSub;
 use crate::{Payload, PublishError, PublishOptions, Published};
 
-/// A topic to publish to often: what is known of it is kept at hand. Cheap to make; each topic's publishers share its
-/// order.
+/// A handle that caches a topic's route for repeated publishing. Cheap to create. All publishers of a topic
+/// on one node share its message order.
 ///
 /// ```no_run
 /// # async fn example<T: macula_transport::Transport, D: macula_dht::Directory>(
@@ -33,32 +33,32 @@ pub struct Publisher<T: Transport, D: Directory> {
     pubsub: PubSub<T, D>,
     realm: Realm,
     topic: Name,
-    /// It may have been given up since.
+    /// May have been evicted since the handle was created.
     route: Arc<Route>,
 }
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
-    /// A topic to publish to often.
+    /// Creates a handle for publishing repeatedly to `topic`.
     pub fn publisher(&self, realm: &Realm, topic: &Name) -> Publisher<T, D> {
         let route = self.inner.route(realm, topic);
         Publisher { pubsub: self.clone(), realm: realm.clone(), topic: topic.clone(), route }
     }
 }
 
-/// Messages on their way.
-#[must_use = "what waits is given up if this is dropped"]
+/// A publish operation that may still be in progress.
+#[must_use = "dropping this cancels the copies that have not been sent yet"]
 pub enum Sending<'a> {
-    /// They are handed to all who get them, or there was no room.
+    /// Every copy has been sent or dropped.
     Done(Published),
-    /// Some copies wait, or it is not known yet who wants them.
+    /// Some copies are queued, or the subscribers are still being looked up.
     Waits(Pin<Box<dyn Future<Output = Result<Published, PublishError>> + Send + 'a>>),
 }
 
 impl Sending<'_> {
-    /// Waits for what has to wait, and says to whom they were handed.
+    /// Waits for the operation to finish, and returns the delivery counts.
     ///
     /// # Errors
-    /// [`PublishError`].
+    /// See [`PubSub::publish_with`].
     pub async fn end(self) -> Result<Published, PublishError> {
         match self {
             Self::Done(published) => Ok(published),
@@ -68,10 +68,10 @@ impl Sending<'_> {
 }
 
 impl<T: Transport, D: Directory> Publisher<T, D> {
-    /// Publishes one message, as [`PubSub::publish_with`] does.
+    /// Publishes a message on this topic.
     ///
     /// # Errors
-    /// The same.
+    /// See [`PubSub::publish_with`].
     pub async fn publish(
         &self,
         payload: Payload,
@@ -80,22 +80,23 @@ impl<T: Transport, D: Directory> Publisher<T, D> {
         self.begin(payload, options)?.end().await
     }
 
-    /// Begins to [`publish`](Self::publish): most messages have left when this returns.
+    /// Starts to [`publish`](Self::publish) a message. Most messages have already been sent when this
+    /// returns.
     ///
     /// # Errors
-    /// The same.
+    /// See [`PubSub::publish_with`].
     pub fn begin(&self, payload: Payload, options: PublishOptions) -> Result<Sending<'_>, PublishError> {
         self.pubsub.inner.may_publish_on(&self.route, &payload)?;
         self.on_route(|route| self.pubsub.begin_on(route, payload, options))
     }
 
-    /// Publishes messages that follow each other, each as [`publish`](Self::publish) would. Plain ones leave many in a frame, which
-    /// is made once for all who get it: for publishers of hundreds of thousands a second.
+    /// Publishes a sequence of messages, for rates of hundreds of thousands per second.
     ///
-    /// Says how they fared together: the fewest to whom any of them was handed, and how many copies of all were dropped.
+    /// Equivalent to calling [`publish`](Self::publish) for each, but packs plain messages into shared frames
+    /// that are encoded once for all recipients. The results are combined with [`Published::and`].
     ///
     /// # Errors
-    /// The same, at the first message that fails; those before it are published.
+    /// Stops at the first message that fails. Earlier messages have been published.
     pub async fn publish_many<I>(
         &self,
         payloads: I,
@@ -109,13 +110,13 @@ impl<T: Transport, D: Directory> Publisher<T, D> {
         while let Some(sending) = self.begin_many(&mut payloads, options)? {
             let published = sending.end().await?;
             all = Some(all.map_or(published, |all| all.and(published)));
-            // Who publishes without end must let those run who send it, where these share a thread.
+            // Yield periodically, since the sending tasks may share this thread.
             consume_budget().await;
         }
         Ok(all.unwrap_or_default())
     }
 
-    /// Begins to publish the next messages, as many as fit into a frame; `None` if there is none.
+    /// Starts publishing as many messages as fit in one frame. Returns `None` if none remain.
     fn begin_many(
         &self,
         payloads: &mut Peekable<impl Iterator<Item = Payload>>,
@@ -134,17 +135,17 @@ impl<T: Transport, D: Directory> Publisher<T, D> {
         }
     }
 
-    /// In which realm it publishes.
+    /// Returns the realm that this handle publishes in.
     pub const fn realm(&self) -> &Realm {
         &self.realm
     }
 
-    /// To which topic.
+    /// Returns the topic that this handle publishes to.
     pub const fn topic(&self) -> &Name {
         &self.topic
     }
 
-    /// Publishes on the topic's route.
+    /// Calls `publish` with the topic's current route.
     fn on_route<R>(&self, publish: impl FnOnce(&Arc<Route>) -> R) -> R {
         if self.route.is_retired() {
             return publish(&self.pubsub.inner.route(&self.realm, &self.topic));

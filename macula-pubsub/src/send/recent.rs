@@ -1,7 +1,6 @@
-//! Topics that were published to lately, to be found by their text alone: a program that names its topic with each message
-//! pays next to nothing for that.
+//! A cache of recently used routes, keyed by the topic string so that callers need not parse it each time.
 //!
-//! A direct-mapped table: of two topics that fall on one place, the later one stays.
+//! The cache is direct-mapped: when two topics collide, the later one wins.
 
 use std::sync::Arc;
 
@@ -10,10 +9,10 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::interest::route::Route;
 
-/// A power of two.
+/// Number of slots. Must be a power of two.
 const PLACES: usize = 256;
 
-/// See the module.
+/// A direct-mapped cache of routes.
 pub(crate) struct Recent([Mutex<Option<Arc<Route>>>; PLACES]);
 
 impl Recent {
@@ -21,7 +20,7 @@ impl Recent {
         Self(std::array::from_fn(|_| Mutex::default()))
     }
 
-    /// A topic's route, unless it was given up. As long as this is held, others on its place have to wait.
+    /// Returns the topic's route unless it was evicted. The guard blocks other topics in the same slot.
     pub(crate) fn find(&self, realm: &Realm, topic: &str) -> Option<MappedMutexGuard<'_, Arc<Route>>> {
         let found = MutexGuard::try_map(self.place(topic).lock(), |route| {
             route.as_mut().filter(|route| {
@@ -35,7 +34,7 @@ impl Recent {
         *self.place(route.topic().as_str()).lock() = Some(route.clone());
     }
 
-    /// Lets go of routes that were given up.
+    /// Removes evicted routes.
     pub(crate) fn sweep(&self) {
         for place in &self.0 {
             let mut place = place.lock();
@@ -46,7 +45,7 @@ impl Recent {
     }
 
     fn place(&self, topic: &str) -> &Mutex<Option<Arc<Route>>> {
-        // FNV-1a over words, as names are short.
+        // FNV-1a over 64-bit words, which is fast for short names.
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         let mut mix = |word: u64| hash = (hash ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
         let (words, rest) = topic.as_bytes().as_chunks::<8>();

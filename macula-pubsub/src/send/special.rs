@@ -1,10 +1,10 @@
-//! Messages of which not everybody gets the same: filters, queue groups, trees, headers and acknowledgements.
+//! Sending messages that involve filters, queue groups, trees, headers or acknowledgements.
 //!
 //! ```text
-//!   plan ─▶ Copies ─┬─▶ one frame for all nodes that want the message, but for those that trees cover
-//!                   ├─▶ one for each node that was picked for queue groups
-//!                   ├─▶ one into each tree
-//!                   └─▶ queues of this node's subscribers
+//!   plan ─▶ Copies ─┬─▶ one frame for all interested nodes that no tree covers
+//!                   ├─▶ one frame for each node chosen for queue groups
+//!                   ├─▶ one frame into each tree
+//!                   └─▶ queues of local subscribers
 //! ```
 
 use std::collections::BTreeMap;
@@ -27,25 +27,25 @@ use crate::send::plan::Plan;
 use crate::send::progress::Progress;
 use crate::{PayloadError, PublishOptions};
 
-/// Who gets which copy of one message.
+/// The recipients of each variant of one message.
 #[derive(Default)]
 struct Copies {
-    /// Whom the ordinary copy is for, at the nodes that get it.
+    /// Scope of the ordinary copy.
     scope: Scope,
-    /// Nodes that get it though they do not want all of the topic's messages.
+    /// Nodes with filtered subscriptions that accept the message.
     links: Vec<Arc<Link>>,
-    /// Nodes that were picked for queue groups, and for which.
+    /// Nodes chosen for queue groups, with the groups that each serves.
     picked: BTreeMap<NodeId, (Arc<Link>, Vec<Pick>)>,
-    /// Whom this node's own copy is for.
+    /// Scope of the local copy.
     here: Scope,
-    /// Queue groups whose members are asked later, one after the other.
+    /// Queue groups whose members are tried in turn after dispatch.
     later: Vec<Pick>,
-    /// Where it goes by trees.
+    /// The trees that carry the message.
     spread: Spread,
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Gives everybody the copy of the plan's message that is theirs.
+    /// Sends each recipient its variant of the plan's message.
     pub(super) fn send_specially(
         self: &Arc<Self>,
         plan: &Plan,
@@ -58,9 +58,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let has_trees = !copies.spread.is_empty();
         let everybody: &[Arc<Link>] = if is_acknowledged { &there.links } else { there.direct() };
         let links = everybody.iter().chain(&copies.links);
-        // Trees serve no groups, so that copies for groups go apart then.
+        // Trees do not serve queue groups, so with trees a chosen node needs both copies.
         let links = links.filter(|link| has_trees || !copies.picked.contains_key(&link.peer()));
-        // What is to be acknowledged goes directly to all that the directory names, and by trees for all others.
+        // Acknowledged messages go directly to all listed nodes, and through trees only to unlisted ones.
         let places: &[Place] = if is_acknowledged { &[] } else { copies.spread.places.as_slice() };
         let frame = content.to_frame_at(options.wait, &copies.scope, number, places)?;
         let picked = frames_for_groups(content, &copies, options)?;
@@ -125,13 +125,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         copies
     }
 
-    /// Whether a peer is connected and does not answer.
+    /// Returns whether a peer is connected but unresponsive.
     pub(super) fn is_silent(&self, peer: &NodeId) -> bool {
         self.transport.silent_for(peer).is_some()
     }
 }
 
-/// The copies for nodes that were picked for groups, in their order.
+/// Encodes a frame for each node in `copies.picked`, in the same order.
 fn frames_for_groups(
     content: &Content,
     copies: &Copies,

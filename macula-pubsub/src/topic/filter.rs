@@ -1,4 +1,4 @@
-//! What a subscription wants of a topic's messages: [`Filter`].
+//! Content-based message filters.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -15,13 +15,13 @@ mod parse;
 
 use expression::Expression;
 
-/// Longest filter, in bytes.
+/// Maximum length of a filter, in bytes.
 pub const FILTER_BYTES_MAX: usize = 512;
 
-/// How deep parentheses and negations may nest.
+/// Maximum nesting depth of parentheses and negations.
 pub const FILTER_DEPTH_MAX: usize = 16;
 
-/// Most tests in one filter.
+/// Maximum number of tests in a filter.
 pub const FILTER_TESTS_MAX: usize = 32;
 
 /// A condition on a message's headers and on fields of its JSON content.
@@ -37,17 +37,19 @@ pub const FILTER_TESTS_MAX: usize = 32;
 ///   text    = "…", where \" and \\ stand for " and \
 /// ```
 ///
-/// - `header.NAME` is the first header of this name. It is text; beside a number, `true` or `false` it is read as such.
-/// - `json.a.b` is the field `b` of the field `a` of the content, which is read as JSON whatever its content type says;
-///   of an array, `0` is the first element. Of two fields of one name the last counts.
-/// - Numbers are compared as decimals, exactly and however long they are: `0.10` is `0.1`, and 9007199254740993 is not
-///   9007199254740992.
-/// - `^=` is "begins with", for text. `<`, `<=`, `>` and `>=` compare numbers with numbers, and text with text byte by byte.
-/// - A comparison with a field that is not there, or is of another type, does not hold. `!=` holds whenever `==` does not.
-/// - A field alone holds if it is there; one of the content must also be neither `false` nor `null`.
+/// - `header.NAME` is the first header with that name. It is a string, but is parsed when compared with a
+///   number or a boolean.
+/// - `json.a.b` is field `b` of field `a` in the content, which is parsed as JSON regardless of its content
+///   type. Array elements are indexed from `0`. If a field occurs twice, the last one is used.
+/// - Numbers are compared exactly, as decimals of any length: `0.10` equals `0.1`, and 9007199254740993
+///   differs from 9007199254740992.
+/// - `^=` tests for a string prefix. `<`, `<=`, `>` and `>=` compare numbers numerically and strings
+///   bytewise.
+/// - A comparison with a missing field or one of another type is false. `!=` is the negation of `==`.
+/// - A field on its own is true if it exists. A JSON field must also be neither `false` nor `null`.
 ///
-/// A filter has at most [`FILTER_BYTES_MAX`] bytes and [`FILTER_TESTS_MAX`] tests, nested at most [`FILTER_DEPTH_MAX`]
-/// deep. Evaluating it reads the content at most once, and holds no more of it than the fields that are compared.
+/// A filter is limited to [`FILTER_BYTES_MAX`] bytes, [`FILTER_TESTS_MAX`] tests and a nesting depth of
+/// [`FILTER_DEPTH_MAX`]. Evaluation parses the content at most once, and stores only the compared fields.
 ///
 /// ```
 /// use macula_pubsub::{Filter, Payload};
@@ -65,100 +67,100 @@ pub struct Filter(Arc<Parsed>);
 struct Parsed {
     text: Box<str>,
     expression: Expression,
-    /// The fields of the content that the expression asks for, by number.
+    /// The JSON fields that the expression refers to by index.
     paths: Vec<json::Path>,
 }
 
-/// Which rule a filter breaks, and where: characters are counted from 1.
+/// A filter is invalid. Positions are in characters, counted from 1.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FilterError {
-    /// Empty, or too long.
+    /// The filter is empty or too long.
     #[error("a filter has 1 to {FILTER_BYTES_MAX} bytes, not {0}")]
     Length(usize),
-    /// Something else should stand there.
+    /// The filter contains an unexpected token.
     #[error("character {at}: expected {expected}, found `{found}`")]
     Unexpected {
         /// The position, in characters from 1.
         at: usize,
-        /// What may stand there.
+        /// Description of the valid tokens.
         expected: &'static str,
-        /// What stands there instead.
+        /// The token that was found.
         found: String,
     },
-    /// It ends too early.
+    /// The filter ends unexpectedly.
     #[error("character {at}: expected {expected}, but the filter ends")]
     Ends {
-        /// Where it ends.
+        /// The position of the end.
         at: usize,
-        /// What is missing.
+        /// Description of the valid tokens.
         expected: &'static str,
     },
-    /// Not a comparison.
+    /// An operator is invalid.
     #[error("character {at}: `{found}` is not a comparison: use == != < <= > >= or ^=")]
     Comparison {
         /// The position, in characters from 1.
         at: usize,
-        /// What stands there.
+        /// The invalid operator.
         found: String,
     },
-    /// Not a field.
+    /// A field is invalid.
     #[error("character {at}: `{found}` is not a field: begin with `header.` or `json.`")]
     Field {
         /// The position, in characters from 1.
         at: usize,
-        /// What stands there.
+        /// The invalid field.
         found: String,
     },
-    /// A header has one name.
+    /// A header name contains an unquoted dot.
     #[error("character {at}: a header has one name; quote it if there are dots in it")]
     HeaderName {
-        /// Where the second name begins.
+        /// The position of the dot.
         at: usize,
     },
-    /// A text without end, or with an escape that is none.
+    /// A string is unterminated or contains an invalid escape.
     #[error("character {at}: a text ends with a quote, and knows only \\\" and \\\\ as escapes")]
     Text {
         /// The position, in characters from 1.
         at: usize,
     },
-    /// Not a number.
+    /// A number is invalid or out of range.
     #[error("character {at}: `{found}` is not a number as in JSON, or too large")]
     Number {
-        /// Where it begins.
+        /// The position of the number.
         at: usize,
-        /// What stands there.
+        /// The invalid number.
         found: String,
     },
-    /// This comparison is not for this literal.
+    /// An operator does not support the type of its literal.
     #[error("character {at}: {rule}")]
     Incomparable {
-        /// Where the literal is.
+        /// The position of the literal.
         at: usize,
-        /// What is allowed.
+        /// Description of the supported types.
         rule: &'static str,
     },
-    /// Nested too deep.
+    /// The filter is nested too deeply.
     #[error("character {at}: parentheses and negations nest at most {FILTER_DEPTH_MAX} deep")]
     Depth {
-        /// Where it is too deep.
+        /// The position at which the limit is exceeded.
         at: usize,
     },
     /// Too many tests.
     #[error("character {at}: a filter has at most {FILTER_TESTS_MAX} tests")]
     Tests {
-        /// Where the first begins that is one too many.
+        /// The position of the first test over the limit.
         at: usize,
     },
 }
 
 impl Filter {
-    /// The filter as it was written.
+    /// Returns the filter's source text.
     pub fn as_str(&self) -> &str {
         &self.0.text
     }
 
-    /// Whether a message with this content and these headers passes.
+    /// Returns whether `payload` passes the filter.
     pub fn accepts(&self, payload: &Payload) -> bool {
         self.accepts_parts(&payload.headers, &payload.bytes)
     }

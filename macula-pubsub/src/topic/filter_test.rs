@@ -75,9 +75,9 @@ fn content_that_is_no_json_has_no_fields() {
     }
     assert!(filter("json.1 == 2").accepts(&Payload::new("[1, 2]")));
     let deep = format!("{}1{}", "[".repeat(100_000), "]".repeat(100_000));
-    assert!(filter("json.0").accepts(&Payload::new(deep.clone())), "what nobody asks for is skipped");
+    assert!(filter("json.0").accepts(&Payload::new(deep.clone())), "unreferenced values are skipped");
     let bottom = filter(&format!("json{}", ".0".repeat(200)));
-    assert!(!bottom.accepts(&Payload::new(deep)), "deeper than the reader goes");
+    assert!(!bottom.accepts(&Payload::new(deep)), "exceeds the parser's recursion limit");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn length_depth_and_number_of_tests_are_bounded() {
     assert_eq!(long.parse::<Filter>(), Err(FilterError::Length(FILTER_BYTES_MAX + 5)));
 }
 
-/// Filters that parse, with few different fields and values, so that both outcomes are common.
+/// Generates valid filters over few fields and values, so that both results are common.
 pub(crate) fn any_filter() -> impl Strategy<Value = String> {
     let field = prop_oneof![
         Just("header.a"),
@@ -197,12 +197,12 @@ pub(crate) fn any_payload() -> impl Strategy<Value = Payload> {
     })
 }
 
-/// The meaning of a test, from a whole JSON document.
+/// Parses the whole document, as a reference for the one-pass parser.
 fn document(payload: &Payload) -> Option<serde_json::Value> {
     serde_json::from_slice(&payload.bytes).ok()
 }
 
-/// The message as the subscriber's node has it.
+/// Round-trips a payload through the wire encoding.
 fn received(payload: &Payload) -> Payload {
     let publisher = NodeId::from_bytes([1; 32]);
     let topic = "a".parse().unwrap();
@@ -213,7 +213,7 @@ fn received(payload: &Payload) -> Payload {
     Incoming::from_frame(publisher, frame).unwrap().content.payload
 }
 
-/// The filter as a publisher has it, from the subscriber's record.
+/// Round-trips a filter through an interest record.
 fn announced(filter: &Filter) -> Filter {
     let want = Want { pattern: "a".parse().unwrap(), filter: Some(filter.clone()), group: None };
     let mut interests = Interests::default();

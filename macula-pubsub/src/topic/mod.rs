@@ -1,4 +1,4 @@
-//! What a subscription wants: patterns of topics, and filters over messages.
+//! Topic patterns and message filters.
 
 pub(crate) mod filter;
 pub(crate) mod pattern;

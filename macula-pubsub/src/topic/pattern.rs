@@ -1,4 +1,4 @@
-//! Which topics a subscription wants: [`Pattern`].
+//! Topic patterns with wildcards.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use macula_proto::Name;
 use macula_proto::limits::{NAME_BYTES_MAX, NAME_SEGMENTS_MAX};
 
-/// A topic, or a family of topics.
+/// A pattern that matches one or more topics.
 ///
-/// Segments are those of a [`Name`], or a wildcard: `*` stands for exactly one segment, `#` for any number of
-/// them, none included. Wildcards may stand anywhere, but only as whole segments.
+/// Each segment is either a [`Name`] segment or a wildcard: `*` matches exactly one segment, and `#` matches
+/// zero or more. Wildcards may appear at any position, but only as whole segments.
 ///
 /// ```
 /// use macula_pubsub::Pattern;
@@ -24,7 +24,7 @@ use macula_proto::limits::{NAME_BYTES_MAX, NAME_SEGMENTS_MAX};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Pattern(Arc<str>);
 
-/// Which rule a pattern breaks.
+/// A pattern is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PatternError {
@@ -42,7 +42,7 @@ pub enum PatternError {
     /// Two dots in a row, or a dot at an end.
     #[error("`{0}` has an empty segment (a dot at an end, or two in a row)")]
     EmptySegment(String),
-    /// A character outside the alphabet.
+    /// The pattern contains an invalid character.
     #[error(
         "`{}` holds {found:?}: a segment is made of A-Z, a-z, 0-9, `_` and `-`, or is `*` or `#`",
         pattern.escape_debug()
@@ -66,7 +66,7 @@ pub enum PatternError {
 /// One segment of a pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Segment<'a> {
-    /// This very segment.
+    /// A literal segment.
     Literal(&'a str),
     /// `*`: any one segment.
     One,
@@ -75,16 +75,16 @@ pub(crate) enum Segment<'a> {
 }
 
 impl Pattern {
-    /// The pattern as it was written.
+    /// Returns the pattern as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether `topic` is of this family.
+    /// Returns whether the pattern matches `topic`.
     pub fn matches(&self, topic: &Name) -> bool {
         let pattern: Vec<Segment<'_>> = self.segments().collect();
-        // Bit i: the first i segments of the pattern are used up. At most 17 states, so the cost is bounded by
-        // 16 × 17 whatever the wildcards.
+        // Simulate an NFA in which bit i means that i pattern segments have matched. With at most 17 states,
+        // the cost is bounded by 16 × 17 steps.
         let mut states = close_over_many(&pattern, 1);
         for segment in topic.segments() {
             let next = pattern.iter().enumerate().filter(|(at, _)| states & (1 << at) != 0);
@@ -98,12 +98,13 @@ impl Pattern {
         states & (1 << pattern.len()) != 0
     }
 
-    /// Whether this names one topic: there is no wildcard.
+    /// Returns whether the pattern has no wildcards.
     pub fn is_exact(&self) -> bool {
         self.segments().all(|segment| matches!(segment, Segment::Literal(_)))
     }
 
-    /// The leading segments without wildcards, at most `depth` of them; empty if the first is a wildcard.
+    /// Returns up to `depth` leading literal segments, or an empty string if the pattern starts with a
+    /// wildcard.
     ///
     /// ```
     /// let pattern: macula_pubsub::Pattern = "a.b.*.d".parse()?;
@@ -130,7 +131,7 @@ impl Pattern {
     }
 }
 
-/// A `#` may stand for nothing: whoever is before it is also behind it.
+/// Adds the state after each active `#`, which may match zero segments.
 fn close_over_many(pattern: &[Segment<'_>], states: u32) -> u32 {
     pattern.iter().enumerate().fold(states, |states, (at, segment)| match segment {
         Segment::Many if states & (1 << at) != 0 => states | (1 << (at + 1)),
@@ -139,7 +140,7 @@ fn close_over_many(pattern: &[Segment<'_>], states: u32) -> u32 {
 }
 
 impl From<&Name> for Pattern {
-    /// The pattern that matches this topic alone.
+    /// Returns the pattern that matches only `topic`.
     fn from(topic: &Name) -> Self {
         Self(topic.as_str().into())
     }

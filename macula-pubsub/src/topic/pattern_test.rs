@@ -10,7 +10,7 @@ fn matches(pattern_text: &str, topic: &str) -> bool {
     pattern(pattern_text).matches(&topic.parse().unwrap())
 }
 
-/// The definition, word by word; exponential, which is fine for a few segments.
+/// Reference implementation of matching. Takes exponential time, which is fine for a few segments.
 fn naive(pattern: &[&str], topic: &[&str]) -> bool {
     match (pattern.split_first(), topic.split_first()) {
         (None, None) => true,
@@ -29,7 +29,7 @@ pub(crate) fn naive_match(pattern: &str, topic: &str) -> bool {
     naive(&pattern, &topic)
 }
 
-/// Few different segments, so that matches are common.
+/// Generates patterns from few distinct segments, so that matches are common.
 pub(crate) fn any_pattern() -> impl Strategy<Value = String> {
     let segment = prop_oneof![Just("a"), Just("b"), Just("c"), Just("*"), Just("#")];
     prop::collection::vec(segment, 1..7).prop_map(|segments| segments.join("."))

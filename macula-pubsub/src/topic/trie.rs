@@ -1,4 +1,4 @@
-//! A trie of patterns: which of many subscriptions match a topic, without asking each of them.
+//! A trie for matching a topic against many patterns at once.
 //!
 //! ```text
 //!   patterns      a.b   a.*   a.#.z            (root)
@@ -10,9 +10,9 @@
 //!                                                       (3)
 //! ```
 //!
-//! A topic walks the trie with a set of nodes, each at most once for each of its segments. The cost depends on how
-//! many *different* nodes fit the topic, not on how many subscriptions there are. Equivalent runs of wildcards
-//! (`#.#`, `#.*`, `*.#.#`) are stored in one form, so that behind a `#` there is never another wildcard.
+//! Matching advances a set of active nodes, visiting each at most once per topic segment. The cost depends on
+//! the number of distinct matching nodes, not on the number of subscriptions. Runs of wildcards (`#.#`,
+//! `#.*`, `*.#.#`) are normalized so that a `#` is never followed by another wildcard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use macula_proto::Name;
 use crate::Pattern;
 use crate::topic::pattern::Segment;
 
-/// Patterns with values. `K` tells apart the values of one pattern.
+/// A map from patterns to values. `K` distinguishes values that share a pattern.
 ///
 /// ```
 /// use macula_pubsub::Trie;
@@ -48,7 +48,7 @@ struct Node<K, V> {
     literals: BTreeMap<Arc<str>, usize>,
     one: Option<usize>,
     many: Option<usize>,
-    /// Reached by `#`: takes any segment and stays.
+    /// Whether this is a `#` node, which stays active on any segment.
     takes_any: bool,
     values: BTreeMap<K, V>,
 }
@@ -56,22 +56,22 @@ struct Node<K, V> {
 const ROOT: usize = 0;
 
 impl<K: Ord, V> Trie<K, V> {
-    /// An empty trie.
+    /// Creates an empty trie.
     pub fn new() -> Self {
         Self { nodes: vec![Node::new(false)], free: Vec::new(), len: 0 }
     }
 
-    /// How many values there are.
+    /// Returns the number of values.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
+    /// Returns whether the trie has no values.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Adds a value; returns the one that it replaces.
+    /// Inserts a value, and returns the one that it replaces.
     pub fn insert(&mut self, pattern: &Pattern, key: K, value: V) -> Option<V> {
         let mut at = ROOT;
         for segment in canonical(pattern) {
@@ -85,7 +85,7 @@ impl<K: Ord, V> Trie<K, V> {
         replaced
     }
 
-    /// Takes a value out, with the nodes that nothing else needs.
+    /// Removes a value, and frees the nodes that become unused.
     pub fn remove(&mut self, pattern: &Pattern, key: &K) -> Option<V> {
         let segments = canonical(pattern);
         let mut path = vec![ROOT];
@@ -105,8 +105,7 @@ impl<K: Ord, V> Trie<K, V> {
         Some(removed)
     }
 
-    /// Calls `found` with every value whose pattern matches `topic`, each once. Returns how many nodes were
-    /// looked at, which is the cost.
+    /// Calls `found` once for each value whose pattern matches `topic`. Returns the number of nodes visited.
     pub fn matching<'a>(&'a self, topic: &Name, mut found: impl FnMut(&'a K, &'a V)) -> usize {
         let mut active = Vec::with_capacity(8);
         self.enter(ROOT, &mut active);
@@ -116,7 +115,7 @@ impl<K: Ord, V> Trie<K, V> {
             for &at in &active {
                 self.step(at, segment, &mut next);
             }
-            // A `#` node stays and may also be entered anew.
+            // A `#` node can both stay active and be entered again.
             next.sort_unstable();
             next.dedup();
             visited += next.len();
@@ -129,7 +128,7 @@ impl<K: Ord, V> Trie<K, V> {
         visited
     }
 
-    /// Where one segment leads to from a node.
+    /// Appends the successors of node `at` on `segment` to `next`.
     fn step(&self, at: usize, segment: &str, next: &mut Vec<usize>) {
         let node = &self.nodes[at];
         if node.takes_any {
@@ -143,7 +142,7 @@ impl<K: Ord, V> Trie<K, V> {
         }
     }
 
-    /// Being at a node is also being at its `#`, which may stand for nothing.
+    /// Activates a node along with its `#` child, which may match zero segments.
     fn enter(&self, at: usize, active: &mut Vec<usize>) {
         active.push(at);
         active.extend(self.nodes[at].many);
@@ -210,7 +209,8 @@ impl<K: Ord, V> Node<K, V> {
     }
 }
 
-/// The segments, with each run of wildcards that holds a `#` written as its `*`s and then one `#`.
+/// Returns the pattern's segments, rewriting each run of wildcards that contains a `#` as its `*`s followed
+/// by a single `#`.
 fn canonical(pattern: &Pattern) -> Vec<Segment<'_>> {
     let mut segments = Vec::with_capacity(8);
     let mut owes_many = false;

@@ -1,4 +1,4 @@
-//! The messages that neighbours may still ask for: bounded in number, bytes and age.
+//! Cache of messages that neighbours may request, bounded by count, size and age.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::effect::{Body, Parcel, SPAN_NUMBERS_MAX, StreamId};
 #[derive(Debug)]
 pub(crate) struct Cache<M> {
     parcels: BTreeMap<(StreamId, u64), Parcel<M>>,
-    /// The oldest first.
+    /// Insertion times, oldest first.
     ages: VecDeque<(Timestamp, StreamId, u64)>,
     bytes: usize,
     messages_max: usize,
@@ -48,7 +48,7 @@ impl<M: Body> Cache<M> {
         self.parcels.get(&(stream, number))
     }
 
-    /// Which ones were put within so long, the newest first; at most as many as are asked for at a time.
+    /// Iterates over the messages inserted in the last `within`, newest first, up to the size of one request.
     pub(crate) fn lately(&self, now: Timestamp, within: Duration) -> impl Iterator<Item = (StreamId, u64)> {
         let ages = self.ages.iter().rev().take(SPAN_NUMBERS_MAX as usize - 1);
         let lately = ages.take_while(move |(at, ..)| now.since(*at) <= within);
@@ -57,7 +57,7 @@ impl<M: Body> Cache<M> {
 
     fn is_too_much(&self, now: Timestamp) -> bool {
         let is_old = self.ages.front().is_some_and(|(at, ..)| now.since(*at) > self.ttl);
-        // The newest stays, however large it is.
+        // The newest message is kept even if it exceeds the size limit.
         let is_full = self.parcels.len() > 1 && self.bytes > self.bytes_max;
         is_old || is_full || self.parcels.len() > self.messages_max
     }

@@ -1,49 +1,50 @@
-//! What bounds a tree, and how fast it reacts.
+//! Limits and timeouts for trees.
 
 use std::time::Duration;
 
-/// The bounds of one node's part in one tree. The defaults are measured for 1,000 nodes and 5 % loss
+/// Parameters for a node's membership in one tree. The defaults are tuned for 1,000 nodes and 5 % loss
 /// (`cargo xtask sim --scenario fanout`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeConfig {
-    /// How many links a node looks for. Default 7: with 5, ways among 1,000 nodes get longer than 12 hops when copies
-    /// are lost.
+    /// Target size of the active view. Defaults to 7; with 5, paths among 1,000 nodes exceed 12 hops under
+    /// loss.
     pub links_wanted: usize,
-    /// How many links a node accepts, so that newcomers find somebody. It also bounds how many copies of a message a node
-    /// sends on. Default 8.
+    /// Maximum size of the active view, which leaves room for newcomers. Also limits how many copies of a
+    /// message a node forwards. Defaults to 8.
     pub links_max: usize,
-    /// How many others a node remembers for when it loses a link. Default 32.
+    /// Maximum size of the passive view, from which lost links are replaced. Defaults to 32.
     pub known_max: usize,
-    /// How long an asked node has to answer before another one is asked. Default 2 s.
+    /// Time to wait for the answer to a link request before trying another node. Defaults to 2 s.
     pub ask_timeout: Duration,
-    /// How often something is said over a quiet link. Default 3 s.
+    /// Keep-alive interval for idle links. Defaults to 3 s.
     pub keep_alive: Duration,
-    /// A link over which nothing was heard for so long is gone. Default 16 s: five words in a row were lost.
+    /// Idle timeout after which a link is dropped. Defaults to 16 s, or five lost keep-alives.
     pub silence_max: Duration,
-    /// How often a node exchanges some of whom it knows with a neighbour. Default 20 s.
+    /// Interval between passive view shuffles with a neighbour. Defaults to 20 s.
     pub shuffle_interval: Duration,
-    /// How long announcements of messages are collected for one frame. Default 30 ms.
+    /// Time for which announcements (`IHAVE`) are batched into one frame. Defaults to 30 ms.
     pub batch: Duration,
-    /// How long a node waits for an announced message before it asks for it. Default 600 ms: longer than the way
-    /// through the tree differs from the way of the announcement, also where a few lost packets are sent again on it.
+    /// Time to wait for an announced message before requesting it. Should exceed the delay of the eager path
+    /// relative to the announcement, including a few retransmissions. Defaults to 600 ms.
     pub patience: Duration,
-    /// How long a node asks for a message, one neighbour after the other, before it counts it as lost and delivers what
-    /// came after it. Default 5 s.
+    /// Time spent requesting a missing message from successive neighbours before it is counted as lost and
+    /// skipped. Defaults to 5 s.
     pub give_up: Duration,
-    /// How often what was received lately is announced again, in case announcements were lost. Default 1 s.
+    /// Interval at which recent messages are announced again, in case announcements were lost. Defaults to 1
+    /// s.
     pub repeat_interval: Duration,
-    /// How long a stream is held back whose publisher has just begun to use the tree, because earlier messages may still come
-    /// directly. Default 500 ms.
+    /// Delivery delay for a stream whose publisher has just switched to the tree, since earlier direct
+    /// messages may still be in flight. Defaults to 500 ms.
     pub opening: Duration,
-    /// Most publishers of which a node keeps the order; those that were silent for longest go first. Default 1,024.
+    /// Maximum number of publishers tracked. The least recently active is evicted first. Defaults to 1,024.
     pub streams_max: usize,
-    /// Most messages of one publisher that wait for an earlier one. Default 256.
+    /// Maximum number of out-of-order messages buffered per publisher. Defaults to 256.
     pub held_max: usize,
-    /// Most messages kept for neighbours that may ask for them. Default 4,096.
+    /// Maximum number of messages cached for neighbours' requests. Defaults to 4,096.
     pub cache_messages: usize,
-    /// Most bytes of them. Default 4 MiB.
+    /// Maximum total size of the cached messages, in bytes. Defaults to 4 MiB.
     pub cache_bytes: usize,
-    /// How long they are kept. Default 15 s.
+    /// Time for which messages stay cached. Defaults to 15 s.
     pub cache_ttl: Duration,
 }
 

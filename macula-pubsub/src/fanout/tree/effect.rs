@@ -1,126 +1,127 @@
-//! What a tree's nodes say to each other, and what a machine asks its driver to do.
+//! Messages of the tree protocol, and the effects that the state machine emits.
 
 use macula_proto::{Contact, NodeId};
 
-/// Most ranges in one announcement or request.
+/// Maximum number of spans in one announcement or request.
 pub const SPANS_MAX: usize = 64;
 
-/// Most numbers in one range.
+/// Maximum number of messages in one span.
 pub const SPAN_NUMBERS_MAX: u64 = 256;
 
-/// Most contacts in one word.
+/// Maximum number of contacts in one control message.
 pub const CONTACTS_MAX: usize = 8;
 
-/// In a [`Span`]: how far its messages are from their publisher is not said.
+/// Value of [`Span::hops`] when the hop count is not reported.
 pub const HOPS_UNKNOWN: u32 = u32::MAX;
 
-/// All messages of one publisher in one tree, for as long as it counts them without a gap.
+/// Identifies a gapless sequence of messages from one publisher in one tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
     /// The publisher.
     pub origin: NodeId,
-    /// Drawn anew whenever the publisher begins to count from 1.
+    /// Random value, regenerated whenever the publisher restarts its numbering.
     pub run: u64,
 }
 
-/// Messages of one stream, by number.
+/// An inclusive range of message numbers in one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Whose.
+    /// The stream that the messages belong to.
     pub stream: StreamId,
     /// The first number.
     pub first: u64,
     /// The last number.
     pub last: u64,
-    /// How many times the last of them was sent until it came to whoever announces it. Only older nodes care; [`HOPS_UNKNOWN`] is no
-    /// news to them.
+    /// Hop count of the last message at the announcing node. Used only by older versions, which ignore
+    /// [`HOPS_UNKNOWN`].
     pub hops: u32,
-    /// The receiver wants this publisher's messages pushed, and these are not: they came on request.
+    /// Whether these messages are announced to an eager peer instead of pushed, because the sender had to
+    /// request them.
     pub late: bool,
 }
 
-/// What is carried: what the machine must know of a message's content.
+/// Message content, which is opaque to the state machine apart from its size.
 pub trait Body: Clone {
-    /// Its size, in bytes.
+    /// Returns the size in bytes.
     fn bytes(&self) -> usize;
 }
 
-/// A message in a tree.
+/// A message broadcast through a tree (`GOSSIP` in Plumtree).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parcel<M> {
-    /// Whose.
+    /// The stream that the message belongs to.
     pub stream: StreamId,
-    /// Its number: from 1, without gaps.
+    /// Position in the stream, counted from 1 without gaps.
     pub number: u64,
-    /// The oldest number that was published a few seconds before this one, or later: who hears of the stream for the
-    /// first time begins there.
+    /// Oldest number published in the few seconds before this message. A node that is new to the stream
+    /// starts there.
     pub since: u64,
-    /// Shortly before number 1, the publisher sent directly what has no number.
+    /// Whether the publisher sent unnumbered messages directly shortly before number 1.
     pub continued: bool,
-    /// How many times it was sent so far.
+    /// Number of hops travelled so far.
     pub hops: u32,
-    /// It was asked for.
+    /// Whether this copy answers a request.
     pub answer: bool,
-    /// The message itself.
+    /// The content.
     pub body: M,
 }
 
-/// What one node of a tree says to another.
+/// A control message between the members of a tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// Asks for a link. `urgent`: it has none.
+    /// Requests a link (`NEIGHBOR` in HyParView).
     Ask {
-        /// It must not be refused.
+        /// Whether the sender has no links, in which case the request must not be refused.
         urgent: bool,
     },
-    /// The link stands.
+    /// Accepts a link request.
     Accept,
-    /// There is no room.
+    /// Refuses a link request because the active view is full.
     Refuse {
-        /// Who else could be asked.
+        /// Other nodes to try.
         others: Vec<Contact>,
     },
-    /// There is no link (any more).
+    /// Closes the link, or reports that none exists.
     Leave,
-    /// What was pushed had come already: everything is to be announced instead.
+    /// Asks the receiver to switch to lazy push, after it pushed a duplicate (`PRUNE`).
     Prune,
-    /// Messages that can be asked for. Without any, a sign of life.
+    /// Announces available messages (`IHAVE`). An empty list serves as a keep-alive.
     Have(Vec<Span>),
-    /// Asks for messages.
+    /// Requests messages, and optionally eager push (`GRAFT`).
     Want {
-        /// Which. A span whose last number is below its first names a publisher, and no message.
+        /// The requested messages. An empty span (`last < first`) only identifies a publisher.
         spans: Vec<Span>,
-        /// From now on, the messages of the same publishers are to be pushed; those of all, if there are no spans.
+        /// Whether to push future messages from these publishers, or from all if `spans` is empty.
         graft: bool,
     },
-    /// Some of whom the sender knows; `reply` asks for the same.
+    /// Shares a sample of the sender's peers (`SHUFFLE` in HyParView).
     Others {
-        /// Who.
+        /// The sampled peers.
         others: Vec<Contact>,
-        /// Whether it is a question.
+        /// Whether the receiver should reply with its own sample.
         reply: bool,
     },
 }
 
-/// What the driver is to do.
+/// An action for the driver to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<M> {
-    /// Say something.
+    /// Send a control message.
     Tell {
-        /// To whom.
+        /// The recipient.
         to: Contact,
-        /// What.
+        /// The control message.
         word: Word,
     },
     /// Send a message.
     Push {
-        /// To whom.
+        /// The recipients.
         to: Vec<NodeId>,
-        /// What; `hops` counts this one.
+        /// The message, whose `hops` includes this hop.
         parcel: Parcel<M>,
     },
-    /// Hand a message to the subscribers here: in order for each stream, none twice.
+    /// Deliver a message to local subscribers. Each stream is delivered in order, without duplicates.
     Deliver(Parcel<M>),
-    /// There are no links, and nobody is known who could be asked: more contacts are wanted.
+    /// Supply more contacts: the node has no links and no candidates left.
     Alone,
 }

@@ -1,14 +1,14 @@
-//! Links: who is asked for one, who gets one, and when one is over.
+//! Link management, following HyParView (Leitão et al. 2007).
 //!
 //! ```text
-//!   known ── Ask ──▶ asked ── Accept ──▶ linked ── Leave, silence, failure ──▶ known
-//!     ▲                │ Refuse, or no answer in time
-//!     └────────────────┘
+//!   passive ── Ask ──▶ requested ── Accept ──▶ active ── Leave, timeout, failure ──▶ passive
+//!      ▲                   │ Refuse, or timeout
+//!      └───────────────────┘
 //! ```
 //!
-//! A node looks for a few links among those it knows at random, and accepts a few more (as HyParView's active view, Leitão
-//! et al. 2007); so the links of all nodes make a random graph that stays connected when many fail at once. Whoever has no link
-//! is not refused: somebody else has to go, and finds another one.
+//! Each node links to a few random peers from its passive view and accepts a few more. The resulting random
+//! graph stays connected even when many nodes fail at once. A node without links is never refused; an
+//! existing neighbour is evicted instead and looks for a replacement.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,40 +19,41 @@ use rand::seq::IteratorRandom as _;
 use super::effect::{Body, CONTACTS_MAX, Effect, SPANS_MAX, Span, Word};
 use super::machine::{Timer, Tree};
 
-/// How many are asked at a time.
+/// Maximum number of outstanding link requests.
 const ASKED_MAX: usize = 2;
 
-/// Who refused, or did not answer, is not asked again for so long.
+/// Backoff before retrying a peer that refused or did not answer.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// How soon a node without anybody to ask looks again.
+/// Retry interval when there are no candidates to request a link from.
 const SEEK_AGAIN: Duration = Duration::from_secs(2);
 
-/// A neighbour.
+/// A neighbour in the active view.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) contact: Contact,
-    /// Publishers whose messages it wants pushed; those of all others are announced.
+    /// Publishers whose messages are pushed eagerly to this neighbour. All others are only announced.
     wants: BTreeSet<NodeId>,
-    /// It wants the messages of all pushed: publishers may not know of it, or it is an older node, which cannot say whose.
+    /// Whether all messages are pushed eagerly, because the neighbour is unlisted or is an older version that
+    /// cannot graft per publisher.
     wants_all: bool,
     pub(super) heard: Timestamp,
     pub(super) told: Timestamp,
-    /// When it was last asked not to push.
+    /// When a prune was last sent to this neighbour.
     pub(super) pruned: Option<Timestamp>,
-    /// It could not take a message, and has been announced to since.
+    /// Whether the link overflowed again after being switched to lazy push.
     pub(super) was_slow: bool,
     waiting: Vec<Span>,
 }
 
-/// Somebody who could be asked for a link.
+/// An entry in the passive view.
 #[derive(Debug)]
 pub(super) struct Known {
     contact: Contact,
     not_before: Timestamp,
 }
 
-/// Somebody who was asked.
+/// An outstanding link request.
 #[derive(Debug)]
 pub(super) struct Asked {
     contact: Contact,
@@ -73,17 +74,17 @@ impl Link {
         }
     }
 
-    /// Whether a publisher's messages are pushed there.
+    /// Returns whether messages from `origin` are pushed eagerly.
     pub(super) fn pushes(&self, origin: &NodeId) -> bool {
         self.wants_all || self.wants.contains(origin)
     }
 
-    /// Whether those of all are, also of publishers that are not known yet.
+    /// Returns whether all messages are pushed eagerly, including those of future publishers.
     pub(super) fn wants_all(&self) -> bool {
         self.wants_all
     }
 
-    /// Whether any are.
+    /// Returns whether any publisher's messages are pushed eagerly.
     pub(super) fn is_eager(&self) -> bool {
         self.wants_all || !self.wants.is_empty()
     }
@@ -98,12 +99,13 @@ impl Link {
         self.wants_all = false;
     }
 
-    /// A publisher is forgotten.
+    /// Removes `origin` from the eager set.
     pub(super) fn forget(&mut self, origin: &NodeId) {
         self.wants.remove(origin);
     }
 
-    /// Announces with the next batch. When too much waits, the oldest is left to the repetition.
+    /// Queues an announcement for the next batch. On overflow, drops the oldest, which the periodic repeat
+    /// covers.
     pub(super) fn announce(&mut self, span: Span) {
         match self.waiting.last_mut() {
             Some(last)
@@ -120,7 +122,7 @@ impl Link {
 }
 
 impl<M: Body> Tree<M> {
-    /// Learns of nodes that are, or are going to be, part of this tree.
+    /// Adds current or prospective members of the tree to the passive view.
     pub fn learn(&mut self, now: Timestamp, contacts: Vec<Contact>) {
         for contact in contacts {
             if contact.id == self.me.id {
@@ -142,7 +144,7 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// A node is gone, or a link to it failed.
+    /// Handles the loss of a peer or of the link to it.
     pub fn on_lost(&mut self, now: Timestamp, peer: &NodeId) {
         self.asked.remove(peer);
         if self.unlink(now, peer) {
@@ -151,7 +153,8 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// There was no room for a message to a neighbour. For now it is announced to; if that happens again, it has to go.
+    /// Handles a full send queue. The neighbour is first switched to lazy push, and dropped if the queue
+    /// keeps overflowing.
     pub fn on_slow(&mut self, now: Timestamp, peer: &NodeId, out: &mut Vec<Effect<M>>) {
         let Some(link) = self.links.get_mut(peer) else { return };
         if !link.is_eager() && std::mem::replace(&mut link.was_slow, true) {
@@ -163,15 +166,14 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Lets one of many links go, so that another one is looked for. By that, parts of a tree that were cut off from each other find
-    /// together again.
+    /// Drops one link if there are enough, so that a new one is sought. This heals partitions of the tree.
     pub fn change_link(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         if self.links.len() >= self.config.links_wanted {
             self.make_room(now, out);
         }
     }
 
-    /// Says goodbye to all.
+    /// Closes all links and notifies the neighbours.
     pub fn leave(&mut self, out: &mut Vec<Effect<M>>) {
         for (_, link) in std::mem::take(&mut self.links) {
             out.push(Effect::Tell { to: link.contact, word: Word::Leave });
@@ -202,7 +204,7 @@ impl<M: Body> Tree<M> {
         match asked {
             Some(Asked { contact, .. }) if self.links.len() < self.config.links_max => {
                 self.link(now, contact.clone());
-                // It may know nobody else yet.
+                // The new neighbour may not know any other peers yet.
                 self.exchange(now, contact.clone(), out);
                 self.rely_on(now, contact, out);
                 self.timers.set_by(Timer::Seek, now);
@@ -252,7 +254,7 @@ impl<M: Body> Tree<M> {
         self.learn(now, others);
     }
 
-    /// Asks for links while there are too few.
+    /// Sends link requests while the active view is below its target size.
     pub(super) fn seek(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         let late: Vec<NodeId> =
             self.asked.iter().filter(|(_, asked)| asked.until <= now).map(|(id, _)| *id).collect();
@@ -278,7 +280,7 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Keeps quiet links and gives silent ones up.
+    /// Sends keep-alives on idle links, and drops links that have timed out.
     pub(super) fn keep(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         let silent: Vec<NodeId> = self
             .links
@@ -296,7 +298,7 @@ impl<M: Body> Tree<M> {
         self.timers.set(Timer::Keep, now + self.config.keep_alive);
     }
 
-    /// Exchanges contacts with any neighbour.
+    /// Exchanges contacts with a random neighbour.
     pub(super) fn shuffle(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         self.timers.set(Timer::Shuffle, now + self.config.shuffle_interval);
         if let Some(to) = self.links.values().map(|link| link.contact.clone()).choose(&mut self.rng) {
@@ -304,14 +306,14 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Tells a neighbour of some others, and asks it for the same.
+    /// Sends a sample of contacts to a neighbour and requests one in return.
     fn exchange(&mut self, now: Timestamp, to: Contact, out: &mut Vec<Effect<M>>) {
         let mut others = self.some_others(&to.id, CONTACTS_MAX - 1);
         others.push(self.me.clone());
         self.tell(now, to, Word::Others { others, reply: true }, out);
     }
 
-    /// Sends the announcements that wait.
+    /// Sends the queued announcements.
     pub(super) fn flush(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         for link in self.links.values_mut() {
             for spans in std::mem::take(&mut link.waiting).chunks(SPANS_MAX) {
@@ -328,7 +330,7 @@ impl<M: Body> Tree<M> {
         self.linked_since.get_or_insert(now);
     }
 
-    /// Has a neighbour push everything, if publishers may not know of this node.
+    /// Asks a neighbour to push all messages, if this node is unlisted.
     pub(super) fn rely_on(&mut self, now: Timestamp, neighbour: Contact, out: &mut Vec<Effect<M>>) {
         if self.is_unlisted() {
             self.tell(now, neighbour, Word::Want { spans: Vec::new(), graft: true }, out);
@@ -350,7 +352,7 @@ impl<M: Body> Tree<M> {
         true
     }
 
-    /// Lets a link go for another one; rather one over which nothing is pushed.
+    /// Evicts a random neighbour, preferring one that is lazy in both directions.
     fn make_room(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         let feeds = |peer: &NodeId| self.streams.values().any(|stream| stream.feeder.as_ref() == Some(peer));
         let lazy = self.links.iter().filter(|(peer, link)| !link.is_eager() && !feeds(peer));
@@ -364,7 +366,7 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Somebody to be asked, at random.
+    /// Picks a random candidate from the passive view.
     fn draw(&mut self, now: Timestamp) -> Option<Contact> {
         let free = self.known.iter().filter(|(id, known)| {
             known.not_before <= now && !self.links.contains_key(id) && !self.asked.contains_key(id)
@@ -378,7 +380,7 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Some of those this node is linked to or knows, but not `to`.
+    /// Samples the active and passive views, excluding `to`.
     fn some_others(&mut self, to: &NodeId, count: usize) -> Vec<Contact> {
         let linked = self.links.values().map(|link| &link.contact);
         let all = linked.chain(self.known.values().map(|known| &known.contact));

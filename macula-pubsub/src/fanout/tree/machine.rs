@@ -1,4 +1,4 @@
-//! [`Tree`]: one node's part in the tree of one topic or pattern.
+//! The [`Tree`] state machine.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,19 +14,20 @@ use super::links::{Asked, Known, Link};
 use super::metrics::TreeMetrics;
 use super::stream::Stream;
 
-/// Who has had links for so long has heard of all that is going on.
+/// Time after which a linked node is assumed to know of all active streams.
 const SETTLED: Duration = Duration::from_secs(5);
 
-/// The same for a node that publishers do not know: its neighbours have announced to it what came lately, and nothing comes directly.
+/// [`SETTLED`] for unlisted nodes. It is shorter because they receive no direct copies, and only need their
+/// neighbours' announcements.
 const SETTLED_UNLISTED: Duration = Duration::from_millis(1_500);
 
-/// Publishers of which there are only announcements, at most.
+/// Maximum number of streams known only from announcements.
 const UNBORN_MAX: usize = 64;
 
-/// One node's part in one tree.
+/// State machine for one node's membership in one tree.
 ///
-/// Each method takes the time, which must not go back, and may append to `out`: carry the effects out in that order. Whenever
-/// [`deadline`](Self::deadline) has come, call [`on_timeout`](Self::on_timeout).
+/// The time passed to its methods must be monotonic. The caller must execute the effects appended to `out` in
+/// order, and call [`on_timeout`](Self::on_timeout) whenever [`deadline`](Self::deadline) is reached.
 #[derive(Debug)]
 pub struct Tree<M> {
     pub(super) me: Contact,
@@ -39,7 +40,7 @@ pub struct Tree<M> {
     pub(super) streams: BTreeMap<NodeId, Stream<M>>,
     pub(super) cache: Cache<M>,
     pub(super) timers: Timers<Timer>,
-    /// Since when there has been a link.
+    /// Start of the current period with at least one link.
     pub(super) linked_since: Option<Timestamp>,
     /// See [`set_unlisted`](Self::set_unlisted).
     is_unlisted: bool,
@@ -47,33 +48,33 @@ pub struct Tree<M> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    /// Announcements wait.
+    /// Send the queued announcements.
     Batch,
-    /// Missing messages of a publisher are to be asked for.
+    /// Request this publisher's missing messages.
     Repair(NodeId),
-    /// A publisher's order begins.
+    /// Start delivering this publisher's stream.
     Open(NodeId),
-    /// More links are wanted.
+    /// Request more links.
     Seek,
-    /// Quiet links are to be kept, silent ones given up.
+    /// Send keep-alives and drop timed-out links.
     Keep,
-    /// Somebody is to be told of others.
+    /// Exchange contacts with a neighbour.
     Shuffle,
-    /// What came lately is to be announced again.
+    /// Announce recent messages again.
     Repeat,
 }
 
-/// One link, for operators.
+/// Status of a link to a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkInfo {
-    /// To whom.
+    /// The neighbour.
     pub peer: NodeId,
-    /// Whether messages of some publishers are pushed there; those of all others are announced.
+    /// Whether any publisher's messages are pushed eagerly to the neighbour, rather than only announced.
     pub is_eager: bool,
 }
 
 impl<M: Body> Tree<M> {
-    /// A node without links. `seed` is for its random choices.
+    /// Creates a member with no links. `seed` seeds its random number generator.
     pub fn new(now: Timestamp, me: Contact, config: TreeConfig, metrics: TreeMetrics, seed: u64) -> Self {
         let mut timers = Timers::default();
         timers.set(Timer::Keep, now + config.keep_alive);
@@ -94,12 +95,12 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// When [`on_timeout`](Self::on_timeout) is next wanted.
+    /// Returns when [`on_timeout`](Self::on_timeout) must next be called.
     pub fn deadline(&self) -> Option<Timestamp> {
         self.timers.next()
     }
 
-    /// Does what is due.
+    /// Processes all expired timers.
     pub fn on_timeout(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         while let Some(timer) = self.timers.pop(now) {
             match timer {
@@ -114,42 +115,42 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// The links, in order of id.
+    /// Returns the links, sorted by peer id.
     pub fn links(&self) -> Vec<LinkInfo> {
         let info = |(peer, link): (&NodeId, &Link)| LinkInfo { peer: *peer, is_eager: link.is_eager() };
         self.links.iter().map(info).collect()
     }
 
-    /// Says whether publishers may not know of this node, so that it gets messages over its links alone. Its neighbours then pass on to
-    /// it what they get directly, too.
+    /// Sets whether this node is unknown to publishers and so depends entirely on its links. If so, its
+    /// neighbours also forward the messages that they receive directly.
     pub fn set_unlisted(&mut self, now: Timestamp, is_unlisted: bool, out: &mut Vec<Effect<M>>) {
         self.is_unlisted = is_unlisted;
         let linked: Vec<Contact> = self.links.values().map(|link| link.contact.clone()).collect();
         linked.into_iter().for_each(|neighbour| self.rely_on(now, neighbour, out));
     }
 
-    /// Whether that is so.
+    /// Returns the value last passed to [`set_unlisted`](Self::set_unlisted).
     pub fn is_unlisted(&self) -> bool {
         self.is_unlisted
     }
 
-    /// Whether this node has had links for so long that it misses nothing that is published from now on.
+    /// Returns whether this node has been linked long enough not to miss any future message.
     pub fn is_settled(&self, now: Timestamp) -> bool {
         let after = if self.is_unlisted { SETTLED_UNLISTED } else { SETTLED };
         self.linked_since.is_some_and(|since| now.since(since) >= after)
     }
 
-    /// Since when this node has had links; `None`: it has none.
+    /// Returns the time since which this node has had links, or `None` if it has none.
     pub fn linked_since(&self) -> Option<Timestamp> {
         self.linked_since
     }
 
-    /// Whether a node is a neighbour.
+    /// Returns whether `peer` is a neighbour.
     pub fn is_linked(&self, peer: &NodeId) -> bool {
         self.links.contains_key(peer)
     }
 
-    /// Another node of the tree said something.
+    /// Handles a control message from another node.
     pub fn on_word(&mut self, now: Timestamp, from: &Contact, word: Word, out: &mut Vec<Effect<M>>) {
         let is_linked = self.hear(now, &from.id);
         match word {
@@ -165,12 +166,12 @@ impl<M: Body> Tree<M> {
             }
             Word::Have(spans) if is_linked => self.on_have(now, from.id, &spans, out),
             Word::Want { spans, graft } if is_linked => self.on_want(from.id, &spans, graft, out),
-            // It believes in a link that there is not.
+            // The sender assumes a link that does not exist.
             Word::Have(_) | Word::Want { .. } => self.tell(now, from.clone(), Word::Leave, out),
         }
     }
 
-    /// A message came by the tree, or from its publisher, which need not have a link: it comes in here.
+    /// Handles a message from a neighbour, or from its publisher, which needs no link.
     pub fn on_parcel(&mut self, now: Timestamp, from: NodeId, parcel: Parcel<M>, out: &mut Vec<Effect<M>>) {
         let is_linked = self.hear(now, &from);
         let origin = parcel.stream.origin;
@@ -187,7 +188,7 @@ impl<M: Body> Tree<M> {
             return self.came_twice(now, from, &parcel, out);
         }
         let begins = if stream.reorder.is_open() {
-            // What came before was sent directly.
+            // Earlier messages were sent directly.
             stream.reorder.floor()
         } else if is_settled {
             parcel.since
@@ -197,7 +198,7 @@ impl<M: Body> Tree<M> {
         let have = self.note_arrival(now, from, &parcel, begins);
         self.cache.put(now, parcel.clone());
         self.spread(now, &have, &parcel, out);
-        // A newcomer is sent a copy directly as well; an earlier one may still be on its way, behind a handshake.
+        // A new member also gets direct copies, and an earlier one may still be delayed by a handshake.
         let opening = match (is_settled, parcel.continued) {
             _ if self.is_unlisted => Duration::ZERO,
             (false, _) => SETTLED,
@@ -208,8 +209,10 @@ impl<M: Body> Tree<M> {
         self.timers.set_by(Timer::Repeat, now + self.config.repeat_interval);
     }
 
-    /// A message came directly from its publisher, for this node alone: it has its place in the order, and goes no further. For
-    /// neighbours that rely on this node, its publisher is asked for a copy that does.
+    /// Handles a direct copy from the publisher, which is delivered in order but cannot be forwarded.
+    ///
+    /// If a neighbour depends on this node for all messages, a forwardable copy is requested from the
+    /// publisher.
     pub fn on_direct(&mut self, now: Timestamp, parcel: Parcel<M>, out: &mut Vec<Effect<M>>) {
         let patience = self.config.patience;
         let origin = parcel.stream.origin;
@@ -235,7 +238,7 @@ impl<M: Body> Tree<M> {
         self.set_repair(origin);
     }
 
-    /// Publishes a message of this node. Its number must be one more than the last one's.
+    /// Broadcasts a message published by this node. Message numbers must be consecutive.
     pub fn publish(&mut self, now: Timestamp, parcel: Parcel<M>, out: &mut Vec<Effect<M>>) {
         self.cache.put(now, parcel.clone());
         if let Some(own) = self.stream(now, parcel.stream) {
@@ -246,12 +249,13 @@ impl<M: Body> Tree<M> {
         self.timers.set_by(Timer::Repeat, now + self.config.repeat_interval);
     }
 
-    /// Notes that a neighbour is alive; `false`: it is none.
+    /// Records activity from `peer`. Returns `false` if it is not a neighbour.
     fn hear(&mut self, now: Timestamp, peer: &NodeId) -> bool {
         self.links.get_mut(peer).map(|link| link.heard = now).is_some()
     }
 
-    /// The stream of a message, which is new if its publisher has begun to count anew. `None` if it is older than that.
+    /// Returns the state for `id`, resetting it if the publisher has restarted its numbering. Returns `None`
+    /// for a superseded stream.
     pub(super) fn stream(&mut self, now: Timestamp, id: StreamId) -> Option<&mut Stream<M>> {
         let known = self.streams.get(&id.origin);
         if known.is_some_and(|known| known.superseded == Some(id.run)) {
@@ -282,12 +286,13 @@ impl<M: Body> Tree<M> {
         self.timers.cancel(Timer::Open(*origin));
     }
 
-    /// Whether one more publisher may be known by announcements alone.
+    /// Returns whether another stream may be created from an announcement alone.
     pub(super) fn has_room_for_unborn(&self) -> bool {
         self.streams.values().filter(|stream| stream.seen.is_none()).count() < UNBORN_MAX
     }
 
-    /// Delivers a message when it is its turn. `opening`: how long a new stream is held back.
+    /// Buffers a message and delivers all that are in order. Delivery of a new stream is delayed by
+    /// `opening`.
     fn put_in_order(
         &mut self,
         now: Timestamp,
@@ -327,7 +332,7 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Says something, and notes it at the link if there is one.
+    /// Sends a control message, and postpones the link's next keep-alive.
     pub(super) fn tell(&mut self, now: Timestamp, to: Contact, word: Word, out: &mut Vec<Effect<M>>) {
         if let Some(link) = self.links.get_mut(&to.id) {
             link.told = now;

@@ -1,30 +1,30 @@
-//! What the trees of a node count.
+//! Metrics for trees.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
-/// One node's counts, for all its trees together.
+/// Counters aggregated over all of a node's trees.
 #[derive(Clone, Debug, Default)]
 pub struct TreeMetrics {
-    /// Copies pushed on.
+    /// Copies forwarded by eager push.
     pub pushed: Counter,
-    /// Copies sent because they were asked for.
+    /// Copies sent in response to a request.
     pub answered: Counter,
-    /// Copies that had come before.
+    /// Duplicate copies received.
     pub duplicates: Counter,
-    /// Requests for messages that were announced and did not come.
+    /// Requests for messages that were announced but did not arrive.
     pub wanted: Counter,
-    /// Messages given up: nobody who announced them sent them.
+    /// Announced messages that never arrived and were skipped.
     pub lost: Counter,
-    /// Links that a tree began to push over, because nothing came by the others.
+    /// Links switched to eager push because a message did not arrive otherwise.
     pub grafts: Counter,
-    /// Links over which a copy came twice, so that messages are only announced there.
+    /// Links switched to lazy push after a duplicate.
     pub prunes: Counter,
-    /// Links that were made.
+    /// Links established.
     pub links_made: Counter,
-    /// Links that failed, fell silent, or were too slow.
+    /// Links that failed, timed out or were too slow.
     pub links_lost: Counter,
-    /// Requests for a link that were refused.
+    /// Link requests refused.
     pub links_refused: Counter,
 }
 

@@ -1,20 +1,20 @@
-//! The tree of one topic or pattern: how a message gets to thousands of subscribers while no node sends more than a few copies.
+//! Broadcast trees, which deliver a message to thousands of nodes while each forwards only a few copies.
 //!
 //! ```text
-//!   publisher ──▶ ○ ──▶ ○ ──▶ ○        ──▶  pushed: this publisher's tree
-//!                 │     ┆     ┆        ┄┄▶  announced: links beside it, for repair and for other publishers' trees
+//!   publisher ──▶ ○ ──▶ ○ ──▶ ○        ──▶  eager push: this publisher's tree
+//!                 │     ┆     ┆        ┄┄▶  lazy push: announcements, for repair
 //!                 ▼     ▼     ▼
 //!                 ○ ┄┄▶ ○ ──▶ ○
 //! ```
 //!
-//! [`Tree`] is one node's part in it, as a pure machine: links to a few random others, which of them want whose messages pushed,
-//! what is missing and who has it, and the order in which a publisher's messages are delivered. It knows neither
-//! sockets nor what a message is.
+//! [`Tree`] is a sans-IO state machine for one member, based on Plumtree over a HyParView overlay. It
+//! maintains links to a few random peers, tracks which links are eager for each publisher, requests missing
+//! messages, and delivers each publisher's messages in order. Message content is opaque to it.
 //!
 //! # Bounds
-//! Links, nodes known, publishers, messages that wait for their turn, messages kept for others, and missing messages are all
-//! bounded by [`TreeConfig`]; what peers say can replace entries, never add to that. A message that nobody sends within
-//! [`give_up`](TreeConfig::give_up) is counted as lost, and what came after it is delivered.
+//! [`TreeConfig`] bounds the links, known peers, publishers, and buffered, cached and missing messages. Input
+//! from peers can replace entries but never exceed these limits. A message that is still missing after
+//! [`give_up`](TreeConfig::give_up) is counted as lost and skipped.
 //!
 //! # Example
 //! ```
@@ -35,7 +35,7 @@
 //! tree.on_word(now, &contact(2), Word::Ask { urgent: true }, &mut out);
 //! assert_eq!(out, [Effect::Tell { to: contact(2), word: Word::Accept }]);
 //!
-//! // The neighbour wants to be sent what is published here.
+//! // The neighbour asks for eager push.
 //! tree.on_word(now, &contact(2), Word::Want { spans: Vec::new(), graft: true }, &mut out);
 //! out.clear();
 //! let stream = StreamId { origin: contact(1).id, run: 1 };

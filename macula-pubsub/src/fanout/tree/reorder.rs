@@ -1,10 +1,10 @@
-//! The order of one stream: what comes out of turn waits for what is missing before it.
+//! Reorder buffer for one stream.
 //!
 //! ```text
-//!   by the tree ──┐
+//!   via the tree ─┐
 //!                 ├─▶ held ──▶ next, next + 1, … ──▶ delivered
 //!   directly  ────┘    │
-//!                      └── too many wait, or what is missing was given up: the gap is skipped
+//!                      └── buffer full, or the missing message is lost: skip the gap
 //! ```
 
 use std::collections::BTreeMap;
@@ -13,9 +13,9 @@ use super::effect::Parcel;
 
 #[derive(Debug)]
 pub(super) struct Reorder<M> {
-    /// The number to be delivered next; `None` while it is not known where the stream begins.
+    /// Next number to deliver, or `None` until the start of the stream is known.
     next: Option<u64>,
-    /// `None`: given up.
+    /// Buffered messages; `None` marks a lost one.
     held: BTreeMap<u64, Option<Parcel<M>>>,
     held_max: usize,
 }
@@ -29,7 +29,7 @@ impl<M> Reorder<M> {
         self.next.is_some()
     }
 
-    /// From here on things are delivered; what is held before is not.
+    /// Starts delivery at `next` and discards earlier messages, unless delivery has already started.
     pub(super) fn open(&mut self, next: u64) {
         if self.next.is_none() {
             self.next = Some(next);
@@ -37,26 +37,26 @@ impl<M> Reorder<M> {
         }
     }
 
-    /// The stream begins with the first that is held.
+    /// Starts delivery at the first buffered message.
     pub(super) fn open_at_first(&mut self) {
         if let Some(first) = self.held.keys().next() {
             self.open(*first);
         }
     }
 
-    /// The stream begins with this number, or with the first that is held if that is lower.
+    /// Starts delivery at `number` or at the first buffered message, whichever is lower.
     pub(super) fn open_by(&mut self, number: u64) {
         let first = self.held.keys().next().copied().unwrap_or(number);
         self.open(first.min(number));
     }
 
-    /// The numbers before this one that are waited for.
+    /// Returns the missing numbers below `number`.
     pub(super) fn gaps_before(&self, number: u64) -> Vec<u64> {
         let first = self.next.unwrap_or(number).max(number.saturating_sub(self.held_max as u64));
         (first..number).filter(|gap| !self.held.contains_key(gap)).collect()
     }
 
-    /// Takes a message; `false` if it is there, or was delivered.
+    /// Buffers a message. Returns `false` if it is already buffered or delivered.
     pub(super) fn put(&mut self, parcel: Parcel<M>) -> bool {
         let number = parcel.number;
         let is_new =
@@ -70,14 +70,14 @@ impl<M> Reorder<M> {
         is_new
     }
 
-    /// A number will not come.
+    /// Marks `number` as lost.
     pub(super) fn give_up(&mut self, number: u64) {
         if self.next.is_none_or(|next| number >= next) {
             self.held.entry(number).or_insert(None);
         }
     }
 
-    /// The next one in order. A gap is skipped when too many wait behind it.
+    /// Takes the next message in order, skipping a gap if the buffer is over capacity.
     pub(super) fn take(&mut self) -> Option<Parcel<M>> {
         loop {
             let next = self.next?;
@@ -93,7 +93,7 @@ impl<M> Reorder<M> {
         }
     }
 
-    /// Below this, nothing is waited for any more.
+    /// Returns the lowest number that can still be delivered.
     pub(super) fn floor(&self) -> u64 {
         self.next.unwrap_or(0)
     }
@@ -171,6 +171,6 @@ mod tests {
         for number in [7, 5, 6] {
             put(&mut full, number);
         }
-        assert_eq!(taken(&mut full), [5, 6, 7], "it opens when there is no more room");
+        assert_eq!(taken(&mut full), [5, 6, 7], "delivery starts when the buffer overflows");
     }
 }

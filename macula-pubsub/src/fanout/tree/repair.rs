@@ -1,17 +1,16 @@
-//! How a message gets to all: each publisher's messages are pushed along a tree of their own, announced beside it, and asked for
-//! where they did not come.
+//! Eager push, lazy push and tree repair.
 //!
 //! ```text
-//!   the first message:  X ── Have ─────▶ Y   Y lacks it, and nobody pushes this publisher's messages to Y.
-//!                       X ◀─ Want, graft ─ Y   So the first neighbour that has it becomes Y's feeder.
-//!                       X ── message ──▶ Y
-//!   all others:         X ── message ──▶ Y   at once; Y's other neighbours announce them.
-//!   X fails:            Z ── Have ─────▶ Y   After a while, Y asks Z, which is its feeder from then on.
+//!   first message:  X ── Have ────────▶ Y   Y lacks the message and has no parent for its publisher,
+//!                   X ◀─ Want, graft ── Y   so the first neighbour to announce it becomes the parent.
+//!                   X ── message ─────▶ Y
+//!   later messages: X ── message ─────▶ Y   Pushed eagerly; Y's other neighbours only announce them.
+//!   X fails:        Z ── Have ────────▶ Y   After a timeout, Y grafts Z as its new parent.
 //! ```
 //!
-//! This is Plumtree (Leitão et al. 2007) with a tree for each publisher. Its branches are the fastest ways at the time, so that they
-//! need no optimising, and two publishers do not get into each other's way. Announcements are repeated, so that a message is not
-//! lost with the last word on it.
+//! This is Plumtree (Leitão et al. 2007) with one tree per publisher. Each tree forms along the fastest paths
+//! at the time, so it needs no optimization and publishers do not interfere with each other. Announcements
+//! are repeated so that losing one does not lose the message.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,17 +22,17 @@ use super::effect::{Body, Effect, HOPS_UNKNOWN, Parcel, SPAN_NUMBERS_MAX, SPANS_
 use super::machine::{Timer, Tree};
 use super::stream::{Missing, Stream, as_spans};
 
-/// Between two requests not to push, to one neighbour.
+/// Minimum interval between prunes sent to one neighbour.
 const PRUNE_PAUSE: Duration = Duration::from_millis(200);
 
-/// Messages sent for one request, at most.
+/// Maximum number of messages sent in response to one request.
 const ANSWERS_MAX: usize = 256;
 
-/// Who published nothing for so many repetitions is not repeated.
+/// Number of repeat intervals for which an idle stream is still announced.
 const REPEATED_FOR: u32 = 3;
 
 impl<M: Body> Tree<M> {
-    /// Pushes or announces a message to all neighbours but those who have it.
+    /// Pushes or announces a message to every neighbour not in `have`.
     pub(super) fn spread(
         &mut self,
         now: Timestamp,
@@ -48,7 +47,8 @@ impl<M: Body> Tree<M> {
                 continue;
             }
             let is_fed = link.pushes(&stream.origin);
-            // Those behind a node that had to ask have mostly asked somebody else by now.
+            // If this node had to request the message, its children have probably requested it elsewhere by
+            // now.
             if is_fed && !answer {
                 link.told = now;
                 to.push(*peer);
@@ -64,7 +64,7 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Notes who brought a new message, and what it shows to be missing. Returns those who are known to have it.
+    /// Records a new message and the gaps that it reveals. Returns the peers known to have it.
     pub(super) fn note_arrival(
         &mut self,
         now: Timestamp,
@@ -76,7 +76,7 @@ impl<M: Body> Tree<M> {
         stream.heard = now;
         let mut have = stream.missing.get(&parcel.number).map(Missing::holders).unwrap_or_default();
         have.push(from);
-        // What came before the first message is on its way to nobody here.
+        // Messages before the first one received are not being pushed here, so request them at once.
         let due = if stream.seen.is_some() { now + self.config.patience } else { now };
         for gap in stream.arrived(parcel, begins) {
             stream.missing_from(now, gap, due, from);
@@ -87,7 +87,7 @@ impl<M: Body> Tree<M> {
         have
     }
 
-    /// A copy came that was there before.
+    /// Handles a duplicate, pruning the link unless the copy was expected.
     pub(super) fn came_twice(
         &mut self,
         now: Timestamp,
@@ -106,7 +106,7 @@ impl<M: Body> Tree<M> {
         let contact = link.contact.clone();
         self.metrics.prunes.inc();
         self.tell(now, contact.clone(), Word::Prune, out);
-        // That ends all pushes over the link. Those of other publishers are to go on: they are named without a number.
+        // A prune applies to all publishers, so graft the others again with empty spans.
         let fed = self.streams.iter().filter(|(_, stream)| stream.feeder == Some(from));
         let nothing_of = |(origin, stream): (&NodeId, &Stream<M>)| {
             let stream = StreamId { origin: *origin, run: stream.run };
@@ -118,7 +118,7 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// A neighbour has messages.
+    /// Handles a neighbour's announcement.
     pub(super) fn on_have(&mut self, now: Timestamp, from: NodeId, spans: &[Span], out: &mut Vec<Effect<M>>) {
         for span in spans.iter().take(SPANS_MAX).filter(|span| span.first <= span.last) {
             let origin = span.stream.origin;
@@ -130,7 +130,7 @@ impl<M: Body> Tree<M> {
             let patience = self.config.patience + Duration::from_millis(jitter);
             let unasked_max = self.config.held_max / 2;
             let Some(stream) = self.stream(now, span.stream) else { continue };
-            // Of a stream that nothing came of yet, the newest message tells where it begins.
+            // If nothing has arrived on this stream yet, it starts at the newest announced message.
             let span_max = if stream.seen.is_some() { SPAN_NUMBERS_MAX } else { 1 };
             let first = span.first.max(span.last.saturating_sub(span_max - 1));
             let lacking: Vec<u64> = (first..=span.last).filter(|number| stream.lacks(*number)).collect();
@@ -138,13 +138,13 @@ impl<M: Body> Tree<M> {
                 continue;
             }
             if !span.late {
-                // If this is the feeder, it does not push any more.
+                // If the sender was the parent, it has stopped pushing.
                 stream.lose(&from);
             }
             let is_pushed = stream.feeder.is_some_and(|feeder| feeder != from);
             let due = if is_pushed { now + patience } else { now };
             lacking.into_iter().for_each(|number| stream.missing_from(now, number, due, from));
-            // Those that come after a gap can wait for their turn only while there is room.
+            // Request early if the reorder buffer could overflow while waiting.
             let unasked = stream.missing.values().filter(|missing| !missing.was_asked_for()).count();
             if is_pushed && unasked <= unasked_max {
                 self.set_repair(origin);
@@ -154,12 +154,13 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Whether announcements may make a stream known. A new run of a publisher that is known shows by its messages alone.
+    /// Returns whether an announcement may create this stream. Only a message can replace the stream of a
+    /// known publisher.
     fn may_begin(&self, stream: StreamId) -> bool {
         !self.streams.contains_key(&stream.origin) && self.has_room_for_unborn()
     }
 
-    /// Somebody asks for messages.
+    /// Handles a request for messages, and grafts the link if asked to.
     pub(super) fn on_want(&mut self, from: NodeId, spans: &[Span], graft: bool, out: &mut Vec<Effect<M>>) {
         let spans = &spans[..spans.len().min(SPANS_MAX)];
         if graft && let Some(link) = self.links.get_mut(&from) {
@@ -182,7 +183,7 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Gives up what nobody sends, and asks for what is due.
+    /// Skips messages that have been missing for too long, and requests the rest.
     pub(super) fn repair(&mut self, now: Timestamp, origin: NodeId, out: &mut Vec<Effect<M>>) {
         let Some(stream) = self.streams.get_mut(&origin) else { return };
         let is_lost = |missing: &Missing| now.since(missing.since) >= self.config.give_up;
@@ -204,7 +205,7 @@ impl<M: Body> Tree<M> {
         }
     }
 
-    /// Asks for what is missing: for what is due, and for all that nobody was asked for yet. That does not come by itself either.
+    /// Requests the missing messages whose retry is due, along with all that have not been requested yet.
     pub(super) fn ask(&mut self, now: Timestamp, origin: NodeId, out: &mut Vec<Effect<M>>) {
         let patience = self.config.patience;
         let Some(stream) = self.streams.get_mut(&origin) else { return };
@@ -215,7 +216,7 @@ impl<M: Body> Tree<M> {
             if missing.due > now && was_asked_for {
                 continue;
             }
-            // The first answer may only be late. After that one was lost, and the next may be as well.
+            // Wait longer for the first answer, which may just be slow. Later attempts suggest packet loss.
             missing.due = now + if was_asked_for { patience } else { 2 * patience };
             if let Some(holder) = missing.next_holder() {
                 requests.entry(holder).or_default().push(*number);
@@ -230,7 +231,7 @@ impl<M: Body> Tree<M> {
         for (holder, numbers) in requests {
             self.metrics.wanted.inc_by(numbers.len() as u64);
             let mut spans = as_spans(id, numbers);
-            // The rest is asked for the next time.
+            // The remainder is requested on the next attempt.
             spans.truncate(SPANS_MAX);
             let contact = self.links.get(&holder).map(|link| link.contact.clone());
             let contact = contact.unwrap_or(Contact { id: holder, addrs: Vec::new() });
@@ -239,7 +240,7 @@ impl<M: Body> Tree<M> {
         self.set_repair(origin);
     }
 
-    /// Announces once more what came lately.
+    /// Announces recent messages again.
     pub(super) fn repeat(&mut self, now: Timestamp) {
         let lately = self.config.repeat_interval * REPEATED_FOR;
         let recent = self.streams.iter().filter(|(_, stream)| now.since(stream.heard) <= lately);

@@ -1,4 +1,4 @@
-//! What one node knows of one publisher's messages: which came, which are missing, and who has those.
+//! Per-publisher state: which messages have arrived, which are missing, and which peers have them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,44 +7,44 @@ use macula_proto::{NodeId, Timestamp};
 use super::effect::{HOPS_UNKNOWN, Parcel, SPAN_NUMBERS_MAX, Span, StreamId};
 use super::reorder::Reorder;
 
-/// How far back numbers are remembered one by one; all before count as seen.
+/// Number of recent message numbers tracked individually. Older ones count as seen.
 const REMEMBERED: u64 = 1_024;
 
-/// Most nodes remembered that have a missing message.
+/// Maximum number of peers remembered as holders of a missing message.
 const HOLDERS_MAX: usize = 6;
 
-/// Which numbers came by the tree.
+/// The set of message numbers received through the tree.
 #[derive(Debug)]
 pub(super) struct Seen {
-    /// All below count as seen.
+    /// All lower numbers count as seen.
     floor: u64,
     above: BTreeSet<u64>,
 }
 
-/// A message that is known to exist, and did not come yet.
+/// A message that is known to exist but has not arrived.
 #[derive(Debug)]
 pub(super) struct Missing {
     pub(super) since: Timestamp,
-    /// When it is asked for (again).
+    /// Time of the next request.
     pub(super) due: Timestamp,
-    /// Who says to have it, and how often each was asked for it. The first one to say so comes first.
+    /// Peers that announced the message, in order of announcement, with the number of requests sent to each.
     holders: Vec<(NodeId, u32)>,
 }
 
 #[derive(Debug)]
 pub(super) struct Stream<M> {
     pub(super) run: u64,
-    /// The run before this one, of which stragglers may come.
+    /// The previous run, from which delayed messages may still arrive.
     pub(super) superseded: Option<u64>,
-    /// `None` until the first message came.
+    /// `None` until the first message arrives.
     pub(super) seen: Option<Seen>,
     pub(super) missing: BTreeMap<u64, Missing>,
     pub(super) reorder: Reorder<M>,
-    /// With which number it began here.
+    /// Number at which this node joined the stream.
     pub(super) began: u64,
-    /// When a message last came.
+    /// Arrival time of the latest message.
     pub(super) heard: Timestamp,
-    /// The neighbour that pushes its messages, or was asked to.
+    /// The neighbour that pushes this stream eagerly, or has been asked to.
     pub(super) feeder: Option<NodeId>,
 }
 
@@ -85,12 +85,12 @@ impl Missing {
         }
     }
 
-    /// Who is known to have it.
+    /// Returns the peers known to have the message.
     pub(super) fn holders(&self) -> Vec<NodeId> {
         self.holders.iter().map(|(holder, _)| *holder).collect()
     }
 
-    /// Whom to ask now: all in turn.
+    /// Picks the next peer to request the message from, round-robin.
     pub(super) fn next_holder(&mut self) -> Option<NodeId> {
         let (next, asked) = self.holders.iter_mut().min_by_key(|(_, asked)| *asked)?;
         *asked += 1;
@@ -124,8 +124,9 @@ impl<M> Stream<M> {
         self.seen.as_ref().is_some_and(|seen| seen.contains(number))
     }
 
-    /// Whether a message that somebody announced did not come by the tree, and can be one of this stream, as far as its messages
-    /// tell. Those that came directly are wanted, too: neighbours may get them from here alone.
+    /// Returns whether an announced number is plausible for this stream and has not arrived through the tree.
+    ///
+    /// Direct copies do not count, because neighbours may depend on this node for a forwardable one.
     pub(super) fn lacks(&self, number: u64) -> bool {
         let is_plausible = match &self.seen {
             Some(seen) => number <= seen.highest() + SPAN_NUMBERS_MAX,
@@ -134,7 +135,7 @@ impl<M> Stream<M> {
         is_plausible && !self.has(number)
     }
 
-    /// Somebody has a message that is missing here. It is asked for once it is `due`, or sooner if it was to be already.
+    /// Records that `holder` has a missing message, to be requested no later than `due`.
     pub(super) fn missing_from(&mut self, now: Timestamp, number: u64, due: Timestamp, holder: NodeId) {
         let missing = self.missing.entry(number).or_insert_with(|| Missing::new(now, due));
         missing.held_by(holder);
@@ -143,7 +144,7 @@ impl<M> Stream<M> {
         }
     }
 
-    /// Notes a message that came by the tree. Returns the numbers before it of which this node has not heard.
+    /// Records a message received through the tree. Returns the earlier numbers newly found to be missing.
     pub(super) fn arrived(&mut self, parcel: &Parcel<M>, begins: u64) -> Vec<u64> {
         let number = parcel.number;
         if self.seen.is_none() {
@@ -158,17 +159,17 @@ impl<M> Stream<M> {
         (earliest..number).filter(|gap| !self.missing.contains_key(gap) && !seen.contains(*gap)).collect()
     }
 
-    /// A neighbour pushes these messages no more, if it did.
+    /// Clears the parent if it is `peer`.
     pub(super) fn lose(&mut self, peer: &NodeId) {
         self.feeder = self.feeder.filter(|feeder| feeder != peer);
     }
 
-    /// When the next missing message is due to be asked for.
+    /// Returns the time of the next request for a missing message.
     pub(super) fn due(&self) -> Option<Timestamp> {
         self.missing.values().map(|missing| missing.due).min()
     }
 
-    /// The last messages that came.
+    /// Returns the most recently received messages as spans.
     pub(super) fn latest(&self, stream: StreamId) -> Vec<Span> {
         let Some(seen) = &self.seen else { return Vec::new() };
         let highest = seen.highest();
@@ -177,7 +178,7 @@ impl<M> Stream<M> {
     }
 }
 
-/// Numbers that rise, as ranges.
+/// Groups ascending numbers into spans.
 pub(super) fn as_spans(stream: StreamId, numbers: impl IntoIterator<Item = u64>) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
     for number in numbers {

@@ -1,4 +1,4 @@
-//! What a filter means: the expression, and how it is evaluated.
+//! Syntax tree and evaluation of filters.
 
 use std::cmp::Ordering;
 
@@ -19,7 +19,7 @@ pub(super) enum Expression {
 #[derive(Debug)]
 pub(super) enum Field {
     Header(Box<str>),
-    /// A field of the content, by its number among the filter's paths.
+    /// A JSON field, as an index into the filter's paths.
     Json(usize),
 }
 
@@ -42,7 +42,7 @@ pub(super) enum Literal {
     Null,
 }
 
-/// One message, as a filter sees it. The content is read when the first of its fields is asked for.
+/// The fields of one message. The content is parsed when a JSON field is first accessed.
 pub(super) struct Fields<'a> {
     headers: &'a Headers,
     content: &'a [u8],
@@ -114,7 +114,7 @@ impl Field {
     }
 }
 
-/// How a header's value compares with a literal; `None` if it does not.
+/// Compares a header value with a literal, or returns `None` if they are incomparable.
 fn order_of_text(value: &Bytes, literal: &Literal) -> Option<Ordering> {
     let text = || std::str::from_utf8(value).ok();
     match literal {

@@ -1,4 +1,4 @@
-//! Reads a few fields of a JSON text in one pass, without building the rest.
+//! Extracts selected fields from a JSON document in one pass, without building the rest.
 
 use std::fmt;
 
@@ -8,10 +8,10 @@ use serde_json::value::RawValue;
 
 use super::number::Number;
 
-/// The names from the content down to a field.
+/// The field names leading from the root to a value.
 pub(super) type Path = Vec<Box<str>>;
 
-/// What a field holds.
+/// The value of a field.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
     Text(Box<str>),
@@ -22,7 +22,7 @@ pub(super) enum Value {
     Whole,
 }
 
-/// What stands at each path; nothing anywhere if the content is no JSON.
+/// Returns the value at each path. All are `None` if the content is not valid JSON.
 pub(super) fn read(content: &[u8], paths: &[Path]) -> Vec<Option<Value>> {
     let mut found = vec![None; paths.len()];
     let wanted = paths.iter().enumerate().map(|(number, path)| (number, path.as_slice())).collect();
@@ -34,25 +34,25 @@ pub(super) fn read(content: &[u8], paths: &[Path]) -> Vec<Option<Value>> {
     found
 }
 
-/// What is looked for below one value: the number of each path, and what is left of it.
+/// The paths sought below one value, each as its index and its remaining segments.
 type Wanted<'p> = Vec<(usize, &'p [Box<str>])>;
 
-/// Looks for several fields below one value.
+/// A visitor that searches one value for several paths.
 struct Seek<'p, 'f> {
     wanted: Wanted<'p>,
     found: &'f mut [Option<Value>],
 }
 
 impl Seek<'_, '_> {
-    /// Notes the value at which the search has arrived. What leads further down is not there, as far as is known yet; that
-    /// also undoes what an earlier field of the same name had.
+    /// Records `value` for the paths that end here. Longer paths are reset, which discards the results from
+    /// an earlier field with the same name.
     fn arrive(&mut self, value: &Value) {
         for (number, rest) in &self.wanted {
             self.found[*number] = rest.is_empty().then(|| value.clone());
         }
     }
 
-    /// Reads a value of which all is at hand.
+    /// Parses a value from its raw text.
     fn read(mut self, text: &str) -> Result<(), serde_json::Error> {
         if !text.starts_with(|c: char| c == '-' || c.is_ascii_digit()) {
             return (&mut serde_json::Deserializer::from_str(text)).deserialize_any(self);
@@ -63,13 +63,13 @@ impl Seek<'_, '_> {
     }
 }
 
-/// The searches that go on below the child that `is_next` recognises by its name.
+/// Returns the paths that continue into the child whose name satisfies `is_next`.
 fn below<'p>(wanted: &Wanted<'p>, is_next: impl Fn(&str) -> bool) -> Wanted<'p> {
     let split = wanted.iter().filter_map(|(number, path)| Some((*number, path.split_first()?)));
     split.filter(|(_, (first, _))| is_next(first)).map(|(number, (_, rest))| (number, rest)).collect()
 }
 
-/// Reads the name of a field, and gives what is looked for below it.
+/// A visitor that maps a field name to the paths sought below it.
 struct Name<'s, 'p>(&'s Wanted<'p>);
 
 impl<'de, 'p> DeserializeSeed<'de> for Name<'_, 'p> {
@@ -102,7 +102,7 @@ impl<'de> DeserializeSeed<'de> for Seek<'_, '_> {
         if self.wanted.iter().all(|(_, rest)| !rest.is_empty()) {
             return deserializer.deserialize_any(self);
         }
-        // A number is compared as it is written, which only its text says.
+        // Use the raw text, so that numbers keep their full precision.
         self.read(<&RawValue>::deserialize(deserializer)?.get()).map_err(D::Error::custom)
     }
 }
@@ -138,7 +138,7 @@ impl<'de> Visitor<'de> for Seek<'_, '_> {
         Ok(())
     }
 
-    /// A number where only a field of it is looked for.
+    /// Only reached when a path continues below a number, so the value is irrelevant.
     fn visit_f64<E>(mut self, _: f64) -> Result<(), E> {
         self.arrive(&Value::Null);
         Ok(())

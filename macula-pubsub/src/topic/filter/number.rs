@@ -1,20 +1,19 @@
-//! Numbers as they are written, compared exactly: identifiers beyond 2^53 differ, and `0.10` is `0.1`.
+//! Arbitrary-precision decimal comparison, so that identifiers above 2^53 differ and `0.10` equals `0.1`.
 
 use std::cmp::Ordering;
 
 /// A decimal number: 0.digits × 10^magnitude.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Number {
-    /// Never of zero.
+    /// Always `false` for zero.
     is_negative: bool,
     magnitude: i64,
-    /// Without zeros at either end; none for zero.
+    /// Significant digits, without leading or trailing zeros. Empty for zero.
     digits: Box<[u8]>,
 }
 
 impl Number {
-    /// Reads a number as JSON writes it: no sign but `-`, no infinity, digits on both sides of the point. Beyond the range of 64-bit
-    /// floats there is none.
+    /// Parses a JSON number. Returns `None` if it is malformed or outside the range of `f64`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         serde_json::from_str::<f64>(text).ok()?;
         let text = text.trim();
@@ -27,7 +26,7 @@ impl Number {
         if digits.is_empty() {
             return Some(Self { is_negative: false, magnitude: 0, digits: Box::default() });
         }
-        // What does not fit is next to nothing: a large number would have been out of range above.
+        // An overflowing exponent must be negative, or the range check above would have failed.
         let exponent = exponent.parse().unwrap_or(i64::MIN / 2);
         let zeros = written.len() - significant.len();
         let point = i64::try_from(whole.len()).ok()? - i64::try_from(zeros).ok()?;

@@ -1,14 +1,14 @@
-//! Reads a filter: recursive descent with bounded depth, one character of look-ahead.
+//! Recursive descent parser for filters, with bounded depth and one character of lookahead.
 
 use super::expression::{Expression, Field, Literal, Operator};
 use super::json::Path;
 use super::number::Number;
 use super::{FILTER_DEPTH_MAX, FILTER_TESTS_MAX, FilterError};
 
-/// What may begin a part of a filter.
+/// Describes the tokens that can start an operand.
 const PART: &str = "a field, `!` or `(`";
 
-/// Longest piece of the input that an error repeats, in characters.
+/// Maximum number of input characters quoted in an error.
 const FOUND_CHARS_MAX: usize = 24;
 
 pub(super) fn parse(text: &str) -> Result<(Expression, Vec<Path>), FilterError> {
@@ -23,7 +23,7 @@ pub(super) fn parse(text: &str) -> Result<(Expression, Vec<Path>), FilterError> 
 
 struct Parser<'t> {
     text: &'t str,
-    /// The byte that is next.
+    /// Byte offset of the next character.
     at: usize,
     tests: usize,
     paths: Vec<Path>,
@@ -129,9 +129,9 @@ impl<'t> Parser<'t> {
         }
     }
 
-    /// The comparison that follows, if one does.
+    /// Parses a comparison operator, if one follows.
     fn operator(&mut self) -> Result<Option<Operator>, FilterError> {
-        // The longer ones first: `<` begins `<=`.
+        // Longer operators come first, since `<` is a prefix of `<=`.
         const OPERATORS: [(&str, Operator); 7] = [
             ("==", Operator::Equal),
             ("!=", Operator::Unequal),
@@ -184,7 +184,7 @@ impl<'t> Parser<'t> {
         read.ok_or_else(|| FilterError::Number { at, found: shortened(found) })
     }
 
-    /// A text in quotes, of which the first is next.
+    /// Parses a quoted string, starting at its opening quote.
     fn quoted(&mut self) -> Result<Box<str>, FilterError> {
         let mut text = String::new();
         let mut escaped = false;
@@ -206,7 +206,7 @@ impl<'t> Parser<'t> {
         Err(FilterError::Text { at: self.column(self.text.len()) })
     }
 
-    /// The letters, digits, `_` and `-` that follow; may be none.
+    /// Consumes a possibly empty run of letters, digits, `_` and `-`.
     fn word(&mut self) -> &'t str {
         let rest = self.rest();
         let end =
@@ -215,7 +215,7 @@ impl<'t> Parser<'t> {
         &rest[..end]
     }
 
-    /// Skips space and takes `token` if it follows.
+    /// Skips whitespace, then consumes `token` if it follows.
     fn takes(&mut self, token: &str) -> bool {
         self.skip_space();
         let follows = self.rest().starts_with(token);
@@ -231,12 +231,12 @@ impl<'t> Parser<'t> {
         &self.text[self.at..]
     }
 
-    /// A byte's place as people count it.
+    /// Converts a byte offset to a 1-based character position.
     fn column(&self, at: usize) -> usize {
         self.text[..at].chars().count() + 1
     }
 
-    /// What stands next, as far as an error shows it.
+    /// Returns the next token, truncated for use in an error.
     fn found(&self) -> String {
         let rest = self.rest();
         let end = rest
