@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Maximum time to wait for an expected message.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RECV_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs every check, each on a fresh mesh.
 ///
@@ -160,12 +160,12 @@ pub async fn reaches_a_subscription_as_soon_as_it_is_made<B: Bus>(mesh: &[(NodeI
 /// Panics if the check fails.
 pub async fn ends_a_subscription<B: Bus>(mesh: &[(NodeId, B)]) {
     let [(_, publisher), (_, subscriber)] = mesh else { panic!("a mesh of two") };
-    let mut kept = subscribe(subscriber, "a").await;
+    let mut remaining = subscribe(subscriber, "a").await;
     let ended = subscribe(subscriber, "a").await;
     ended.unsubscribe().await.unwrap();
     assert_eq!(publish(publisher, "a", 1).await.peers, 1, "another subscription keeps the interest alive");
-    assert_eq!(number(&next(&mut kept).await), 1);
-    kept.unsubscribe().await.unwrap();
+    assert_eq!(number(&next(&mut remaining).await), 1);
+    remaining.unsubscribe().await.unwrap();
     assert_eq!(publish(publisher, "a", 2).await.peers, 0);
 }
 
@@ -423,7 +423,7 @@ async fn publish<B: Bus>(bus: &B, topic: &str, number: u32) -> crate::Published 
 }
 
 async fn next(subscription: &mut Subscription) -> Message {
-    let next = tokio::time::timeout(PATIENCE, subscription.recv()).await;
+    let next = tokio::time::timeout(RECV_TIMEOUT, subscription.recv()).await;
     next.unwrap_or_else(|_| panic!("timed out waiting for a message on {subscription:?}")).unwrap()
 }
 

@@ -8,7 +8,7 @@ use macula_proto::{Forbidden, ProtoError, Realm};
 
 use crate::message::{CONTENT_TYPE_BYTES_MAX, HEADER_NAME_BYTES_MAX, HEADERS_BYTES_MAX, HEADERS_MAX};
 use crate::send::group::GROUPS_MAX;
-use crate::{KEPT_BYTES_MAX, Pattern, Published, RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX};
+use crate::{Pattern, Published, RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, STORED_PAYLOAD_BYTES_MAX};
 
 /// A payload exceeds a limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -75,7 +75,8 @@ pub enum RetainError {
     // Caller errors.
     /// The message is too large to retain. Nothing was published.
     #[error(
-        "a retained message has at most {KEPT_BYTES_MAX} bytes, not {0}; without shared state, {RETAINED_BYTES_MAX} with its topic and headers"
+        "a retained message has at most {STORED_PAYLOAD_BYTES_MAX} bytes, not {0}; without shared state, \
+         {RETAINED_BYTES_MAX} with its topic and headers"
     )]
     TooLarge(usize),
     /// Values stored in the directory do not support a lifetime. Nothing was published.
@@ -89,7 +90,8 @@ pub enum RetainError {
     /// The values that this node retained before restarting could not be looked up, and would have been lost.
     /// Nothing was published.
     #[error(
-        "nothing was published because this node's retained values from before its restart could not be looked up: {0}"
+        "nothing was published because this node's retained values from before its restart could \
+         not be looked up: {0}"
     )]
     Earlier(DirectoryError),
     /// The message was published, but the directory could not be updated. This is retried in the background.

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use macula_proto::{Contact, Frame, FrameKind, NodeId, Verifier, wire};
 
 use crate::deliver::run::Run;
-use crate::fanout::wire::{self as tree, Said};
-use crate::message::{Incoming, Place};
+use crate::fanout::wire::{self as tree, ControlFrame};
+use crate::message::{Incoming, TreePosition};
 use crate::retain::keys::read_shard;
 
 const PEER: NodeId = NodeId::from_bytes([1; 32]);
@@ -14,9 +14,9 @@ const PEER: NodeId = NodeId::from_bytes([1; 32]);
 /// Checks that a publish header re-encodes stably, and that the payloads match their counted sizes.
 pub fn publish(frame: &Frame) -> bool {
     let again = |header: wire::Publish| {
-        let Incoming { content, wait, scope, number, places } =
+        let Incoming { content, wait, scope, number, positions } =
             Incoming::from_wire(PEER, header, Bytes::new()).ok()?;
-        Some(content.to_wire(wait, &scope, number, places.iter().map(Place::to_wire).collect()))
+        Some(content.to_wire(wait, &scope, number, positions.iter().map(TreePosition::to_wire).collect()))
     };
     let Some(once) = frame.header().ok().and_then(again) else { return false };
     assert_eq!(again(once.clone()).as_ref(), Some(&once));
@@ -32,9 +32,9 @@ pub fn publish(frame: &Frame) -> bool {
 pub fn tree_word(frame: &Frame) -> bool {
     let link = frame.header::<wire::TreeLink>().unwrap_or_default();
     let from = Contact::from_wire(link.sender.as_ref()).map_or(PEER, |sender| sender.id);
-    let again = |frame: &Frame| match tree::read_word(from, frame)? {
-        (key, Said::Word(sender, word)) => tree::word(&key, &sender, &word).ok(),
-        (key, Said::Invite(others)) => {
+    let again = |frame: &Frame| match tree::read_control(from, frame)? {
+        (key, ControlFrame::Message(sender, word)) => tree::control(&key, &sender, &word).ok(),
+        (key, ControlFrame::Invite(others)) => {
             tree::invitation(&key, &Contact { id: from, addrs: Vec::new() }, &others).ok()
         }
     };
@@ -45,8 +45,8 @@ pub fn tree_word(frame: &Frame) -> bool {
 
 /// Checks that a tree message is forwarded unchanged.
 pub fn tree_message(frame: &Frame, verifier: &dyn Verifier) -> bool {
-    let Ok((_, parcel)) = tree::read_message(frame.clone(), verifier) else { return false };
-    let forwarded = tree::message(&parcel).expect("message is signed").expect("message fits in a frame");
+    let Ok((_, gossip)) = tree::read_message(frame.clone(), verifier) else { return false };
+    let forwarded = tree::message(&gossip).expect("message is signed").expect("message fits in a frame");
     assert_eq!(forwarded.header::<wire::TreeMessage>(), frame.header());
     assert_eq!(forwarded.payload(), frame.payload());
     true

@@ -50,9 +50,9 @@
 //! lists them. Any node that may publish on a topic may replace or [clear](PubSub::clear_retained) its value.
 //! A value published concurrently with a new subscription is delivered exactly once.
 //!
-//! Values are stored in a [`LastValues`] implementation if [one is set](PubSub::keep_in), and otherwise in
-//! memory on the directory's nodes. There, a value is limited to [`RETAINED_BYTES_MAX`] bytes and outlives
-//! its publisher, but is lost if all its replicas stop at once.
+//! Values are stored in a [`LastValues`] implementation if [one is set](PubSub::set_retained_store), and
+//! otherwise in memory on the directory's nodes. There, a value is limited to [`RETAINED_BYTES_MAX`] bytes
+//! and outlives its publisher, but is lost if all its replicas stop at once.
 //!
 //! # Trees
 //! When more than [`direct_max`](PubSubConfig::direct_max) nodes subscribe to the same pattern, they forward
@@ -89,7 +89,9 @@
 //! let directory = MemoryDirectoryNetwork::default().directory(transport.local().id);
 //! let clock = Arc::new(TokioClock::default());
 //! let epoch = 7; // choose a new random value at each start
-//! let pubsub = PubSub::new(transport, directory, Arc::new(AllowAll), Arc::new(Unwatched), clock, epoch, PubSubConfig::default());
+//! let gate = Arc::new(AllowAll);
+//! let liveness = Arc::new(Unwatched);
+//! let pubsub = PubSub::new(transport, directory, gate, liveness, clock, epoch, PubSubConfig::default());
 //!
 //! let realm = Realm::default();
 //! let mut kitchen = pubsub.subscribe(&realm, "home.kitchen.#".parse()?, SubscribeOptions::default()).await?;
@@ -106,6 +108,7 @@ mod bus;
 #[cfg(feature = "testing")]
 pub mod conformance;
 mod deliver;
+mod deprecated;
 mod error;
 mod fanout;
 #[cfg(feature = "testing")]
@@ -125,17 +128,22 @@ mod sizes;
 mod topic;
 
 pub use bus::Bus;
+pub use deliver::dedup::IDS_REMEMBERED;
 pub use deliver::feed::{Feed, FeedHandle, FeedInterest};
-pub use deliver::once::IDS_REMEMBERED;
 pub use deliver::subscription::{
     RetainedReport, Subscription, SubscriptionId, SubscriptionInfo, SubscriptionState,
 };
+#[allow(deprecated, reason = "re-exports the former names")]
+pub use deprecated::{
+    Followed, FollowedCopy, KEPT_BYTES_MAX, KEPT_VALUE_BYTES_MAX, Keeping, KeptFound, KeptMark, KeptReader,
+    KeptValue,
+};
 pub use error::{PayloadError, PublishError, RetainError, SubscribeError};
 pub use fanout::{TreeInfo, tree};
+pub use interest::inspect::KnownSubscriber;
 pub use interest::keys::{
     Decoded, INTEREST_BYTES_MAX, INTEREST_PATTERNS_MAX, PREFIX_DEPTH, Want, announced_at, decode, resolved_at,
 };
-pub use interest::known::KnownSubscriber;
 pub use interest::route::RouteInfo;
 #[cfg(feature = "testing")]
 pub use memory::{MemoryBus, MemoryBusNetwork};
@@ -149,17 +157,17 @@ pub use metrics::{
 };
 pub use options::{LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions};
 pub use pubsub::{HeadersObserver, PubSub};
-pub use retain::kept::{
-    FoundValue, KEPT_BYTES_MAX, KEPT_VALUE_BYTES_MAX, Keeping, KeptFound, KeptMark, KeptReader, KeptValue,
-    LastValues,
-};
 pub use retain::keys::{RETAINED_BYTES_MAX, RETAINED_TOPICS_MAX, retained_at};
+pub use retain::store::{
+    FoundValue, LastValues, STORED_PAYLOAD_BYTES_MAX, STORED_VALUE_BYTES_MAX, StoreFuture, StoredValue,
+    StoredValueReader, StoredValues, ValueVersion,
+};
 pub use retain::values::{Retained, RetainedFound, RetainedMessage};
 pub use send::acknowledged::{Acknowledged, MissReason, Missed};
-pub use send::followed::{CopyOutcome, Followed, FollowedCopy};
 pub use send::group::{GROUP_BYTES_MAX, GROUPS_MAX, Group, GroupError};
 pub use send::publish::{Published, SilentNode};
 pub use send::publisher::{Publisher, Sending};
+pub use send::traced::{CopyOutcome, PublishTrace, TracedCopy};
 pub use sizes::SizeHistogram;
 pub use topic::filter::{FILTER_BYTES_MAX, FILTER_DEPTH_MAX, FILTER_TESTS_MAX, Filter, FilterError};
 pub use topic::pattern::{Pattern, PatternError};

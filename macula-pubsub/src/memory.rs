@@ -11,10 +11,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::deliver::audience::{Audience, Delivery, Offering};
+use crate::deliver::dedup::{Deduplicator, IdKey};
 use crate::deliver::local::{LocalTable, Subscriber};
-use crate::deliver::once::{IdKey, Once};
 use crate::deliver::receipt::{Outcome, Tracker};
-use crate::deliver::subscription::{Home, Left};
+use crate::deliver::subscription::{SubscriptionOwner, Withdrawal};
 use crate::message::Content;
 use crate::send::acknowledged::read_outcome;
 use crate::send::group::Scope;
@@ -34,7 +34,8 @@ const SUBSCRIPTIONS_MAX: usize = 1_000_000;
 ///
 /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
 /// let network = MemoryBusNetwork::default();
-/// let (anna, bert) = (network.bus(NodeId::from_bytes([1; 32])), network.bus(NodeId::from_bytes([2; 32])));
+/// let anna = network.bus(NodeId::from_bytes([1; 32]));
+/// let bert = network.bus(NodeId::from_bytes([2; 32]));
 /// let realm = Realm::default();
 /// let mut news = bert.subscribe(&realm, "news.*".parse()?, SubscribeOptions::default()).await?;
 /// anna.publish(&realm, &"news.today".parse()?, Payload::new("sunny")).await?;
@@ -59,7 +60,7 @@ pub struct MemoryBus {
 struct Node {
     id: NodeId,
     local: LocalTable,
-    once: Arc<Once>,
+    dedup: Arc<Deduplicator>,
     /// Sequence number of this node's last message. Locked while a message is being queued.
     order: Mutex<u64>,
 }
@@ -69,7 +70,7 @@ impl MemoryBusNetwork {
     pub fn bus(&self, id: NodeId) -> MemoryBus {
         let new = || {
             let local = LocalTable::new(SUBSCRIPTIONS_MAX);
-            Arc::new(Node { id, local, once: Arc::default(), order: Mutex::default() })
+            Arc::new(Node { id, local, dedup: Arc::default(), order: Mutex::default() })
         };
         let node = self.nodes.write().entry(id).or_insert_with(new).clone();
         MemoryBus { node, network: self.clone() }
@@ -97,7 +98,7 @@ impl Bus for MemoryBus {
         options: PublishOptions,
     ) -> Result<Published, PublishError> {
         payload.check()?;
-        let (mut published, deliveries) = self.depart(realm, topic, payload, !options.wait.is_zero());
+        let (mut published, deliveries) = self.dispatch(realm, topic, payload, !options.wait.is_zero());
         let deadline = Instant::now() + options.wait;
         for (node, delivery) in deliveries {
             let delivery = delivery.settle(deadline).await;
@@ -119,7 +120,7 @@ impl Bus for MemoryBus {
     ) -> Result<Acknowledged, PublishError> {
         payload.check()?;
         let deadline = Instant::now() + within;
-        let (content, matching, copies) = self.set_out(realm, topic, payload, options);
+        let (content, matching, copies) = self.dispatch_tracked(realm, topic, payload, options);
         let mut acknowledged = Acknowledged::default();
         for (node, delivery, outcome) in copies {
             delivery.settle((Instant::now() + options.wait).min(deadline)).await;
@@ -144,7 +145,7 @@ type TrackedCopy = (NodeId, Delivery, oneshot::Receiver<Outcome>);
 
 impl MemoryBus {
     /// Queues a tracked message for all subscriptions outside queue groups.
-    fn set_out(
+    fn dispatch_tracked(
         &self,
         realm: &Realm,
         topic: &Name,
@@ -156,7 +157,7 @@ impl MemoryBus {
         let scope = Scope { grouped: true, ..Scope::default() };
         let copy = |(node, audience): &(Arc<Node>, Audience)| {
             let (delivery, outcome) = offer_tracked(node, audience, &content, options, &scope);
-            (!delivery.is_for_nobody()).then_some((node.id, delivery, outcome))
+            (!delivery.has_no_recipients()).then_some((node.id, delivery, outcome))
         };
         let copies = matching.iter().filter_map(copy).collect();
         (content, matching, copies)
@@ -180,7 +181,7 @@ impl MemoryBus {
         (content, matching)
     }
 
-    fn depart(
+    fn dispatch(
         &self,
         realm: &Realm,
         topic: &Name,
@@ -200,9 +201,9 @@ impl MemoryBus {
             let content = &content;
             let scope = &scope;
             let offering = Offering { content, scope, may_wait, tracker: None, to_wake: None };
-            let delivery = node.once.offer(audience, offering);
+            let delivery = node.dedup.offer(audience, offering);
             published.groups += delivery.groups;
-            if !delivery.is_for_nobody() {
+            if !delivery.has_no_recipients() {
                 published.peers += usize::from(node.id != self.node.id);
                 deliveries.push((node.id, delivery));
             }
@@ -263,15 +264,15 @@ fn offer_tracked(
     let (tracker, outcome) = Tracker::with_outcome();
     let may_wait = !options.wait.is_zero();
     let offering = Offering { content, scope, may_wait, tracker: Some(tracker), to_wake: None };
-    (node.once.offer(audience, offering), outcome)
+    (node.dedup.offer(audience, offering), outcome)
 }
 
-impl Home for Node {
+impl SubscriptionOwner for Node {
     fn leave(&self, subscriber: &Subscriber) {
         self.local.remove(subscriber);
     }
 
-    fn left<'a>(&'a self, _subscriber: &'a Subscriber) -> Left<'a> {
+    fn left<'a>(&'a self, _subscriber: &'a Subscriber) -> Withdrawal<'a> {
         Box::pin(async { Ok(()) })
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::{Frame, FrameKind, Name, NodeId, Realm, wire};
 
-use crate::deliver::acks::Number;
+use crate::deliver::acks::AckNumber;
 use crate::deliver::receipt::Receipt;
 use crate::metrics::RefuseReason;
 use crate::send::group::{GROUPS_MAX, Scope};
@@ -126,7 +126,7 @@ impl Message {
 
     /// Returns whether the retained `value` is this message, or a newer one from the same publisher on the
     /// same topic.
-    pub fn is_said_by(&self, value: &Self) -> bool {
+    pub fn is_covered_by(&self, value: &Self) -> bool {
         let is_same = (1..=value.sequence).contains(&self.retained_as);
         let is_older = self.sequence <= value.sequence || is_same;
         is_older
@@ -294,10 +294,10 @@ impl Content {
         &self,
         wait: Duration,
         scope: &Scope,
-        number: Option<Number>,
-        places: &[Place],
+        number: Option<AckNumber>,
+        positions: &[TreePosition],
     ) -> Result<Frame, PayloadError> {
-        let header = self.to_wire(wait, scope, number, places.iter().map(Place::to_wire).collect());
+        let header = self.to_wire(wait, scope, number, positions.iter().map(TreePosition::to_wire).collect());
         Frame::new(FrameKind::PUBLISH, &header, self.payload.bytes.clone()).map_err(PayloadError::Frame)
     }
 
@@ -311,8 +311,8 @@ impl Content {
         &self,
         wait: Duration,
         scope: &Scope,
-        number: Option<Number>,
-        places: Vec<wire::TreePlace>,
+        number: Option<AckNumber>,
+        positions: Vec<wire::TreePlace>,
     ) -> wire::Publish {
         let headers = self.payload.headers.iter();
         wire::Publish {
@@ -328,20 +328,20 @@ impl Content {
             grouped: scope.grouped,
             handed_over: scope.handed_over,
             apart: scope.apart,
-            acknowledge: number.map_or(0, |Number(number)| number),
+            acknowledge: number.map_or(0, |AckNumber(number)| number),
             retained: self.retained_as,
-            places,
+            places: positions,
             number: 0,
         }
     }
 }
 
 /// Maximum number of tree positions sent or accepted per message.
-pub(crate) const PLACES_MAX: usize = 8;
+pub(crate) const POSITIONS_MAX: usize = 8;
 
 /// Position of a message in its publisher's stream in one tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct TreePosition {
     /// The pattern that identifies the tree.
     pub(crate) pattern: Pattern,
     pub(crate) run: u64,
@@ -350,7 +350,7 @@ pub(crate) struct Place {
     pub(crate) continued: bool,
 }
 
-impl Place {
+impl TreePosition {
     pub(crate) fn to_wire(&self) -> wire::TreePlace {
         wire::TreePlace {
             pattern: self.pattern.to_string(),
@@ -362,8 +362,8 @@ impl Place {
     }
 
     /// Decodes a position, or returns `None` if it is invalid.
-    pub(crate) fn from_wire(place: &wire::TreePlace) -> Option<Self> {
-        let wire::TreePlace { pattern, run, number, since, continued } = place;
+    pub(crate) fn from_wire(position: &wire::TreePlace) -> Option<Self> {
+        let wire::TreePlace { pattern, run, number, since, continued } = position;
         // Reject implausibly large numbers, so that later arithmetic cannot overflow.
         let is_numbered = (1..=*number).contains(since) && *number <= u64::MAX / 2;
         let pattern = pattern.parse().ok().filter(|_| is_numbered)?;
@@ -380,9 +380,9 @@ pub(crate) struct Incoming {
     /// The subscriptions that this copy is addressed to.
     pub(crate) scope: Scope,
     /// Set if the publisher requests an acknowledgement.
-    pub(crate) number: Option<Number>,
+    pub(crate) number: Option<AckNumber>,
     /// Positions in the trees that match the topic.
-    pub(crate) places: Vec<Place>,
+    pub(crate) positions: Vec<TreePosition>,
 }
 
 /// Reason for rejecting an incoming frame.
@@ -406,11 +406,11 @@ impl From<BadFrame> for RefuseReason {
 impl Incoming {
     /// Returns whether the message needs no special handling, and so may share a frame with others.
     pub(crate) fn is_plain(&self) -> bool {
-        let Self { content, scope, number, places, .. } = self;
+        let Self { content, scope, number, positions, .. } = self;
         content.retained_as == 0
             && *scope == Scope::default()
             && number.is_none()
-            && places.is_empty()
+            && positions.is_empty()
             && content.payload.headers.id().is_none()
     }
 
@@ -437,8 +437,8 @@ impl Incoming {
             handed_over: header.handed_over,
             apart: header.apart,
         };
-        let places = header.places.iter().take(PLACES_MAX).filter_map(Place::from_wire);
-        let places = places.filter(|place| place.pattern.matches(&topic)).collect();
+        let positions = header.places.iter().take(POSITIONS_MAX).filter_map(TreePosition::from_wire);
+        let positions = positions.filter(|position| position.pattern.matches(&topic)).collect();
         let headers = header.headers.into_iter().map(|entry| (entry.name.into(), entry.value)).collect();
         let payload = Payload {
             bytes: payload,
@@ -450,9 +450,9 @@ impl Incoming {
         let epoch = header.epoch;
         let sequence = header.sequence;
         let retained_as = header.retained;
-        let number = (header.acknowledge > 0).then_some(Number(header.acknowledge));
+        let number = (header.acknowledge > 0).then_some(AckNumber(header.acknowledge));
         let content = Content { realm, topic, payload, publisher: from, epoch, sequence, retained_as };
-        Ok(Self { content, wait, scope, number, places })
+        Ok(Self { content, wait, scope, number, positions })
     }
 }
 
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_survives_the_wire() {
+    fn message_round_trips() {
         let sent = content(Payload::new("hi").content_type("text/plain").header("k", "v"));
         let scope = Scope { grouped: true, groups: vec!["workers".parse().unwrap()], ..Scope::default() };
         let frame = sent.to_frame(Duration::from_millis(250), &scope).unwrap();
@@ -534,7 +534,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_a_peer_sends_is_within_the_limits_or_refused(
+        fn peer_input_is_within_limits_or_rejected(
             realm in "[a-z.A-Z]{0,70}",
             topic in "[a-z.*#é]{0,300}",
             publisher in prop::collection::vec(any::<u8>(), 0..40),

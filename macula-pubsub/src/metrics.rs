@@ -33,7 +33,8 @@ macro_rules! metrics {
                 let sizes = self.message_bytes.clone();
                 registry.register_with_unit("message", "Payload sizes of messages", Unit::Bytes, sizes);
                 let waited = self.acknowledged_seconds.clone();
-                registry.register_with_unit("acknowledgement", "Time until all subscribers acknowledged a message", Unit::Seconds, waited);
+                let help = "Time until all subscribers acknowledged a message";
+                registry.register_with_unit("acknowledgement", help, Unit::Seconds, waited);
             }
         }
     };
@@ -109,9 +110,9 @@ pub enum AckOutcome {
 /// Where a filter was evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum FilterPlace {
-    /// At the publisher: a copy to a peer.
+    /// At the publisher, before sending a copy to a peer.
     Publisher,
-    /// At the subscriber's node: a copy to a subscription.
+    /// On the receiving node, before queuing a copy for a subscription.
     Subscriber,
 }
 

@@ -43,8 +43,8 @@ impl Default for SubscribeOptions {
         Self {
             filter: None,
             group: None,
-            queue_messages: const { NonZeroUsize::new(1024).expect("not zero") },
-            queue_bytes: const { NonZeroUsize::new(16 * 1024 * 1024).expect("not zero") },
+            queue_messages: const { NonZeroUsize::new(1024).expect("nonzero") },
+            queue_bytes: const { NonZeroUsize::new(16 * 1024 * 1024).expect("nonzero") },
             lag: LagPolicy::default(),
         }
     }
@@ -130,7 +130,7 @@ impl Default for PubSubConfig {
         Self {
             realms: BTreeSet::from([Realm::default()]),
             cache_ttl: Duration::from_secs(300),
-            max_cache_size: const { NonZeroUsize::new(10_000).expect("not zero") },
+            max_cache_size: const { NonZeroUsize::new(10_000).expect("nonzero") },
             lookup_timeout: Duration::from_secs(5),
             dial_timeout: Duration::from_secs(10),
             link_queue_bytes: 1024 * 1024,

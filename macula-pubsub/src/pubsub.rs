@@ -18,10 +18,10 @@ use tokio_util::task::TaskTracker;
 
 use crate::deliver::acks::Acks;
 use crate::deliver::audience::ToWake;
+use crate::deliver::dedup::Deduplicator;
 use crate::deliver::feed::SharedQueue;
 use crate::deliver::local::{LocalTable, Subscriber};
-use crate::deliver::once::Once;
-use crate::deliver::subscription::{Home, Left};
+use crate::deliver::subscription::{SubscriptionOwner, Withdrawal};
 use crate::deliver::window::Window;
 use crate::fanout::{Fanout, TreeInfo};
 use crate::interest::keys::Interests;
@@ -30,10 +30,10 @@ use crate::retain::keys::RetainedTable;
 use crate::retain::shared::Shared;
 use crate::sealed::Sealed;
 use crate::send::link::LinkLimits;
-use crate::send::recent::Recent;
+use crate::send::recent::RecentRoutes;
 use crate::{
-    Acknowledged, Bus, Headers, KeptReader, LastValues, Pattern, Payload, PubSubConfig, PubSubMetrics,
-    PublishError, PublishOptions, Published, RouteInfo, SubscribeError, SubscribeOptions, Subscription,
+    Acknowledged, Bus, Headers, LastValues, Pattern, Payload, PubSubConfig, PubSubMetrics, PublishError,
+    PublishOptions, Published, RouteInfo, StoredValueReader, SubscribeError, SubscribeOptions, Subscription,
     SubscriptionInfo, SubscriptionState,
 };
 
@@ -63,7 +63,7 @@ pub(crate) struct Inner<T: Transport, D: Directory> {
     pub(crate) epoch: u64,
     pub(crate) gate: Arc<dyn Gate>,
     /// Gate generation against which local subscriptions were last checked.
-    heeded: AtomicU64,
+    gate_generation: AtomicU64,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) config: PubSubConfig,
     pub(crate) metrics: PubSubMetrics,
@@ -75,13 +75,13 @@ pub(crate) struct Inner<T: Transport, D: Directory> {
     /// For each realm, set once the values retained before the last restart have been recovered.
     pub(crate) resumed: BTreeMap<Realm, OnceCell<()>>,
     pub(crate) routes: Routes<D>,
-    pub(crate) recent: Recent,
+    pub(crate) recent: RecentRoutes,
     pub(crate) windows: [Mutex<Window>; WINDOW_SHARDS],
     pub(crate) to_wake: ToWake,
     /// The last acknowledgement number assigned by this node.
     pub(crate) acknowledged: AtomicU64,
     pub(crate) acks: Arc<Acks>,
-    pub(crate) once: Arc<Once>,
+    pub(crate) dedup: Arc<Deduplicator>,
     pub(crate) tasks: TaskTracker,
     /// Tree state, set by [`PubSub::with_trees`].
     pub(crate) fanout: OnceLock<Fanout>,
@@ -127,18 +127,18 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             resumed: config.realms.iter().map(|realm| (realm.clone(), OnceCell::new())).collect(),
             directory: directory.clone(),
             routes: Routes::new(directory, liveness, me, config.max_cache_size.get(), limits, resent),
-            recent: Recent::new(),
+            recent: RecentRoutes::new(),
             windows: std::array::from_fn(|_| Mutex::new(Window::new(config.window_topics / WINDOW_SHARDS))),
             to_wake: Mutex::default(),
             acknowledged: AtomicU64::new(0),
             acks: Arc::default(),
-            once: Arc::default(),
+            dedup: Arc::default(),
             tasks: TaskTracker::new(),
             fanout: OnceLock::new(),
             shared: OnceLock::new(),
             observer: OnceLock::new(),
             transport,
-            heeded: AtomicU64::new(gate.generation()),
+            gate_generation: AtomicU64::new(gate.generation()),
             gate,
             clock,
             config,
@@ -163,7 +163,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Stores retained values in `values` instead of the directory, and verifies them with `reader`.
     ///
     /// Call it once, before use and after [`with_trees`](Self::with_trees), whose key signs the values.
-    pub fn keep_in(&self, values: Arc<dyn LastValues>, reader: KeptReader) {
+    pub fn set_retained_store(&self, values: Arc<dyn LastValues>, reader: StoredValueReader) {
         let inner = &self.inner;
         if let Some(fanout) = inner.fanout.get() {
             // Only the first call takes effect.
@@ -197,15 +197,15 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.subscribe_from(realm, pattern, options, None, false).await
     }
 
-    /// Subscribes, delivering into `shared` if given. `is_behind` raises the queue's limits until retained
-    /// values have been received.
+    /// Subscribes, delivering into `shared` if given. `is_catching_up` raises the queue's limits until
+    /// retained values have been received.
     pub(crate) async fn subscribe_from(
         &self,
         realm: &Realm,
         pattern: Pattern,
         options: SubscribeOptions,
         shared: Option<SharedQueue<'_>>,
-        is_behind: bool,
+        is_catching_up: bool,
     ) -> Result<Subscription, SubscribeError> {
         let inner = &self.inner;
         if !inner.config.realms.contains(realm) {
@@ -213,8 +213,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         }
         inner.check(realm, Action::Subscribe(pattern.as_str()))?;
         let subscriber = inner.local.add(realm, pattern, &options, shared)?;
-        if is_behind {
-            subscriber.mailbox.fall_behind();
+        if is_catching_up {
+            subscriber.mailbox.begin_catch_up();
         }
         inner.metrics.subscriptions_added.inc();
         inner.metrics.subscriptions.inc();
@@ -232,7 +232,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         };
         // From here on, dropping the handle rolls everything back.
         let mut subscription = Subscription::new(subscriber, inner.clone());
-        subscription.announced = inner.make_known(&subscription, &key).await?;
+        subscription.announced = inner.announce_subscription(&subscription, &key).await?;
         Ok(subscription)
     }
 
@@ -263,13 +263,13 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             () = inner.announcer.maintain() => {}
             () = inner.retained.maintain() => {}
             () = inner.sweep() => {}
-            () = inner.tell_publishers() => {}
-            () = inner.tend_trees() => {}
-            () = inner.tend_older() => {}
+            () = inner.send_acks() => {}
+            () = inner.maintain_trees() => {}
+            () = inner.maintain_legacy() => {}
         }
         inner.leave_trees();
         inner.local.close();
-        inner.tell_waiting_publishers();
+        inner.flush_acks();
         let farewell = async {
             let withdrawn = inner.announcer.withdraw_all().await;
             inner.tasks.close();
@@ -294,7 +294,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Signals that the gate's policy has changed. Routes are rebuilt before their next use, and this node's
     /// records are resealed where necessary.
     pub fn policy_changed(&self) {
-        self.inner.routes.outdate();
+        self.inner.routes.invalidate();
         self.inner.announcer.review();
         self.inner.retained.review();
     }
@@ -302,14 +302,14 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Signals that a node has died, left or returned. Routes are rebuilt before their next use, without the
     /// nodes that are gone.
     pub fn liveness_changed(&self) {
-        self.inner.routes.outdate();
-        self.inner.forget_the_gone();
+        self.inner.routes.invalidate();
+        self.inner.drop_departed_peers();
     }
 
     /// Signals that this previously isolated node has joined a mesh. Subscribers are looked up again before
     /// the next message is published.
     pub fn mesh_joined(&self) {
-        self.inner.routes.look_anew(self.inner.clock.now(), &self.inner.metrics);
+        self.inner.routes.reset(self.inner.clock.now(), &self.inner.metrics);
     }
 
     /// Returns the trees that this node is a member of, sorted by realm and pattern.
@@ -329,7 +329,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         topic: &Name,
         is_like: impl Fn(&Pattern) -> bool,
     ) -> Vec<SubscriptionState> {
-        self.inner.heed_gate();
+        self.inner.refresh_policy();
         self.inner.local.about(topic, is_like)
     }
 
@@ -383,9 +383,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Rechecks the local subscriptions if the policy has changed.
-    pub(crate) fn heed_gate(&self) {
+    pub(crate) fn refresh_policy(&self) {
         let generation = self.gate.generation();
-        if self.heeded.swap(generation, Ordering::AcqRel) != generation {
+        if self.gate_generation.swap(generation, Ordering::AcqRel) != generation {
             let may = |realm: &Realm, pattern: &Pattern| {
                 self.check(realm, Action::Subscribe(pattern.as_str())).is_ok()
             };
@@ -421,7 +421,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 }
 
-impl<T: Transport, D: Directory> Home for Inner<T, D> {
+impl<T: Transport, D: Directory> SubscriptionOwner for Inner<T, D> {
     fn leave(&self, subscriber: &Subscriber) {
         if self.forget(subscriber) {
             let realm = &subscriber.realm;
@@ -430,7 +430,7 @@ impl<T: Transport, D: Directory> Home for Inner<T, D> {
         }
     }
 
-    fn left<'a>(&'a self, subscriber: &'a Subscriber) -> Left<'a> {
+    fn left<'a>(&'a self, subscriber: &'a Subscriber) -> Withdrawal<'a> {
         let key = crate::interest::keys::announced_at(&subscriber.realm, &subscriber.want.pattern);
         Box::pin(async move { self.announcer.sync(&key).await.map(drop) })
     }

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_fall_into_the_buckets_that_are_shown() {
+    fn sizes_are_exported_in_the_right_buckets() {
         let histogram = SizeHistogram::default();
         let mut registry = Registry::default();
         registry.register("size", "Sizes", histogram.clone());

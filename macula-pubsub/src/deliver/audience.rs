@@ -25,7 +25,7 @@ pub(crate) struct Audience {
     /// Generation of the local table when `targets` was computed.
     generation: Option<u64>,
     /// Whether any target has a filter or belongs to a queue group.
-    is_choosy: bool,
+    is_selective: bool,
     content_type: Arc<str>,
     headers: Headers,
 }
@@ -82,9 +82,9 @@ impl Audience {
         let generation = Some(local.generation());
         if self.generation != generation {
             let found = local.matching(&content.realm, &content.topic);
-            let is_choosy =
+            let is_selective =
                 |found: &Arc<Subscriber>| found.want.filter.is_some() || found.want.group.is_some();
-            self.is_choosy = found.iter().any(is_choosy);
+            self.is_selective = found.iter().any(is_selective);
             let target = |subscriber| Target { subscriber, envelope: OnceLock::new() };
             self.targets = found.into_iter().map(target).collect();
             self.targets.sort_unstable_by_key(|target| (target.subscriber.receiver, target.subscriber.id));
@@ -95,7 +95,8 @@ impl Audience {
         } else {
             return;
         }
-        (self.content_type, self.headers) = (content_type.clone(), headers.clone());
+        self.content_type = content_type.clone();
+        self.headers = headers.clone();
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -147,7 +148,7 @@ impl Audience {
         to_wake: &ToWake,
         may_go: impl FnOnce() -> bool,
     ) -> Option<Delivery> {
-        if self.is_choosy || self.is_empty() {
+        if self.is_selective || self.is_empty() {
             return None;
         }
         let rooms = self.targets.iter().map(|target| target.subscriber.mailbox.room_for(run));
@@ -212,14 +213,14 @@ impl Delivery {
     }
 
     /// Returns whether no subscriber wanted the message. Duplicates and dropped copies count as wanted.
-    pub(crate) fn is_for_nobody(&self) -> bool {
+    pub(crate) fn has_no_recipients(&self) -> bool {
         self.taken + self.refused + self.repeated + self.parked.len() == 0
     }
 
     /// Finishes the delivery. If no copies were made, reports the reason to `tracker`.
     pub(crate) fn conclude(&self, tracker: Option<Tracker>) {
-        if let Some(tracker) = tracker.filter(|_| self.is_for_nobody()) {
-            tracker.none(if self.filtered == 0 { Outcome::Nobody } else { Outcome::Unwanted });
+        if let Some(tracker) = tracker.filter(|_| self.has_no_recipients()) {
+            tracker.none(if self.filtered == 0 { Outcome::NoSubscriber } else { Outcome::Unwanted });
         }
     }
 

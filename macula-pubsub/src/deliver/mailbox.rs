@@ -23,19 +23,19 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use crate::deliver::audience::ToWake;
-use crate::deliver::queue::{Queue, Scarce};
+use crate::deliver::queue::{Queue, QueueLimit};
 use crate::deliver::receipt::Receipt;
 use crate::deliver::run::Run;
 use crate::message::Envelope;
 use crate::{LagPolicy, Message, SubscribeOptions};
 
 /// Minimum queue capacity while a subscriber is catching up on retained values.
-const BEHIND_MESSAGES_MAX: usize = 65_536;
-const BEHIND_BYTES_MAX: usize = 64 * 1024 * 1024;
+const CATCH_UP_MESSAGES_MAX: usize = 65_536;
+const CATCH_UP_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How long live messages are checked against delivered retained values. A publisher stores the value first
 /// and sends the live message afterwards, within this time.
-const MARKED_MAX: Duration = Duration::from_secs(60);
+const RETAINED_MARK_TTL: Duration = Duration::from_secs(60);
 
 /// Result of offering a message to a mailbox.
 #[derive(Debug)]
@@ -77,13 +77,13 @@ struct State {
     /// Retained values, which are delivered before `queue` and do not count towards its limits.
     first: Queue,
     queue: Queue,
-    is_behind: bool,
+    is_catching_up: bool,
     parked: VecDeque<Waiting>,
     next_ticket: u64,
     closed: bool,
     counts: Counts,
     /// Retained values given to the subscriber. An entry is removed when a newer message arrives from the
-    /// same publisher on that topic, or after [`MARKED_MAX`].
+    /// same publisher on that topic, or after [`RETAINED_MARK_TTL`].
     retained: BTreeMap<(NodeId, Name), RetainedMark>,
     /// When `retained` was last filled.
     marked: Option<Instant>,
@@ -211,14 +211,14 @@ impl Mailbox {
     }
 
     /// Raises the queue's limits until the subscriber has received the retained values being looked up.
-    pub(crate) fn fall_behind(&self) {
-        self.state.lock().is_behind = true;
+    pub(crate) fn begin_catch_up(&self) {
+        self.state.lock().is_catching_up = true;
     }
 
     /// Queues retained values ahead of all other messages. Returns the numbers queued and dropped.
     ///
-    /// After [`fall_behind`](Self::fall_behind), all values are accepted; otherwise only those that fit.
-    /// Values [covered by a live message](crate::deliver::queue::Queued::brings) are skipped.
+    /// After [`begin_catch_up`](Self::begin_catch_up), all values are accepted; otherwise only those that
+    /// fit. Values [covered by a live message](crate::deliver::queue::QueueSummary::covers) are skipped.
     pub(crate) fn put_first(&self, messages: Vec<Message>) -> (usize, u64) {
         let mut state = self.state.lock();
         let queued = state.queue.queued();
@@ -226,17 +226,17 @@ impl Mailbox {
         let mut taken = 0;
         let mut lost = 0;
         for message in messages.into_iter().rev() {
-            if queued.brings(&message) {
+            if queued.covers(&message) {
                 continue;
             }
             let has_room = state.parked.is_empty() && self.has_room(&state, message.payload.len());
-            if state.closed || !(state.is_behind || has_room) {
+            if state.closed || !(state.is_catching_up || has_room) {
                 lost += 1;
                 continue;
             }
             let mark = RetainedMark { epoch: message.epoch, sequence: message.sequence };
             state.retained.insert((message.publisher, message.topic.clone()), mark);
-            if state.is_behind {
+            if state.is_catching_up {
                 state.first.push_front(message);
             } else {
                 state.queue.push_front(message);
@@ -329,9 +329,9 @@ impl Mailbox {
     }
 
     fn has_room_for(&self, state: &State, messages: usize, bytes: usize) -> bool {
-        let State { queue, is_behind, .. } = state;
-        let (messages_max, bytes_max) = match is_behind {
-            true => (self.messages_max.max(BEHIND_MESSAGES_MAX), self.bytes_max.max(BEHIND_BYTES_MAX)),
+        let State { queue, is_catching_up, .. } = state;
+        let (messages_max, bytes_max) = match is_catching_up {
+            true => (self.messages_max.max(CATCH_UP_MESSAGES_MAX), self.bytes_max.max(CATCH_UP_BYTES_MAX)),
             false => (self.messages_max, self.bytes_max),
         };
         queue.len() + messages <= messages_max && queue.bytes() + bytes <= bytes_max
@@ -342,7 +342,7 @@ impl Mailbox {
         let mut evicted = 0;
         while !self.has_room_for(state, messages, bytes) && !state.queue.is_empty() {
             let has_too_many = state.queue.len() + messages > self.messages_max;
-            let scarce = if has_too_many { Scarce::Messages } else { Scarce::Bytes };
+            let scarce = if has_too_many { QueueLimit::Messages } else { QueueLimit::Bytes };
             evicted += state.queue.make_room(publisher, scarce) as u64;
         }
         state.counts.lagged += evicted;
@@ -389,9 +389,9 @@ impl Mailbox {
 
     /// Restores the normal limits once the retained values are consumed and the queue fits within them.
     fn catch_up(&self, state: &mut State) {
-        let State { first, queue, is_behind, .. } = state;
-        if *is_behind && first.is_empty() {
-            *is_behind = queue.len() > self.messages_max || queue.bytes() > self.bytes_max;
+        let State { first, queue, is_catching_up, .. } = state;
+        if *is_catching_up && first.is_empty() {
+            *is_catching_up = queue.len() > self.messages_max || queue.bytes() > self.bytes_max;
             // Free the buffer, which may have grown very large.
             *first = Queue::default();
         }
@@ -411,7 +411,7 @@ impl Mailbox {
 impl State {
     /// Returns whether incoming messages must still be checked against retained values.
     fn has_marks(&mut self) -> bool {
-        let are_old = |marked: Instant| marked.elapsed() >= MARKED_MAX;
+        let are_old = |marked: Instant| marked.elapsed() >= RETAINED_MARK_TTL;
         if !self.retained.is_empty() && self.marked.is_some_and(are_old) {
             self.retained = BTreeMap::new();
         }

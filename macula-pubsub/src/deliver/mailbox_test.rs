@@ -58,7 +58,7 @@ fn the_queue_is_bounded_in_bytes_too() {
 }
 
 #[test]
-fn whoever_floods_a_queue_pushes_out_its_own_messages() {
+fn flooding_publisher_evicts_its_own_messages() {
     for (messages_max, bytes_max) in [(100, 100_000), (100_000, 1_000)] {
         let mailbox = mailbox(messages_max, bytes_max, LagPolicy::DropOldest);
         let by = |publisher: u8, message: Message| {
@@ -70,15 +70,15 @@ fn whoever_floods_a_queue_pushes_out_its_own_messages() {
         for n in 1..=1_000 {
             mailbox.offer(by(1, message(n, 10)), false);
         }
-        let kept: Vec<Message> = std::iter::from_fn(|| mailbox.try_recv()).collect();
+        let survivors: Vec<Message> = std::iter::from_fn(|| mailbox.try_recv()).collect();
         let of = |publisher: u8| {
             let id = NodeId::from_bytes([publisher; 32]);
-            kept.iter().filter(|it| it.publisher == id).map(|it| it.sequence).collect::<Vec<_>>()
+            survivors.iter().filter(|it| it.publisher == id).map(|it| it.sequence).collect::<Vec<_>>()
         };
         assert_eq!(of(2), (1..=10).collect::<Vec<u64>>());
         let flood = of(1);
         assert!(flood.len() >= 75 && flood.is_sorted() && flood.last() == Some(&1_000), "{flood:?}");
-        assert_eq!(mailbox.counts().lagged + kept.len() as u64, 1_010);
+        assert_eq!(mailbox.counts().lagged + survivors.len() as u64, 1_010);
     }
 }
 
@@ -92,7 +92,7 @@ fn wait_without_time_drops_the_newest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_parked_is_admitted_in_order_and_not_overtaken() {
+async fn parked_messages_are_admitted_in_order() {
     let mailbox = mailbox(1, 1000, LagPolicy::Wait);
     mailbox.offer(message(1, 1), true);
     let Offer::Parked(second) = mailbox.offer(message(2, 1), true) else { panic!("full") };
@@ -107,7 +107,7 @@ async fn what_is_parked_is_admitted_in_order_and_not_overtaken() {
 }
 
 #[tokio::test]
-async fn closing_ends_the_receiver_after_what_is_queued() {
+async fn closed_mailbox_drains_before_ending() {
     let mailbox = mailbox(1, 1000, LagPolicy::Wait);
     mailbox.offer(message(1, 1), true);
     let Offer::Parked(parked) = mailbox.offer(message(2, 1), true) else { panic!("full") };
@@ -131,7 +131,7 @@ async fn a_receiver_wakes_for_a_message() {
 }
 
 #[test]
-fn a_subscriber_is_woken_up_once_for_many_messages_but_before_its_queue_is_full() {
+fn wakeups_are_batched_until_half_full() {
     let mailbox = mailbox(8, 1000, LagPolicy::DropOldest);
     let woken = Woken::default();
     let waker = std::task::Waker::from(Arc::new(woken.clone()));
@@ -186,24 +186,24 @@ fn retained(sequence: u64, publisher: u8) -> Message {
 }
 
 /// Returns a live message that was also stored as retained value number `retained_as`.
-fn kept(sequence: u64, retained_as: u64) -> Message {
+fn also_retained(sequence: u64, retained_as: u64) -> Message {
     Message { retained_as, ..message(sequence, 1) }
 }
 
 #[test]
-fn retained_values_come_first_and_what_they_say_does_not_come_again() {
+fn retained_values_come_first_without_duplicates() {
     let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
     mailbox.offer(in_envelope(message(9, 1), |envelope| envelope.topic = "b".parse().unwrap()), false);
     assert_eq!(mailbox.put_first(vec![retained(4, 1), retained(3, 2)]), (2, 0));
     // The first three are covered by the retained value; the last two are newer.
-    for late in [message(2, 1), message(4, 1), kept(5, 4), kept(7, 6), message(8, 1)] {
+    for late in [message(2, 1), message(4, 1), also_retained(5, 4), also_retained(7, 6), message(8, 1)] {
         assert!(matches!(mailbox.offer(late, false), Offer::Taken { evicted: 0 }));
     }
     assert_eq!(received(&mailbox), [4, 3, 9, 7, 8]);
 }
 
 #[test]
-fn a_message_that_a_retained_value_says_counts_as_taken() {
+fn covered_message_is_acknowledged() {
     let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
     mailbox.put_first(vec![retained(4, 1)]);
     let (tracker, mut outcome) = Tracker::with_outcome();
@@ -214,9 +214,11 @@ fn a_message_that_a_retained_value_says_counts_as_taken() {
 }
 
 #[test]
-fn a_retained_value_is_left_out_where_a_message_brings_it_or_another_one() {
+fn redundant_retained_value_is_skipped() {
     // The queued message is older than the value, is the value itself, or is another publisher's value.
-    for (queued, value) in [(message(5, 1), (7, 1)), (kept(8, 7), (7, 1)), (kept(8, 7), (9, 2))] {
+    for (queued, value) in
+        [(message(5, 1), (7, 1)), (also_retained(8, 7), (7, 1)), (also_retained(8, 7), (9, 2))]
+    {
         let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
         mailbox.offer(queued, false);
         assert_eq!(mailbox.put_first(vec![retained(value.0, value.1)]), (0, 0), "{value:?}");
@@ -225,7 +227,7 @@ fn a_retained_value_is_left_out_where_a_message_brings_it_or_another_one() {
 }
 
 #[test]
-fn a_retained_value_comes_before_messages_that_leave_it_in_place() {
+fn retained_value_precedes_unretained_messages() {
     let restarted = in_envelope(message(1, 1), |envelope| envelope.epoch = 2);
     for (queued, value) in [(message(5, 1), 4), (restarted, 100)] {
         let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
@@ -237,7 +239,7 @@ fn a_retained_value_comes_before_messages_that_leave_it_in_place() {
 }
 
 #[test]
-fn retained_values_without_room_are_counted_and_what_says_the_same_still_comes() {
+fn dropped_retained_value_does_not_suppress_live_copy() {
     let mailbox = mailbox(2, 1000, LagPolicy::DropOldest);
     mailbox.offer(message(5, 1), false);
     assert_eq!(mailbox.put_first(vec![retained(4, 2), retained(4, 3)]), (1, 1));
@@ -248,7 +250,7 @@ fn retained_values_without_room_are_counted_and_what_says_the_same_still_comes()
 }
 
 #[test]
-fn a_publisher_that_began_anew_is_not_held_back_by_its_retained_value() {
+fn retained_value_does_not_suppress_restarted_publisher() {
     let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
     mailbox.put_first(vec![retained(100, 1)]);
     mailbox.offer(in_envelope(message(1, 1), |envelope| envelope.epoch = 2), false);
@@ -256,20 +258,20 @@ fn a_publisher_that_began_anew_is_not_held_back_by_its_retained_value() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_are_queued_together_again_some_time_after_the_last_retained_values() {
+async fn batching_resumes_after_retained_marks_expire() {
     let mailbox = mailbox(10, 1000, LagPolicy::DropOldest);
     mailbox.put_first(vec![retained(4, 1)]);
     let (run, ..) = Run::read(5, "hello".into(), false);
-    tokio::time::advance(MARKED_MAX / 2).await;
+    tokio::time::advance(RETAINED_MARK_TTL / 2).await;
     assert!(mailbox.room_for(&run).is_none(), "the run may duplicate a retained value");
-    tokio::time::advance(MARKED_MAX / 2).await;
+    tokio::time::advance(RETAINED_MARK_TTL / 2).await;
     assert!(mailbox.room_for(&run).is_some());
 }
 
 #[test]
-fn whoever_is_behind_gets_all_retained_values_and_whatever_follows() {
+fn catching_up_subscriber_loses_nothing() {
     let mailbox = mailbox(2, 1000, LagPolicy::DropOldest);
-    mailbox.fall_behind();
+    mailbox.begin_catch_up();
     (10..15).for_each(|n| drop(mailbox.offer(message(n, 1), false)));
     let values = (2..9).map(|publisher| retained(u64::from(publisher), publisher)).collect();
     assert_eq!(mailbox.put_first(values), (7, 0));

@@ -11,12 +11,12 @@
 //! ```
 
 pub(crate) mod acks;
+pub(crate) mod alias;
 pub(crate) mod audience;
+pub(crate) mod dedup;
 pub(crate) mod feed;
-pub(crate) mod heading;
 pub(crate) mod local;
 pub(crate) mod mailbox;
-pub(crate) mod once;
 pub(crate) mod queue;
 pub(crate) mod receipt;
 pub(crate) mod receive;

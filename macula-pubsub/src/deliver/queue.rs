@@ -28,19 +28,19 @@ pub(crate) struct Queue {
     /// Whether other publishers' messages have been queued since then.
     is_mixed: bool,
     /// Number of evictions before the next search for a dominant publisher.
-    even_for: usize,
+    evictions_until_check: usize,
 }
 
 /// The limit that a queue has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scarce {
+pub(crate) enum QueueLimit {
     Messages,
     Bytes,
 }
 
 /// Summary of the queued messages, used to skip redundant retained values.
 #[derive(Debug, Default)]
-pub(crate) struct Queued {
+pub(crate) struct QueueSummary {
     /// Topics with a queued message that was itself retained.
     retained: BTreeSet<Name>,
     /// Lowest queued sequence number by publisher, epoch and topic.
@@ -103,21 +103,21 @@ impl Queue {
     ///
     /// Normally evicts the oldest message. If one publisher occupies more than half of the queue, evicts
     /// several of its messages instead, so that it cannot crowd out the others.
-    pub(crate) fn make_room(&mut self, publisher: &NodeId, scarce: Scarce) -> usize {
-        if self.is_mixed && self.even_for == 0 {
+    pub(crate) fn make_room(&mut self, publisher: &NodeId, scarce: QueueLimit) -> usize {
+        if self.is_mixed && self.evictions_until_check == 0 {
             let few = (self.messages / 8).max(1);
-            if let Some(loudest) = self.loudest(publisher, scarce) {
-                return self.drop_oldest_of(&loudest, few);
+            if let Some(dominant_publisher) = self.dominant_publisher(publisher, scarce) {
+                return self.drop_oldest_of(&dominant_publisher, few);
             }
-            self.even_for = few;
+            self.evictions_until_check = few;
         }
-        self.even_for = self.even_for.saturating_sub(1);
+        self.evictions_until_check = self.evictions_until_check.saturating_sub(1);
         usize::from(self.pop_front().is_some())
     }
 
     /// Returns the publisher that would use more than half of the scarce resource, counting one more message
     /// from `publisher`.
-    fn loudest(&self, publisher: &NodeId, scarce: Scarce) -> Option<NodeId> {
+    fn dominant_publisher(&self, publisher: &NodeId, scarce: QueueLimit) -> Option<NodeId> {
         let mut amounts: BTreeMap<&NodeId, usize> = BTreeMap::new();
         for entry in &self.entries {
             let (envelope, messages, bytes) = match entry {
@@ -125,14 +125,14 @@ impl Queue {
                 Entry::Run(run, envelope) => (envelope, run.messages, run.bytes),
             };
             *amounts.entry(&envelope.publisher).or_default() +=
-                if scarce == Scarce::Messages { messages } else { bytes };
+                if scarce == QueueLimit::Messages { messages } else { bytes };
         }
         // Assume that the new message has the average size.
         *amounts.entry(publisher).or_default() +=
-            if scarce == Scarce::Messages { 1 } else { self.bytes / self.messages.max(1) };
+            if scarce == QueueLimit::Messages { 1 } else { self.bytes / self.messages.max(1) };
         let all: usize = amounts.values().sum();
-        let loudest = amounts.into_iter().max_by_key(|(_, amount)| *amount);
-        loudest.filter(|(_, amount)| 2 * amount > all).map(|(id, _)| *id)
+        let dominant_publisher = amounts.into_iter().max_by_key(|(_, amount)| *amount);
+        dominant_publisher.filter(|(_, amount)| 2 * amount > all).map(|(id, _)| *id)
     }
 
     fn drop_oldest_of(&mut self, publisher: &NodeId, messages_max: usize) -> usize {
@@ -141,7 +141,8 @@ impl Queue {
         self.entries.retain_mut(|entry| match entry {
             _ if dropped == messages_max => true,
             Entry::Message(message) if message.publisher == *publisher => {
-                (dropped, bytes) = (dropped + 1, bytes + message.payload.len());
+                dropped += 1;
+                bytes += message.payload.len();
                 false
             }
             Entry::Run(run, envelope) if envelope.publisher == *publisher => {
@@ -173,8 +174,8 @@ impl Queue {
     }
 
     /// Summarizes the queued messages by topic.
-    pub(crate) fn queued(&self) -> Queued {
-        let mut queued = Queued::default();
+    pub(crate) fn queued(&self) -> QueueSummary {
+        let mut queued = QueueSummary::default();
         for entry in &self.entries {
             let (envelope, sequence, is_retained) = match entry {
                 Entry::Message(message) => (&message.envelope, message.sequence, message.retained_as > 0),
@@ -193,7 +194,9 @@ impl Queue {
     /// Tracks whether the queue mixes publishers. Must be called before each push.
     fn note(&mut self, publisher: &NodeId) {
         if self.messages == 0 {
-            (self.first, self.is_mixed, self.even_for) = (Some(*publisher), false, 0);
+            self.first = Some(*publisher);
+            self.is_mixed = false;
+            self.evictions_until_check = 0;
         } else if self.first.as_ref() != Some(publisher) {
             self.is_mixed = true;
         }
@@ -205,10 +208,10 @@ impl Queue {
     }
 }
 
-impl Queued {
+impl QueueSummary {
     /// Returns whether a retained value is redundant, because it or its replacement is or will be queued as a
     /// live message.
-    pub(crate) fn brings(&self, value: &Message) -> bool {
+    pub(crate) fn covers(&self, value: &Message) -> bool {
         let source = (value.publisher, value.epoch, value.topic.clone());
         // A value no older than a queued message was published after the subscription began.
         let is_new = self.lowest.get(&source).is_some_and(|lowest| *lowest <= value.sequence);

@@ -22,7 +22,7 @@ pub(crate) enum Outcome {
     /// At least one matching subscription lost the message.
     Lagged,
     /// The node no longer has a subscription for this topic or group.
-    Nobody,
+    NoSubscriber,
     /// Subscriptions match the topic, but their filters rejected the message.
     Unwanted,
     /// The node's policy forbids the message.
@@ -32,7 +32,7 @@ pub(crate) enum Outcome {
 }
 
 /// Callback that receives the outcome, and whether any application received a copy.
-type Tell = Box<dyn FnOnce(Outcome, bool) + Send>;
+type Callback = Box<dyn FnOnce(Outcome, bool) + Send>;
 
 /// Issues the receipts for one message.
 #[derive(Debug)]
@@ -53,23 +53,26 @@ struct Copy {
 struct Shared {
     received: AtomicBool,
     lost: AtomicBool,
-    tell: Mutex<Option<(Outcome, Tell)>>,
+    callback: Mutex<Option<(Outcome, Callback)>>,
 }
 
 impl Tracker {
-    /// Creates a tracker that calls `tell` once all receipts have been dropped.
-    pub(crate) fn new(tell: impl FnOnce(Outcome) + Send + 'static) -> Self {
-        Self::noting(true, |outcome, _| tell(outcome))
+    /// Creates a tracker that calls `callback` once all receipts have been dropped.
+    pub(crate) fn new(callback: impl FnOnce(Outcome) + Send + 'static) -> Self {
+        Self::with_callback(true, |outcome, _| callback(outcome))
     }
 
     /// Like [`new`](Self::new), but also tells the callback whether any application received a copy.
     /// `is_awaited` indicates whether the publisher waits for the outcome.
-    pub(crate) fn noting(is_awaited: bool, tell: impl FnOnce(Outcome, bool) + Send + 'static) -> Self {
-        let tell: Tell = Box::new(tell);
+    pub(crate) fn with_callback(
+        is_awaited: bool,
+        callback: impl FnOnce(Outcome, bool) + Send + 'static,
+    ) -> Self {
+        let callback: Callback = Box::new(callback);
         let message = Arc::new(Shared {
             received: AtomicBool::new(false),
             lost: AtomicBool::new(false),
-            tell: Mutex::new(Some((Outcome::Taken, tell))),
+            callback: Mutex::new(Some((Outcome::Taken, callback))),
         });
         Self { message, is_awaited }
     }
@@ -81,12 +84,12 @@ impl Tracker {
 
     /// Creates a tracker that reports the outcome on a channel.
     pub(crate) fn with_outcome() -> (Self, oneshot::Receiver<Outcome>) {
-        let (tell, outcome) = oneshot::channel();
-        let tell = move |outcome| {
+        let (callback, outcome) = oneshot::channel();
+        let callback = move |outcome| {
             // The receiver may have been dropped.
-            let _ = tell.send(outcome);
+            let _ = callback.send(outcome);
         };
-        (Self::new(tell), outcome)
+        (Self::new(callback), outcome)
     }
 
     /// Issues a receipt for another copy.
@@ -96,8 +99,8 @@ impl Tracker {
 
     /// Reports `outcome` as the reason why no copies were made.
     pub(crate) fn none(self, outcome: Outcome) {
-        if let Some((kept, _)) = self.message.tell.lock().as_mut() {
-            *kept = outcome;
+        if let Some((stored, _)) = self.message.callback.lock().as_mut() {
+            *stored = outcome;
         }
     }
 }
@@ -125,9 +128,9 @@ impl Drop for Copy {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        if let Some((outcome, tell)) = self.tell.get_mut().take() {
+        if let Some((outcome, callback)) = self.callback.get_mut().take() {
             let outcome = if *self.lost.get_mut() { Outcome::Lagged } else { outcome };
-            tell(outcome, *self.received.get_mut());
+            callback(outcome, *self.received.get_mut());
         }
     }
 }
@@ -151,13 +154,13 @@ mod tests {
     use super::*;
 
     fn tracker() -> (Tracker, mpsc::Receiver<Outcome>) {
-        let (tell, told) = mpsc::sync_channel(1);
-        (Tracker::new(move |outcome| tell.send(outcome).unwrap()), told)
+        let (callback, outcomes) = mpsc::sync_channel(1);
+        (Tracker::new(move |outcome| callback.send(outcome).unwrap()), outcomes)
     }
 
     #[test]
     fn a_message_is_taken_when_every_copy_was_received_and_dropped() {
-        let (tracker, told) = tracker();
+        let (tracker, outcomes) = tracker();
         let first = tracker.receipt();
         let second = tracker.receipt();
         drop(tracker);
@@ -166,37 +169,37 @@ mod tests {
         drop(first);
         second.received();
         drop(second);
-        assert!(told.try_recv().is_err(), "a clone of the first is still in use");
+        assert!(outcomes.try_recv().is_err(), "a clone of the first is still in use");
         drop(clone);
-        assert_eq!(told.try_recv(), Ok(Outcome::Taken));
+        assert_eq!(outcomes.try_recv(), Ok(Outcome::Taken));
     }
 
     #[test]
-    fn a_copy_that_nobody_received_or_whose_handler_panicked_is_lost() {
-        let (lost, told) = tracker();
+    fn unreceived_or_panicked_copy_is_lost() {
+        let (lost, outcomes) = tracker();
         let first = lost.receipt();
         let second = lost.receipt();
         drop((lost, first));
         second.received();
         drop(second);
-        assert_eq!(told.try_recv(), Ok(Outcome::Lagged));
+        assert_eq!(outcomes.try_recv(), Ok(Outcome::Lagged));
 
-        let (panics, told) = tracker();
+        let (panics, outcomes) = tracker();
         let receipt = panics.receipt();
         drop(panics);
         receipt.received();
         let handler = std::panic::AssertUnwindSafe(move || {
-            let _kept = receipt;
+            let _held = receipt;
             panic!("deliberate panic in the handler");
         });
         assert!(std::panic::catch_unwind(handler).is_err());
-        assert_eq!(told.try_recv(), Ok(Outcome::Lagged));
+        assert_eq!(outcomes.try_recv(), Ok(Outcome::Lagged));
     }
 
     #[test]
-    fn no_copies_at_all_have_their_reason() {
-        let (tracker, told) = tracker();
-        tracker.none(Outcome::Nobody);
-        assert_eq!(told.try_recv(), Ok(Outcome::Nobody));
+    fn tracker_without_copies_reports_reason() {
+        let (tracker, outcomes) = tracker();
+        tracker.none(Outcome::NoSubscriber);
+        assert_eq!(outcomes.try_recv(), Ok(Outcome::NoSubscriber));
     }
 }

@@ -16,8 +16,8 @@ use macula_transport::{LaneMemory, Transport};
 use parking_lot::MutexGuard;
 use tokio::time::Instant;
 
+use crate::deliver::alias::{CachedHeader, TopicAliases};
 use crate::deliver::audience::{Delivery, Offering, ToWake};
-use crate::deliver::heading::{Heading, Numbered};
 use crate::deliver::receipt::{Outcome, Tracker};
 use crate::deliver::run::Run;
 use crate::deliver::window::{Verdict, Window};
@@ -41,7 +41,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let inner = &self.inner;
         let taken = match frame.kind() {
             FrameKind::PUBLISH | FrameKind::PUBLISH_SERIES => {
-                inner.on_messages(from, frame, memory.of::<Numbered>()).await
+                inner.on_messages(from, frame, memory.of::<TopicAliases>()).await
             }
             FrameKind::PUBLISHED => inner.on_acks(from, &frame),
             FrameKind::TREE_MESSAGE | FrameKind::TREE_HAVE | FrameKind::TREE_WANT | FrameKind::TREE_LINK => {
@@ -68,39 +68,41 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self: &Arc<Self>,
         from: NodeId,
         frame: Frame,
-        numbered: &mut Numbered,
+        aliases: &mut TopicAliases,
     ) -> Result<(), RefuseReason> {
         let header: wire::Publish = frame.header().map_err(|_| RefuseReason::Malformed)?;
         let sequence = header.sequence;
         let is_series = frame.kind() == FrameKind::PUBLISH_SERIES;
         let mut other = None;
-        let heading = numbered.heading(from, header, frame.header_slice().len(), &mut other)?;
+        let cached = aliases.resolve(from, header, frame.header_slice().len(), &mut other)?;
         let payload = frame.into_payload();
-        if is_series && (!heading.incoming.is_plain() || payload.len() > SERIES_BYTES_MAX) {
+        if is_series && (!cached.incoming.is_plain() || payload.len() > SERIES_BYTES_MAX) {
             return Err(RefuseReason::Malformed);
         }
-        if let Err(reason) = heading.permit.check(&*self.gate, || self.may_come(&heading.incoming.content)) {
-            self.answer(&heading.incoming, Outcome::Refused);
+        if let Err(reason) =
+            cached.permit.check(&*self.gate, || self.check_incoming(&cached.incoming.content))
+        {
+            self.answer(&cached.incoming, Outcome::Refused);
             return Err(reason);
         }
         let (mut run, sizes, is_whole) = Run::read(sequence, payload, is_series);
         self.metrics.received.inc_by(run.messages as u64);
         self.metrics.message_bytes.add(&sizes);
-        heading.audience.renew(&self.local, &heading.incoming.content);
-        while run.messages > 0 && !self.deliver_run(heading, &run) {
-            let delivery = self.deliver_next(heading, &mut run);
+        cached.audience.renew(&self.local, &cached.incoming.content);
+        while run.messages > 0 && !self.deliver_run(cached, &run) {
+            let delivery = self.deliver_next(cached, &mut run);
             if !delivery.is_settled() {
-                let wait = heading.incoming.wait.min(self.config.wait_max);
+                let wait = cached.incoming.wait.min(self.config.wait_max);
                 self.wake_subscribers();
                 self.settle_delivery(delivery, Instant::now() + wait).await;
-                heading.audience.renew(&self.local, &heading.incoming.content);
+                cached.audience.renew(&self.local, &cached.incoming.content);
             }
         }
         if is_whole { Ok(()) } else { Err(RefuseReason::Malformed) }
     }
 
-    pub(crate) fn may_come(&self, content: &Content) -> Result<(), RefuseReason> {
-        self.heed_gate();
+    pub(crate) fn check_incoming(&self, content: &Content) -> Result<(), RefuseReason> {
+        self.refresh_policy();
         if !self.config.realms.contains(&content.realm) {
             return Err(RefuseReason::Realm);
         }
@@ -110,8 +112,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Queues the rest of a plain run in one step if every subscriber has room. Returns whether it did.
-    fn deliver_run(&self, heading: &mut Heading, run: &Run) -> bool {
-        let Heading { incoming, audience, slot, .. } = heading;
+    fn deliver_run(&self, cached: &mut CachedHeader, run: &Run) -> bool {
+        let CachedHeader { incoming, audience, slot, .. } = cached;
         if !incoming.is_plain() {
             return false;
         }
@@ -124,36 +126,37 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         window.advance(*slot, run.sequence.wrapping_add(run.messages as u64 - 1));
         drop(window);
         self.count_delivery(&Delivery::default(), &delivery);
-        self.show_headers(content);
+        self.notify_observer(content);
         true
     }
 
     /// Queues the next message of `run` without waiting.
-    fn deliver_next(self: &Arc<Self>, heading: &mut Heading, run: &mut Run) -> Delivery {
-        let content = &mut heading.incoming.content;
-        (content.sequence, content.payload.bytes) = (run.sequence, run.next_payload());
-        let delivery = if self.came_before(&heading.incoming) {
+    fn deliver_next(self: &Arc<Self>, cached: &mut CachedHeader, run: &mut Run) -> Delivery {
+        let content = &mut cached.incoming.content;
+        content.sequence = run.sequence;
+        content.payload.bytes = run.next_payload();
+        let delivery = if self.is_retransmission(&cached.incoming) {
             self.metrics.duplicates.inc();
             Delivery::default()
-        } else if self.stage(&heading.incoming) {
+        } else if self.stage(&cached.incoming) {
             Delivery::default()
         } else {
-            self.deliver(heading, Some(&self.to_wake))
+            self.deliver(cached, Some(&self.to_wake))
         };
         // The header may stay cached, so release the payload.
-        heading.incoming.content.payload.bytes = Bytes::new();
+        cached.incoming.content.payload.bytes = Bytes::new();
         delivery
     }
 
     /// Queues a message for the matching local subscribers unless it is a duplicate. If `to_wake` is given,
     /// wake-ups are deferred to it.
-    pub(crate) fn deliver(self: &Arc<Self>, heading: &mut Heading, to_wake: Option<&ToWake>) -> Delivery {
-        let Heading { incoming, audience, slot, is_relayed, .. } = heading;
+    pub(crate) fn deliver(self: &Arc<Self>, cached: &mut CachedHeader, to_wake: Option<&ToWake>) -> Delivery {
+        let CachedHeader { incoming, audience, slot, is_relayed, .. } = cached;
         let Incoming { content, scope, number, wait, .. } = &*incoming;
         if audience.is_empty() {
             self.metrics.unwanted.inc();
             self.metrics.group_missed.inc_by(scope.groups.len() as u64);
-            self.answer(incoming, Outcome::Nobody);
+            self.answer(incoming, Outcome::NoSubscriber);
             return Delivery::default();
         }
         // Hold the lock until the message is in every queue, so that two connections from one publisher
@@ -163,7 +166,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let is_in_order = !scope.handed_over && !scope.apart;
         let is_stale = is_in_order && window.check(content, slot, *is_relayed) == Verdict::Stale;
         // The same message may be in progress on another connection from the publisher.
-        if is_stale && !self.came_before(incoming) {
+        if is_stale && !self.is_retransmission(incoming) {
             self.answer(incoming, Outcome::Forgotten);
         }
         let publisher = content.publisher;
@@ -179,16 +182,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         });
         let may_wait = !wait.min(&self.config.wait_max).is_zero();
         let offering = Offering { content, scope, may_wait, tracker, to_wake };
-        let delivery = self.once.offer(audience, offering);
+        let delivery = self.dedup.offer(audience, offering);
         self.count_delivery(&Delivery::default(), &delivery);
-        self.show_headers(content);
+        self.notify_observer(content);
         let groups_missed = scope.groups.len().saturating_sub(delivery.groups);
         self.metrics.group_missed.inc_by(groups_missed as u64);
         delivery
     }
 
     /// Passes a delivered message's headers to the observer. Batched messages never have headers.
-    fn show_headers(&self, content: &Content) {
+    fn notify_observer(&self, content: &Content) {
         let Content { topic, publisher, payload, .. } = content;
         if !payload.headers.is_empty()
             && let Some(observe) = self.observer.get()

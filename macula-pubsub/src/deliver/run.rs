@@ -28,13 +28,17 @@ impl Run {
         let mut end = 0;
         let mut sizes = Sizes::default();
         if !is_series {
-            (messages, bytes, end) = (1, payloads.len(), payloads.len());
+            messages = 1;
+            bytes = payloads.len();
+            end = payloads.len();
             sizes.observe(bytes);
         }
         while end < payloads.len()
             && let Some(payload) = first_payload(&payloads[end..])
         {
-            (messages, bytes, end) = (messages + 1, bytes + payload.len(), end + payload.end);
+            messages += 1;
+            bytes += payload.len();
+            end += payload.end;
             sizes.observe(payload.len());
         }
         let is_whole = end == payloads.len();

@@ -28,7 +28,7 @@ pub struct Subscription {
     subscriber: Arc<Subscriber>,
     pub(crate) announced: Announced,
     pub(crate) retained: RetainedReport,
-    home: Arc<dyn Home>,
+    owner: Arc<dyn SubscriptionOwner>,
 }
 
 /// Result of looking up the retained values for a new subscription.
@@ -80,19 +80,19 @@ pub struct SubscriptionState {
 }
 
 /// The bus that owns a subscription.
-pub(crate) trait Home: Send + Sync {
+pub(crate) trait SubscriptionOwner: Send + Sync {
     /// Stops delivery to `subscriber`. Must not block.
     fn leave(&self, subscriber: &Subscriber);
 
     /// Waits until the announcement of `subscriber` has been withdrawn.
-    fn left<'a>(&'a self, subscriber: &'a Subscriber) -> Left<'a>;
+    fn left<'a>(&'a self, subscriber: &'a Subscriber) -> Withdrawal<'a>;
 }
 
-pub(crate) type Left<'a> = Pin<Box<dyn Future<Output = Result<(), DirectoryError>> + Send + 'a>>;
+pub(crate) type Withdrawal<'a> = Pin<Box<dyn Future<Output = Result<(), DirectoryError>> + Send + 'a>>;
 
 impl Subscription {
-    pub(crate) fn new(subscriber: Arc<Subscriber>, home: Arc<dyn Home>) -> Self {
-        Self { subscriber, announced: Announced::default(), retained: RetainedReport::default(), home }
+    pub(crate) fn new(subscriber: Arc<Subscriber>, owner: Arc<dyn SubscriptionOwner>) -> Self {
+        Self { subscriber, announced: Announced::default(), retained: RetainedReport::default(), owner }
     }
 
     /// Waits for the next message. Cancel-safe.
@@ -169,14 +169,14 @@ impl Subscription {
     /// Fails if the directory could not be updated, which is then retried in the background. Delivery stops
     /// regardless.
     pub async fn unsubscribe(self) -> Result<(), DirectoryError> {
-        self.home.leave(&self.subscriber);
-        self.home.left(&self.subscriber).await
+        self.owner.leave(&self.subscriber);
+        self.owner.left(&self.subscriber).await
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.home.leave(&self.subscriber);
+        self.owner.leave(&self.subscriber);
     }
 }
 

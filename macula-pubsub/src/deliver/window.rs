@@ -16,7 +16,7 @@ use macula_proto::{Name, NodeId, Realm};
 
 use crate::message::Content;
 
-/// Whether a message is new.
+/// Result of checking a message against the window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Fresh,
@@ -29,7 +29,7 @@ pub(crate) struct Window {
     slots: BTreeMap<(NodeId, Realm, Name), usize>,
     marks: Vec<Mark>,
     entries_max: usize,
-    heard: u64,
+    last_active: u64,
     /// Number of evictions, each of which invalidates all slots.
     forgotten: u64,
 }
@@ -48,7 +48,7 @@ struct Mark {
     /// is still heard after its clock is set back.
     superseded: Option<u64>,
     sequence: u64,
-    heard: u64,
+    last_active: u64,
     /// Epoch and highest sequence number of the latest relayed messages from a different epoch.
     relayed: Option<(u64, u64)>,
 }
@@ -60,7 +60,7 @@ impl Window {
             slots: BTreeMap::new(),
             marks: Vec::new(),
             entries_max: entries_max.max(2),
-            heard: 0,
+            last_active: 0,
             forgotten: 0,
         }
     }
@@ -70,25 +70,25 @@ impl Window {
     /// `slot` caches the position of the topic's entry. `is_relayed` indicates that the message was forwarded
     /// by a node other than its publisher.
     pub(crate) fn check(&mut self, content: &Content, slot: &mut Option<Slot>, is_relayed: bool) -> Verdict {
-        self.heard += 1;
-        let heard = self.heard;
+        self.last_active += 1;
+        let last_active = self.last_active;
         let forgotten = self.forgotten;
         if let Some(slot) = slot
             && slot.forgotten == forgotten
         {
-            return self.marks[slot.at].check(content.epoch, content.sequence, heard, is_relayed);
+            return self.marks[slot.at].check(content.epoch, content.sequence, last_active, is_relayed);
         }
         let key = (content.publisher, content.realm.clone(), content.topic.clone());
         if let Some(at) = self.slots.get(&key) {
             *slot = Some(Slot { at: *at, forgotten });
-            return self.marks[*at].check(content.epoch, content.sequence, heard, is_relayed);
+            return self.marks[*at].check(content.epoch, content.sequence, last_active, is_relayed);
         }
         if self.marks.len() >= self.entries_max {
             self.forget_half();
         }
         let epoch = content.epoch;
         let sequence = content.sequence;
-        let mark = Mark { epoch, superseded: None, sequence, heard, relayed: None };
+        let mark = Mark { epoch, superseded: None, sequence, last_active, relayed: None };
         *slot = Some(Slot { at: self.marks.len(), forgotten: self.forgotten });
         self.slots.insert(key, self.marks.len());
         self.marks.push(mark);
@@ -108,26 +108,26 @@ impl Window {
     }
 
     fn forget_half(&mut self) {
-        let mut ages: Vec<u64> = self.marks.iter().map(|mark| mark.heard).collect();
+        let mut ages: Vec<u64> = self.marks.iter().map(|mark| mark.last_active).collect();
         let middle = ages.len() / 2;
         let (_, &mut median, _) = ages.select_nth_unstable(middle);
-        let mut kept = Vec::with_capacity(self.marks.len());
+        let mut survivors = Vec::with_capacity(self.marks.len());
         self.slots.retain(|_, at| {
             let mark = self.marks[*at];
-            let keep = mark.heard > median;
+            let keep = mark.last_active > median;
             if keep {
-                *at = kept.len();
-                kept.push(mark);
+                *at = survivors.len();
+                survivors.push(mark);
             }
             keep
         });
-        self.marks = kept;
+        self.marks = survivors;
         self.forgotten += 1;
     }
 }
 
 impl Mark {
-    fn check(&mut self, epoch: u64, sequence: u64, heard: u64, is_relayed: bool) -> Verdict {
+    fn check(&mut self, epoch: u64, sequence: u64, last_active: u64, is_relayed: bool) -> Verdict {
         if epoch != self.epoch {
             if self.superseded == Some(epoch) {
                 return Verdict::Stale;
@@ -135,7 +135,7 @@ impl Mark {
             let known = self.relayed.filter(|(of, _)| *of == epoch).map_or(0, |(_, last)| last);
             if is_relayed {
                 self.relayed = Some((epoch, known.max(sequence)));
-                self.heard = heard;
+                self.last_active = last_active;
                 return if sequence > known { Verdict::Fresh } else { Verdict::Stale };
             }
             self.superseded = Some(std::mem::replace(&mut self.epoch, epoch));
@@ -145,7 +145,7 @@ impl Mark {
             return Verdict::Stale;
         }
         self.sequence = sequence;
-        self.heard = heard;
+        self.last_active = last_active;
         Verdict::Fresh
     }
 }
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_publisher_begins_anew_and_its_stragglers_are_refused() {
+    fn new_epoch_supersedes_previous_one() {
         let mut window = Window::new(10);
         window.check(&content("a", 9, 100), &mut None, false);
         assert_eq!(
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_hand_on_of_an_earlier_run_does_not_end_the_present_one() {
+    fn relayed_epoch_does_not_supersede_current_one() {
         let mut window = Window::new(10);
         let mut is_fresh = |epoch, sequence, is_relayed| {
             window.check(&content("a", epoch, sequence), &mut None, is_relayed) == Verdict::Fresh
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_bounded_and_forgets_the_least_recently_heard() {
+    fn window_evicts_least_recently_active() {
         let mut window = Window::new(4);
         window.check(&content("kept", 1, 1), &mut None, false);
         for n in 0..100 {

@@ -17,10 +17,10 @@ use macula_transport::Transport;
 use rand::Rng as _;
 use rand::RngExt as _;
 
-use super::wire::{self, Carried, Said};
+use super::wire::{self, ControlFrame, TreeContent};
 use super::{State, TreeKey};
 use crate::Pattern;
-use crate::fanout::tree::{LinkInfo, Tree, Word};
+use crate::fanout::tree::{ControlMessage, LinkInfo, Tree};
 use crate::message::Incoming;
 use crate::metrics::RefuseReason;
 use crate::pubsub::Inner;
@@ -28,16 +28,16 @@ use crate::send::link::Link;
 
 /// Minimum time a node stays linked before announcing its membership, so that the tree can stabilize.
 /// Randomized up to twice this value.
-pub(super) const LINKED_FOR: Duration = Duration::from_secs(3);
+pub(super) const ANNOUNCE_DELAY: Duration = Duration::from_secs(3);
 
 /// Minimum interval between checks that a tree is still needed. Randomized up to twice this value.
-const REVIEW_EVERY: Duration = Duration::from_secs(300);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Interval between directory lookups for peers while a node has no links.
-const LOOKS_EVERY: Duration = Duration::from_secs(10);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval at which tree memberships are reconciled with subscriptions.
-pub(super) const TENDED_EVERY: Duration = Duration::from_secs(1);
+pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Status of a tree that this node is a member of.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,16 +56,16 @@ pub struct TreeInfo {
 
 /// This node's state in one tree.
 pub(super) struct Member {
-    pub(super) tree: Tree<Carried>,
+    pub(super) tree: Tree<TreeContent>,
     /// Cached outgoing links to neighbours.
-    pub(super) ways: BTreeMap<NodeId, Arc<Link>>,
+    pub(super) senders: BTreeMap<NodeId, Arc<Link>>,
     pub(super) is_announced: bool,
     /// Time to stay linked before announcing membership.
-    linked_for: Duration,
+    announce_delay: Duration,
     pub(super) leaves_at: Option<Timestamp>,
     reviewed_at: Timestamp,
     /// Earliest time of the next directory lookup for peers.
-    looks_at: Timestamp,
+    next_discovery: Timestamp,
     last_hops: u32,
     /// Number of links at the previous maintenance pass.
     links: usize,
@@ -93,31 +93,31 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if frame.kind() == FrameKind::TREE_MESSAGE {
             return self.on_tree_message(from, frame);
         }
-        let (key, said) = wire::read_word(from, &frame).ok_or(RefuseReason::Malformed)?;
+        let (key, control_frame) = wire::read_control(from, &frame).ok_or(RefuseReason::Malformed)?;
         if !self.config.realms.contains(&key.realm) {
             return Err(RefuseReason::Realm);
         }
-        match said {
+        match control_frame {
             // The sender need not be checked: an invitation only takes effect if this node subscribes.
-            Said::Invite(others) => self.on_invitation(&key, others),
-            Said::Word(sender, word) => self.on_word(&sender, &key, word),
+            ControlFrame::Invite(others) => self.on_invitation(&key, others),
+            ControlFrame::Message(sender, word) => self.on_control(&sender, &key, word),
         }
     }
 
     /// Passes a directly received message through the reorder buffers of the trees that it belongs to.
     /// Returns `false` if this node is in none of them.
     pub(crate) fn stage(self: &Arc<Self>, incoming: &Incoming) -> bool {
-        let Some(fanout) = self.fanout.get().filter(|_| !incoming.places.is_empty()) else { return false };
+        let Some(fanout) = self.fanout.get().filter(|_| !incoming.positions.is_empty()) else { return false };
         let now = self.clock.now();
         let mut state = fanout.state.lock();
         let mut is_staged = false;
-        for place in &incoming.places {
-            let key = TreeKey { realm: incoming.content.realm.clone(), pattern: place.pattern.clone() };
+        for position in &incoming.positions {
+            let key = TreeKey { realm: incoming.content.realm.clone(), pattern: position.pattern.clone() };
             let Some(member) = state.members.get_mut(&key) else { continue };
-            let carried = Carried::direct(incoming.content.clone(), incoming.scope.clone());
+            let tree_content = TreeContent::direct(incoming.content.clone(), incoming.scope.clone());
             let mut out = Vec::new();
-            member.tree.on_direct(now, wire::parcel(place, carried), &mut out);
-            self.carry_out(&mut state, &key, out);
+            member.tree.on_direct(now, wire::gossip(position, tree_content), &mut out);
+            self.execute(&mut state, &key, out);
             is_staged = true;
         }
         self.plan(&mut state);
@@ -125,10 +125,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Runs tree maintenance. Never returns.
-    pub(crate) async fn tend_trees(self: &Arc<Self>) {
+    pub(crate) async fn maintain_trees(self: &Arc<Self>) {
         let Some(fanout) = self.fanout.get() else { return std::future::pending().await };
         loop {
-            let pause = self.tend();
+            let pause = self.run_due_maintenance();
             tokio::select! {
                 biased;
                 () = fanout.woken.notified() => {}
@@ -147,7 +147,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Drops the links to nodes that have died or left.
-    pub(crate) fn forget_the_gone(self: &Arc<Self>) {
+    pub(crate) fn drop_departed_peers(self: &Arc<Self>) {
         let Some(fanout) = self.fanout.get() else { return };
         let now = self.clock.now();
         let mut state = fanout.state.lock();
@@ -170,44 +170,44 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Looks up more peers in the directory, for a member that has no links and no candidates.
-    pub(super) fn look_for_others(self: &Arc<Self>, state: &mut State, key: &TreeKey) {
+    pub(super) fn discover_peers(self: &Arc<Self>, state: &mut State, key: &TreeKey) {
         let now = self.clock.now();
         if let Some(member) = state.members.get_mut(key)
-            && member.looks_at <= now
+            && member.next_discovery <= now
         {
-            member.looks_at = now + LOOKS_EVERY;
+            member.next_discovery = now + DISCOVERY_INTERVAL;
             let inner = self.clone();
             let key = key.clone();
-            self.tasks.spawn(async move { inner.look(&key).await });
+            self.tasks.spawn(async move { inner.look_up_peers(&key).await });
         }
     }
 
     fn on_tree_message(self: &Arc<Self>, from: NodeId, frame: Frame) -> Result<(), RefuseReason> {
         let Some(fanout) = self.fanout.get() else { return Err(RefuseReason::UnknownKind) };
-        let (key, parcel) = wire::read_message(frame, fanout.verifier.as_ref())?;
-        let content = parcel.body.content();
-        self.may_come(content)?;
+        let (key, gossip) = wire::read_message(frame, fanout.verifier.as_ref())?;
+        let content = gossip.body.content();
+        self.check_incoming(content)?;
         self.metrics.received.inc();
         self.metrics.message_bytes.observe(content.payload.bytes.len());
         let now = self.clock.now();
         let mut state = fanout.state.lock();
         if from != content.publisher {
-            self.may_speak(&mut state, from, &key)?;
+            self.check_sender(&mut state, from, &key)?;
         }
         if let Some(member) = state.members.get_mut(&key) {
             let mut out = Vec::new();
-            member.last_hops = parcel.hops;
-            member.tree.on_parcel(now, from, parcel, &mut out);
-            self.carry_out(&mut state, &key, out);
+            member.last_hops = gossip.hops;
+            member.tree.on_gossip(now, from, gossip, &mut out);
+            self.execute(&mut state, &key, out);
             self.plan(&mut state);
             return Ok(());
         }
         // The sender wrongly considers this node a member.
         let leave = Contact { id: from, addrs: Vec::new() };
-        self.say(&key, &leave, &Word::Leave);
+        self.send_unlinked(&key, &leave, &ControlMessage::Leave);
         drop(state);
         if content.publisher != self.me {
-            self.deliver_carried(&parcel.body, false);
+            self.deliver_from_tree(&gossip.body, false);
         }
         Ok(())
     }
@@ -222,7 +222,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     pub(super) fn invited(&self, state: &mut State, key: &TreeKey, others: Vec<Contact>) {
         let is_member = state.members.contains_key(key);
         state.left.remove(key);
-        if self.take_part(state, key)
+        if self.ensure_member(state, key)
             && let Some(member) = state.members.get_mut(key)
             && (!is_member || member.tree.linked_since().is_none())
         {
@@ -231,13 +231,18 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
     }
 
-    fn on_word(self: &Arc<Self>, from: &Contact, key: &TreeKey, word: Word) -> Result<(), RefuseReason> {
+    fn on_control(
+        self: &Arc<Self>,
+        from: &Contact,
+        key: &TreeKey,
+        word: ControlMessage,
+    ) -> Result<(), RefuseReason> {
         let Some(fanout) = self.fanout.get() else { return Ok(()) };
         let now = self.clock.now();
         let mut state = fanout.state.lock();
-        self.may_speak(&mut state, from.id, key)?;
+        self.check_sender(&mut state, from.id, key)?;
         let is_linked = state.members.get(key).is_some_and(|member| member.tree.is_linked(&from.id));
-        if let Word::Want { spans, .. } = &word
+        if let ControlMessage::Want { spans, .. } = &word
             && !is_linked
             && spans.iter().any(|span| span.stream.origin == self.me)
         {
@@ -245,38 +250,38 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             self.answer_own(&state, key, from, spans);
             return Ok(());
         }
-        if word == Word::Leave {
+        if word == ControlMessage::Leave {
             self.replace_entry(&mut state, key, &from.id);
         }
-        let asks = matches!(word, Word::Ask { .. });
-        if asks && !self.take_part(&mut state, key) {
-            self.say(key, from, &Word::Refuse { others: Vec::new() });
+        let asks = matches!(word, ControlMessage::Ask { .. });
+        if asks && !self.ensure_member(&mut state, key) {
+            self.send_unlinked(key, from, &ControlMessage::Refuse { others: Vec::new() });
             return Ok(());
         }
         let Some(member) = state.members.get_mut(key) else {
             // The sender was a neighbour before this node restarted.
-            if matches!(word, Word::Have(_)) {
-                self.say(key, from, &Word::Leave);
+            if matches!(word, ControlMessage::Have(_)) {
+                self.send_unlinked(key, from, &ControlMessage::Leave);
             }
             return Ok(());
         };
         let mut out = Vec::new();
-        member.tree.on_word(now, from, word, &mut out);
-        self.carry_out(&mut state, key, out);
+        member.tree.on_control(now, from, word, &mut out);
+        self.execute(&mut state, key, out);
         self.plan(&mut state);
         Ok(())
     }
 
     /// Checks that `peer` may send frames for this tree. Neighbours have already been checked by
     /// [`drop_forbidden`](Self::drop_forbidden).
-    fn may_speak(&self, state: &mut State, peer: NodeId, key: &TreeKey) -> Result<(), RefuseReason> {
+    fn check_sender(&self, state: &mut State, peer: NodeId, key: &TreeKey) -> Result<(), RefuseReason> {
         self.drop_forbidden(state);
         let is_linked = || state.members.get(key).is_some_and(|member| member.tree.is_linked(&peer));
-        if self.gate.is_counting() && is_linked() { Ok(()) } else { self.may_take_part(peer, key) }
+        if self.gate.is_counting() && is_linked() { Ok(()) } else { self.check_member(peer, key) }
     }
 
     /// Checks that `peer` may subscribe to the tree's pattern, which membership requires.
-    fn may_take_part(&self, peer: NodeId, key: &TreeKey) -> Result<(), RefuseReason> {
+    fn check_member(&self, peer: NodeId, key: &TreeKey) -> Result<(), RefuseReason> {
         let action = Action::Subscribe(key.pattern.as_str());
         let access = Access { peer, realm: &key.realm, action };
         self.gate.admit(access).map_err(|_| RefuseReason::Forbidden)
@@ -285,32 +290,32 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// After a policy change, drops the links to peers that may no longer subscribe.
     pub(super) fn drop_forbidden(&self, state: &mut State) {
         let generation = self.gate.generation();
-        if std::mem::replace(&mut state.heeded, generation) == generation {
+        if std::mem::replace(&mut state.gate_generation, generation) == generation {
             return;
         }
         let now = self.clock.now();
         for (key, member) in &mut state.members {
             let links = member.tree.links().into_iter().map(|link| link.peer);
-            let forbidden = links.filter(|peer| self.may_take_part(*peer, key).is_err());
+            let forbidden = links.filter(|peer| self.check_member(*peer, key).is_err());
             forbidden.collect::<Vec<_>>().iter().for_each(|peer| member.tree.on_lost(now, peer));
         }
     }
 
     /// Sends a control message to a node that is not a neighbour.
-    fn say(self: &Arc<Self>, key: &TreeKey, to: &Contact, word: &Word) {
-        if let Ok(frame) = wire::word(key, &self.transport.local(), word) {
-            self.hand(&self.routes.link(to), frame, |_| {});
+    fn send_unlinked(self: &Arc<Self>, key: &TreeKey, to: &Contact, word: &ControlMessage) {
+        if let Ok(frame) = wire::control(key, &self.transport.local(), word) {
+            self.queue_frame(&self.routes.link(to), frame, |_| {});
         }
     }
 
     /// Becomes a member of a tree, if this node subscribes to its pattern and is below `trees_max`. Returns
     /// whether it is now a member.
-    pub(super) fn take_part(&self, state: &mut State, key: &TreeKey) -> bool {
+    pub(super) fn ensure_member(&self, state: &mut State, key: &TreeKey) -> bool {
         let now = self.clock.now();
         if state.members.contains_key(key) {
             return true;
         }
-        state.left.retain(|_, at| now.since(*at) < REVIEW_EVERY);
+        state.left.retain(|_, at| now.since(*at) < REVIEW_INTERVAL);
         let is_wanted = self.local.has_plain(&key.realm, &key.pattern) && !self.local.is_closed();
         if !is_wanted || state.left.contains_key(key) || state.members.len() >= self.config.trees_max {
             return false;
@@ -321,12 +326,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let later = |rng: &mut rand::rngs::StdRng, least: Duration| rng.random_range(least..2 * least);
         let member = Member {
             tree: Tree::new(now, self.transport.local(), config, metrics, seed),
-            ways: BTreeMap::new(),
+            senders: BTreeMap::new(),
             is_announced: false,
-            linked_for: later(&mut state.rng, LINKED_FOR),
+            announce_delay: later(&mut state.rng, ANNOUNCE_DELAY),
             leaves_at: None,
-            reviewed_at: now + later(&mut state.rng, REVIEW_EVERY),
-            looks_at: now,
+            reviewed_at: now + later(&mut state.rng, REVIEW_INTERVAL),
+            next_discovery: now,
             last_hops: 0,
             links: 0,
         };
@@ -340,7 +345,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let Some(member) = state.members.get_mut(key) else { return };
         let mut out = Vec::new();
         member.tree.leave(&mut out);
-        self.carry_out(state, key, out);
+        self.execute(state, key, out);
         state.members.remove(key);
         self.announce_tree(key, false);
         self.metrics.trees.set(state.members.len() as i64);
@@ -354,9 +359,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Runs all due maintenance, and returns the time until the next run.
-    fn tend(self: &Arc<Self>) -> Duration {
-        let Some(fanout) = self.fanout.get() else { return TENDED_EVERY };
-        self.enter_again(fanout);
+    fn run_due_maintenance(self: &Arc<Self>) -> Duration {
+        let Some(fanout) = self.fanout.get() else { return MAINTENANCE_INTERVAL };
+        self.retry_entries(fanout);
         let now = self.clock.now();
         let mut state = fanout.state.lock();
         self.drop_forbidden(&mut state);
@@ -368,15 +373,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             if let Some(member) = state.members.get_mut(&key) {
                 member.tree.on_timeout(now, &mut out);
             }
-            self.carry_out(&mut state, &key, out);
-            self.tend_one(&mut state, now, &key);
+            self.execute(&mut state, &key, out);
+            self.maintain_tree(&mut state, now, &key);
         }
         let first = state.members.values().filter_map(|member| member.tree.deadline()).min();
-        state.planned = first.map_or(now + TENDED_EVERY, |first| first.min(now + TENDED_EVERY));
+        state.planned =
+            first.map_or(now + MAINTENANCE_INTERVAL, |first| first.min(now + MAINTENANCE_INTERVAL));
         state.planned.since(now)
     }
 
-    fn tend_one(self: &Arc<Self>, state: &mut State, now: Timestamp, key: &TreeKey) {
+    fn maintain_tree(self: &Arc<Self>, state: &mut State, now: Timestamp, key: &TreeKey) {
         let Some(member) = state.members.get_mut(key) else { return };
         let is_over = member.leaves_at.is_some_and(|at| at <= now);
         if is_over || !self.local.has_plain(&key.realm, &key.pattern) {
@@ -386,8 +392,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return self.leave_tree(state, key);
         }
         let links = member.tree.links();
-        if member.ways.len() > links.len() {
-            member.ways.retain(|peer, _| links.iter().any(|link| link.peer == *peer));
+        if member.senders.len() > links.len() {
+            member.senders.retain(|peer, _| links.iter().any(|link| link.peer == *peer));
         }
         if member.tree.is_unlisted() && links.len() < member.links {
             // The departed neighbour may have freed a slot in the directory.
@@ -396,13 +402,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         member.links = links.len();
         let linked = member.tree.linked_since().map(|since| now.since(since));
         let should_announce =
-            member.leaves_at.is_none() && linked.is_some_and(|linked| linked >= member.linked_for);
+            member.leaves_at.is_none() && linked.is_some_and(|linked| linked >= member.announce_delay);
         if should_announce != member.is_announced && (should_announce || linked.is_none()) {
             member.is_announced = should_announce;
             self.announce_tree(key, should_announce);
         }
         if member.reviewed_at <= now {
-            member.reviewed_at = now + state.rng.random_range(REVIEW_EVERY..2 * REVIEW_EVERY);
+            member.reviewed_at = now + state.rng.random_range(REVIEW_INTERVAL..2 * REVIEW_INTERVAL);
             self.tasks.spawn(self.clone().review(key.clone()));
         }
     }

@@ -20,7 +20,7 @@
 //! [`publisher`] implements the publisher side, [`member`] and [`roster`] the subscriber side, and [`driver`]
 //! executes the effects of the state machines.
 
-mod carry;
+mod driver;
 mod member;
 mod publisher;
 mod roster;
@@ -69,7 +69,7 @@ struct State {
     left: BTreeMap<TreeKey, Timestamp>,
     rng: StdRng,
     /// Gate generation against which neighbours were last checked.
-    heeded: u64,
+    gate_generation: u64,
     /// Time at which the maintenance task is next scheduled to run.
     planned: Timestamp,
 }
@@ -81,7 +81,7 @@ impl Fanout {
             publications: BTreeMap::new(),
             left: BTreeMap::new(),
             rng: StdRng::seed_from_u64(seed),
-            heeded: 0,
+            gate_generation: 0,
             planned: Timestamp::ZERO,
         };
         Self { signer, verifier, state: Mutex::new(state), woken: Notify::new() }

@@ -10,12 +10,12 @@ use macula_transport::Transport;
 use rand::Rng;
 use rand::seq::IteratorRandom as _;
 
-use super::wire::{self, Carried};
+use super::wire::{self, TreeContent};
 use super::{Fanout, State, TreeKey};
-use crate::deliver::acks::Number;
-use crate::fanout::tree::{CONTACTS_MAX, Cache, Parcel, SPAN_NUMBERS_MAX, Span, TreeConfig};
+use crate::deliver::acks::AckNumber;
+use crate::fanout::tree::{CONTACTS_MAX, Cache, Gossip, SPAN_NUMBERS_MAX, Span, TreeConfig};
 use crate::interest::subscribers::{Subscribers, TreeSubscribers};
-use crate::message::{Content, PLACES_MAX, Place};
+use crate::message::{Content, POSITIONS_MAX, TreePosition};
 use crate::metrics::DropReason;
 use crate::pubsub::Inner;
 use crate::send::link::Link;
@@ -24,24 +24,24 @@ use crate::send::link::Link;
 const ENTRIES: usize = 3;
 
 /// How far back a node starts when it first hears from a publisher.
-const BEGINS_BEFORE: Duration = Duration::from_secs(5);
+const BACKFILL_WINDOW: Duration = Duration::from_secs(5);
 
 /// Maximum age of the messages replayed to the replacement of a failed entry node.
-const HANDED_AGAIN: Duration = Duration::from_secs(10);
+const REPLAY_WINDOW: Duration = Duration::from_secs(10);
 
 /// Delay before retrying a message that no entry node accepted.
-const ENTERS_AGAIN: Duration = Duration::from_millis(500);
+const ENTRY_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Minimum interval between invitations to the same node.
-const INVITED_EVERY: Duration = Duration::from_secs(30);
+const INVITE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maximum number of invitations sent per published message.
-const INVITED_AT_ONCE: usize = 64;
+const INVITES_PER_MESSAGE_MAX: usize = 64;
 
 /// The trees that one message is published to, and its position in each.
 #[derive(Default)]
 pub(crate) struct Spread {
-    pub(crate) places: Vec<Place>,
+    pub(crate) positions: Vec<TreePosition>,
     rosters: Vec<Arc<TreeSubscribers>>,
 }
 
@@ -49,12 +49,12 @@ pub(crate) struct Spread {
 pub(super) struct Publication {
     run: u64,
     last: u64,
-    cache: Cache<Carried>,
+    cache: Cache<TreeContent>,
     /// The entry nodes, which stay the same until one fails or leaves.
     entries: BTreeMap<NodeId, Arc<Link>>,
     /// The latest message that no entry node accepted, and when to retry it. There may be no later message to
     /// reveal the gap.
-    unentered: Option<(Parcel<Carried>, Timestamp)>,
+    pending_retry: Option<(Gossip<TreeContent>, Timestamp)>,
     roster: Arc<TreeSubscribers>,
     invited: BTreeMap<NodeId, Timestamp>,
     made: Timestamp,
@@ -65,7 +65,7 @@ pub(super) struct Publication {
 
 impl Spread {
     pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.positions.is_empty()
     }
 }
 
@@ -82,7 +82,7 @@ impl Publication {
             last: 0,
             cache: Cache::new(config.cache_messages, config.cache_bytes, config.cache_ttl),
             entries: BTreeMap::new(),
-            unentered: None,
+            pending_retry: None,
             roster,
             invited: BTreeMap::new(),
             made: now,
@@ -100,17 +100,17 @@ impl Publication {
     }
 
     /// Assigns a position to the next message.
-    fn place(&mut self, now: Timestamp, roster: &Arc<TreeSubscribers>) -> Place {
+    fn position(&mut self, now: Timestamp, roster: &Arc<TreeSubscribers>) -> TreePosition {
         self.renew(roster);
         self.last += 1;
         self.used = now;
-        let since = self.cache.lately(now, BEGINS_BEFORE).map(|(_, number)| number).last();
-        Place {
+        let since = self.cache.recent_messages(now, BACKFILL_WINDOW).map(|(_, number)| number).last();
+        TreePosition {
             pattern: roster.tree.pattern.clone(),
             run: self.run,
             number: self.last,
             since: since.unwrap_or(self.last),
-            continued: self.continued && now.since(self.made) <= BEGINS_BEFORE,
+            continued: self.continued && now.since(self.made) <= BACKFILL_WINDOW,
         }
     }
 
@@ -134,31 +134,31 @@ impl Publication {
     }
 
     /// Schedules or cancels a retry, depending on whether an entry node accepted the message.
-    fn note(&mut self, now: Timestamp, parcel: &Parcel<Carried>, has_entered: bool) {
+    fn note(&mut self, now: Timestamp, gossip: &Gossip<TreeContent>, has_entered: bool) {
         if has_entered {
-            self.unentered.take_if(|(before, _)| before.number <= parcel.number);
+            self.pending_retry.take_if(|(before, _)| before.number <= gossip.number);
         } else {
-            self.unentered = Some((parcel.clone(), now + ENTERS_AGAIN));
+            self.pending_retry = Some((gossip.clone(), now + ENTRY_RETRY_DELAY));
         }
     }
 
     /// Takes the message whose retry is due, if any.
-    fn due(&mut self, now: Timestamp) -> Option<Parcel<Carried>> {
-        let (parcel, _) = self.unentered.take_if(|(_, at)| *at <= now)?;
-        (now.since(self.used) <= HANDED_AGAIN).then_some(parcel)
+    fn due(&mut self, now: Timestamp) -> Option<Gossip<TreeContent>> {
+        let (gossip, _) = self.pending_retry.take_if(|(_, at)| *at <= now)?;
+        (now.since(self.used) <= REPLAY_WINDOW).then_some(gossip)
     }
 
     /// Returns the nodes to invite now, and records them as invited.
     fn invite(&mut self, now: Timestamp) -> Vec<Arc<Link>> {
-        self.invited.retain(|_, at| now.since(*at) < INVITED_EVERY);
+        self.invited.retain(|_, at| now.since(*at) < INVITE_INTERVAL);
         let outside = self.roster.outside.iter().filter(|link| !self.invited.contains_key(&link.peer()));
-        let invited: Vec<Arc<Link>> = outside.take(INVITED_AT_ONCE).cloned().collect();
+        let invited: Vec<Arc<Link>> = outside.take(INVITES_PER_MESSAGE_MAX).cloned().collect();
         self.invited.extend(invited.iter().map(|link| (link.peer(), now)));
         invited
     }
 
     /// Returns a random sample of the pattern's subscribers.
-    fn some_others(&self, rng: &mut impl Rng) -> Vec<Contact> {
+    fn sample_peers(&self, rng: &mut impl Rng) -> Vec<Contact> {
         self.roster.contacts.iter().cloned().sample(rng, CONTACTS_MAX)
     }
 }
@@ -166,18 +166,19 @@ impl Publication {
 impl<T: Transport, D: Directory> Inner<T, D> {
     /// Assigns a message its position in each matching tree. The caller must hold the topic's order lock, so
     /// that tree order matches topic order.
-    pub(crate) fn places(&self, subscribers: &Subscribers, last_sequence: u64) -> Spread {
+    pub(crate) fn positions(&self, subscribers: &Subscribers, last_sequence: u64) -> Spread {
         let Some(fanout) = self.fanout.get().filter(|_| !subscribers.trees.is_empty()) else {
             return Spread::default();
         };
         let now = self.clock.now();
         let State { publications, rng, .. } = &mut *fanout.state.lock();
-        let rosters: Vec<Arc<TreeSubscribers>> = subscribers.trees.iter().take(PLACES_MAX).cloned().collect();
-        let place = |roster: &Arc<TreeSubscribers>| {
+        let rosters: Vec<Arc<TreeSubscribers>> =
+            subscribers.trees.iter().take(POSITIONS_MAX).cloned().collect();
+        let position = |roster: &Arc<TreeSubscribers>| {
             let fresh = || Publication::new(now, roster.clone(), last_sequence > 0, &self.config.tree, rng);
-            publications.entry(roster.tree.clone()).or_insert_with(fresh).place(now, roster)
+            publications.entry(roster.tree.clone()).or_insert_with(fresh).position(now, roster)
         };
-        Spread { places: rosters.iter().map(place).collect(), rosters }
+        Spread { positions: rosters.iter().map(position).collect(), rosters }
     }
 
     /// Sends a message into its trees and invites non-members. Returns the number of nodes it was handed to.
@@ -187,70 +188,71 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self: &Arc<Self>,
         content: &Content,
         spread: &Spread,
-        number: Option<Number>,
+        number: Option<AckNumber>,
     ) -> usize {
         let Some(fanout) = self.fanout.get().filter(|_| !spread.is_empty()) else { return 0 };
         let payload_hash = wire::hash(&content.payload.bytes);
         let mut handed = 0;
-        for (place, roster) in spread.places.iter().zip(&spread.rosters) {
+        for (position, roster) in spread.positions.iter().zip(&spread.rosters) {
             let payload_hash = payload_hash.clone();
-            let carried = Carried::seal(content.clone(), number, place, payload_hash, fanout.signer.as_ref());
+            let tree_content =
+                TreeContent::seal(content.clone(), number, position, payload_hash, fanout.signer.as_ref());
             let mut state = fanout.state.lock();
             self.invite(&mut state, &roster.tree);
-            handed += self.enter(&mut state, &roster.tree, wire::parcel(place, carried));
+            handed += self.enter(&mut state, &roster.tree, wire::gossip(position, tree_content));
         }
         handed
     }
 
     /// Injects a message into a tree: through this node if it is a linked member, otherwise through entry
     /// nodes.
-    fn enter(self: &Arc<Self>, state: &mut State, tree: &TreeKey, parcel: Parcel<Carried>) -> usize {
+    fn enter(self: &Arc<Self>, state: &mut State, tree: &TreeKey, gossip: Gossip<TreeContent>) -> usize {
         self.drop_forbidden(state);
         let now = self.clock.now();
         if let Some(publication) = state.publications.get_mut(tree) {
-            publication.cache.put(now, parcel.clone());
+            publication.cache.put(now, gossip.clone());
         }
         if let Some(member) = state.members.get_mut(tree) {
             let is_linked = member.tree.linked_since().is_some();
             let mut out = Vec::new();
-            member.tree.publish(now, parcel.clone(), &mut out);
-            let handed = self.carry_out(state, tree, out);
+            member.tree.publish(now, gossip.clone(), &mut out);
+            let handed = self.execute(state, tree, out);
             self.plan(state);
             if is_linked {
                 return handed;
             }
         }
-        self.hand_to_entries(state, tree, &parcel)
+        self.send_to_entries(state, tree, &gossip)
     }
 
-    fn hand_to_entries(
+    fn send_to_entries(
         self: &Arc<Self>,
         state: &mut State,
         tree: &TreeKey,
-        parcel: &Parcel<Carried>,
+        gossip: &Gossip<TreeContent>,
     ) -> usize {
         let State { publications, rng, .. } = state;
         let Some(publication) = publications.get_mut(tree) else { return 0 };
         let entries = publication.entries(rng);
-        let handed = entries.iter().filter(|link| self.hand_to_entry(tree, link, parcel)).count();
-        publication.note(self.clock.now(), parcel, handed > 0);
+        let handed = entries.iter().filter(|link| self.send_to_entry(tree, link, gossip)).count();
+        publication.note(self.clock.now(), gossip, handed > 0);
         self.metrics.tree.pushed.inc_by(handed as u64);
         handed
     }
 
     /// Retries messages that no entry node accepted.
-    pub(super) fn enter_again(self: &Arc<Self>, fanout: &Fanout) {
+    pub(super) fn retry_entries(self: &Arc<Self>, fanout: &Fanout) {
         let now = self.clock.now();
         let due =
             |(tree, publication): (&TreeKey, &mut Publication)| Some((tree.clone(), publication.due(now)?));
         let due: Vec<_> = fanout.state.lock().publications.iter_mut().filter_map(due).collect();
-        for (tree, parcel) in due {
-            let roster = self.roster(&tree, parcel.body.content());
+        for (tree, gossip) in due {
+            let roster = self.roster(&tree, gossip.body.content());
             let mut state = fanout.state.lock();
             if let (Some(publication), Some(roster)) = (state.publications.get_mut(&tree), roster) {
                 publication.renew(&roster);
             }
-            self.hand_to_entries(&mut state, &tree, &parcel);
+            self.send_to_entries(&mut state, &tree, &gossip);
         }
     }
 
@@ -262,11 +264,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         trees.iter().find(|roster| roster.tree == *tree).cloned()
     }
 
-    fn hand_to_entry(self: &Arc<Self>, tree: &TreeKey, link: &Arc<Link>, parcel: &Parcel<Carried>) -> bool {
-        let Some(Ok(frame)) = wire::message(&Parcel { hops: 1, ..parcel.clone() }) else { return false };
+    fn send_to_entry(
+        self: &Arc<Self>,
+        tree: &TreeKey,
+        link: &Arc<Link>,
+        gossip: &Gossip<TreeContent>,
+    ) -> bool {
+        let Some(Ok(frame)) = wire::message(&Gossip { hops: 1, ..gossip.clone() }) else { return false };
         let tree = tree.clone();
         let peer = link.peer();
-        let has_room = self.hand(link, frame, move |inner| {
+        let has_room = self.queue_frame(link, frame, move |inner| {
             inner.metrics.drop_copies(DropReason::PeerFailed, 1);
             if let Some(fanout) = inner.fanout.get() {
                 inner.replace_entry(&mut fanout.state.lock(), &tree, &peer);
@@ -287,11 +294,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         let Some(link) = publication.draw(Some(failed), rng) else { return };
         publication.entries.insert(link.peer(), link.clone());
-        let mut lately: Vec<_> = publication.cache.lately(self.clock.now(), HANDED_AGAIN).collect();
-        lately.reverse();
-        for (stream, number) in lately {
-            if let Some(parcel) = publication.cache.get(stream, number) {
-                self.hand_to_entry(tree, &link, parcel);
+        let mut recent_messages: Vec<_> =
+            publication.cache.recent_messages(self.clock.now(), REPLAY_WINDOW).collect();
+        recent_messages.reverse();
+        for (stream, number) in recent_messages {
+            if let Some(gossip) = publication.cache.get(stream, number) {
+                self.send_to_entry(tree, &link, gossip);
             }
         }
     }
@@ -304,15 +312,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return;
         }
         for link in publication.invite(self.clock.now()) {
-            let others = publication.some_others(rng);
+            let others = publication.sample_peers(rng);
             if let Ok(frame) = wire::invitation(tree, &self.transport.local(), &others) {
                 self.metrics.tree_invitations.inc();
                 // The invitation queues behind the message just sent. If lost, it is repeated later.
-                self.hand(&link, frame, |_| {});
+                self.queue_frame(&link, frame, |_| {});
             }
         }
         // A publisher that also subscribes joins like any other node.
-        let known = publication.some_others(rng);
+        let known = publication.sample_peers(rng);
         self.invited(state, tree, known);
     }
 
@@ -323,10 +331,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             spans.iter().flat_map(|span| (span.first..=span.last).map(|number| (span.stream, number)));
         let wanted = numbers.take(SPAN_NUMBERS_MAX as usize);
         let link = self.routes.link(to);
-        for parcel in wanted.filter_map(|(stream, number)| publication.cache.get(stream, number)) {
+        for gossip in wanted.filter_map(|(stream, number)| publication.cache.get(stream, number)) {
             self.metrics.tree.answered.inc();
-            if let Some(Ok(frame)) = wire::message(&Parcel { hops: 1, answer: true, ..parcel.clone() }) {
-                self.hand(&link, frame, |_| {});
+            if let Some(Ok(frame)) = wire::message(&Gossip { hops: 1, answer: true, ..gossip.clone() }) {
+                self.queue_frame(&link, frame, |_| {});
             }
         }
     }

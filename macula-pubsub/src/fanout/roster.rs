@@ -14,8 +14,8 @@ use macula_proto::{Contact, Key, NodeId, Timestamp};
 use macula_transport::Transport;
 use rand::seq::IteratorRandom as _;
 
-use super::member::LINKED_FOR;
-use super::wire::Carried;
+use super::member::ANNOUNCE_DELAY;
+use super::wire::TreeContent;
 use super::{Fanout, State, TreeKey};
 use crate::Subscription;
 use crate::fanout::tree::Tree;
@@ -24,19 +24,19 @@ use crate::pubsub::Inner;
 
 /// Time by which a node's neighbours will have announced their membership. Publishers with few subscribers
 /// learn of the tree only from those announcements.
-const REACHED_AFTER: Duration = LINKED_FOR.saturating_mul(3);
+const REACHED_AFTER: Duration = ANNOUNCE_DELAY.saturating_mul(3);
 
 /// Polling interval while waiting to join a tree.
-const JOINED_YET: Duration = Duration::from_millis(50);
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Timeout for joining a tree.
-const JOINS_WITHIN: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time a node stays in a tree after withdrawing its membership, while publishers switch to direct copies.
-const STAYS_FOR: Duration = Duration::from_secs(10);
+const LEAVE_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Number of other nodes that subscribe to a tree's pattern.
-pub(super) struct Crowd {
+pub(super) struct SubscriberCount {
     /// Subscribers listed in the directory.
     listed: usize,
     /// Estimated total, extrapolated to the records that the directory did not return.
@@ -46,7 +46,7 @@ pub(super) struct Crowd {
 impl<T: Transport, D: Directory> Inner<T, D> {
     /// Makes a subscription reachable by publishers: through a directory record or, if the key is full, by
     /// joining the pattern's tree.
-    pub(crate) async fn make_known(
+    pub(crate) async fn announce_subscription(
         self: &Arc<Self>,
         subscription: &Subscription,
         key: &Key,
@@ -84,25 +84,25 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Joins a tree and waits until publishers reach this node through it. Returns `false` if there is no
     /// tree or it is unreachable.
     async fn join(self: &Arc<Self>, key: &TreeKey) -> bool {
-        let take_part = |fanout: &&Fanout| {
+        let ensure_member = |fanout: &&Fanout| {
             let mut state = fanout.state.lock();
             state.left.remove(key);
-            self.take_part(&mut state, key)
+            self.ensure_member(&mut state, key)
         };
-        let Some(fanout) = self.fanout.get().filter(take_part) else { return false };
+        let Some(fanout) = self.fanout.get().filter(ensure_member) else { return false };
         self.rely_on_tree(key, true);
-        let Some(Crowd { listed, all }) = self.look(key).await else { return false };
+        let Some(SubscriberCount { listed, all }) = self.look_up_peers(key).await else { return false };
         if all < self.config.direct_max / 2 {
             return false;
         }
         // Above `direct_max`, publishers use the tree from their first message. One listed node may be the
         // publisher itself.
         let is_crowded = listed > self.config.direct_max + 1;
-        let is_reached = |tree: &Tree<Carried>, now: Timestamp| match is_crowded {
+        let is_reached = |tree: &Tree<TreeContent>, now: Timestamp| match is_crowded {
             true => tree.is_settled(now),
             false => tree.linked_since().is_some_and(|since| now.since(since) >= REACHED_AFTER),
         };
-        let until = self.clock.now() + JOINS_WITHIN;
+        let until = self.clock.now() + JOIN_TIMEOUT;
         loop {
             let now = self.clock.now();
             if fanout.state.lock().members.get(key).is_some_and(|member| is_reached(&member.tree, now)) {
@@ -111,7 +111,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             if now >= until {
                 return false;
             }
-            tokio::time::sleep(JOINED_YET).await;
+            tokio::time::sleep(JOIN_POLL_INTERVAL).await;
         }
     }
 
@@ -122,12 +122,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut out = Vec::new();
         if let Some(member) = state.members.get_mut(key) {
             member.tree.set_unlisted(self.clock.now(), is_unlisted, &mut out);
-            self.carry_out(&mut state, key, out);
+            self.execute(&mut state, key, out);
         }
     }
 
     /// Looks up the tree's other subscribers in the directory, and adds some to the passive view.
-    pub(super) async fn look(&self, key: &TreeKey) -> Option<Crowd> {
+    pub(super) async fn look_up_peers(&self, key: &TreeKey) -> Option<SubscriberCount> {
         let found = self.routes.find(key, &self.gate).await.ok()?;
         let others = subscribers(&found, key, self.me).filter(|other| !self.routes.is_gone(&other.id));
         let others: Vec<Contact> = others.collect();
@@ -140,7 +140,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             member.tree.learn(self.clock.now(), some);
         }
         self.plan(&mut state);
-        Some(Crowd { listed, all })
+        Some(SubscriberCount { listed, all })
     }
 
     /// Checks whether a tree is still needed or, if this node is unlisted, whether its record now fits.
@@ -148,19 +148,19 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if !self.announcer.with(|interests| interests.is_listed(&key.realm, &key.pattern)) {
             return self.announce_again(&key).await;
         }
-        let Some(Crowd { all, .. }) = self.look(&key).await else { return };
+        let Some(SubscriberCount { all, .. }) = self.look_up_peers(&key).await else { return };
         let Some(fanout) = self.fanout.get() else { return };
         let now = self.clock.now();
         let mut state = fanout.state.lock();
         let mut out = Vec::new();
         let Some(member) = state.members.get_mut(&key) else { return };
         if all < self.config.direct_max / 2 {
-            member.leaves_at = Some(now + STAYS_FOR);
+            member.leaves_at = Some(now + LEAVE_GRACE_PERIOD);
             member.is_announced = false;
             self.announce_tree(&key, false);
         } else {
             member.tree.change_link(now, &mut out);
-            self.carry_out(&mut state, &key, out);
+            self.execute(&mut state, &key, out);
             self.plan(&mut state);
         }
     }
@@ -175,7 +175,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             return self.announcer.sync_later(set_unlisted(true));
         }
         // Messages sent before their publisher saw the record may still be in flight.
-        tokio::time::sleep(STAYS_FOR).await;
+        tokio::time::sleep(LEAVE_GRACE_PERIOD).await;
         self.rely_on_tree(key, false);
     }
 }

@@ -11,9 +11,9 @@ use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use super::TreeKey;
-use crate::deliver::acks::Number;
-use crate::fanout::tree::{Body, CONTACTS_MAX, Parcel, SPANS_MAX, Span, StreamId, Word};
-use crate::message::{BadFrame, Content, Incoming, Place};
+use crate::deliver::acks::AckNumber;
+use crate::fanout::tree::{Body, CONTACTS_MAX, ControlMessage, Gossip, SPANS_MAX, Span, StreamId};
+use crate::message::{BadFrame, Content, Incoming, TreePosition};
 use crate::send::group::Scope;
 
 /// Values of the `step` field in [`wire::TreeLink`].
@@ -31,29 +31,29 @@ mod step {
 
 /// Content of a tree message. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Carried(Arc<Inside>);
+pub(crate) struct TreeContent(Arc<TreeContentInner>);
 
 #[derive(Debug)]
-struct Inside {
+struct TreeContentInner {
     content: Content,
     scope: Scope,
     /// Acknowledgement number, if listed nodes also receive the message directly.
-    number: Option<Number>,
+    number: Option<AckNumber>,
     /// The publisher's signature, or `None` for a direct copy, which cannot be forwarded.
     signed: Option<wire::Signed>,
 }
 
-impl Carried {
+impl TreeContent {
     /// Wraps a copy received directly from its publisher.
     pub(crate) fn direct(content: Content, scope: Scope) -> Self {
-        Self(Arc::new(Inside { content, scope, number: None, signed: None }))
+        Self(Arc::new(TreeContentInner { content, scope, number: None, signed: None }))
     }
 
     /// Signs a message published by this node.
     pub(crate) fn seal(
         content: Content,
-        number: Option<Number>,
-        place: &Place,
+        number: Option<AckNumber>,
+        position: &TreePosition,
         payload_hash: Bytes,
         signer: &dyn Signer,
     ) -> Self {
@@ -65,12 +65,12 @@ impl Carried {
             ..content.to_wire(Duration::ZERO, &scope, number, Vec::new())
         };
         let body = wire::TreeBody {
-            place: Some(place.to_wire()),
+            place: Some(position.to_wire()),
             publish: publish.encode_to_vec().into(),
             payload_sha256: payload_hash,
         };
         let signed = seal(signer, Domain::TREE, body.encode_to_vec().into());
-        Self(Arc::new(Inside { content, scope, number, signed: Some(signed) }))
+        Self(Arc::new(TreeContentInner { content, scope, number, signed: Some(signed) }))
     }
 
     pub(crate) fn content(&self) -> &Content {
@@ -86,12 +86,12 @@ impl Carried {
         self.0.signed.is_none()
     }
 
-    pub(crate) fn number(&self) -> Option<Number> {
+    pub(crate) fn number(&self) -> Option<AckNumber> {
         self.0.number
     }
 }
 
-impl Body for Carried {
+impl Body for TreeContent {
     fn bytes(&self) -> usize {
         let signed = self.0.signed.as_ref().map_or(0, |signed| signed.body.len());
         self.0.content.payload.bytes.len() + signed
@@ -104,10 +104,10 @@ pub(crate) fn hash(payload: &Bytes) -> Bytes {
 }
 
 /// Encodes a message, or returns `None` if it cannot be forwarded.
-pub(crate) fn message(parcel: &Parcel<Carried>) -> Option<Result<Frame, ProtoError>> {
-    let Inside { content, signed, .. } = &*parcel.body.0;
+pub(crate) fn message(gossip: &Gossip<TreeContent>) -> Option<Result<Frame, ProtoError>> {
+    let TreeContentInner { content, signed, .. } = &*gossip.body.0;
     let header =
-        wire::TreeMessage { signed: Some(signed.clone()?), hops: parcel.hops, answer: parcel.answer };
+        wire::TreeMessage { signed: Some(signed.clone()?), hops: gossip.hops, answer: gossip.answer };
     Some(Frame::new(FrameKind::TREE_MESSAGE, &header, content.payload.bytes.clone()))
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn message(parcel: &Parcel<Carried>) -> Option<Result<Frame, ProtoErr
 pub(crate) fn read_message(
     frame: Frame,
     verifier: &dyn Verifier,
-) -> Result<(TreeKey, Parcel<Carried>), BadFrame> {
+) -> Result<(TreeKey, Gossip<TreeContent>), BadFrame> {
     let header: wire::TreeMessage = frame.header().map_err(|_| BadFrame::Malformed)?;
     let payload = frame.into_payload();
     let (origin, body) =
@@ -124,25 +124,26 @@ pub(crate) fn read_message(
     if body.payload_sha256 != hash(&payload) {
         return Err(BadFrame::Publisher);
     }
-    let place = body.place.as_ref().and_then(Place::from_wire).ok_or(BadFrame::Malformed)?;
+    let position = body.place.as_ref().and_then(TreePosition::from_wire).ok_or(BadFrame::Malformed)?;
     let publish: wire::Publish = macula_proto::decode(body.publish).map_err(|_| BadFrame::Malformed)?;
     let Incoming { content, scope, number, .. } = Incoming::from_wire(origin, publish, payload)?;
-    if !place.pattern.matches(&content.topic) {
+    if !position.pattern.matches(&content.topic) {
         return Err(BadFrame::Malformed);
     }
-    let key = TreeKey { realm: content.realm.clone(), pattern: place.pattern.clone() };
-    let carried = Carried(Arc::new(Inside { content, scope, number, signed: header.signed }));
-    let parcel = parcel(&place, carried);
-    Ok((key, Parcel { hops: header.hops, answer: header.answer, ..parcel }))
+    let key = TreeKey { realm: content.realm.clone(), pattern: position.pattern.clone() };
+    let tree_content =
+        TreeContent(Arc::new(TreeContentInner { content, scope, number, signed: header.signed }));
+    let gossip = gossip(&position, tree_content);
+    Ok((key, Gossip { hops: header.hops, answer: header.answer, ..gossip }))
 }
 
 /// Combines a message with its position in a tree.
-pub(crate) fn parcel(place: &Place, body: Carried) -> Parcel<Carried> {
-    Parcel {
-        stream: StreamId { origin: body.content().publisher, run: place.run },
-        number: place.number,
-        since: place.since,
-        continued: place.continued,
+pub(crate) fn gossip(position: &TreePosition, body: TreeContent) -> Gossip<TreeContent> {
+    Gossip {
+        stream: StreamId { origin: body.content().publisher, run: position.run },
+        number: position.number,
+        since: position.since,
+        continued: position.continued,
         hops: 0,
         answer: false,
         body,
@@ -151,31 +152,31 @@ pub(crate) fn parcel(place: &Place, body: Carried) -> Parcel<Carried> {
 
 /// A decoded control frame.
 #[derive(Debug)]
-pub(crate) enum Said {
-    Word(Contact, Word),
+pub(crate) enum ControlFrame {
+    Message(Contact, ControlMessage),
     /// An invitation to join the tree, with some current or prospective members.
     Invite(Vec<Contact>),
 }
 
 /// Encodes a control message sent by `me`.
-pub(crate) fn word(key: &TreeKey, me: &Contact, word: &Word) -> Result<Frame, ProtoError> {
+pub(crate) fn control(key: &TreeKey, me: &Contact, word: &ControlMessage) -> Result<Frame, ProtoError> {
     let link = |step, others: &[Contact]| link(key, me, step, others);
     match word {
-        Word::Ask { urgent: false } => link(step::ASK, &[]),
-        Word::Ask { urgent: true } => link(step::ASK_URGENTLY, &[]),
-        Word::Accept => link(step::ACCEPT, &[]),
-        Word::Refuse { others } => link(step::REFUSE, others),
-        Word::Leave => link(step::LEAVE, &[]),
-        Word::Prune => link(step::PRUNE, &[]),
-        Word::Others { others, reply: true } => link(step::EXCHANGE, others),
-        Word::Others { others, reply: false } => link(step::OTHERS, others),
-        Word::Have(spans) => {
+        ControlMessage::Ask { urgent: false } => link(step::ASK, &[]),
+        ControlMessage::Ask { urgent: true } => link(step::ASK_URGENTLY, &[]),
+        ControlMessage::Accept => link(step::ACCEPT, &[]),
+        ControlMessage::Refuse { others } => link(step::REFUSE, others),
+        ControlMessage::Leave => link(step::LEAVE, &[]),
+        ControlMessage::Prune => link(step::PRUNE, &[]),
+        ControlMessage::Others { others, reply: true } => link(step::EXCHANGE, others),
+        ControlMessage::Others { others, reply: false } => link(step::OTHERS, others),
+        ControlMessage::Have(spans) => {
             let realm = key.realm.to_wire();
             let pattern = key.pattern.to_string();
             let have = wire::TreeHave { realm, pattern, spans: spans.iter().map(span_to_wire).collect() };
             Frame::new(FrameKind::TREE_HAVE, &have, Bytes::new())
         }
-        Word::Want { spans, graft } => {
+        ControlMessage::Want { spans, graft } => {
             let realm = key.realm.to_wire();
             let pattern = key.pattern.to_string();
             let spans = spans.iter().map(span_to_wire).collect();
@@ -203,24 +204,27 @@ fn link(key: &TreeKey, me: &Contact, step: u32, others: &[Contact]) -> Result<Fr
 }
 
 /// Decodes a control frame received from `from`, or returns `None` if it is malformed.
-pub(crate) fn read_word(from: NodeId, frame: &Frame) -> Option<(TreeKey, Said)> {
+pub(crate) fn read_control(from: NodeId, frame: &Frame) -> Option<(TreeKey, ControlFrame)> {
     let sender = Contact { id: from, addrs: Vec::new() };
     match frame.kind() {
         FrameKind::TREE_HAVE => {
             let have: wire::TreeHave = frame.header().ok()?;
             let spans = read_spans(&have.spans)?;
-            Some((read_key(&have.realm, &have.pattern)?, Said::Word(sender, Word::Have(spans))))
+            Some((
+                read_key(&have.realm, &have.pattern)?,
+                ControlFrame::Message(sender, ControlMessage::Have(spans)),
+            ))
         }
         FrameKind::TREE_WANT => {
             let want: wire::TreeWant = frame.header().ok()?;
-            let word = Word::Want { spans: read_spans(&want.spans)?, graft: want.graft };
-            Some((read_key(&want.realm, &want.pattern)?, Said::Word(sender, word)))
+            let word = ControlMessage::Want { spans: read_spans(&want.spans)?, graft: want.graft };
+            Some((read_key(&want.realm, &want.pattern)?, ControlFrame::Message(sender, word)))
         }
         _ => read_link(sender, &frame.header().ok()?),
     }
 }
 
-fn read_link(from: Contact, link: &wire::TreeLink) -> Option<(TreeKey, Said)> {
+fn read_link(from: Contact, link: &wire::TreeLink) -> Option<(TreeKey, ControlFrame)> {
     let key = read_key(&link.realm, &link.pattern)?;
     let others = || -> Option<Vec<Contact>> {
         let others = link.others.iter().take(CONTACTS_MAX);
@@ -232,18 +236,18 @@ fn read_link(from: Contact, link: &wire::TreeLink) -> Option<(TreeKey, Said)> {
             let urgent = link.step == step::ASK_URGENTLY;
             // The addresses are taken on trust, but the id must match the authenticated peer.
             let is_itself = sender.id == from.id;
-            return is_itself.then_some((key, Said::Word(sender, Word::Ask { urgent })));
+            return is_itself.then_some((key, ControlFrame::Message(sender, ControlMessage::Ask { urgent })));
         }
-        step::ACCEPT => Word::Accept,
-        step::REFUSE => Word::Refuse { others: others()? },
-        step::LEAVE => Word::Leave,
-        step::PRUNE => Word::Prune,
-        step::EXCHANGE => Word::Others { others: others()?, reply: true },
-        step::OTHERS => Word::Others { others: others()?, reply: false },
-        step::INVITE => return Some((key, Said::Invite(others()?))),
+        step::ACCEPT => ControlMessage::Accept,
+        step::REFUSE => ControlMessage::Refuse { others: others()? },
+        step::LEAVE => ControlMessage::Leave,
+        step::PRUNE => ControlMessage::Prune,
+        step::EXCHANGE => ControlMessage::Others { others: others()?, reply: true },
+        step::OTHERS => ControlMessage::Others { others: others()?, reply: false },
+        step::INVITE => return Some((key, ControlFrame::Invite(others()?))),
         _ => return None,
     };
-    Some((key, Said::Word(from, word)))
+    Some((key, ControlFrame::Message(from, word)))
 }
 
 fn read_key(realm: &str, pattern: &str) -> Option<TreeKey> {
@@ -286,7 +290,7 @@ mod tests {
         Contact { id: NodeId::from_bytes([n; 32]), addrs: vec![([10, 0, 0, n], 4_000).into()] }
     }
 
-    fn sealed(secret: &SecretKey, topic: &str) -> Parcel<Carried> {
+    fn sealed(secret: &SecretKey, topic: &str) -> Gossip<TreeContent> {
         let content = Content {
             realm: Realm::default(),
             topic: topic.parse().unwrap(),
@@ -296,19 +300,19 @@ mod tests {
             sequence: 9,
             retained_as: 0,
         };
-        let place = Place { pattern: key().pattern, run: 3, number: 5, since: 2, continued: true };
+        let position = TreePosition { pattern: key().pattern, run: 3, number: 5, since: 2, continued: true };
         let payload_hash = hash(&content.payload.bytes);
-        parcel(&place, Carried::seal(content, None, &place, payload_hash, secret))
+        gossip(&position, TreeContent::seal(content, None, &position, payload_hash, secret))
     }
 
     #[test]
-    fn a_message_survives_the_wire_with_its_publishers_signature() {
-        let sent = Parcel { hops: 4, answer: true, ..sealed(&SecretKey::from_seed([1; 32]), "a.b") };
+    fn signed_message_round_trips() {
+        let sent = Gossip { hops: 4, answer: true, ..sealed(&SecretKey::from_seed([1; 32]), "a.b") };
         let frame = message(&sent).unwrap().unwrap();
         let (tree, received) = read_message(frame, &Ed25519Verifier).unwrap();
         assert_eq!(tree, key());
-        let shape = |parcel: &Parcel<Carried>| {
-            let Parcel { stream, number, since, continued, hops, answer, .. } = *parcel;
+        let shape = |gossip: &Gossip<TreeContent>| {
+            let Gossip { stream, number, since, continued, hops, answer, .. } = *gossip;
             (stream, number, since, continued, hops, answer)
         };
         assert_eq!(shape(&received), shape(&sent));
@@ -319,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_forwarder_changed_is_refused() {
+    fn tampered_message_is_rejected() {
         let sent = sealed(&SecretKey::from_seed([1; 32]), "a.b");
         let frame = message(&sent).unwrap().unwrap();
         let header: wire::TreeMessage = frame.header().unwrap();
@@ -339,36 +343,39 @@ mod tests {
     }
 
     #[test]
-    fn words_survive_the_wire() {
+    fn control_messages_round_trip() {
         let stream = StreamId { origin: contact(4).id, run: 8 };
         let spans = vec![Span { stream, first: 2, last: 9, hops: 3, late: true }];
         let words = [
-            Word::Ask { urgent: false },
-            Word::Ask { urgent: true },
-            Word::Accept,
-            Word::Refuse { others: vec![contact(7), contact(8)] },
-            Word::Leave,
-            Word::Prune,
-            Word::Others { others: vec![contact(7)], reply: true },
-            Word::Others { others: vec![], reply: false },
-            Word::Have(vec![]),
-            Word::Have(spans.clone()),
-            Word::Want { spans, graft: true },
+            ControlMessage::Ask { urgent: false },
+            ControlMessage::Ask { urgent: true },
+            ControlMessage::Accept,
+            ControlMessage::Refuse { others: vec![contact(7), contact(8)] },
+            ControlMessage::Leave,
+            ControlMessage::Prune,
+            ControlMessage::Others { others: vec![contact(7)], reply: true },
+            ControlMessage::Others { others: vec![], reply: false },
+            ControlMessage::Have(vec![]),
+            ControlMessage::Have(spans.clone()),
+            ControlMessage::Want { spans, graft: true },
         ];
-        for said in words {
-            let frame = word(&key(), &contact(1), &said).unwrap();
-            match read_word(contact(1).id, &frame) {
-                Some((tree, Said::Word(from, heard))) => {
-                    assert_eq!((tree, heard), (key(), said.clone()));
+        for sent_message in words {
+            let frame = control(&key(), &contact(1), &sent_message).unwrap();
+            match read_control(contact(1).id, &frame) {
+                Some((tree, ControlFrame::Message(from, received))) => {
+                    assert_eq!((tree, received), (key(), sent_message.clone()));
                     let has_address = !from.addrs.is_empty();
-                    assert_eq!((from.id, has_address), (contact(1).id, matches!(said, Word::Ask { .. })));
+                    assert_eq!(
+                        (from.id, has_address),
+                        (contact(1).id, matches!(sent_message, ControlMessage::Ask { .. }))
+                    );
                 }
-                other => panic!("{said:?} became {other:?}"),
+                other => panic!("{sent_message:?} became {other:?}"),
             }
         }
-        let invited = read_word(contact(1).id, &invitation(&key(), &contact(1), &[contact(2)]).unwrap());
-        assert!(matches!(invited, Some((_, Said::Invite(others))) if others == [contact(2)]));
-        let forged = word(&key(), &contact(1), &Word::Ask { urgent: true }).unwrap();
-        assert!(read_word(contact(2).id, &forged).is_none(), "a forged sender is rejected");
+        let invited = read_control(contact(1).id, &invitation(&key(), &contact(1), &[contact(2)]).unwrap());
+        assert!(matches!(invited, Some((_, ControlFrame::Invite(others))) if others == [contact(2)]));
+        let forged = control(&key(), &contact(1), &ControlMessage::Ask { urgent: true }).unwrap();
+        assert!(read_control(contact(2).id, &forged).is_none(), "a forged sender is rejected");
     }
 }

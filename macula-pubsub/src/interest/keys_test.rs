@@ -20,7 +20,7 @@ fn want_if(pattern: &str, filter: &str) -> Want {
 }
 
 #[test]
-fn a_publisher_resolves_its_topic_and_its_prefixes_and_no_more() {
+fn publisher_resolves_only_topic_and_prefixes() {
     let realm = Realm::default();
     assert_eq!(resolved_at(&realm, &"a.b".parse().unwrap()).len(), 4);
     assert_eq!(resolved_at(&realm, &"a.b.c.d.e.f".parse().unwrap()).len(), 6);
@@ -52,7 +52,7 @@ fn a_pattern_is_listed_until_its_last_subscription_is_gone() {
 }
 
 #[test]
-fn what_does_not_fit_one_record_collapses_to_its_prefix() {
+fn oversized_interest_collapses_to_prefix() {
     let realm = Realm::default();
     let mut interests = Interests::default();
     let mut key = None;
@@ -65,7 +65,7 @@ fn what_does_not_fit_one_record_collapses_to_its_prefix() {
 }
 
 #[test]
-fn what_others_announce_is_checked() {
+fn remote_records_are_validated() {
     assert_eq!(decode(&Bytes::from(vec![0xff; 40])).invalid, 1);
     assert_eq!(decode(&Bytes::from(vec![0; INTEREST_BYTES_MAX + 1])).invalid, 1);
     let mixed = announced(&["a.*", "b*"], &[]);
@@ -86,7 +86,7 @@ fn announced(patterns: &[&str], conditions: &[(u32, &str)]) -> Bytes {
 }
 
 #[test]
-fn filters_stand_beside_their_pattern_unless_somebody_wants_all_of_it() {
+fn unfiltered_subscription_supersedes_filters() {
     let realm = Realm::default();
     let mut interests = Interests::default();
     let hot = want_if("a.*", "json.celsius > 30");
@@ -117,7 +117,7 @@ fn filters_that_do_not_fit_are_left_out_before_patterns_are() {
 }
 
 #[test]
-fn trees_are_named_beside_their_pattern_while_there_is_room() {
+fn tree_flags_are_announced_if_they_fit() {
     let realm = Realm::default();
     let mut interests = Interests::default();
     let key = interests.add(&realm, &want("a.*")).unwrap();
@@ -139,7 +139,7 @@ fn trees_are_named_beside_their_pattern_while_there_is_room() {
 }
 
 #[test]
-fn patterns_whose_trees_reach_this_node_can_be_left_out() {
+fn unlisted_patterns_are_omitted() {
     let realm = Realm::default();
     let mut interests = Interests::default();
     let key = interests.add(&realm, &want("a.*")).unwrap();
@@ -189,7 +189,7 @@ fn groups_are_listed_whole_or_refused() {
 }
 
 #[test]
-fn a_group_without_a_name_that_can_be_read_is_left_out() {
+fn invalid_group_name_is_skipped() {
     let condition =
         |pattern, group: &str| wire::InterestCondition { pattern, group: group.into(), ..Default::default() };
     let conditions = vec![condition(0, "two words"), condition(0, "workers"), condition(1, "two words")];
@@ -200,14 +200,14 @@ fn a_group_without_a_name_that_can_be_read_is_left_out() {
 }
 
 #[test]
-fn a_filter_of_a_later_version_counts_as_none_and_a_condition_without_pattern_is_nothing() {
+fn unknown_filters_and_dangling_conditions_are_ignored() {
     let value = announced(&["a.*", "b"], &[(0, "header.x ~= 3"), (7, "header.x")]);
     assert_eq!(decode(&value), Decoded { wants: vec![want("a.*"), want("b")], trees: vec![], invalid: 0 });
 }
 
 proptest! {
     #[test]
-    fn whatever_matches_a_topic_is_announced_where_its_publisher_looks(
+    fn matching_patterns_are_announced_at_resolved_keys(
         wanted in any_pattern(),
         topic in any_topic(),
     ) {

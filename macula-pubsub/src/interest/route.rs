@@ -159,13 +159,13 @@ impl<D: Directory> Routes<D> {
     }
 
     /// Invalidates the subscriber lists of all topics.
-    pub(crate) fn outdate(&self) {
+    pub(crate) fn invalidate(&self) {
         self.outside_generation.fetch_add(1, Ordering::Release);
     }
 
     /// Discards all routes and watches, so that the next message waits for fresh lookups even if an old route
     /// is still referenced.
-    pub(crate) fn look_anew(&self, now: Timestamp, metrics: &PubSubMetrics) {
+    pub(crate) fn reset(&self, now: Timestamp, metrics: &PubSubMetrics) {
         self.watches.lock().by_key.clear();
         self.sweep(now, Duration::ZERO, metrics);
     }
@@ -206,7 +206,8 @@ impl<D: Directory> Routes<D> {
         }
         let watch = Arc::new(self.directory.watch(key));
         watches.by_key.insert(key, Arc::downgrade(&watch));
-        // Evicted routes leave their keys behind. Pruning when the table has doubled takes constant time per key.
+        // Evicted routes leave their keys behind. Pruning when the table has doubled takes constant time per
+        // key.
         if watches.by_key.len() > 2 * watches.live {
             watches.prune();
         }
@@ -225,12 +226,11 @@ impl<D: Directory> Routes<D> {
         // Read the generation first, so that a concurrent change invalidates the result.
         let generation = self.generation(route, gate);
         let mut peers = BTreeMap::new();
-        let topic = (&route.realm, &route.topic);
         for watch in &route.watches {
             for record in &watch.current().records {
                 let id = record.announcer.id;
                 if id != self.me && !self.liveness.is_gone(&id) {
-                    subscribers::collect(record, topic, gate, metrics, &mut peers);
+                    subscribers::collect(record, &route.realm, &route.topic, gate, metrics, &mut peers);
                 }
             }
         }

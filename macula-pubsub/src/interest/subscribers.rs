@@ -134,7 +134,7 @@ impl Subscribers {
 
     /// Iterates over sets of interchangeable recipients: a single peer for an ordinary subscription, or all
     /// peers of a queue group.
-    pub(crate) fn takers(&self) -> impl Iterator<Item = Vec<NodeId>> {
+    pub(crate) fn recipient_sets(&self) -> impl Iterator<Item = Vec<NodeId>> {
         let selective = self.selective.iter().map(|peer| &peer.link);
         let alone = self.links.iter().chain(selective).map(|link| vec![link.peer()]);
         let members =
@@ -180,36 +180,38 @@ impl Selection {
 /// Merges a record into its announcer's entry in `peers`.
 pub(crate) fn collect(
     record: &Record,
-    (realm, topic): (&Realm, &Name),
+    realm: &Realm,
+    topic: &Name,
     gate: &dyn Gate,
     metrics: &PubSubMetrics,
     peers: &mut BTreeMap<NodeId, PeerInterest>,
 ) {
-    let Decoded { wants, trees, .. } = allowed(record, (realm, topic), gate, metrics);
+    let Decoded { wants, trees, .. } = allowed(record, realm, topic, gate, metrics);
     if wants.is_empty() {
         return;
     }
     let contact = &record.announcer;
-    let known = peers.entry(contact.id).or_insert_with(|| PeerInterest {
+    let interest = peers.entry(contact.id).or_insert_with(|| PeerInterest {
         sequence: record.sequence,
         contact: contact.clone(),
         plain: None,
         groups: BTreeMap::new(),
         patterns: BTreeMap::new(),
     });
-    if known.sequence < record.sequence {
-        (known.sequence, known.contact) = (record.sequence, contact.clone());
+    if interest.sequence < record.sequence {
+        interest.sequence = record.sequence;
+        interest.contact = contact.clone();
     }
     for want in wants {
         match want.group {
             None => {
                 let is_in = trees.contains(&want.pattern);
-                known.patterns.insert(want.pattern, is_in);
-                known.plain.get_or_insert_default().add(want.filter);
+                interest.patterns.insert(want.pattern, is_in);
+                interest.plain.get_or_insert_default().add(want.filter);
             }
             // A well-behaved node never exceeds this limit.
-            Some(group) if known.groups.len() < GROUPS_MAX || known.groups.contains_key(&group) => {
-                known.groups.entry(group).or_default().add(want.filter);
+            Some(group) if interest.groups.len() < GROUPS_MAX || interest.groups.contains_key(&group) => {
+                interest.groups.entry(group).or_default().add(want.filter);
             }
             Some(_) => metrics.refuse(RefuseReason::Interest),
         }
@@ -219,7 +221,8 @@ pub(crate) fn collect(
 /// Decodes a record, keeping the interests that match the topic and that the policy permits.
 fn allowed(
     record: &Record,
-    (realm, topic): (&Realm, &Name),
+    realm: &Realm,
+    topic: &Name,
     gate: &dyn Gate,
     metrics: &PubSubMetrics,
 ) -> Decoded {

@@ -22,7 +22,7 @@ fn an_older_value_does_not_replace_a_newer_one() {
 }
 
 #[test]
-fn there_are_only_so_many() {
+fn topic_count_is_bounded() {
     let realm = Realm::default();
     let mut table = RetainedTable::default();
     let long = "x".repeat(250);
@@ -37,7 +37,7 @@ fn there_are_only_so_many() {
 }
 
 #[test]
-fn what_others_announce_is_checked() {
+fn remote_records_are_validated() {
     assert_eq!(read_shard(&Bytes::from(vec![0xff; 40])), Listed::default());
     assert_eq!(read_shard(&Bytes::from(vec![0; RETAINED_BYTES_MAX + 1])), Listed::default());
     let shard =
@@ -61,13 +61,13 @@ fn listed(table: &RetainedTable, pattern: &Pattern) -> BTreeSet<Name> {
 
 proptest! {
     #[test]
-    fn what_changes_is_said_and_every_subscriber_finds_its_topics(
+    fn changes_are_reported_and_topics_are_indexed(
         steps in prop::collection::vec((any::<bool>(), any_topic(), 0usize..200), 1..60),
         wanted in any_pattern(),
     ) {
         let realm = Realm::default();
         let mut table = RetainedTable::default();
-        let mut told = BTreeMap::new();
+        let mut announced_records = BTreeMap::new();
         let mut topics = BTreeSet::new();
         for (sequence, (sets, topic, padding)) in steps.into_iter().enumerate() {
             // Long names make many shards.
@@ -83,13 +83,13 @@ proptest! {
             };
             for key in changed {
                 match table.value(&key) {
-                    Some(value) => told.insert(key, value),
-                    None => told.remove(&key),
+                    Some(value) => announced_records.insert(key, value),
+                    None => announced_records.remove(&key),
                 };
             }
-            prop_assert_eq!(&told, &all(&table));
+            prop_assert_eq!(&announced_records, &all(&table));
         }
-        prop_assert!(told.values().all(|value| value.len() <= RETAINED_BYTES_MAX));
+        prop_assert!(announced_records.values().all(|value| value.len() <= RETAINED_BYTES_MAX));
         prop_assert_eq!(table.len(), topics.len());
         let wanted: Pattern = wanted.parse().unwrap();
         let listed = listed(&table, &wanted);
@@ -103,7 +103,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_lists_little(bytes: Vec<u8>) {
+    fn garbage_shard_is_bounded(bytes: Vec<u8>) {
         prop_assert!(read_shard(&bytes.into()).topics.len() <= SHARD_TOPICS_MAX);
     }
 }

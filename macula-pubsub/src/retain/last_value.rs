@@ -22,8 +22,8 @@ use prost::Message as _;
 
 use crate::Payload;
 use crate::message::{Content, Headers, header_to_wire};
-use crate::retain::kept::KeptMark;
 use crate::retain::keys::RETAINED_BYTES_MAX;
+use crate::retain::store::ValueVersion;
 
 /// Upper bound on valid timestamps (the year 3084), which leaves room for later ones.
 const TIME_MAX: u64 = 1 << 45;
@@ -66,8 +66,8 @@ impl Claim {
     /// Decodes a publisher's record. Returns `None` if it belongs to another topic or exceeds a limit.
     pub(crate) fn read(realm: &Realm, topic: &Name, record: &Record) -> Option<Self> {
         let bytes = Some(&record.value).filter(|value| value.len() <= RETAINED_BYTES_MAX)?;
-        let said = macula_proto::decode::<wire::Retained>(bytes.clone()).ok()?;
-        Self::of(realm, topic, record.announcer.id, said, record.sequence)
+        let body = macula_proto::decode::<wire::Retained>(bytes.clone()).ok()?;
+        Self::of(realm, topic, record.announcer.id, body, record.sequence)
     }
 
     /// Validates a decoded value like [`read`](Self::read). `announced` is the sequence number of its
@@ -76,23 +76,23 @@ impl Claim {
         realm: &Realm,
         topic: &Name,
         publisher: NodeId,
-        said: wire::Retained,
+        body: wire::Retained,
         announced: u64,
     ) -> Option<Self> {
-        let epoch = said.epoch;
-        let sequence = said.sequence;
-        let time = if said.published_unix_ms > 0 { said.published_unix_ms } else { announced };
+        let epoch = body.epoch;
+        let sequence = body.sequence;
+        let time = if body.published_unix_ms > 0 { body.published_unix_ms } else { announced };
         let [until, gone] =
-            [said.expires_unix_ms, said.gone_unix_ms].map(|at| (at > 0).then_some(UnixMillis(at)));
-        let is_unnamed = said.topic.is_empty() && said.published_unix_ms > 0;
+            [body.expires_unix_ms, body.gone_unix_ms].map(|at| (at > 0).then_some(UnixMillis(at)));
+        let is_unnamed = body.topic.is_empty() && body.published_unix_ms > 0;
         let is_cleared = is_unnamed || until.is_some_and(|until| until.0 == time);
-        let headers = said.headers.into_iter().map(|entry| (entry.name.into(), entry.value)).collect();
+        let headers = body.headers.into_iter().map(|entry| (entry.name.into(), entry.value)).collect();
         let payload = Payload {
-            bytes: said.payload,
-            content_type: said.content_type.into(),
+            bytes: body.payload,
+            content_type: body.content_type.into(),
             headers: Headers::new(headers),
         };
-        if !is_unnamed && (said.topic != topic.as_str() || payload.check().is_err()) {
+        if !is_unnamed && (body.topic != topic.as_str() || payload.check().is_err()) {
             return None;
         }
         let realm = realm.clone();
@@ -102,8 +102,8 @@ impl Claim {
             publisher,
             number: epoch.wrapping_add(sequence),
             time,
-            is_timed: (1..TIME_MAX).contains(&said.published_unix_ms),
-            replaces: said.replaces,
+            is_timed: (1..TIME_MAX).contains(&body.published_unix_ms),
+            replaces: body.replaces,
             value: (!is_cleared).then_some(content),
             until: until.or(is_cleared.then_some(UnixMillis(time))),
             gone,
@@ -124,21 +124,21 @@ impl Claim {
     }
 
     /// Returns the version by which the store orders this claim.
-    pub(crate) const fn mark(&self) -> KeptMark {
+    pub(crate) const fn mark(&self) -> ValueVersion {
         let Self { publisher, number, time, until, .. } = *self;
-        KeptMark { at: UnixMillis(time), publisher, number, until }
+        ValueVersion { at: UnixMillis(time), publisher, number, until }
     }
 }
 
 /// Longest absence, in milliseconds, after which a directory-only member is expected to return with its old
 /// values.
-const AWAY_MAX: u64 = 30 * 86_400_000;
+const ABSENCE_MILLIS_MAX: u64 = 30 * 86_400_000;
 
 /// Returns the time by which `claims` and a new claim expiring at `until` have all expired, if known. After
 /// that, the new claim can be deleted without an old value reappearing.
 pub(crate) fn gone_by(claims: &[Claim], until: UnixMillis) -> Option<UnixMillis> {
     let gone = |claim: &Claim| match claim.is_record {
-        true => Some(UnixMillis(until.0.saturating_add(AWAY_MAX))),
+        true => Some(UnixMillis(until.0.saturating_add(ABSENCE_MILLIS_MAX))),
         false => claim.gone,
     };
     claims.iter().try_fold(until, |latest, claim| Some(latest.max(gone(claim)?)))
@@ -152,8 +152,8 @@ pub(crate) fn last_value<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) ->
 /// Returns the winning claim. Ties go to the last one in the iterator.
 pub(crate) fn last_claim<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> Option<&'a Claim> {
     let replaced: BTreeSet<u64> = claims.clone().flat_map(|claim| claim.replaces.iter().copied()).collect();
-    let standing = claims.filter(|claim| !replaced.contains(&claim.number));
-    standing.max_by_key(|claim| (claim.time, claim.publisher, claim.number))
+    let candidates = claims.filter(|claim| !replaced.contains(&claim.number));
+    candidates.max_by_key(|claim| (claim.time, claim.publisher, claim.number))
 }
 
 impl Rank {
@@ -179,7 +179,7 @@ impl Rank {
     }
 
     /// Builds the body of a [`wire::KeptValue`] that expires at `until`. See [`gone_by`] for `gone`.
-    pub(crate) fn of_kept(
+    pub(crate) fn to_stored(
         &self,
         content: &Content,
         until: Option<UnixMillis>,
@@ -201,12 +201,12 @@ impl Rank {
             content_type: content.payload.content_type.to_string(),
             headers: headers.map(|(name, value)| header_to_wire(name, value)).collect(),
             payload: content.payload.bytes.clone(),
-            ..self.said_by(content)
+            ..self.base_record(content)
         }
     }
 
     /// Encodes a message as a directory record.
-    pub(crate) fn of_value(&self, content: &Content) -> Result<Bytes, TooLarge> {
+    pub(crate) fn to_record(&self, content: &Content) -> Result<Bytes, TooLarge> {
         let mut value = self.of_message(content);
         // Drop ordering metadata rather than reject the message.
         if value.encoded_len() > RETAINED_BYTES_MAX {
@@ -222,11 +222,11 @@ impl Rank {
     }
 
     /// Encodes a tombstone. Only the epoch and sequence number of `content` are used.
-    pub(crate) fn of_none(&self, content: &Content) -> Bytes {
-        self.said_by(content).encode_to_vec().into()
+    pub(crate) fn to_tombstone(&self, content: &Content) -> Bytes {
+        self.base_record(content).encode_to_vec().into()
     }
 
-    fn said_by(&self, content: &Content) -> wire::Retained {
+    fn base_record(&self, content: &Content) -> wire::Retained {
         wire::Retained {
             epoch: content.epoch,
             sequence: content.sequence,

@@ -28,10 +28,10 @@ fn read(record: &Record) -> Option<Claim> {
 }
 
 #[test]
-fn a_value_survives_its_record() {
+fn value_round_trips() {
     let payload = Payload::new("21.5").content_type("text/plain").header("unit", "celsius");
     let sent = content(1, 3, payload);
-    let value = Rank::default().of_value(&sent).unwrap();
+    let value = Rank::default().to_record(&sent).unwrap();
     let read = read(&record(1, value.clone(), 9)).unwrap().value.unwrap();
     assert_eq!((read.payload, read.epoch, read.sequence, read.retained_as), (sent.payload, 1 << 40, 3, 3));
     let elsewhere = Claim::read(&Realm::default(), &"a.c".parse().unwrap(), &record(1, value, 9));
@@ -39,9 +39,9 @@ fn a_value_survives_its_record() {
 }
 
 #[test]
-fn a_value_fills_a_record_and_no_more() {
+fn value_is_limited_to_record_size() {
     let rank = Rank { time: 1_800_000_000_000, replaces: vec![7; REPLACES_MAX] };
-    let of = |bytes| rank.of_value(&content(1, 1, Payload::new(vec![0; bytes])));
+    let of = |bytes| rank.to_record(&content(1, 1, Payload::new(vec![0; bytes])));
     let largest = (900..RETAINED_BYTES_MAX).rev().find(|bytes| of(*bytes).is_ok()).unwrap();
     assert_eq!(of(largest).unwrap().len(), RETAINED_BYTES_MAX, "ordering metadata is dropped to fit");
     assert_eq!(of(largest + 1), Err(TooLarge(RETAINED_BYTES_MAX + 1)));
@@ -74,8 +74,8 @@ impl Topic {
     fn take(&mut self, publisher: u8, step: Step, clock: Option<u64>) {
         self.now += 1_000;
         let claims: Vec<Claim> = self.records.values().filter_map(read).collect();
-        let said = content(publisher, self.now, Payload::new("v"));
-        let rank = clock.map(|clock| Rank::after(&claims, &said.publisher, UnixMillis(clock)));
+        let written = content(publisher, self.now, Payload::new("v"));
+        let rank = clock.map(|clock| Rank::after(&claims, &written.publisher, UnixMillis(clock)));
         let value = match (step, rank) {
             (Step::AnnounceAgain, _) => {
                 if let Some(record) = self.records.get_mut(&publisher) {
@@ -87,11 +87,11 @@ impl Topic {
             (Step::Clear, None) => return,
             (Step::Clear, Some(rank)) => {
                 self.last = None;
-                rank.of_none(&said)
+                rank.to_tombstone(&written)
             }
             (Step::Publish, rank) => {
                 self.last = Some(self.now);
-                rank.unwrap_or_default().of_value(&said).unwrap()
+                rank.unwrap_or_default().to_record(&written).unwrap()
             }
         };
         self.records.insert(publisher, record(publisher, value, self.now));
@@ -106,7 +106,7 @@ impl Topic {
 proptest! {
     /// Holds for arbitrary clock skew.
     #[test]
-    fn who_knew_of_the_others_has_the_last_word(
+    fn latest_writer_wins(
         clocks: [u64; 4],
         steps in prop::collection::vec((0_u8..4, any_step()), 1..40),
     ) {
@@ -119,7 +119,7 @@ proptest! {
 
     /// Node 0 runs the first release, which neither reads other records nor sets a timestamp.
     #[test]
-    fn a_node_of_the_first_release_may_be_among_them(
+    fn latest_writer_wins_with_first_release_node(
         steps in prop::collection::vec((0_u8..4, any_step()), 1..40),
     ) {
         let mut topic = Topic { now: 1_800_000_000_000, ..Topic::default() };
@@ -131,7 +131,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_no_value(bytes: Vec<u8>) {
+    fn garbage_never_yields_another_topic(bytes: Vec<u8>) {
         if let Some(value) = read(&record(1, bytes.into(), 1)).and_then(|claim| claim.value) {
             prop_assert_eq!(value.topic.as_str(), "a.b");
         }
@@ -139,6 +139,6 @@ proptest! {
 }
 
 #[test]
-fn an_empty_record_says_nothing() {
+fn empty_record_is_rejected() {
     assert!(read(&record(1, Bytes::new(), 9)).is_none());
 }

@@ -1,9 +1,9 @@
 //! Retained values: the last message of each topic, stored for later subscribers.
 
-pub(crate) mod kept;
 pub(crate) mod keys;
 pub(crate) mod last_value;
-mod older;
+mod legacy;
 pub(crate) mod resume;
 pub(crate) mod shared;
+pub(crate) mod store;
 pub(crate) mod values;

@@ -14,7 +14,7 @@ use macula_transport::Transport;
 use crate::pubsub::Inner;
 use crate::retain::keys::{RETAINED_TOPICS_MAX, RetainedValue, read_shard, retained_at, shard_at};
 use crate::retain::last_value::Claim;
-use crate::retain::values::some_at_a_time;
+use crate::retain::values::run_bounded;
 use crate::sealed;
 
 impl<T: Transport, D: Directory> Inner<T, D> {
@@ -22,14 +22,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     pub(crate) async fn resume_retained(&self, realm: &Realm) -> Result<(), DirectoryError> {
         // This node retains nothing in other realms.
         let Some(resumed) = self.resumed.get(realm) else { return Ok(()) };
-        match resumed.get_or_try_init(|| self.take_over(realm)).await {
+        match resumed.get_or_try_init(|| self.recover(realm)).await {
             // Without peers there is nothing to recover from.
             Ok(()) | Err(DirectoryError::NoPeers) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    async fn take_over(&self, realm: &Realm) -> Result<(), DirectoryError> {
+    async fn recover(&self, realm: &Realm) -> Result<(), DirectoryError> {
         let topics = self.listed_before(realm).await?.into_iter().take(RETAINED_TOPICS_MAX);
         let wanted = topics.map(|topic| (retained_at(realm, &topic), topic)).collect();
         let mut values = self.own_records(realm, wanted).await?;
@@ -69,7 +69,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             async move { (what, find.await) }
         };
         let mut records = Vec::new();
-        for done in some_at_a_time(wanted.into_iter().map(find)).await {
+        for done in run_bounded(wanted.into_iter().map(find)).await {
             let (what, found) = done.map_err(|_| DirectoryError::Closed)?;
             records.extend(found?.by(&self.me).map(|record| (what, record.clone())));
         }

@@ -22,38 +22,44 @@ use prost::Message as _;
 use crate::message::Content;
 use crate::metrics::RefuseReason;
 use crate::pubsub::Inner;
-use crate::retain::kept::{FoundValue, KEPT_BYTES_MAX, KeptFound, KeptReader, KeptValue, LastValues};
 use crate::retain::last_value::{Claim, Rank, gone_by, last_value};
-use crate::retain::values::{Kept, Values};
+use crate::retain::store::{
+    FoundValue, LastValues, STORED_PAYLOAD_BYTES_MAX, StoredValue, StoredValueReader, StoredValues,
+};
+use crate::retain::values::{RetainOutcome, Values};
 use crate::{Pattern, Payload, RetainError};
 
 /// Maximum number of values verified inline. Larger sets are verified on blocking threads.
-const OPENED_AT_ONCE_MAX: usize = 64;
+const INLINE_VERIFY_MAX: usize = 64;
 
 /// The store for retained values, with the means to sign and verify them.
 pub(crate) struct Shared {
     pub(super) values: Arc<dyn LastValues>,
-    pub(super) reader: KeptReader,
+    pub(super) reader: StoredValueReader,
     signer: Arc<dyn Signer>,
     /// Whether legacy members were seen and their records have not been migrated yet.
-    pub(super) had_older: AtomicBool,
+    pub(super) had_legacy: AtomicBool,
 }
 
 impl Shared {
-    pub(crate) fn new(values: Arc<dyn LastValues>, reader: KeptReader, signer: Arc<dyn Signer>) -> Self {
-        Self { values, reader, signer, had_older: AtomicBool::new(false) }
+    pub(crate) fn new(
+        values: Arc<dyn LastValues>,
+        reader: StoredValueReader,
+        signer: Arc<dyn Signer>,
+    ) -> Self {
+        Self { values, reader, signer, had_legacy: AtomicBool::new(false) }
     }
 
     /// Returns whether the directory must be consulted as well.
-    pub(super) fn has_older(&self) -> bool {
-        self.has_older_members() || self.had_older.load(Relaxed)
+    pub(super) fn uses_directory(&self) -> bool {
+        self.has_older_members() || self.had_legacy.load(Relaxed)
     }
 
     /// Returns whether legacy members are currently present.
     pub(super) fn has_older_members(&self) -> bool {
         let are_there = self.values.has_older_members();
         if are_there {
-            self.had_older.store(true, Relaxed);
+            self.had_legacy.store(true, Relaxed);
         }
         are_there
     }
@@ -66,33 +72,33 @@ impl Shared {
         content: &Content,
         until: Option<UnixMillis>,
         (claims, failed): &(Vec<Claim>, usize),
-    ) -> Option<KeptValue> {
+    ) -> Option<StoredValue> {
         let gone = until.filter(|_| *failed == 0).and_then(|until| gone_by(claims, until.max(rank.time())));
-        let said = rank.of_kept(content, until, gone);
-        let signed = seal(&*self.signer, Domain::RETAINED, said.encode_to_vec().into());
+        let body = rank.to_stored(content, until, gone);
+        let signed = seal(&*self.signer, Domain::RETAINED, body.encode_to_vec().into());
         let bytes = wire::KeptValue { value: Some(signed), record: None }.encode_to_vec().into();
-        let mark = Claim::of(&content.realm, &content.topic, content.publisher, said, 0)?.mark();
-        Some(KeptValue { bytes, mark })
+        let mark = Claim::of(&content.realm, &content.topic, content.publisher, body, 0)?.mark();
+        Some(StoredValue { bytes, mark })
     }
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
     /// Stores a message as the topic's value, with an optional lifetime.
-    pub(super) async fn keep_shared(
+    pub(super) async fn store_shared(
         &self,
         shared: &Shared,
         realm: &Realm,
         topic: &Name,
         payload: Payload,
         lifetime: Option<Duration>,
-    ) -> Result<Kept, RetainError> {
+    ) -> Result<RetainOutcome, RetainError> {
         self.may_publish(realm, topic, &payload)?;
         let bytes = payload.bytes.len();
-        if bytes > KEPT_BYTES_MAX {
+        if bytes > STORED_PAYLOAD_BYTES_MAX {
             return Err(RetainError::TooLarge(bytes));
         }
         // If the existing values cannot be read, the local clock determines the order.
-        let before = self.said_of(shared, realm, topic).await;
+        let before = self.current_claims(shared, realm, topic).await;
         let mut content = self.content(realm, topic, payload);
         // Measure the lifetime from now, since a skewed predecessor can push the timestamp hours ahead.
         let now = self.clock.unix();
@@ -102,13 +108,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             // An expiry equal to the timestamp would mark a tombstone.
             Some(UnixMillis(until + u64::from(until == rank.time().0)))
         };
-        let stored = self.store_after(shared, &mut content, &before, until).await;
-        let (rank, kept) = stored.ok_or(RetainError::TooLarge(bytes))?;
-        if let Err(DirectoryError::Refused(cause)) = kept {
+        let attempt = self.store_after(shared, &mut content, &before, until).await;
+        let (rank, stored) = attempt.ok_or(RetainError::TooLarge(bytes))?;
+        if let Err(DirectoryError::Refused(cause)) = stored {
             return Err(RetainError::Refused(cause));
         }
-        self.show_to_older(shared, &rank, &content, lifetime.is_none(), &before.0).await;
-        Ok(Kept { payload: content.payload, number: content.sequence, holders: kept })
+        self.mirror_to_legacy(shared, &rank, &content, lifetime.is_none(), &before.0).await;
+        Ok(RetainOutcome { payload: content.payload, number: content.sequence, holders: stored })
     }
 
     /// Clears a topic's value. Returns whether there was one that this node may clear.
@@ -118,7 +124,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         realm: &Realm,
         topic: &Name,
     ) -> Result<bool, DirectoryError> {
-        let before = self.said_of(shared, realm, topic).await;
+        let before = self.current_claims(shared, realm, topic).await;
         let (claims, failed) = &before;
         if claims.is_empty() && *failed > 0 {
             return Err(DirectoryError::Unreachable { asked: *failed, waited: self.config.lookup_timeout });
@@ -129,16 +135,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         let mut content = self.content(realm, topic, Payload::new(""));
         // A tombstone is a value that expires at its own timestamp.
-        let stored = self.store_after(shared, &mut content, &before, |rank| Some(rank.time())).await;
-        if let Some((rank, kept)) = stored {
-            kept?;
-            self.show_to_older(shared, &rank, &content, false, claims).await;
+        let attempt = self.store_after(shared, &mut content, &before, |rank| Some(rank.time())).await;
+        if let Some((rank, stored)) = attempt {
+            stored?;
+            self.mirror_to_legacy(shared, &rank, &content, false, claims).await;
         }
         Ok(true)
     }
 
-    /// Numbers and signs `content`, and stores it as the successor of the claims in `before`. Returns its rank and the number of
-    /// nodes that have it, or `None` if it cannot be encoded.
+    /// Numbers and signs `content`, and stores it as the successor of the claims in `before`. Returns its
+    /// rank and the number of nodes that have it, or `None` if it cannot be encoded.
     async fn store_after(
         &self,
         shared: &Shared,
@@ -151,31 +157,33 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let rank = self.rank(&before.0);
         content.sequence = self.reserve(&content.realm, &content.topic);
         let value = shared.seal(&rank, content, until(&rank), before)?;
-        let kept = shared.values.keep(&content.realm, &content.topic, value).await;
-        if matches!(kept, Ok(2..)) || !shared.values.is_ahead(rank.time()) {
-            return Some((rank, kept));
+        let stored = shared.values.keep(&content.realm, &content.topic, value).await;
+        if matches!(stored, Ok(2..)) || !shared.values.is_ahead(rank.time()) {
+            return Some((rank, stored));
         }
-        // This clock may be the wrong one, and no peer can tell. With an earlier time, the value would lose once the peers are back.
+        // This clock may be the wrong one, and no peer can tell. With an earlier time, the value would lose
+        // once the peers are back.
         if !shared.values.has_other_replicas(&content.realm, &content.topic) {
-            return Some((rank, kept));
+            return Some((rank, stored));
         }
-        // The previous value is from the future, and no peer accepted a time after it. So its clock was wrong, not this one.
+        // The previous value is from the future, and no peer accepted a time after it. So its clock was
+        // wrong, not this one.
         let rank = rank.at(now);
         let value = shared.seal(&rank, content, until(&rank), before)?;
-        let kept = shared.values.keep(&content.realm, &content.topic, value).await;
-        Some((rank, kept))
+        let stored = shared.values.keep(&content.realm, &content.topic, value).await;
+        Some((rank, stored))
     }
 
     /// Returns the values of all topics that match `pattern`.
     pub(super) async fn find_shared(&self, shared: &Shared, realm: &Realm, pattern: &Pattern) -> Values {
-        let has_older = shared.has_older();
-        let KeptFound { mut values, mut failed } = match pattern.as_str().parse::<Name>() {
+        let uses_directory = shared.uses_directory();
+        let StoredValues { mut values, mut failed } = match pattern.as_str().parse::<Name>() {
             Ok(topic) => shared.values.last(realm, &topic).await,
-            Err(_) => shared.values.find(realm, pattern.literal_prefix(usize::MAX), has_older).await,
+            Err(_) => shared.values.find(realm, pattern.literal_prefix(usize::MAX), uses_directory).await,
         };
         values.retain(|value| pattern.matches(&value.topic));
         let claims = self.open_values(shared, realm, values).await;
-        if has_older {
+        if uses_directory {
             let mut all = self.claims_of(realm, pattern, &mut failed).await;
             for (topic, claim) in claims {
                 // Append the shared value last, so that it wins ties.
@@ -189,18 +197,18 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Returns all claims on a topic, with the shared one last, and the number of failed lookups.
-    async fn said_of(&self, shared: &Shared, realm: &Realm, topic: &Name) -> (Vec<Claim>, usize) {
+    async fn current_claims(&self, shared: &Shared, realm: &Realm, topic: &Name) -> (Vec<Claim>, usize) {
         let mut claims = Vec::new();
         let mut failed = 0;
-        if shared.has_older() {
+        if shared.uses_directory() {
             match self.claims(realm, topic).await {
                 Ok(older) => claims = older,
                 Err(_) => failed += 1,
             }
         }
         let found = shared.values.last(realm, topic).await;
-        let kept = self.open_values(shared, realm, found.values).await;
-        claims.extend(kept.into_iter().map(|(_, claim)| claim));
+        let stored = self.open_values(shared, realm, found.values).await;
+        claims.extend(stored.into_iter().map(|(_, claim)| claim));
         (claims, failed + found.failed)
     }
 
@@ -224,7 +232,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             };
             values.into_iter().map(read).collect()
         };
-        let opened = if values.len() <= OPENED_AT_ONCE_MAX {
+        let opened = if values.len() <= INLINE_VERIFY_MAX {
             open(values)
         } else {
             let share = values.len().div_ceil(available_parallelism().map_or(1, NonZeroUsize::get));

@@ -26,7 +26,7 @@ use crate::retain::keys::{
 };
 use crate::retain::last_value::{Claim, Rank, TooLarge, last_value};
 use crate::sealed;
-use crate::send::dispatch::Terms;
+use crate::send::dispatch::SendOptions;
 use crate::{
     Acknowledged, FeedHandle, Message, Pattern, Payload, PublishError, PublishOptions, Published,
     RetainError, SubscribeError, SubscribeOptions, Subscription,
@@ -69,7 +69,7 @@ pub struct RetainedFound {
 }
 
 /// A value that has been stored but not yet published.
-pub(super) struct Kept {
+pub(super) struct RetainOutcome {
     pub(super) payload: Payload,
     /// Sequence number of the stored value.
     pub(super) number: u64,
@@ -96,8 +96,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// [`subscribe_with_retained`](Self::subscribe_with_retained).
     ///
     /// The value replaces any previous one, regardless of its publisher, and remains until it is replaced or
-    /// cleared. With a [`LastValues`](Self::keep_in) store, it may have up to
-    /// [`KEPT_BYTES_MAX`](crate::KEPT_BYTES_MAX) bytes.
+    /// cleared. With a [`LastValues`](Self::set_retained_store) store, it may have up to
+    /// [`STORED_PAYLOAD_BYTES_MAX`](crate::STORED_PAYLOAD_BYTES_MAX) bytes.
     ///
     /// Without a store, the directory nodes closest to the topic's key hold the value in memory, and can read
     /// it. They keep it after this process exits and replace lost replicas, but it is lost if all of them
@@ -121,7 +121,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Like [`publish_retained`](Self::publish_retained), but the value expires after `lifetime`.
     ///
     /// # Errors
-    /// Also returns [`RetainError::Lifetime`] if there is no [`LastValues`](Self::keep_in) store.
+    /// Also returns [`RetainError::Lifetime`] if there is no [`LastValues`](Self::set_retained_store) store.
     pub async fn publish_retained_for(
         &self,
         realm: &Realm,
@@ -164,7 +164,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         lifetime: Option<Duration>,
         within: Duration,
     ) -> Result<Acknowledged, RetainError> {
-        let terms = Terms { is_to_all: true, ..options.into() };
+        let terms = SendOptions { is_to_all: true, ..options.into() };
         self.retain_until_taken(realm, topic, payload, terms, lifetime, within).await
     }
 
@@ -173,13 +173,13 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         realm: &Realm,
         topic: &Name,
         payload: Payload,
-        terms: Terms,
+        terms: SendOptions,
         lifetime: Option<Duration>,
         within: Duration,
     ) -> Result<Acknowledged, RetainError> {
         let inner = &self.inner;
-        let Kept { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
-        let terms = Terms { retained_as: number, ..terms };
+        let RetainOutcome { payload, number, holders } = inner.keep(realm, topic, payload, lifetime).await?;
+        let terms = SendOptions { retained_as: number, ..terms };
         let route = inner.route(realm, topic);
         let acknowledged = inner.publish_until_taken(route, payload, terms, within).await;
         let acknowledged = acknowledged.map_err(PublishError::from)?;
@@ -215,16 +215,16 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let may_clear = inner.check(realm, Action::Publish(topic)).is_ok();
         let keys = inner.retained.with(|table| table.clear(realm, topic));
         inner.metrics.retained.set(inner.retained.with(|table| table.len()) as i64);
-        let mut told = Ok(());
+        let mut result = Ok(());
         if was_there && is_left && may_clear {
             // Without a tombstone, another node's value would reappear.
             let mut content = inner.content(realm, topic, Payload::new(""));
             content.sequence = inner.reserve(realm, topic);
-            let record = inner.rank(&claims).of_none(&content);
-            told = inner.retained.leave(&retained_at(realm, topic), record).await;
+            let record = inner.rank(&claims).to_tombstone(&content);
+            result = inner.retained.leave(&retained_at(realm, topic), record).await;
         }
         let in_step = inner.retained.sync_all(keys).await;
-        told.and(in_step).map(|_| was_there && (may_clear || !is_left))
+        result.and(in_step).map(|_| was_there && (may_clear || !is_left))
     }
 
     /// Returns the retained values of all topics that match `pattern`.
@@ -242,7 +242,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// failed lookups.
     ///
     /// The caller should forward them before live messages, and skip the live messages that they
-    /// [cover](Message::is_said_by).
+    /// [cover](Message::is_covered_by).
     ///
     /// # Errors
     /// See [`retained`](Self::retained).
@@ -294,8 +294,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         options: PublishOptions,
         lifetime: Option<Duration>,
     ) -> Result<Retained, RetainError> {
-        let Kept { payload, number, holders } = self.keep(realm, topic, payload, lifetime).await?;
-        let terms = Terms { retained_as: number, ..options.into() };
+        let RetainOutcome { payload, number, holders } = self.keep(realm, topic, payload, lifetime).await?;
+        let terms = SendOptions { retained_as: number, ..options.into() };
         let published = self.publish(self.route(realm, topic), payload, terms).await?;
         match holders {
             Ok(holders) => Ok(Retained { published, holders }),
@@ -310,9 +310,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         topic: &Name,
         payload: Payload,
         lifetime: Option<Duration>,
-    ) -> Result<Kept, RetainError> {
+    ) -> Result<RetainOutcome, RetainError> {
         if let Some(shared) = self.shared.get() {
-            return self.keep_shared(shared, realm, topic, payload, lifetime).await;
+            return self.store_shared(shared, realm, topic, payload, lifetime).await;
         }
         if lifetime.is_some() {
             return Err(RetainError::Lifetime);
@@ -323,7 +323,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let rank = self.rank(&self.claims(realm, topic).await.unwrap_or_default());
         let mut content = self.content(realm, topic, payload);
         content.sequence = self.reserve(realm, topic);
-        let record = rank.of_value(&content).map_err(|TooLarge(bytes)| RetainError::TooLarge(bytes))?;
+        let record = rank.to_record(&content).map_err(|TooLarge(bytes)| RetainError::TooLarge(bytes))?;
         let bytes = self.gate.seal(realm, &retained_at(realm, topic), record.clone()).len();
         if bytes > RETAINED_BYTES_MAX {
             return Err(RetainError::TooLarge(bytes));
@@ -333,7 +333,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let keys = keys.map_err(|RetainedFull| RetainError::Full)?;
         self.metrics.retained.set(self.retained.with(|table| table.len()) as i64);
         let holders = self.retained.sync_all(keys).await.map(|Announced { holders, .. }| holders);
-        Ok(Kept { payload: content.payload, number: content.sequence, holders })
+        Ok(RetainOutcome { payload: content.payload, number: content.sequence, holders })
     }
 
     /// Reserves a sequence number for a retained value, lower than that of any later message on the topic.
@@ -467,7 +467,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             async move { (what, tokio::time::timeout_at(deadline, find).await) }
         };
         let mut answers = Vec::new();
-        for done in some_at_a_time(wanted.into_iter().map(find)).await {
+        for done in run_bounded(wanted.into_iter().map(find)).await {
             match done {
                 Ok((what, Ok(Ok(found)))) => {
                     *failed += usize::from(!found.is_complete());
@@ -481,7 +481,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 }
 
 /// Runs `lookups`, up to [`LOOKUPS_MAX`] at a time. The results are in arbitrary order.
-pub(crate) async fn some_at_a_time<F>(lookups: impl Iterator<Item = F>) -> Vec<Result<F::Output, JoinError>>
+pub(crate) async fn run_bounded<F>(lookups: impl Iterator<Item = F>) -> Vec<Result<F::Output, JoinError>>
 where
     F: Future<Output: Send> + Send + 'static,
 {

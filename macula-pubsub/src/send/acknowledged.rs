@@ -17,24 +17,24 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::deliver::acks::Number;
+use crate::deliver::acks::AckNumber;
 use crate::deliver::audience::Audience;
 use crate::deliver::receipt::{Outcome, Tracker};
 use crate::interest::route::Route;
 use crate::message::Content;
 use crate::metrics::AckOutcome;
 use crate::pubsub::{Inner, PubSub};
-use crate::send::dispatch::Terms;
+use crate::send::dispatch::SendOptions;
 use crate::send::group::{Member, Pick, Scope};
 use crate::send::link::Link;
 use crate::send::progress::{Pending, Progress};
 use crate::{Group, Payload, PayloadError, PublishError, PublishOptions};
 
 /// Interval between checks of the connections that have unacknowledged messages.
-const RESUME_EVERY: Duration = Duration::from_millis(200);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Grace period for connecting to a peer that has been declared dead, in case it is still alive.
-const LOST_AFTER: Duration = Duration::from_secs(1);
+const DEAD_PEER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Result of an acknowledged publish.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -110,13 +110,13 @@ pub enum MissReason {
 }
 
 /// A copy for one node, which is retransmitted until it is acknowledged or this handle is dropped.
-pub(crate) struct Errand {
+pub(crate) struct UnackedCopy {
     link: Arc<Link>,
-    number: Number,
+    number: AckNumber,
     outcome: oneshot::Receiver<Outcome>,
 }
 
-impl Drop for Errand {
+impl Drop for UnackedCopy {
     fn drop(&mut self) {
         self.link.forget(self.number);
     }
@@ -172,7 +172,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         within: Duration,
     ) -> Result<Acknowledged, PublishError> {
         let route = self.inner.route_for(realm, topic, &payload)?;
-        let terms = Terms { is_to_all: true, ..options.into() };
+        let terms = SendOptions { is_to_all: true, ..options.into() };
         Ok(self.inner.publish_until_taken(route, payload, terms, within).await?)
     }
 }
@@ -183,13 +183,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self: &Arc<Self>,
         route: Arc<Route>,
         payload: Payload,
-        terms: Terms,
+        terms: SendOptions,
         within: Duration,
     ) -> Result<Acknowledged, PayloadError> {
         let now = Instant::now();
-        let patience = if terms.is_to_all { within } else { within.min(self.config.lookup_timeout) };
-        let terms = Terms { is_acknowledged: true, ..terms };
-        let (progress, unresolved) = self.look_up(route, payload, terms, now + patience).await?;
+        let timeout = if terms.is_to_all { within } else { within.min(self.config.lookup_timeout) };
+        let terms = SendOptions { is_acknowledged: true, ..terms };
+        let (progress, unresolved) = self.look_up(route, payload, terms, now + timeout).await?;
         let deadline = if terms.is_to_all { Instant::now() } else { now } + within;
         let acknowledged = self.await_all(progress, terms, deadline).await;
         self.metrics.acknowledged_seconds.observe(now.elapsed());
@@ -197,33 +197,34 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Sends a copy with retransmission. Fails with the peer's id if it has too much unacknowledged data.
-    pub(crate) fn entrust(
+    pub(crate) fn send_reliably(
         &self,
         link: &Arc<Link>,
         frame: Frame,
-        number: Number,
-        terms: Terms,
-    ) -> Result<Errand, NodeId> {
-        let outcome = link.entrust(number, frame, !terms.is_to_all, &self.transport, &self.tasks);
+        number: AckNumber,
+        terms: SendOptions,
+    ) -> Result<UnackedCopy, NodeId> {
+        let outcome = link.send_reliably(number, frame, !terms.is_to_all, &self.transport, &self.tasks);
         let outcome = outcome.ok_or(link.peer())?;
-        Ok(Errand { link: link.clone(), number, outcome })
+        Ok(UnackedCopy { link: link.clone(), number, outcome })
     }
 
     /// Allocates the next acknowledgement number.
-    pub(super) fn next_number(&self) -> Number {
-        Number(self.acknowledged.fetch_add(1, Relaxed) + 1)
+    pub(super) fn next_number(&self) -> AckNumber {
+        AckNumber(self.acknowledged.fetch_add(1, Relaxed) + 1)
     }
 
     async fn await_all(
         self: &Arc<Self>,
         progress: Progress,
-        terms: Terms,
+        terms: SendOptions,
         deadline: Instant,
     ) -> Acknowledged {
         let mut acknowledged =
             Acknowledged { unnamed: progress.published.unnamed, ..Acknowledged::default() };
         let pending = progress.pending.unwrap_or_default();
-        let Pending { errands, full, delivery, outcome: outcome_here, unserved, content, .. } = *pending;
+        let Pending { unacked_copies, full, delivery, outcome: outcome_here, unserved, content, .. } =
+            *pending;
         for peer in full {
             self.note(&mut acknowledged, peer, Err(MissReason::Full));
         }
@@ -235,10 +236,11 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             groups.spawn(async move { (group, inner.serve_group(&content, pick, terms, deadline).await) });
         }
         self.settle_delivery(delivery, (Instant::now() + terms.options.wait).min(deadline)).await;
-        let links: Vec<Arc<Link>> = errands.iter().map(|errand| errand.link.clone()).collect();
-        for mut errand in errands {
-            let outcome = self.outcome(&mut errand, &links, deadline).await;
-            self.note(&mut acknowledged, errand.link.peer(), outcome);
+        let links: Vec<Arc<Link>> =
+            unacked_copies.iter().map(|unacked_copy| unacked_copy.link.clone()).collect();
+        for mut unacked_copy in unacked_copies {
+            let outcome = self.outcome(&mut unacked_copy, &links, deadline).await;
+            self.note(&mut acknowledged, unacked_copy.link.peer(), outcome);
         }
         if let Some(outcome) = outcome_here {
             let outcome = tokio::time::timeout_at(deadline, outcome).await;
@@ -260,13 +262,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Waits for the outcome of one copy, and returns it with the node's id.
-    pub(super) async fn follow(
+    pub(super) async fn trace_copy(
         &self,
-        mut errand: Errand,
+        mut unacked_copy: UnackedCopy,
         until: Instant,
     ) -> (NodeId, Result<Outcome, MissReason>) {
-        let link = errand.link.clone();
-        let outcome = self.outcome(&mut errand, std::slice::from_ref(&link), until).await;
+        let link = unacked_copy.link.clone();
+        let outcome = self.outcome(&mut unacked_copy, std::slice::from_ref(&link), until).await;
         self.metrics.acknowledge(ack_outcome(outcome));
         (link.peer(), outcome)
     }
@@ -276,7 +278,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         &self,
         content: &Content,
         mut pick: Pick,
-        terms: Terms,
+        terms: SendOptions,
         deadline: Instant,
     ) -> Option<NodeId> {
         let scope = Scope::handed_over(pick.group.clone());
@@ -322,35 +324,36 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         content: &Content,
         scope: &Scope,
         link: Arc<Link>,
-        terms: Terms,
+        terms: SendOptions,
         until: Instant,
     ) -> Result<Outcome, MissReason> {
         let number = self.next_number();
         let frame = content.to_frame_at(terms.options.wait, scope, Some(number), &[]);
         let frame = frame.map_err(|_| MissReason::Full)?;
-        let mut errand = self.entrust(&link, frame, number, terms).map_err(|_| MissReason::Full)?;
-        self.outcome(&mut errand, &[link], until).await
+        let mut unacked_copy =
+            self.send_reliably(&link, frame, number, terms).map_err(|_| MissReason::Full)?;
+        self.outcome(&mut unacked_copy, &[link], until).await
     }
 
     /// Waits for the outcome of one copy, reconnecting any of `links` as needed in the meantime.
     async fn outcome(
         &self,
-        errand: &mut Errand,
+        unacked_copy: &mut UnackedCopy,
         links: &[Arc<Link>],
         until: Instant,
     ) -> Result<Outcome, MissReason> {
-        let peer = errand.link.peer();
+        let peer = unacked_copy.link.peer();
         let mut lost_at = None;
         loop {
-            let next_check = (Instant::now() + RESUME_EVERY).min(until);
-            if let Ok(outcome) = tokio::time::timeout_at(next_check, &mut errand.outcome).await {
+            let next_check = (Instant::now() + RECONNECT_INTERVAL).min(until);
+            if let Ok(outcome) = tokio::time::timeout_at(next_check, &mut unacked_copy.outcome).await {
                 return read_outcome(outcome.ok());
             }
             // Stop waiting for dead peers, which new messages would skip as well.
             let is_lost = self.routes.is_gone(&peer) && !self.transport.is_connected(&peer);
             lost_at = lost_at.or_else(|| Some(Instant::now())).filter(|_| is_lost);
-            if next_check == until || lost_at.is_some_and(|at| at.elapsed() >= LOST_AFTER) {
-                let was_sent = errand.link.forget(errand.number);
+            if next_check == until || lost_at.is_some_and(|at| at.elapsed() >= DEAD_PEER_GRACE_PERIOD) {
+                let was_sent = unacked_copy.link.forget(unacked_copy.number);
                 return Err(if was_sent { MissReason::Silent } else { MissReason::Unreachable });
             }
             links.iter().for_each(|link| link.resume(&self.transport, &self.tasks));
@@ -368,7 +371,7 @@ pub(crate) fn read_outcome(outcome: Option<Outcome>) -> Result<Outcome, MissReas
     match outcome {
         Some(outcome @ (Outcome::Taken | Outcome::Unwanted)) => Ok(outcome),
         Some(Outcome::Lagged) => Err(MissReason::Lagged),
-        Some(Outcome::Nobody) => Err(MissReason::Gone),
+        Some(Outcome::NoSubscriber) => Err(MissReason::Gone),
         Some(Outcome::Refused) => Err(MissReason::Refused),
         Some(Outcome::Forgotten) => Err(MissReason::Forgotten),
         None => Err(MissReason::Silent),

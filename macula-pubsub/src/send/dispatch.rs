@@ -15,8 +15,8 @@ use macula_dht::Directory;
 use macula_proto::{Frame, SeriesBuilder};
 use macula_transport::Transport;
 
+use crate::deliver::alias::ALIASED_HEADER_BYTES_MAX;
 use crate::deliver::audience::{Audience, Delivery, Offering};
-use crate::deliver::heading::NUMBERED_BYTES_MAX;
 use crate::deliver::receipt::Tracker;
 use crate::interest::route::{Order, Route};
 use crate::interest::subscribers::Subscribers;
@@ -24,8 +24,8 @@ use crate::message::Content;
 use crate::metrics::{DropReason, FilterPlace};
 use crate::pubsub::Inner;
 use crate::send::group::Scope;
-use crate::send::link::{KnownHeader, Link, Offered};
-use crate::send::plan::{Batch, Plan, by_number};
+use crate::send::link::{Link, Offered, PeerAlias};
+use crate::send::plan::{Batch, Plan, alias_header};
 use crate::send::progress::Progress;
 use crate::sizes::Sizes;
 use crate::{Payload, PayloadError, PublishOptions, Published};
@@ -34,11 +34,11 @@ use crate::{Payload, PayloadError, PublishOptions, Published};
 const LENGTH_BYTES_MAX: usize = 4;
 
 /// Payloads of at least this size get their own frame, which avoids copying them.
-const ALONE_BYTES_MIN: usize = 4 * 1024;
+const OWN_FRAME_BYTES_MIN: usize = 4 * 1024;
 
 /// Delivery requirements for a message.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Terms {
+pub(crate) struct SendOptions {
     pub(crate) options: PublishOptions,
     /// Sequence number of the retained value with the same content, or 0 if there is none.
     pub(crate) retained_as: u64,
@@ -49,7 +49,7 @@ pub(crate) struct Terms {
     pub(crate) is_to_all: bool,
 }
 
-impl From<PublishOptions> for Terms {
+impl From<PublishOptions> for SendOptions {
     fn from(options: PublishOptions) -> Self {
         Self { options, retained_as: 0, is_acknowledged: false, is_to_all: false }
     }
@@ -62,16 +62,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         route: &Route,
         order: &mut Order,
         payload: Payload,
-        terms: Terms,
+        terms: SendOptions,
     ) -> Result<Progress, PayloadError> {
         let plan = self.plan_for(route, &mut order.plan);
         let bytes = payload.bytes.len();
         plan.load(order.last_sequence + 1, payload, terms);
         plan.here.renew(&self.local, &plan.content);
         let progress = if plan.is_plain() && !terms.is_acknowledged {
-            self.send_plainly(plan, terms.options)
+            self.send_plain(plan, terms.options)
         } else {
-            self.send_specially(plan, terms)
+            self.send_selective(plan, terms)
         };
         plan.unload();
         if progress.is_ok() {
@@ -102,7 +102,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let content_type = first.content_type.clone();
         let (least, most) = payloads.size_hint();
         let bytes = (first_bytes + LENGTH_BYTES_MAX).saturating_mul(most.unwrap_or(least));
-        let header = by_number(1).ok()?;
+        let header = alias_header(1).ok()?;
         let mut sizes = Sizes::default();
         let mut count = 0_usize;
         let mut frame = header.builder(order.last_sequence + 1, bytes);
@@ -110,7 +110,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let fits = |next: &Payload, frame: &SeriesBuilder<'_>| {
             can_share(next)
                 && next.content_type == content_type
-                && frame.takes(next.bytes.len() + NUMBERED_BYTES_MAX)
+                && frame.takes(next.bytes.len() + ALIASED_HEADER_BYTES_MAX)
         };
         while let Some(payload) = payloads.next_if(|next| fits(next, &frame)) {
             frame.push(&payload.bytes);
@@ -120,10 +120,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let payload = frame.finish().into_payload();
         let common = Payload { content_type, ..Payload::default() };
         plan.load(order.last_sequence + 1, common, options.into());
-        let Plan { content, there, known, .. } = plan;
+        let Plan { content, there, aliases, .. } = plan;
         let batch = Batch { content, wait: options.wait, payload: &payload, are_several: true };
         let mut progress = Progress::of(count);
-        self.send_batch(&batch, there, known, options, &mut progress).ok()?;
+        self.send_batch(&batch, there, aliases, options, &mut progress).ok()?;
         order.last_sequence += count as u64;
         self.metrics.published.inc_by(count as u64);
         tracing::trace!(realm = %route.realm(), topic = %route.topic(), messages = count, "published");
@@ -132,12 +132,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Sends the plan's message unchanged to every subscriber.
-    fn send_plainly(&self, plan: &mut Plan, options: PublishOptions) -> Result<Progress, PayloadError> {
-        let Plan { content, there, here, known, .. } = plan;
+    fn send_plain(&self, plan: &mut Plan, options: PublishOptions) -> Result<Progress, PayloadError> {
+        let Plan { content, there, here, aliases, .. } = plan;
         let payload = &content.payload.bytes;
         let batch = Batch { content, wait: options.wait, payload, are_several: false };
         let mut progress = Progress::of(1);
-        self.send_batch(&batch, there, known, options, &mut progress)?;
+        self.send_batch(&batch, there, aliases, options, &mut progress)?;
         if !here.is_empty() {
             progress.add_local(self.offer_here(here, content, options.wait, &Scope::default(), None), None);
         }
@@ -150,15 +150,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         &self,
         batch: &Batch<'_>,
         there: &Subscribers,
-        known: &mut [KnownHeader],
+        aliases: &mut [PeerAlias],
         options: PublishOptions,
         progress: &mut Progress,
     ) -> Result<(), PayloadError> {
-        let mut known = known.iter_mut();
+        let mut aliases = aliases.iter_mut();
         let mut whole = None;
         for link in &there.links {
-            let briefly = known.next().and_then(|known| link.send_briefly(batch, known, may_wait(options)));
-            let offered = match briefly {
+            let aliased =
+                aliases.next().and_then(|aliases| link.send_aliased(batch, aliases, may_wait(options)));
+            let offered = match aliased {
                 Some(offered) => offered,
                 None => {
                     let frame = match whole.take() {
@@ -189,7 +190,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) -> Delivery {
         let may_wait = !wait.is_zero();
         let offering = Offering { content, scope, may_wait, tracker, to_wake: None };
-        let delivery = self.once.offer(audience, offering);
+        let delivery = self.dedup.offer(audience, offering);
         self.count_delivery(&Delivery::default(), &delivery);
         delivery
     }
@@ -225,7 +226,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
 /// Returns whether a message may share a frame with others.
 fn can_share(payload: &Payload) -> bool {
-    payload.headers.is_empty() && payload.bytes.len() < ALONE_BYTES_MIN
+    payload.headers.is_empty() && payload.bytes.len() < OWN_FRAME_BYTES_MIN
 }
 
 fn may_wait(options: PublishOptions) -> bool {

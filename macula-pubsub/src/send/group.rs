@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use macula_proto::NodeId;
 
-use crate::deliver::once::IdKey;
+use crate::deliver::dedup::IdKey;
 use crate::send::link::Link;
 
 /// Maximum length of a queue group name, in bytes.
@@ -40,10 +40,10 @@ pub struct Group(Arc<str>);
 #[non_exhaustive]
 pub enum GroupError {
     /// The name is empty or too long.
-    #[error("the name of a group has 1 to {GROUP_BYTES_MAX} bytes, not {0}")]
+    #[error("a group name must be 1 to {GROUP_BYTES_MAX} bytes long, not {0}")]
     Length(usize),
     /// The name contains an invalid character.
-    #[error("`{group}` holds {found:?}: the name of a group is made of A-Z, a-z, 0-9, `_`, `-` and `.`")]
+    #[error("`{group}` contains {found:?}: the name of a group is made of A-Z, a-z, 0-9, `_`, `-` and `.`")]
     Character {
         /// The name as given.
         group: String,
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scope_says_whom_a_copy_is_for() {
+    fn scope_selects_recipients() {
         let [workers, others]: [Group; 2] = ["workers", "others"].map(|group| group.parse().unwrap());
         let whom = |scope: &Scope| [None, Some(&workers), Some(&others)].map(|group| scope.includes(group));
         assert_eq!(whom(&Scope::default()), [true, true, true]);

@@ -23,13 +23,13 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio_util::task::TaskTracker;
 
-use crate::deliver::acks::Number;
-use crate::deliver::heading::NUMBERS_MAX;
+use crate::deliver::acks::AckNumber;
+use crate::deliver::alias::ALIASES_MAX;
 use crate::deliver::receipt::Outcome;
-use crate::send::plan::{Batch, by_number};
+use crate::send::plan::{Batch, alias_header};
 
 /// Number of queue group selections for which an unreachable peer is tried last.
-const PASSES: u32 = 32;
+const BACKOFF_PICKS: u32 = 32;
 
 #[derive(Debug)]
 pub(crate) struct Link {
@@ -60,7 +60,7 @@ struct State {
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     /// Frames to resend on each new connection until they are acknowledged or abandoned.
-    unacked: BTreeMap<Number, Unacked>,
+    unacked: BTreeMap<AckNumber, Unacked>,
     unacked_bytes: usize,
     draining: bool,
     /// Whether the drain task is waiting for room in the lane.
@@ -73,14 +73,14 @@ struct State {
 struct Waiting {
     frame: Frame,
     /// Reports whether the frame was sent. The frame is discarded if the receiver is dropped.
-    tell: oneshot::Sender<Sent>,
+    notify: oneshot::Sender<Sent>,
 }
 
 #[derive(Debug)]
 struct Unacked {
     frame: Frame,
     /// Reports the acknowledgement.
-    tell: oneshot::Sender<Outcome>,
+    notify: oneshot::Sender<Outcome>,
     /// Whether the frame was written to a lane at least once.
     was_sent: bool,
     /// Result of the latest attempt, if it was queued.
@@ -115,13 +115,13 @@ pub(crate) enum Offered {
 
 /// The topic alias that a peer holds for the header of a topic's plain messages.
 #[derive(Debug, Default)]
-pub(crate) struct KnownHeader {
+pub(crate) struct PeerAlias {
     /// The lane on which the alias was assigned.
     lane: u64,
     /// Number of aliases assigned on that lane at the time, used to detect reuse.
     nth: u32,
     /// The encoded short header that refers to the alias.
-    brief: Option<Series>,
+    short_header: Option<Series>,
 }
 
 impl Link {
@@ -161,7 +161,7 @@ impl Link {
     }
 
     /// Returns whether other group members should be tried first, because this peer is being dialled or was
-    /// recently unreachable. The backoff ends after [`PASSES`] calls.
+    /// recently unreachable. The backoff ends after [`BACKOFF_PICKS`] calls.
     pub(crate) fn passes(&self) -> bool {
         let mut state = self.state.lock();
         let passes = state.passes > 0 || (state.lane.is_none() && state.draining);
@@ -179,10 +179,10 @@ impl Link {
 
     /// Sends a batch immediately under a topic alias, assigning one if necessary. Returns `None` if the
     /// caller must [`offer`](Self::offer) a frame with the full header instead.
-    pub(crate) fn send_briefly(
+    pub(crate) fn send_aliased(
         &self,
         batch: &Batch<'_>,
-        known: &mut KnownHeader,
+        alias: &mut PeerAlias,
         may_wait: bool,
     ) -> Option<Offered> {
         let mut state = self.state.lock();
@@ -191,16 +191,16 @@ impl Link {
         if state.draining || state.lane.is_none() {
             return None;
         }
-        let is_known = known.lane == lane && numbers - known.nth < NUMBERS_MAX;
-        let is_sent = if let Some(brief) = known.brief.as_ref().filter(|_| is_known) {
-            state.sends(batch.under(brief).ok()?)
+        let is_known = alias.lane == lane && numbers - alias.nth < ALIASES_MAX;
+        let is_sent = if let Some(short_header) = alias.short_header.as_ref().filter(|_| is_known) {
+            state.sends(batch.under(short_header).ok()?)
         } else {
-            let number = numbers % NUMBERS_MAX + 1;
+            let number = numbers % ALIASES_MAX + 1;
             // Count the alias even if sending fails, since its previous header may no longer be valid.
             state.numbers = Some(numbers + 1);
             let is_sent = state.sends(batch.frame(number).ok()?.into());
-            let brief = by_number(number).ok().filter(|_| is_sent);
-            *known = KnownHeader { lane, nth: numbers + 1, brief };
+            let short_header = alias_header(number).ok().filter(|_| is_sent);
+            *alias = PeerAlias { lane, nth: numbers + 1, short_header };
             is_sent
         };
         match is_sent {
@@ -247,9 +247,9 @@ impl Link {
     /// [acknowledged](Self::acknowledge) or [abandoned](Self::forget).
     ///
     /// Returns `None` if `may_refuse` is set and too much data is unacknowledged.
-    pub(crate) fn entrust<T: Transport>(
+    pub(crate) fn send_reliably<T: Transport>(
         self: &Arc<Self>,
-        number: Number,
+        number: AckNumber,
         frame: Frame,
         may_refuse: bool,
         transport: &T,
@@ -266,21 +266,21 @@ impl Link {
             Attempt::Lost => (false, None),
             Attempt::Back(frame) => (false, Some(state.wait(frame))),
         };
-        let (tell, outcome) = oneshot::channel();
-        state.unacked.insert(number, Unacked { frame, tell, was_sent, sent });
+        let (notify, outcome) = oneshot::channel();
+        state.unacked.insert(number, Unacked { frame, notify, was_sent, sent });
         self.start_to_drain(state, transport, tasks);
         Some(outcome)
     }
 
     /// Handles the peer's acknowledgement of a frame.
-    pub(crate) fn acknowledge(&self, number: Number, outcome: Outcome) {
+    pub(crate) fn acknowledge(&self, number: AckNumber, outcome: Outcome) {
         let unacked = self.state.lock().take_unacked(number);
         // The publisher may have stopped waiting.
-        let _ = unacked.map(|unacked| unacked.tell.send(outcome));
+        let _ = unacked.map(|unacked| unacked.notify.send(outcome));
     }
 
     /// Abandons an unacknowledged frame. Returns whether it was ever written to a lane.
-    pub(crate) fn forget(&self, number: Number) -> bool {
+    pub(crate) fn forget(&self, number: AckNumber) -> bool {
         let unacked = self.state.lock().take_unacked(number);
         unacked.is_some_and(|mut unacked| !unacked.waits() && unacked.was_sent)
     }
@@ -313,7 +313,7 @@ impl Link {
 
     /// Resends unacknowledged frames, then sends queued frames until none remain.
     async fn drain<T: Transport>(self: Arc<Self>, transport: T) {
-        if self.state.lock().owes() && self.lane(&transport).await.is_none() {
+        if self.state.lock().needs_resend() && self.lane(&transport).await.is_none() {
             self.fail_all();
         }
         while let Some(waiting) = self.next_waiting() {
@@ -325,7 +325,7 @@ impl Link {
         // The lane may have closed since its last use, so allow one reconnect.
         for _ in 0..2 {
             let Some(lane) = self.lane(transport).await else { break };
-            if waiting.tell.is_closed() {
+            if waiting.notify.is_closed() {
                 // The publisher has already reported this copy as undelivered.
                 return;
             }
@@ -336,7 +336,7 @@ impl Link {
                         biased;
                         sent = lane.send(frame) => Some(sent),
                         // The publisher stopped waiting.
-                        () = waiting.tell.closed() => None,
+                        () = waiting.notify.closed() => None,
                     };
                     self.state.lock().blocked = false;
                     let Some(sent) = sent else { return };
@@ -348,7 +348,7 @@ impl Link {
                 Ok(()) => {
                     self.state.lock().passes = 0;
                     // The publisher may have stopped waiting.
-                    let _ = waiting.tell.send(Sent::Yes);
+                    let _ = waiting.notify.send(Sent::Yes);
                     return;
                 }
                 Err(LaneError::Closed(back) | LaneError::Full(back)) => waiting.frame = back,
@@ -356,7 +356,7 @@ impl Link {
             }
             self.state.lock().lane = None;
         }
-        let _ = waiting.tell.send(Sent::Failed);
+        let _ = waiting.notify.send(Sent::Failed);
         self.fail_all();
     }
 
@@ -370,7 +370,7 @@ impl Link {
         }
         match tokio::time::timeout(self.limits.dial_timeout, dial(transport, contact)).await {
             Ok(Ok((lane, capabilities))) => {
-                self.send_again(&lane).await.ok()?;
+                self.resend_unacked(&lane).await.ok()?;
                 let mut state = self.state.lock();
                 state.lane = Some(lane.clone());
                 state.lanes += 1;
@@ -392,7 +392,7 @@ impl Link {
         let mut state = self.state.lock();
         while let Some(waiting) = state.waiting.pop_front() {
             state.waiting_bytes -= waiting.frame.wire_len();
-            if !waiting.tell.is_closed() {
+            if !waiting.notify.is_closed() {
                 return Some(waiting);
             }
         }
@@ -403,17 +403,17 @@ impl Link {
     fn fail_all(&self) {
         let mut state = self.state.lock();
         state.waiting_bytes = 0;
-        state.passes = PASSES;
+        state.passes = BACKOFF_PICKS;
         for waiting in state.waiting.drain(..) {
-            let _ = waiting.tell.send(Sent::Failed);
+            let _ = waiting.notify.send(Sent::Failed);
         }
     }
 
     /// Resends on a new lane the frames that earlier lanes may have lost.
-    async fn send_again(&self, lane: &LaneSender) -> Result<(), LaneError> {
-        let unacked: Vec<(Number, Frame)> = {
+    async fn resend_unacked(&self, lane: &LaneSender) -> Result<(), LaneError> {
+        let unacked: Vec<(AckNumber, Frame)> = {
             let mut state = self.state.lock();
-            let lost = |(number, unacked): (&Number, &mut Unacked)| {
+            let lost = |(number, unacked): (&AckNumber, &mut Unacked)| {
                 (!unacked.waits()).then(|| (*number, unacked.frame.clone()))
             };
             state.unacked.iter_mut().filter_map(lost).collect()
@@ -448,20 +448,20 @@ impl Unacked {
 impl State {
     /// Appends a frame to the send queue.
     fn wait(&mut self, frame: Frame) -> oneshot::Receiver<Sent> {
-        let (tell, sent) = oneshot::channel();
+        let (notify, sent) = oneshot::channel();
         self.waiting_bytes += frame.wire_len();
-        self.waiting.push_back(Waiting { frame, tell });
+        self.waiting.push_back(Waiting { frame, notify });
         sent
     }
 
-    fn take_unacked(&mut self, number: Number) -> Option<Unacked> {
+    fn take_unacked(&mut self, number: AckNumber) -> Option<Unacked> {
         let unacked = self.unacked.remove(&number)?;
         self.unacked_bytes -= unacked.frame.wire_len();
         Some(unacked)
     }
 
     /// Returns whether a new lane is needed to resend unacknowledged frames.
-    fn owes(&mut self) -> bool {
+    fn needs_resend(&mut self) -> bool {
         self.lane.is_none() && self.unacked.values_mut().any(|unacked| !unacked.waits())
     }
 
@@ -518,7 +518,7 @@ mod tests {
         LinkLimits { waiting_bytes_max: 1_000, unacked_bytes_max: 100, dial_timeout: Duration::from_secs(1) };
 
     #[tokio::test]
-    async fn only_a_full_lane_wants_room() {
+    async fn only_blocked_lane_reports_full() {
         let transport = MemoryNetwork::new(1).node(1);
         let link = Arc::new(Link::new(transport.local(), LIMITS, Counter::default()));
         let frame = || Frame::new(FrameKind::PUBLISH, &wire::Publish::default(), Bytes::new()).unwrap();
@@ -531,7 +531,8 @@ mod tests {
         link.state.lock().blocked = true;
         assert!(matches!(offer(), Offered::Full));
         // Once draining ends, frames go straight to the lane.
-        (link.state.lock().blocked, link.state.lock().draining) = (false, false);
+        link.state.lock().blocked = false;
+        link.state.lock().draining = false;
         assert!(matches!(offer(), Offered::Sent));
         queue.close();
     }
@@ -545,18 +546,19 @@ mod tests {
         asked.state.lock().lane = Some(lane);
         let payload = Bytes::from(vec![0; 80]);
         let frame = Frame::new(FrameKind::PUBLISH, &wire::Publish::default(), payload).unwrap();
-        let entrust =
-            |number| asked.entrust(Number(number), frame.clone(), true, &transport, &TaskTracker::new());
-        let mut outcome = entrust(1).unwrap();
-        assert!(entrust(2).is_none(), "too much is unacknowledged");
-        other.acknowledge(Number(1), Outcome::Taken);
+        let send_reliably = |number| {
+            asked.send_reliably(AckNumber(number), frame.clone(), true, &transport, &TaskTracker::new())
+        };
+        let mut outcome = send_reliably(1).unwrap();
+        assert!(send_reliably(2).is_none(), "too much is unacknowledged");
+        other.acknowledge(AckNumber(1), Outcome::Taken);
         assert!(outcome.try_recv().is_err());
-        asked.acknowledge(Number(1), Outcome::Taken);
-        asked.acknowledge(Number(1), Outcome::Lagged);
+        asked.acknowledge(AckNumber(1), Outcome::Taken);
+        asked.acknowledge(AckNumber(1), Outcome::Lagged);
         assert_eq!(outcome.await, Ok(Outcome::Taken));
-        let given_up = entrust(2).unwrap();
-        assert!(asked.forget(Number(2)), "the frame was written to a lane");
-        asked.acknowledge(Number(2), Outcome::Taken);
+        let given_up = send_reliably(2).unwrap();
+        assert!(asked.forget(AckNumber(2)), "the frame was written to a lane");
+        asked.acknowledge(AckNumber(2), Outcome::Taken);
         assert!(given_up.await.is_err());
     }
 }

@@ -11,7 +11,6 @@
 
 pub(crate) mod acknowledged;
 pub(crate) mod dispatch;
-pub(crate) mod followed;
 pub(crate) mod group;
 pub(crate) mod link;
 mod pause;
@@ -20,4 +19,5 @@ pub(crate) mod progress;
 pub(crate) mod publish;
 pub(crate) mod publisher;
 pub(crate) mod recent;
-mod special;
+mod selective;
+pub(crate) mod traced;

@@ -14,7 +14,7 @@ use crate::send::link::Link;
 use crate::{PublishError, Published};
 
 /// Number of bytes a thread publishes between pauses. Larger batches reduce the cost per message.
-const TURN_BYTES: usize = 128 * 1024;
+const YIELD_BYTES: usize = 128 * 1024;
 
 /// Minimum size charged per message.
 const MESSAGE_BYTES_MIN: usize = 256;
@@ -33,7 +33,7 @@ thread_local! {
 /// Accounts for a message, and returns whether to pause after it.
 pub(super) fn is_due(message_bytes: usize) -> bool {
     let published = PUBLISHED_BYTES.get() + message_bytes.max(MESSAGE_BYTES_MIN);
-    let is_due = published >= TURN_BYTES;
+    let is_due = published >= YIELD_BYTES;
     PUBLISHED_BYTES.set(if is_due { 0 } else { published });
     is_due
 }

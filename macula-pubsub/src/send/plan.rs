@@ -22,8 +22,8 @@ use crate::interest::route::Route;
 use crate::interest::subscribers::Subscribers;
 use crate::message::{Content, Headers};
 use crate::pubsub::Inner;
-use crate::send::dispatch::Terms;
-use crate::send::link::KnownHeader;
+use crate::send::dispatch::SendOptions;
+use crate::send::link::PeerAlias;
 
 /// The cached recipients and header of a topic.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct Plan {
     /// Local subscribers.
     pub(crate) here: Audience,
     /// Topic alias for each unfiltered remote subscriber, in the same order. Empty until a header repeats.
-    pub(crate) known: Vec<KnownHeader>,
+    pub(crate) aliases: Vec<PeerAlias>,
 }
 
 /// Plain messages that share a header and go to every subscriber.
@@ -53,24 +53,27 @@ pub(crate) struct Batch<'a> {
 
 impl Plan {
     /// Loads the next message, resetting the aliases if its header differs.
-    pub(crate) fn load(&mut self, sequence: u64, payload: Payload, terms: Terms) {
-        let Self { content, wait, there, known, .. } = self;
+    pub(crate) fn load(&mut self, sequence: u64, payload: Payload, terms: SendOptions) {
+        let Self { content, wait, there, aliases, .. } = self;
         let has_same_header = content.sequence > 0
             && *wait == terms.options.wait
             && content.payload.content_type == payload.content_type;
         if has_same_header {
-            known.resize_with(there.links.len(), KnownHeader::default);
+            aliases.resize_with(there.links.len(), PeerAlias::default);
         } else {
-            known.clear();
+            aliases.clear();
         }
         *wait = terms.options.wait;
-        (content.sequence, content.payload, content.retained_as) = (sequence, payload, terms.retained_as);
+        content.sequence = sequence;
+        content.payload = payload;
+        content.retained_as = terms.retained_as;
     }
 
     /// Releases the payload and headers, since the plan stays cached.
     pub(crate) fn unload(&mut self) {
         let Payload { bytes, headers, .. } = &mut self.content.payload;
-        (*bytes, *headers) = (Bytes::new(), Headers::default());
+        *bytes = Bytes::new();
+        *headers = Headers::default();
     }
 
     /// Returns whether every subscriber gets the loaded message unchanged.
@@ -99,7 +102,7 @@ impl Batch<'_> {
 }
 
 /// Builds the short header that refers to the alias `number`.
-pub(crate) fn by_number(number: u32) -> Result<Series, ProtoError> {
+pub(crate) fn alias_header(number: u32) -> Result<Series, ProtoError> {
     let kinds = SeriesKinds { one: FrameKind::PUBLISH, many: FrameKind::PUBLISH_SERIES };
     let number = wire::Publish { number, ..wire::Publish::default() };
     // The sequence number (field 5) is encoded first, followed by the alias.
@@ -107,20 +110,20 @@ pub(crate) fn by_number(number: u32) -> Result<Series, ProtoError> {
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    /// Returns the plan cached in `kept`, rebuilding it if the subscribers have changed.
-    pub(crate) fn plan_for<'p>(&self, route: &Route, kept: &'p mut Option<Box<Plan>>) -> &'p mut Plan {
+    /// Returns the plan cached in `cached`, rebuilding it if the subscribers have changed.
+    pub(crate) fn plan_for<'p>(&self, route: &Route, cached: &'p mut Option<Box<Plan>>) -> &'p mut Plan {
         let generation = self.routes.generation(route, &*self.gate);
-        if let Some(old) = kept.take_if(|plan| plan.there.generation != generation) {
+        if let Some(old) = cached.take_if(|plan| plan.there.generation != generation) {
             self.routes.note_lost(route, old.there.peers());
         }
-        kept.get_or_insert_with(|| {
-            self.heed_gate();
+        cached.get_or_insert_with(|| {
+            self.refresh_policy();
             Box::new(Plan {
                 content: self.content(route.realm(), route.topic(), Payload::default()),
                 wait: Duration::ZERO,
                 there: self.routes.subscribers(route, self.gate.as_ref(), &self.metrics),
                 here: Audience::default(),
-                known: Vec::new(),
+                aliases: Vec::new(),
             })
         })
     }

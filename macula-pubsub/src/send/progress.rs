@@ -10,7 +10,7 @@ use crate::deliver::audience::{Audience, Delivery};
 use crate::deliver::receipt::Outcome;
 use crate::message::Content;
 use crate::pubsub::Inner;
-use crate::send::acknowledged::Errand;
+use crate::send::acknowledged::UnackedCopy;
 use crate::send::group::{Member, Pick, Scope};
 use crate::send::link::{Offered, Sent, WaitsFor};
 use crate::{PublishOptions, Published, Sending};
@@ -35,7 +35,7 @@ pub(crate) struct Pending {
     pub(crate) unserved: Vec<Pick>,
     pub(crate) content: Option<Content>,
     /// Copies awaiting acknowledgement.
-    pub(crate) errands: Vec<Errand>,
+    pub(crate) unacked_copies: Vec<UnackedCopy>,
     /// Nodes skipped because they have too much unacknowledged data.
     pub(crate) full: Vec<NodeId>,
     /// Reports the outcome of the local delivery.
@@ -80,16 +80,16 @@ impl Progress {
     }
 
     /// Records a copy awaiting acknowledgement, or the peer that had no room for it.
-    pub(crate) fn entrust(&mut self, entrusted: Result<Errand, NodeId>) {
-        match entrusted {
-            Ok(errand) => self.pending().errands.push(errand),
+    pub(crate) fn send_reliably(&mut self, result: Result<UnackedCopy, NodeId>) {
+        match result {
+            Ok(unacked_copy) => self.pending().unacked_copies.push(unacked_copy),
             Err(peer) => self.pending().full.push(peer),
         }
     }
 
     /// Records the initial result of the local delivery.
     pub(crate) fn add_local(&mut self, delivery: Delivery, outcome: Option<oneshot::Receiver<Outcome>>) {
-        if let Some(outcome) = outcome.filter(|_| !delivery.is_for_nobody()) {
+        if let Some(outcome) = outcome.filter(|_| !delivery.has_no_recipients()) {
             self.pending().outcome = Some(outcome);
         }
         if delivery.is_settled() {
@@ -136,8 +136,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let before = published;
         let now = Instant::now();
         for WaitingCopy { what_for, sent, picks } in waiting {
-            let patience = if what_for == WaitsFor::Room { options.wait } else { options.connect };
-            match timeout_at(now + patience, sent).await {
+            let timeout = if what_for == WaitsFor::Room { options.wait } else { options.connect };
+            match timeout_at(now + timeout, sent).await {
                 Ok(Ok(Sent::Yes)) => {
                     published.peers += 1;
                     published.groups += picks.len();
@@ -155,7 +155,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             // Boxed to keep this future small when there are no queue groups.
             match Box::pin(self.hand_over(content, pick, options, deadline)).await {
                 Some(local) => {
-                    (published.groups, published.local) = (published.groups + 1, published.local + local);
+                    published.groups += 1;
+                    published.local += local;
                 }
                 None => published.unserved += 1,
             }

@@ -12,13 +12,13 @@ use tokio::time::Instant;
 use crate::interest::route::Route;
 use crate::message::Content;
 use crate::pubsub::{Inner, PubSub};
-use crate::send::dispatch::Terms;
+use crate::send::dispatch::SendOptions;
 use crate::send::pause;
 use crate::send::progress::Progress;
 use crate::{Payload, PayloadError, PublishError, PublishOptions, Sending};
 
 /// How many nodes and subscriptions a message was handed to. Only
-/// [`publish_acknowledged`](PubSub::publish_acknowledged) tells who received it.
+/// [`publish_acknowledged`](PubSub::publish_acknowledged) confirms delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Published {
     /// Remote nodes whose connection accepted the message. It arrives unless the connection breaks, which can
@@ -44,7 +44,7 @@ pub struct Published {
 }
 
 impl Published {
-    /// Combines two results: the smaller reach, and the sum of the losses.
+    /// Combines two results, keeping the lower recipient counts and adding up the losses.
     #[must_use]
     pub fn and(self, others: Self) -> Self {
         Self {
@@ -159,9 +159,16 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let Some(mut order) = route.order() else { return Vec::new() };
         let silent_for = |node: NodeId| Some((node, inner.transport.silent_for(&node)?));
         // Yields `None` if any of the nodes is responsive.
-        let all_silent = |takers: Vec<NodeId>| takers.into_iter().map(silent_for).collect::<Option<Vec<_>>>();
-        let silent: BTreeMap<NodeId, Duration> =
-            inner.plan_for(&route, &mut order.plan).there.takers().filter_map(all_silent).flatten().collect();
+        let all_silent = |recipient_sets: Vec<NodeId>| {
+            recipient_sets.into_iter().map(silent_for).collect::<Option<Vec<_>>>()
+        };
+        let silent: BTreeMap<NodeId, Duration> = inner
+            .plan_for(&route, &mut order.plan)
+            .there
+            .recipient_sets()
+            .filter_map(all_silent)
+            .flatten()
+            .collect();
         silent.into_iter().map(|(node, silent_for)| SilentNode { node, silent_for }).collect()
     }
 }
@@ -230,7 +237,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self: &Arc<Self>,
         route: Arc<Route>,
         payload: Payload,
-        terms: Terms,
+        terms: SendOptions,
     ) -> Result<Published, PublishError> {
         let waited = self.config.lookup_timeout;
         let (progress, unresolved) = self.look_up(route, payload, terms, Instant::now() + waited).await?;
@@ -248,7 +255,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self: &Arc<Self>,
         mut route: Arc<Route>,
         payload: Payload,
-        terms: Terms,
+        terms: SendOptions,
         deadline: Instant,
     ) -> Result<(Progress, usize), PayloadError> {
         loop {

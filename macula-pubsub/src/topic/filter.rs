@@ -113,19 +113,19 @@ pub enum FilterError {
         found: String,
     },
     /// A header name contains an unquoted dot.
-    #[error("character {at}: a header has one name; quote it if there are dots in it")]
+    #[error("character {at}: a header name that contains dots must be quoted")]
     HeaderName {
         /// The position of the dot.
         at: usize,
     },
     /// A string is unterminated or contains an invalid escape.
-    #[error("character {at}: a text ends with a quote, and knows only \\\" and \\\\ as escapes")]
+    #[error("character {at}: a string must end with a quote, and supports only \\\" and \\\\ as escapes")]
     Text {
         /// The position, in characters from 1.
         at: usize,
     },
     /// A number is invalid or out of range.
-    #[error("character {at}: `{found}` is not a number as in JSON, or too large")]
+    #[error("character {at}: `{found}` is not a valid JSON number, or is too large")]
     Number {
         /// The position of the number.
         at: usize,

@@ -68,7 +68,7 @@ fn fields_are_compared_as_the_documentation_says() {
 }
 
 #[test]
-fn content_that_is_no_json_has_no_fields() {
+fn invalid_json_has_no_fields() {
     for content in ["", "{", r#"{"a": 1} x"#, r#"{"a": 1"#, "\u{1}", r#"{"a": 1e999}"#] {
         assert!(!filter("json.a == 1").accepts(&Payload::new(content)), "{content}");
         assert!(filter("!json.a && json.a != 1").accepts(&Payload::new(content)), "{content}");
@@ -93,7 +93,7 @@ fn numbers_are_compared_as_they_are_written() {
 }
 
 #[test]
-fn and_binds_more_than_or() {
+fn and_binds_tighter_than_or() {
     let payload = Payload::new("").header("a", "").header("b", "");
     assert!(filter("header.a || header.x && header.x").accepts(&payload));
     assert!(!filter("(header.a || header.x) && header.x").accepts(&payload));
@@ -101,7 +101,7 @@ fn and_binds_more_than_or() {
 }
 
 #[test]
-fn errors_say_where_and_which_rule() {
+fn errors_report_position_and_cause() {
     for (text, says) in [
         ("", "a filter has 1 to 512 bytes, not 0"),
         ("   ", "character 4: expected a field, `!` or `(`, but the filter ends"),
@@ -109,23 +109,26 @@ fn errors_say_where_and_which_rule() {
         ("header == 3", "character 1: `header` is not a field: begin with `header.` or `json.`"),
         ("header.kind = 3", "character 13: `=` is not a comparison: use == != < <= > >= or ^="),
         ("header.", "character 8: expected a name, but the filter ends"),
-        ("header.a.b", "character 9: a header has one name; quote it if there are dots in it"),
-        ("json.a == é", "character 11: expected a number, a text in quotes, true, false or null, found `é`"),
+        ("header.a.b", "character 9: a header name that contains dots must be quoted"),
+        ("json.a == é", "character 11: expected a number, a quoted string, true, false or null, found `é`"),
         ("json.é", "character 6: expected a name, found `é`"),
         (
             "json.a ==",
-            "character 10: expected a number, a text in quotes, true, false or null, but the filter ends",
+            "character 10: expected a number, a quoted string, true, false or null, but the filter ends",
         ),
-        ("json.a == \"x", "character 13: a text ends with a quote, and knows only \\\" and \\\\ as escapes"),
+        (
+            "json.a == \"x",
+            "character 13: a string must end with a quote, and supports only \\\" and \\\\ as escapes",
+        ),
         (r#"json.ä == "x""#, "character 6: expected a name, found `ä`"),
         (
             r#"json."ä" == "\n""#,
-            "character 15: a text ends with a quote, and knows only \\\" and \\\\ as escapes",
+            "character 15: a string must end with a quote, and supports only \\\" and \\\\ as escapes",
         ),
-        ("json.a == 01", "character 11: `01` is not a number as in JSON, or too large"),
-        ("json.a == 1e999", "character 11: `1e999` is not a number as in JSON, or too large"),
-        ("json.a < true", "character 10: `<`, `<=`, `>` and `>=` compare with a number or a text"),
-        ("json.a ^= 1", "character 11: `^=` compares with a text"),
+        ("json.a == 01", "character 11: `01` is not a valid JSON number, or is too large"),
+        ("json.a == 1e999", "character 11: `1e999` is not a valid JSON number, or is too large"),
+        ("json.a < true", "character 10: `<`, `<=`, `>` and `>=` require a number or a string"),
+        ("json.a ^= 1", "character 11: `^=` requires a string"),
         ("(json.a", "character 8: expected `)`, `&&` or `||`, but the filter ends"),
         ("json.a json.b", "character 8: expected `&&`, `||` or the end, found `json.b`"),
         ("json.a)", "character 7: expected `&&`, `||` or the end, found `)`"),
@@ -224,7 +227,7 @@ fn announced(filter: &Filter) -> Filter {
 
 proptest! {
     #[test]
-    fn a_filter_says_the_same_at_the_publisher_and_at_the_subscriber(
+    fn publisher_and_subscriber_agree(
         text in any_filter(),
         payload in any_payload(),
     ) {
@@ -234,17 +237,17 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_a_filter_or_an_error_within_it(text in prop_oneof![".{0,80}", "[header.json()!&|=<>^ \"\\\\0-9a-c]{0,80}"]) {
+    fn error_position_is_within_input(text in prop_oneof![".{0,80}", "[header.json()!&|=<>^ \"\\\\0-9a-c]{0,80}"]) {
         match text.parse::<Filter>() {
             Ok(filter) => {
                 prop_assert_eq!(filter.as_str(), &text);
                 filter.accepts(&order());
             }
             Err(error) => {
-                let said = error.to_string();
-                if let Some(at) = said.strip_prefix("character ").and_then(|rest| rest.split(':').next()) {
+                let description = error.to_string();
+                if let Some(at) = description.strip_prefix("character ").and_then(|rest| rest.split(':').next()) {
                     let at: usize = at.parse().unwrap();
-                    prop_assert!((1..=text.chars().count() + 1).contains(&at), "{}", said);
+                    prop_assert!((1..=text.chars().count() + 1).contains(&at), "{}", description);
                 } else {
                     prop_assert!(matches!(error, FilterError::Length(_)));
                 }
@@ -268,7 +271,7 @@ proptest! {
     }
 
     #[test]
-    fn parts_join_as_their_verdicts_do(a in any_filter(), b in any_filter(), payload in any_payload()) {
+    fn operators_follow_boolean_logic(a in any_filter(), b in any_filter(), payload in any_payload()) {
         prop_assume!(a.len() + b.len() < 400);
         let [in_a, in_b] = [&a, &b].map(|text| filter(text).accepts(&payload));
         prop_assert_eq!(filter(&format!("({a}) && ({b})")).accepts(&payload), in_a && in_b);
@@ -277,7 +280,7 @@ proptest! {
     }
 
     #[test]
-    fn one_pass_finds_what_a_whole_document_holds(payload in any_payload()) {
+    fn one_pass_parser_matches_full_parser(payload in any_payload()) {
         let document = document(&payload);
         let field = |pointer: &str| document.as_ref().and_then(|document| document.pointer(pointer));
         for (name, pointer) in [("json.a", "/a"), ("json.b.c", "/b/c"), ("json.b.0", "/b/0")] {

@@ -36,7 +36,7 @@ pub enum PatternError {
     Segments {
         /// The pattern as given.
         pattern: String,
-        /// How many segments it has.
+        /// The number of segments.
         segments: usize,
     },
     /// Two dots in a row, or a dot at an end.
@@ -44,7 +44,7 @@ pub enum PatternError {
     EmptySegment(String),
     /// The pattern contains an invalid character.
     #[error(
-        "`{}` holds {found:?}: a segment is made of A-Z, a-z, 0-9, `_` and `-`, or is `*` or `#`",
+        "`{}` contains {found:?}: a segment consists of A-Z, a-z, 0-9, `_` and `-`, or is `*` or `#`",
         pattern.escape_debug()
     )]
     Character {

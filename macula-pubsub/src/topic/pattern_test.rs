@@ -94,7 +94,7 @@ fn only_patterns_without_wildcards_are_exact() {
 
 proptest! {
     #[test]
-    fn matching_is_what_the_definition_says(wanted in any_pattern(), topic in any_topic()) {
+    fn matching_agrees_with_reference(wanted in any_pattern(), topic in any_topic()) {
         prop_assert_eq!(matches(&wanted, &topic), naive_match(&wanted, &topic));
     }
 }

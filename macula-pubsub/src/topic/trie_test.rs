@@ -17,7 +17,7 @@ fn matching(trie: &Trie<usize, ()>, topic: &str) -> (Vec<usize>, usize) {
 }
 
 #[test]
-fn a_value_is_found_once_however_many_ways_lead_to_it() {
+fn ambiguous_pattern_matches_once() {
     let mut trie = Trie::new();
     for (key, text) in ["#.#.#.#", "#.a.#", "*.#.*", "a.#.a", "#"].iter().enumerate() {
         trie.insert(&pattern(text), key, ());
@@ -45,7 +45,7 @@ fn removing_everything_leaves_only_the_root() {
 }
 
 #[test]
-fn a_hundred_thousand_subscriptions_cost_a_topic_a_few_nodes() {
+fn large_trie_visits_few_nodes() {
     let mut trie = Trie::new();
     for n in 0..100_000 {
         let text = match n % 5 {
@@ -75,7 +75,7 @@ fn runs_of_many_wildcards_cost_no_more_than_one() {
 
 proptest! {
     #[test]
-    fn the_trie_finds_what_the_definition_says(
+    fn trie_agrees_with_reference(
         texts in prop::collection::vec(any_pattern(), 0..40),
         removed in prop::collection::vec(any::<prop::sample::Index>(), 0..20),
         topic in any_topic(),

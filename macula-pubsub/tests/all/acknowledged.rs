@@ -1,4 +1,4 @@
-//! At least once: who took a message, whatever happens on the way.
+//! At-least-once delivery and its acknowledgements, including under faults.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::mesh::{Mesh, Node, let_pass, name, next, number, publish, realm, subscribe};
-use crate::routes::Doomsday;
+use crate::routes::SwitchableLiveness;
 
 const WITHIN: Duration = Duration::from_secs(10);
 
@@ -31,7 +31,7 @@ fn in_background(node: &Node, n: u32, within: Duration) -> JoinHandle<Acknowledg
     tokio::spawn(async move { publish_acknowledged(&node, "t", n, within).await })
 }
 
-/// Takes everything, and notes it.
+/// Receives all messages in the background and records their numbers.
 fn consume(mut subscription: Subscription) -> Arc<Mutex<Vec<u32>>> {
     let taken = Arc::new(Mutex::new(Vec::new()));
     let noted = taken.clone();
@@ -48,7 +48,7 @@ fn missed(node: macula_proto::NodeId, reason: MissReason) -> Vec<Missed> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn everybody_who_subscribes_takes_it() {
+async fn all_subscribers_acknowledge() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let taken = [
@@ -65,7 +65,11 @@ async fn everybody_who_subscribes_takes_it() {
         assert_eq!(acknowledged, Acknowledged { taken: all, ..Acknowledged::default() });
         assert!(acknowledged.is_complete());
     }
-    assert!(started.elapsed() < Duration::from_secs(1), "nobody waits for a timer: {:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(1),
+        "should not wait for a timer: {:?}",
+        started.elapsed()
+    );
     for taken in taken {
         assert_eq!(*taken.lock().unwrap(), (0..20).collect::<Vec<u32>>());
     }
@@ -73,18 +77,18 @@ async fn everybody_who_subscribes_takes_it() {
         anna.metrics().acknowledgements.get_or_create(&AckLabels { outcome: AckOutcome::Taken }).get();
     assert_eq!((answers, anna.metrics().resent.get()), (60, 0));
     let nobody = publish_acknowledged(&anna, "unheard", 1, WITHIN).await;
-    assert!(nobody.is_complete() && nobody.taken.len() == 2, "`#` and `*` take it: {nobody:?}");
+    assert!(nobody.is_complete() && nobody.taken.len() == 2, "`#` and `*` still match: {nobody:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn taken_means_that_the_application_is_done_with_it() {
+async fn acknowledgement_waits_for_application() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut subscription = subscribe(&bert, "t").await;
     let publishing = in_background(&anna, 1, WITHIN);
     let message = next(&mut subscription).await;
     let_pass(Duration::from_secs(1)).await;
-    assert!(!publishing.is_finished(), "it is still being worked on");
+    assert!(!publishing.is_finished(), "the message is still being processed");
     let copy = message.clone();
     drop(message);
     let_pass(Duration::from_secs(1)).await;
@@ -95,13 +99,13 @@ async fn taken_means_that_the_application_is_done_with_it() {
     let publishing = in_background(&anna, 2, WITHIN);
     let mut message = next(&mut subscription).await;
     message.acknowledge();
-    assert!(publishing.await.unwrap().is_complete(), "said early, though it is kept");
+    assert!(publishing.await.unwrap().is_complete(), "acknowledged explicitly before being dropped");
 
     let publishing = in_background(&anna, 2, WITHIN);
     next(&mut subscription).await.decline();
     assert_eq!(publishing.await.unwrap().missed, missed(mesh.id(2), MissReason::Lagged));
 
-    // One that is never taken, and one whose subscription ends first.
+    // One message is never received, and another's subscription ends first.
     let silent = publish_acknowledged(&anna, "t", 3, Duration::from_secs(2)).await;
     assert_eq!(silent.missed, missed(mesh.id(2), MissReason::Silent));
     let publishing = in_background(&anna, 4, WITHIN);
@@ -111,7 +115,7 @@ async fn taken_means_that_the_application_is_done_with_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_pushed_out_of_a_queue_was_not_taken() {
+async fn evicted_message_is_reported_as_missed() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let tiny = SubscribeOptions { queue_messages: NonZeroUsize::new(1).unwrap(), ..Default::default() };
@@ -127,16 +131,16 @@ async fn what_is_pushed_out_of_a_queue_was_not_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_lost_with_a_connection_is_sent_again_in_order_and_taken_once() {
+async fn lost_messages_are_resent_in_order_without_duplicates() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let taken = consume(subscribe(&bert, "t").await);
     assert!(publish_acknowledged(&anna, "t", 0, WITHIN).await.is_complete());
     mesh.network.partition(mesh.id(1), mesh.id(2));
-    let patient = Duration::from_secs(300);
+    let waiting_options = Duration::from_secs(300);
     let mut publishing = Vec::new();
     for n in 1..=20 {
-        publishing.push(in_background(&anna, n, patient));
+        publishing.push(in_background(&anna, n, waiting_options));
         let_pass(Duration::from_millis(1)).await;
     }
     // Long enough for the connection to be given up, and for dials to fail.
@@ -148,11 +152,11 @@ async fn what_is_lost_with_a_connection_is_sent_again_in_order_and_taken_once() 
     }
     assert_eq!(*taken.lock().unwrap(), (0..=20).collect::<Vec<u32>>());
     assert!(anna.metrics().resent.get() > 0);
-    assert_eq!(publish(&anna, "t", 21).await.peers, 1, "and plain messages go on");
+    assert_eq!(publish(&anna, "t", 21).await.peers, 1, "plain messages are still delivered");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_is_asked_for_again_and_nothing_is_taken_twice() {
+async fn lost_acknowledgement_causes_no_duplicate() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let taken = consume(subscribe(&bert, "t").await);
@@ -165,11 +169,11 @@ async fn a_lost_answer_is_asked_for_again_and_nothing_is_taken_twice() {
     mesh.network.heal_all();
     assert!(publishing.await.unwrap().is_complete());
     assert_eq!(*taken.lock().unwrap(), [0, 1]);
-    assert!(bert.metrics().duplicates.get() > 0, "it came again, and was known");
+    assert!(bert.metrics().duplicates.get() > 0, "the retransmission is detected as a duplicate");
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_cannot_be_reached_and_who_is_gone_is_told_apart() {
+async fn unreachable_and_unsubscribed_nodes_are_distinguished() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let _unreachable = subscribe(&bert, "t").await;
@@ -180,7 +184,7 @@ async fn who_cannot_be_reached_and_who_is_gone_is_told_apart() {
     drop(_unreachable);
     let_pass(Duration::from_secs(1)).await;
 
-    // A node that started again and has not subscribed yet, while its record still stands.
+    // The node has restarted and not yet resubscribed, but its old record remains.
     let _before = subscribe(&cleo, "t").await;
     assert_eq!(publish(&anna, "t", 2).await.peers, 1);
     mesh.network.crash(mesh.id(3));
@@ -190,7 +194,7 @@ async fn who_cannot_be_reached_and_who_is_gone_is_told_apart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_subscriber_that_starts_again_in_time_takes_it() {
+async fn subscriber_restarted_before_deadline_acknowledges() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let asleep = subscribe(&bert, "t").await;
@@ -205,9 +209,9 @@ async fn a_subscriber_that_starts_again_in_time_takes_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_waits_for_a_node_that_is_known_to_be_dead() {
+async fn dead_node_is_not_awaited() {
     let mut mesh = Mesh::new();
-    let deaths = Arc::new(Doomsday::default());
+    let deaths = Arc::new(SwitchableLiveness::default());
     mesh.liveness = deaths.clone();
     let [anna, bert] = mesh.nodes();
     let _asleep = subscribe(&bert, "t").await;
@@ -215,7 +219,7 @@ async fn nobody_waits_for_a_node_that_is_known_to_be_dead() {
     let_pass(Duration::from_secs(1)).await;
     mesh.network.crash(mesh.id(2));
     let_pass(Duration::from_secs(30)).await;
-    assert!(!publishing.is_finished(), "it may be back");
+    assert!(!publishing.is_finished(), "the node may still return");
     deaths.0.store(true, Ordering::Relaxed);
     let_pass(Duration::from_secs(2)).await;
     assert!(publishing.is_finished());
@@ -246,11 +250,11 @@ async fn unacknowledged_messages_are_bounded() {
     assert_eq!(reasons.iter().filter(|reason| **reason == MissReason::Full).count(), 7);
     assert_eq!(reasons.iter().filter(|reason| **reason == MissReason::Silent).count(), 3);
     let later = publish_acknowledged(&anna, "t", 1, Duration::from_secs(1)).await;
-    assert_eq!(later.missed[0].reason, MissReason::Silent, "what was given up makes room");
+    assert_eq!(later.missed[0].reason, MissReason::Silent, "abandoned messages free their space");
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_to_all_leave_nobody_out_however_much_is_unacknowledged() {
+async fn publish_to_all_ignores_unacked_limit() {
     let mut mesh = Mesh::new();
     mesh.config.unacked_bytes = 10_000;
     let [anna, bert] = mesh.nodes();
@@ -272,7 +276,7 @@ async fn messages_to_all_leave_nobody_out_however_much_is_unacknowledged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_has_it_when_one_member_does() {
+async fn one_member_acknowledges_for_group() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let join = async |node: &Node| {
@@ -289,8 +293,8 @@ async fn a_group_has_it_when_one_member_does() {
         assert!(acknowledged.is_complete());
     }
     assert_eq!(*taken.lock().unwrap(), (0..10).collect::<Vec<u32>>());
-    assert_eq!(*plain.lock().unwrap(), (0..10).collect::<Vec<u32>>(), "handing over is not for them");
-    assert_eq!(anna.metrics().group_handovers.get(), 5, "who sleeps is asked in turn, and in vain");
+    assert_eq!(*plain.lock().unwrap(), (0..10).collect::<Vec<u32>>(), "failover is only for the group");
+    assert_eq!(anna.metrics().group_handovers.get(), 5, "the idle member times out on each of its turns");
     drop(asleep);
 
     mesh.network.crash(mesh.id(2));
@@ -302,9 +306,9 @@ async fn a_group_has_it_when_one_member_does() {
     assert_eq!(*own.lock().unwrap(), [11]);
 }
 
-/// Connections break, packets are lost, nodes are cut off – and whatever is acknowledged was taken, once, in order.
+/// Runs under broken connections, packet loss and partitions.
 #[tokio::test(start_paused = true)]
-async fn whatever_was_acknowledged_was_taken_once_and_in_order() {
+async fn acknowledged_messages_are_delivered_once_in_order() {
     for seed in 0..8_u64 {
         let mut mesh = Mesh::new();
         let [anna, bert, cleo] = mesh.nodes();
@@ -346,7 +350,7 @@ async fn whatever_was_acknowledged_was_taken_once_and_in_order() {
         }
         for (promised, taken) in promised.iter().zip(&taken) {
             let taken = taken.lock().unwrap();
-            assert!(taken.is_sorted_by(|a, b| a < b), "seed {seed}: not in order, or twice: {taken:?}");
+            assert!(taken.is_sorted_by(|a, b| a < b), "seed {seed}: out of order or duplicated: {taken:?}");
             let taken: BTreeSet<u32> = taken.iter().copied().collect();
             assert!(promised.is_subset(&taken), "seed {seed}: {:?}", promised.difference(&taken));
             assert!(promised.len() > 80, "seed {seed}: only {} were acknowledged", promised.len());

@@ -1,4 +1,4 @@
-//! Both buses keep the same promises.
+//! Runs the conformance suite against both bus implementations.
 
 use macula_proto::NodeId;
 use macula_pubsub::{MemoryBusNetwork, conformance};
@@ -16,7 +16,7 @@ async fn the_memory_bus_conforms() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_real_one_conforms() {
+async fn pubsub_conforms() {
     conformance::run(async |nodes| -> Vec<(NodeId, Node)> {
         let mut mesh = Mesh::new();
         (1..=nodes as u8)

@@ -1,4 +1,4 @@
-//! Who gets what, in which order.
+//! Routing and ordering of messages.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ async fn only_nodes_that_want_a_topic_get_a_copy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_like_those_before_go_to_whoever_subscribes_now() {
+async fn repeated_headers_follow_subscription_changes() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut first = subscribe(&bert, "home.*").await;
@@ -75,13 +75,13 @@ async fn messages_like_those_before_go_to_whoever_subscribes_now() {
         publish(&anna, "home.door", n).await;
         assert_eq!((number(&mut first).await, number(&mut second).await), (n, n));
     }
-    assert!(choosy.try_recv().is_none(), "its filter lets none of them through");
+    assert!(choosy.try_recv().is_none(), "the filter rejects all of them");
     drop((first, choosy));
     for n in 8..10 {
         publish(&anna, "home.door", n).await;
         assert_eq!(number(&mut second).await, n);
     }
-    // A copy of a message that came, and one that comes too late, are refused all the same.
+    // Duplicates and late messages are still rejected.
     publish(&anna, "home.door", 10).await;
     let message = next(&mut second).await;
     let last = header("home.door", message.epoch, message.sequence);
@@ -113,7 +113,7 @@ async fn concurrent_publishers_of_one_node_are_received_in_the_order_of_their_nu
     let options = SubscribeOptions { queue_messages: NonZeroUsize::new(5000).unwrap(), ..Default::default() };
     let mut far = bert.subscribe(&realm(), "t".parse().unwrap(), options.clone()).await.unwrap();
     let mut near = anna.subscribe(&realm(), "t".parse().unwrap(), options).await.unwrap();
-    // All at once, so that they meet while the first look-up and the first dial are under way.
+    // Publish concurrently, so that the calls overlap with the first lookup and dial.
     let tasks: Vec<_> = (0..500)
         .map(|n| {
             let anna = anna.clone();
@@ -132,7 +132,7 @@ async fn concurrent_publishers_of_one_node_are_received_in_the_order_of_their_nu
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_subscriber_slows_nobody() {
+async fn slow_subscriber_does_not_delay_others() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let tiny = SubscribeOptions { queue_messages: NonZeroUsize::new(1).unwrap(), ..Default::default() };
@@ -165,25 +165,25 @@ async fn the_wait_of_a_full_subscriber_is_bounded_by_the_receiver() {
     };
     let stuck = bert.subscribe(&realm(), "t".parse().unwrap(), options).await.unwrap();
     let mut other = subscribe(&bert, "u").await;
-    let patient = PublishOptions { wait: Duration::from_secs(3600), ..Default::default() };
+    let waiting_options = PublishOptions { wait: Duration::from_secs(3600), ..Default::default() };
     for topic in ["t", "t", "u"] {
-        anna.publish_with(&realm(), &name(topic), Payload::new("1"), patient).await.unwrap();
+        anna.publish_with(&realm(), &name(topic), Payload::new("1"), waiting_options).await.unwrap();
     }
     let started = Instant::now();
     next(&mut other).await;
-    assert_eq!(started.elapsed(), Duration::from_secs(1), "the lane waited for the stuck one, and no longer");
+    assert_eq!(started.elapsed(), Duration::from_secs(1), "the wait is capped by the receiver");
     assert_eq!(stuck.lagged(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_subscription_gets_nothing_more_and_its_record_goes() {
+async fn dropped_subscription_is_withdrawn() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let kept = subscribe(&bert, "a.*").await;
     let dropped = subscribe(&bert, "a.#").await;
     assert_eq!(publish(&anna, "a", 1).await.peers, 1);
     drop(dropped);
-    // The background task takes the interest back.
+    // The background task withdraws the interest.
     let_pass(Duration::from_millis(1)).await;
     assert_eq!(publish(&anna, "a", 2).await.peers, 0);
     assert_eq!(publish(&anna, "a.b", 3).await.peers, 1);
@@ -195,14 +195,14 @@ async fn a_dropped_subscription_gets_nothing_more_and_its_record_goes() {
     assert!(bert.subscriptions().is_empty());
 }
 
-/// What a subscriber of everything gets, and what is counted.
+/// The messages and counters seen by a subscriber to all topics.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Got {
     messages: Vec<(String, u64, u64, Bytes)>,
     counts: [u64; 4],
 }
 
-/// Messages of one topic with numbers that follow each other.
+/// Messages on one topic with consecutive sequence numbers.
 #[derive(Debug, Clone)]
 struct Row {
     header: wire::Publish,
@@ -227,7 +227,7 @@ impl Row {
     }
 }
 
-/// Hands messages over to a subscriber that takes them after each row, unless it has lost some.
+/// Feeds batches to a subscriber that drains its queue after each one, unless it has lost messages.
 async fn hand_over(rows: &[Row], joined: bool, options: SubscribeOptions) -> Got {
     let mut mesh = Mesh::new();
     let [bert] = mesh.nodes();
@@ -262,7 +262,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn messages_that_share_a_frame_are_delivered_as_one_by_one(
+    fn batched_and_single_delivery_are_equivalent(
         rows in prop::collection::vec((0_usize..3, 1_u64..3, 1_u64..40, 0_usize..2, 1_u64..30), 1..20),
     ) {
         let row = |(topic, epoch, sequence, kind, messages): &(usize, u64, u64, usize, u64)| {
@@ -283,7 +283,7 @@ proptest! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_loses_the_oldest_also_of_messages_that_share_a_frame() {
+async fn full_queue_evicts_oldest_batched_messages() {
     let rows = [Row { header: header("t", 1, 1), messages: 100 }];
     let queue_messages = 10.try_into().unwrap();
     let options =
@@ -294,7 +294,7 @@ async fn a_full_queue_loses_the_oldest_also_of_messages_that_share_a_frame() {
     assert_eq!(got.counts, [100, 0, 100, 90]);
 }
 
-/// The subscriber takes the messages one by one, in another task, while the publisher's lane waits for it.
+/// The subscriber receives in another task while the publisher's lane waits for it.
 #[tokio::test(start_paused = true)]
 async fn messages_that_share_a_frame_wait_for_a_full_subscriber_one_by_one() {
     let mut mesh = Mesh::new();
@@ -319,7 +319,7 @@ async fn messages_that_share_a_frame_wait_for_a_full_subscriber_one_by_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frame_whose_payloads_do_not_fit_delivers_those_before_and_is_counted() {
+async fn truncated_frame_delivers_complete_payloads() {
     let mut mesh = Mesh::new();
     let [bert] = mesh.nodes();
     let mut subscription = subscribe(&bert, "#").await;
@@ -357,7 +357,7 @@ async fn many_messages_are_received_at_once() {
     }
     assert!(messages.iter().map(|message| message.sequence).eq(1..=25));
     let waiting = tokio::time::timeout(Duration::from_secs(9), subscription.recv_many(&mut messages, 10));
-    assert!(waiting.await.is_err(), "there is none");
+    assert!(waiting.await.is_err(), "the queue is empty");
     bert.on_lane_frame(anna, from_wire(&header("t", 1, 26))).await;
     bert.on_lane_pause();
     assert_eq!(subscription.recv_many(&mut messages, 10).await, 1);
@@ -397,7 +397,7 @@ async fn duplicates_stragglers_and_forgeries_are_counted_and_dropped() {
     assert!(subscription.try_recv().is_none());
 }
 
-/// Lets everything through but what touches `topic`, for one node.
+/// A gate that denies one node access to `topic`, and allows everything else.
 struct Deny {
     peer: NodeId,
     topic: &'static str,
@@ -428,12 +428,12 @@ async fn the_gate_is_asked_on_both_sides() {
     assert_eq!(refused(&bert, RefuseReason::Forbidden), 1);
 
     let _listening = subscribe(&anna, "secret").await;
-    assert_eq!(publish(&bert, "secret", 3).await.peers, 0, "a publisher does not send to whom it must not");
+    assert_eq!(publish(&bert, "secret", 3).await.peers, 0, "the publisher skips forbidden subscribers");
     assert_eq!(number(&mut all).await, 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_may_not_is_told_so() {
+async fn forbidden_calls_return_errors() {
     let mut mesh = Mesh::new();
     let [probe] = mesh.nodes();
     let peer = mesh.id(1);

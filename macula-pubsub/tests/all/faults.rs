@@ -1,4 +1,4 @@
-//! Peers that are slow, gone or restarted; a directory that is; shutting down.
+//! Slow, dead and restarted peers, directory restarts, and shutdown.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::mesh::{Mesh, let_pass, name, next, number, publish, realm, subscribe};
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_cannot_be_reached_holds_up_nobody_else() {
+async fn unreachable_peer_does_not_delay_others() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let mut near = subscribe(&bert, "t").await;
@@ -36,7 +36,7 @@ async fn a_peer_that_cannot_be_reached_holds_up_nobody_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_a_link_is_cut_it_is_known_who_does_not_answer() {
+async fn partitioned_subscriber_is_reported_as_silent() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let mut cut_off = subscribe(&bert, "t").await;
@@ -46,13 +46,17 @@ async fn while_a_link_is_cut_it_is_known_who_does_not_answer() {
     let_pass(Duration::from_millis(1)).await;
     mesh.network.partition(mesh.id(1), mesh.id(2));
     let_pass(Duration::from_secs(4)).await;
-    assert_eq!(publish(&anna, "t", 1).await.peers, 2, "its connection took it");
+    assert_eq!(publish(&anna, "t", 1).await.peers, 2, "the connection still accepts the message");
     assert_eq!(silent(), [SilentNode { node: mesh.id(2), silent_for: Duration::from_secs(4) }]);
     mesh.network.heal_all();
-    assert_eq!([number(&mut cut_off).await, number(&mut cut_off).await], [0, 1], "late, but there");
+    assert_eq!(
+        [number(&mut cut_off).await, number(&mut cut_off).await],
+        [0, 1],
+        "delivered after the link recovers"
+    );
     assert_eq!(silent(), []);
 
-    // Longer than a connection lives: what it had taken is lost.
+    // An outage longer than the idle timeout loses the messages in flight.
     mesh.network.partition(mesh.id(1), mesh.id(2));
     assert_eq!(publish(&anna, "t", 2).await.peers, 2);
     let_pass(Duration::from_secs(60)).await;
@@ -65,7 +69,7 @@ async fn while_a_link_is_cut_it_is_known_who_does_not_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_was_given_up_does_not_come_after_all() {
+async fn abandoned_message_is_not_sent_later() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut subscription = subscribe(&bert, "t").await;
@@ -73,7 +77,7 @@ async fn a_message_that_was_given_up_does_not_come_after_all() {
     let impatient = PublishOptions { connect: Duration::from_secs(1), ..PublishOptions::default() };
     let published = anna.publish_with(&realm(), &name("t"), Payload::new("1"), impatient).await.unwrap();
     assert_eq!(published, Published { failed: 1, ..Published::default() });
-    // The dial goes on, and succeeds.
+    // The dial continues and eventually succeeds.
     mesh.network.heal_all();
     assert_eq!(publish(&anna, "t", 2).await.peers, 1);
     assert_eq!(number(&mut subscription).await, 2);
@@ -117,7 +121,7 @@ async fn a_publisher_may_drop_or_wait_when_a_peer_does_not_read() {
         }
         sent += published.peers;
         assert!(sent < 100, "a bounded queue must fill up");
-        // Let the connection's writer take what it can.
+        // Let the connection's writer drain as much as it can.
         let_pass(Duration::from_millis(1)).await;
     };
     assert_eq!(dropped, Published { dropped: 1, ..Published::default() });
@@ -127,11 +131,11 @@ async fn a_publisher_may_drop_or_wait_when_a_peer_does_not_read() {
     let late = anna.publish_with(&realm(), &name("t"), large.clone(), impatient).await.unwrap();
     assert_eq!((late.dropped, started.elapsed()), (1, Duration::from_secs(1)));
 
-    let patient = PublishOptions { wait: Duration::from_secs(5), ..PublishOptions::default() };
+    let waiting_options = PublishOptions { wait: Duration::from_secs(5), ..PublishOptions::default() };
     let waiting = tokio::spawn({
         let anna = anna.clone();
         let large = large.clone();
-        async move { anna.publish_with(&realm(), &name("t"), large, patient).await.unwrap() }
+        async move { anna.publish_with(&realm(), &name("t"), large, waiting_options).await.unwrap() }
     });
     let_pass(Duration::from_secs(1)).await;
     mesh.network.resume(mesh.id(2));
@@ -146,7 +150,7 @@ async fn a_publisher_may_drop_or_wait_when_a_peer_does_not_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_dies_between_messages_is_reported_and_the_others_go_on() {
+async fn dead_peer_is_reported_and_others_continue() {
     let mut mesh = Mesh::new();
     let [anna, bert, cleo] = mesh.nodes();
     let mut alive = subscribe(&bert, "t").await;
@@ -179,7 +183,7 @@ async fn a_peer_that_dies_between_messages_is_reported_and_the_others_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_publisher_and_a_restarted_subscriber_go_on() {
+async fn delivery_resumes_after_restarts() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut subscription = subscribe(&bert, "t").await;
@@ -196,7 +200,7 @@ async fn a_restarted_publisher_and_a_restarted_subscriber_go_on() {
     mesh.network.crash(mesh.id(2));
     let bert = mesh.node(2);
     let mut subscription = subscribe(&bert, "t").await;
-    // The old connection is found dead in time, and the next message takes a new one.
+    // The old connection times out, and the next message opens a new one.
     let_pass(Duration::from_secs(30)).await;
     assert_eq!(publish(&anna, "t", 8).await.peers, 1);
     assert_eq!(number(&mut subscription).await, 8);
@@ -215,7 +219,7 @@ async fn an_idle_connection_that_was_closed_is_dialled_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_directory_that_forgot_is_told_again() {
+async fn replay_restores_directory_records() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut subscriptions = Vec::new();
@@ -230,7 +234,7 @@ async fn a_directory_that_forgot_is_told_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stopping_ends_subscriptions_and_takes_the_records_back() {
+async fn shutdown_ends_subscriptions_and_withdraws_records() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut subscription = subscribe(&bert, "t.*").await;
@@ -240,7 +244,7 @@ async fn stopping_ends_subscriptions_and_takes_the_records_back() {
         tokio::task::yield_now().await;
     }
     mesh.stop(2);
-    assert_eq!(number(&mut subscription).await, 1, "what was queued is still received");
+    assert_eq!(number(&mut subscription).await, 1, "queued messages are still received");
     assert!(subscription.recv().await.is_none());
     let_pass(Duration::from_secs(1)).await;
     assert_eq!(publish(&anna, "t.a", 2).await.peers, 0);

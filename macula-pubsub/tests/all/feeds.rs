@@ -1,4 +1,4 @@
-//! Feeds: one queue that several subscriptions fill.
+//! Feeds, which share one queue between several patterns.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn feed(node: &Node) -> Feed {
     node.feed(&SubscribeOptions::default())
 }
 
-/// So many messages.
+/// Receives `count` messages.
 async fn take(feed: &mut Feed, count: usize) -> Vec<Message> {
     let mut messages = Vec::new();
     while messages.len() < count {
@@ -38,7 +38,7 @@ async fn a_message_comes_once_however_many_patterns_match() {
     let mut other = subscribe(&bert, "home.kitchen.light").await;
     for (node, n) in [(&anna, 1), (&bert, 2), (&anna, 3)] {
         publish(node, "home.kitchen.light", n).await;
-        // From two publishers there is no order.
+        // Messages from different publishers may arrive in any order.
         assert_eq!(numbers(&mut feed, 1).await, [n.to_string()]);
     }
     assert_eq!(other.recv().await.unwrap().payload, "1");
@@ -54,12 +54,12 @@ async fn a_message_comes_once_however_many_patterns_match() {
     publish(&anna, "home.kitchen.light", 6).await;
     let again = add(&bert, &feed, "home.door").await;
     publish(&anna, "home.door", 7).await;
-    assert_eq!(numbers(&mut feed, 1).await, ["7"], "it goes on when it has patterns again");
+    assert_eq!(numbers(&mut feed, 1).await, ["7"], "delivery resumes once a pattern is added");
     drop(again);
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_that_travel_together_come_in_order_and_once() {
+async fn batched_messages_arrive_once_in_order() {
     let [anna, bert] = Mesh::new().nodes();
     let mut feed = feed(&bert);
     let _interests =
@@ -111,7 +111,7 @@ async fn a_feed_gets_messages_of_trees_once() {
     assert_eq!(numbers(&mut feed, 20).await, expected);
     let_pass(Duration::from_secs(10)).await;
     publish(&anna, "a.b", 20).await;
-    assert_eq!(numbers(&mut feed, 1).await, ["20"], "nothing came twice");
+    assert_eq!(numbers(&mut feed, 1).await, ["20"], "no duplicates");
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,7 +130,7 @@ async fn a_feed_ends_with_its_node_and_interests_outlive_a_feed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_comes_says_whether_a_retained_value_said_it_before() {
+async fn live_messages_are_comparable_with_retained_values() {
     let [anna, bert] = Mesh::new().nodes();
     let mut feed = feed(&bert);
     let _interest = add(&bert, &feed, "a.*").await;
@@ -147,7 +147,7 @@ async fn what_comes_says_whether_a_retained_value_said_it_before() {
     let said: Vec<(bool, bool)> = take(&mut feed, 3)
         .await
         .iter()
-        .map(|message| (message.is_said_by(&values[0]), message.is_last_value()))
+        .map(|message| (message.is_covered_by(&values[0]), message.is_last_value()))
         .collect();
     assert_eq!(said, [(true, true), (true, true), (false, false)]);
 }

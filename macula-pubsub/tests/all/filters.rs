@@ -1,4 +1,4 @@
-//! Subscriptions that want some of a topic's messages.
+//! Filtered subscriptions.
 
 use bytes::Bytes;
 use macula_proto::{Frame, FrameKind, NodeId, wire};
@@ -44,7 +44,11 @@ async fn a_publisher_sends_only_what_some_filter_of_a_node_lets_through() {
     assert!(hot.try_recv().is_none() && cold.try_recv().is_none());
     assert_eq!(bert.metrics().received.get(), 3, "the others did not leave the publisher");
     assert_eq!((filtered(&anna, FilterPlace::Publisher), filtered(&anna, FilterPlace::Subscriber)), (2, 0));
-    assert_eq!(filtered(&bert, FilterPlace::Subscriber), 3, "each of the three was for one of the two");
+    assert_eq!(
+        filtered(&bert, FilterPlace::Subscriber),
+        3,
+        "each message matched only one of the two filters"
+    );
     assert_eq!(anna.routes()[0].peers, [mesh.id(2), mesh.id(3)]);
     assert_eq!(bert.subscriptions()[1].filter, cold.filter().cloned());
 }
@@ -69,7 +73,7 @@ async fn a_node_that_wants_everything_too_gets_everything_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn filters_hold_for_this_nodes_own_subscriptions_and_for_publishers_that_know_none() {
+async fn filters_apply_to_local_and_legacy_publishers() {
     let mut mesh = Mesh::new();
     let [anna] = mesh.nodes();
     let mut some = subscribe_if(&anna, "t", "header.kind").await;
@@ -77,7 +81,7 @@ async fn filters_hold_for_this_nodes_own_subscriptions_and_for_publishers_that_k
     assert_eq!(publish_json(&anna, "t", "{}").await.local, 1);
     assert_eq!(text(&mut some).await, "{}");
 
-    // From a node of an earlier version, which reads no conditions.
+    // Simulate an older publisher that ignores filters.
     let header = wire::Publish { topic: "t".into(), epoch: 1, sequence: 1, ..Default::default() };
     let frame = Frame::new(FrameKind::PUBLISH, &header, Bytes::from_static(b"bare")).unwrap();
     anna.on_lane_frame(NodeId::from_bytes([9; 32]), frame).await;

@@ -1,4 +1,4 @@
-//! Queue groups: who gets a message, and what happens when a member cannot.
+//! Queue groups: member selection and failover.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -57,12 +57,12 @@ async fn a_member_that_cannot_be_reached_is_replaced_by_another() {
     let [anna, bert, cleo] = mesh.nodes();
     let _lost = join(&bert, "t", workers()).await;
     let mut found = join(&cleo, "t", workers()).await;
-    // On the same node, somebody outside of the group: what is handed over is not for them a second time.
+    // An ungrouped subscriber on the same node must not receive failed-over messages twice.
     let mut plain = subscribe(&cleo, "t").await;
     mesh.network.partition(mesh.id(1), mesh.id(2));
     let reports = publish_all(&anna, 10).await;
     let failed: usize = reports.iter().map(|report| report.failed).sum();
-    assert_eq!(failed, 1, "after that, bert is passed over");
+    assert_eq!(failed, 1, "bert is skipped after the first failure");
     assert!(reports.iter().all(|report| (report.groups, report.unserved) == (1, 0)), "{reports:?}");
     let_pass(Duration::from_secs(1)).await;
     let mut served = numbers(&mut found);
@@ -72,10 +72,10 @@ async fn a_member_that_cannot_be_reached_is_replaced_by_another() {
     assert_eq!(anna.metrics().group_handovers.get(), 1);
 
     mesh.network.partition(mesh.id(1), mesh.id(3));
-    // The old connection is found dead in time.
+    // Let the old connection time out.
     let_pass(Duration::from_secs(120)).await;
     let report = anna.publish(&realm(), &name("t"), Payload::new("10")).await.unwrap();
-    assert_eq!((report.groups, report.unserved), (0, 1), "nobody can be reached: {report:?}");
+    assert_eq!((report.groups, report.unserved), (0, 1), "no member is reachable: {report:?}");
     assert_eq!(anna.metrics().group_unserved.get(), 1);
 }
 
@@ -117,7 +117,7 @@ async fn within_a_node_the_member_with_room_and_the_shortest_queue_gets_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_of_this_node_alone_and_one_with_members_elsewhere() {
+async fn local_and_distributed_groups_are_served() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut own = join(&anna, "t", SubscribeOptions::default().group("own").unwrap()).await;
@@ -129,7 +129,7 @@ async fn a_group_of_this_node_alone_and_one_with_members_elsewhere() {
     assert_eq!(
         (numbers(&mut own).len(), numbers(&mut here).len()),
         (4, 4),
-        "nobody else's filter lets it through"
+        "no other member's filter accepts the message"
     );
     let wanted = Payload::new("9").header("never", "");
     let mut local = 0;
@@ -173,14 +173,14 @@ async fn a_member_that_does_not_answer_is_passed_over() {
     let_pass(Duration::from_secs(1)).await;
     assert_eq!(numbers(&mut there), (0..10).collect::<Vec<u32>>());
     let silent = || anna.silent_subscribers(&realm(), &name("t")).len();
-    assert_eq!(silent(), 0, "nobody misses anything");
+    assert_eq!(silent(), 0, "the group still has a responsive member");
     mesh.network.partition(mesh.id(1), mesh.id(3));
     let_pass(Duration::from_secs(2)).await;
     assert_eq!(silent(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_publisher_that_knows_no_groups_reaches_one_member_of_each_node() {
+async fn legacy_publisher_reaches_one_member_per_node() {
     let mut mesh = Mesh::new();
     let [bert] = mesh.nodes();
     let mut first = join(&bert, "t", workers()).await;
@@ -196,14 +196,14 @@ async fn a_publisher_that_knows_no_groups_reaches_one_member_of_each_node() {
     }
     assert_eq!((numbers(&mut first).len(), numbers(&mut second).len()), (2, 2));
 
-    // One that picked somebody else, and one that picked a group whose members are gone.
+    // One publisher chose another node, and one chose a group that has no members here.
     send(wire::Publish { sequence: 5, grouped: true, ..Default::default() }).await;
     send(wire::Publish { sequence: 6, grouped: true, groups: vec!["gone".into()], ..Default::default() })
         .await;
     assert_eq!(bert.metrics().group_missed.get(), 1);
     assert_eq!(numbers(&mut first).len() + numbers(&mut second).len(), 0);
 
-    // A copy that is handed over comes late, and is still taken.
+    // A failed-over copy is accepted even though it is out of order.
     let late = wire::Publish {
         sequence: 3,
         grouped: true,
@@ -215,11 +215,11 @@ async fn a_publisher_that_knows_no_groups_reaches_one_member_of_each_node() {
     assert_eq!(numbers(&mut first).len() + numbers(&mut second).len(), 1);
     send(wire::Publish { sequence: 7, groups: vec!["x".into(); GROUPS_MAX + 1], ..Default::default() }).await;
     send(wire::Publish { sequence: 7, groups: vec!["two words".into()], ..Default::default() }).await;
-    assert_eq!(bert.metrics().received.get(), 7, "what is past a limit is refused");
+    assert_eq!(bert.metrics().received.get(), 7, "invalid group lists are rejected");
 }
 
 #[tokio::test(start_paused = true)]
-async fn groups_are_bounded_and_what_is_refused_leaves_nothing() {
+async fn group_limit_rejects_without_side_effects() {
     let mut mesh = Mesh::new();
     let [anna] = mesh.nodes();
     let mut kept = Vec::new();

@@ -1,23 +1,24 @@
-//! Publishing and subscribing over the in-memory network, a file a subject. One program, since each further one costs its
-//! own compiling; `growth` has one for itself, since it counts allocations.
+//! Pub/sub integration tests on the in-memory network, with one module per subject.
+//!
+//! They share one binary to save compile time. `growth` is separate because it counts allocations.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its own functions too")]
+#![allow(clippy::unwrap_used, reason = "tests and their support functions fail by panicking")]
 
 #[path = "../mesh/mod.rs"]
 mod mesh;
 
 mod acknowledged;
+mod aliases;
 mod conformance;
 mod delivery;
 mod faults;
 mod feeds;
 mod filters;
 mod groups;
-mod kept;
-mod numbers;
 mod publisher;
 mod retained;
 mod routes;
 mod sealed;
+mod store;
 mod tree_links;
 mod trees;

@@ -1,4 +1,4 @@
-//! Topics that are published to often, and messages that are published together.
+//! `Publisher` handles and batch publishing.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use proptest::prelude::*;
 
 use crate::mesh::{Mesh, let_pass, name, next, publish, realm, subscribe};
 
-/// What tells messages apart.
+/// Builds a payload of the given kind and size.
 fn payload(kind: u8, bytes: usize) -> Payload {
     let payload = Payload::new(vec![kind; bytes]);
     match kind {
@@ -21,8 +21,8 @@ fn payload(kind: u8, bytes: usize) -> Payload {
     }
 }
 
-/// Waits for room on the way.
-fn patient() -> PublishOptions {
+/// Returns options that wait for queue space.
+fn waiting_options() -> PublishOptions {
     PublishOptions { wait: Duration::from_secs(1), ..PublishOptions::default() }
 }
 
@@ -50,7 +50,7 @@ proptest! {
             for row in &rows {
                 let payloads = row.iter().map(|(kind, bytes)| payload(*kind, *bytes));
                 expected.extend(payloads.clone());
-                let published = publisher.publish_many(payloads, patient()).await.unwrap();
+                let published = publisher.publish_many(payloads, waiting_options()).await.unwrap();
                 let reached = if row.is_empty() { (0, 0) } else { (2, usize::from(here)) };
                 prop_assert_eq!((published.peers, published.local, published.dropped), (reached.0, reached.1, 0));
             }
@@ -78,7 +78,7 @@ proptest! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_may_not_be_published_ends_those_published_with_it() {
+async fn invalid_message_stops_the_batch() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut subscription = subscribe(&bert, "t").await;
@@ -93,7 +93,7 @@ async fn a_message_that_may_not_be_published_ends_those_published_with_it() {
     assert_eq!(next(&mut subscription).await.payload, "5");
 }
 
-/// A subscriber that takes its time holds the publisher up, and gets everything.
+/// A slow subscriber applies backpressure and receives every message.
 #[tokio::test(start_paused = true)]
 async fn messages_published_together_wait_for_room() {
     let mut mesh = Mesh::new();
@@ -105,11 +105,11 @@ async fn messages_published_together_wait_for_room() {
     };
     let mut slow = bert.subscribe(&realm(), name("t").as_str().parse().unwrap(), options).await.unwrap();
     let publisher = anna.publisher(&realm(), &name("t"));
-    // Far more than all queues on the way hold.
+    // Far more than all queues on the path can hold.
     let sending = async {
         for _ in 0..400 {
             let payloads = std::iter::repeat_n(Payload::new(Bytes::from(vec![7; 1_000])), 50);
-            let published = publisher.publish_many(payloads, patient()).await.unwrap();
+            let published = publisher.publish_many(payloads, waiting_options()).await.unwrap();
             assert_eq!((published.peers, published.dropped, published.failed), (1, 0, 0));
         }
     };
@@ -125,7 +125,7 @@ async fn messages_published_together_wait_for_room() {
     assert_eq!(slow.lagged(), 0);
 }
 
-/// A publisher that never has to wait leaves those who send time to make room.
+/// A publisher in a tight loop yields, so that the lanes can drain.
 #[tokio::test(start_paused = true)]
 async fn large_messages_published_one_after_the_other_find_room() {
     let mut mesh = Mesh::new();
@@ -141,13 +141,13 @@ async fn large_messages_published_one_after_the_other_find_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn copies_of_messages_published_together_are_counted_one_by_one_where_there_is_no_room() {
+async fn dropped_batch_counts_each_message() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let _subscription = subscribe(&bert, "t").await;
     let publisher = anna.publisher(&realm(), &name("t"));
     publish(&anna, "t", 0).await;
-    // In one go, so that nobody takes them from the lane meanwhile.
+    // Publish without yielding, so that the lane is not drained in between.
     let payloads = std::iter::repeat_n(Payload::new(Bytes::from(vec![7; 1_000])), 3_000);
     let published = publisher.publish_many(payloads, PublishOptions::default()).await.unwrap();
     assert!((1..3_000).contains(&published.dropped), "{published:?}");

@@ -1,4 +1,4 @@
-//! Retained values: who gets them, when, and how often.
+//! Retained values in the directory.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -37,12 +37,12 @@ fn numbers(subscription: &mut Subscription) -> Vec<(String, u32, bool)> {
     .collect()
 }
 
-fn kept(topic: &str, n: u32) -> (String, u32, bool) {
+fn retained_entry(topic: &str, n: u32) -> (String, u32, bool) {
     (topic.to_owned(), n, true)
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_comes_later_gets_the_last_value_and_then_what_follows() {
+async fn late_subscriber_gets_last_value_then_live_messages() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     for n in 1..4 {
@@ -74,9 +74,12 @@ async fn a_pattern_gets_the_last_value_of_each_of_its_topics() {
         found.sort();
         found
     };
-    assert_eq!(find("a.#").await, [kept("a", 4), kept("a.b", 5), kept("a.c.d.e.f", 2)]);
-    assert_eq!(find("*.b").await, [kept("a.b", 5)]);
-    assert_eq!(find("a.c.d.e.*").await, [kept("a.c.d.e.f", 2)]);
+    assert_eq!(
+        find("a.#").await,
+        [retained_entry("a", 4), retained_entry("a.b", 5), retained_entry("a.c.d.e.f", 2)]
+    );
+    assert_eq!(find("*.b").await, [retained_entry("a.b", 5)]);
+    assert_eq!(find("a.c.d.e.*").await, [retained_entry("a.c.d.e.f", 2)]);
     assert_eq!(find("#").await.len(), 4);
     assert_eq!(find("c.#").await, []);
     let shown = cleo.retained(&realm(), &"a.b".parse().unwrap()).await.unwrap();
@@ -84,9 +87,9 @@ async fn a_pattern_gets_the_last_value_of_each_of_its_topics() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_of_somebody_who_is_lost_can_be_replaced_and_cleared_for_good() {
+async fn value_of_dead_publisher_can_be_replaced_and_cleared() {
     let mut mesh = Mesh::new();
-    // Their clocks say what they like.
+    // The nodes' clocks are skewed.
     let [late, early] = [u64::MAX / 2, 5].map(|unix| Arc::new(TokioClock::starting_at(UnixMillis(unix))));
     mesh.clock = late;
     let lost = mesh.node(1);
@@ -98,12 +101,12 @@ async fn a_value_of_somebody_who_is_lost_can_be_replaced_and_cleared_for_good() 
     retain(&bert, "t", 2).await;
     assert_eq!(found(&cleo, "#").await, ["t=2"]);
     let clear = async |node: &Node| node.clear_retained(&realm(), &name("t")).await.unwrap();
-    assert!(clear(&bert).await, "its own, which hides the other one");
+    assert!(clear(&bert).await, "clears its own value, which hides the other");
     assert_eq!(found(&cleo, "t").await, [""; 0]);
     retain(&bert, "t", 3).await;
-    assert!(clear(&cleo).await, "somebody else's");
+    assert!(clear(&cleo).await, "clears another node's value");
     assert!(!clear(&cleo).await);
-    // Who is restarted announces again what it retained, which changes nothing.
+    // Announcing the old value again after a restart has no effect.
     mesh.network.crash(mesh.id(2));
     mesh.network.crash(mesh.id(3));
     let bert = mesh.node(2);
@@ -116,11 +119,12 @@ async fn a_value_of_somebody_who_is_lost_can_be_replaced_and_cleared_for_good() 
     assert_eq!(found(&bert, "#").await, ["other=5", "t=6"]);
 }
 
-/// A directory that stores at once and says so late: what is retained can be found for a second before it is published.
+/// A directory that stores immediately but responds late, so that a value is visible for a second before it
+/// is published.
 #[derive(Clone)]
-struct Late(MemoryDirectory);
+struct SlowDirectory(MemoryDirectory);
 
-impl Directory for Late {
+impl Directory for SlowDirectory {
     async fn announce(&self, key: Key, value: Bytes) -> Result<Announced, DirectoryError> {
         self.0.announce(key, value).await
     }
@@ -145,10 +149,10 @@ impl Directory for Late {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_published_while_somebody_subscribes_comes_once() {
+async fn value_published_during_subscribe_is_delivered_once() {
     let mut mesh = Mesh::new();
     let transport = mesh.network.node(1);
-    let directory = Late(mesh.directory.directory_of(transport.local()));
+    let directory = SlowDirectory(mesh.directory.directory_of(transport.local()));
     let gate = Arc::new(AllowAll);
     let liveness = Arc::new(Unwatched);
     let clock = Arc::new(TokioClock::default());
@@ -159,11 +163,11 @@ async fn what_is_published_while_somebody_subscribes_comes_once() {
         let publishing = async {
             let payload = Payload::new("1");
             anna.publish_retained(&realm(), &name(&topic), payload, PublishOptions::default()).await.unwrap();
-            // A later one, which says nothing of the kind.
+            // A later message that is not retained.
             anna.publish(&realm(), &name(&topic), Payload::new("2")).await.unwrap();
         };
         let subscribing = async {
-            // Before it is announced, or after that and before it is published.
+            // Subscribe either before the value is stored, or between storing and publishing.
             let_pass(Duration::from_millis(if at < 2 { 0 } else { 500 })).await;
             subscribe(&bert, pattern, SubscribeOptions::default()).await
         };
@@ -183,7 +187,10 @@ async fn filters_and_full_queues_hold_for_retained_values_too() {
     }
     let options = SubscribeOptions::default().filter("header.n >= 3").unwrap();
     let mut some = subscribe(&bert, "t.*", options).await;
-    assert_eq!(numbers(&mut some), [kept("t.3", 3), kept("t.4", 4), kept("t.5", 5)]);
+    assert_eq!(
+        numbers(&mut some),
+        [retained_entry("t.3", 3), retained_entry("t.4", 4), retained_entry("t.5", 5)]
+    );
     let options = SubscribeOptions { queue_messages: NonZeroUsize::new(2).unwrap(), ..Default::default() };
     let few = subscribe(&bert, "t.*", options).await;
     assert_eq!(few.retained(), RetainedReport { queued: 2, lost: 3, failed: 0 });
@@ -198,18 +205,18 @@ async fn a_value_outlives_its_publisher() {
     mesh.stop(1);
     drop(anna);
     let mut late = subscribe(&bert, "t", SubscribeOptions::default()).await;
-    assert_eq!(numbers(&mut late), [kept("t", 1)]);
+    assert_eq!(numbers(&mut late), [retained_entry("t", 1)]);
 }
 
-/// The directory of a node that was restarted: as a real one, it takes back only what it was told in this run.
+/// The directory of a restarted node. Like a real one, it only withdraws records announced since the restart.
 #[derive(Clone)]
-struct Anew {
+struct RestartedDirectory {
     directory: MemoryDirectory,
     announced: Arc<Mutex<BTreeSet<Key>>>,
     is_cut_off: Arc<AtomicBool>,
 }
 
-impl Directory for Anew {
+impl Directory for RestartedDirectory {
     async fn announce(&self, key: Key, value: Bytes) -> Result<Announced, DirectoryError> {
         self.announced.lock().unwrap().insert(key);
         self.directory.announce(key, value).await
@@ -239,7 +246,10 @@ impl Directory for Anew {
 }
 
 /// Node 1 retains some values and is restarted.
-async fn restarted(mesh: &mut Mesh, topics: &[&str]) -> (PubSub<impl Transport, Anew>, Anew) {
+async fn restarted(
+    mesh: &mut Mesh,
+    topics: &[&str],
+) -> (PubSub<impl Transport, RestartedDirectory>, RestartedDirectory) {
     let before = mesh.node(1);
     for topic in topics {
         for n in 1..4 {
@@ -249,7 +259,7 @@ async fn restarted(mesh: &mut Mesh, topics: &[&str]) -> (PubSub<impl Transport, 
     mesh.network.crash(mesh.id(1));
     let transport = mesh.network.node(1);
     let directory = mesh.directory.directory_of(transport.local());
-    let directory = Anew { directory, announced: Arc::default(), is_cut_off: Arc::default() };
+    let directory = RestartedDirectory { directory, announced: Arc::default(), is_cut_off: Arc::default() };
     let gate = Arc::new(AllowAll);
     let liveness = Arc::new(Unwatched);
     let clock = Arc::new(TokioClock::default());
@@ -266,10 +276,10 @@ async fn found(node: &Node, pattern: &str) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restarted_publisher_goes_on_with_its_values() {
+async fn restarted_publisher_recovers_its_values() {
     let mut mesh = Mesh::new();
     let bert = mesh.node(2);
-    // Enough for an index of several records.
+    // Enough topics for an index with several shards.
     let long: Vec<String> = (0..9).map(|n| format!("long.{}{n}", "x".repeat(240))).collect();
     let topics: Vec<&str> = ["fr.one", "fr.two"].into_iter().chain(long.iter().map(String::as_str)).collect();
     let (anna, directory) = restarted(&mut mesh, &topics).await;
@@ -289,12 +299,12 @@ async fn a_restarted_publisher_goes_on_with_its_values() {
     assert!(!directory.announced.lock().unwrap().contains(&key));
     tokio::spawn(async move { anna.run(CancellationToken::new()).await });
     let_pass(Duration::from_secs(1)).await;
-    assert!(directory.announced.lock().unwrap().contains(&key), "it lives on with its publisher");
+    assert!(directory.announced.lock().unwrap().contains(&key), "the restarted publisher announces it again");
     assert_eq!(found(&bert, "#").await.len(), 11);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_looked_up_after_a_restart_is_not_lost() {
+async fn failed_recovery_does_not_lose_values() {
     let mut mesh = Mesh::new();
     let bert = mesh.node(2);
     let (anna, directory) = restarted(&mut mesh, &["a", "b"]).await;
@@ -314,7 +324,7 @@ async fn what_cannot_be_looked_up_after_a_restart_is_not_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_too_large_or_for_a_group_is_refused() {
+async fn oversized_values_and_group_subscriptions_are_refused() {
     let mut mesh = Mesh::new();
     let [anna] = mesh.nodes();
     for bytes in [RETAINED_BYTES_MAX - 4, RETAINED_BYTES_MAX + 1] {
@@ -331,7 +341,7 @@ async fn what_is_too_large_or_for_a_group_is_refused() {
     assert_eq!(refused.err(), Some(SubscribeError::RetainedInGroup));
 }
 
-/// Nobody but node 1 may publish.
+/// A gate that lets only node 1 publish.
 struct OnlyFirst(macula_proto::NodeId);
 
 impl Gate for OnlyFirst {
@@ -344,7 +354,7 @@ impl Gate for OnlyFirst {
 }
 
 #[tokio::test(start_paused = true)]
-async fn values_of_those_who_may_not_publish_are_left_out() {
+async fn values_of_unauthorized_publishers_are_skipped() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     mesh.gate = Arc::new(OnlyFirst(mesh.id(1)));
@@ -354,12 +364,12 @@ async fn values_of_those_who_may_not_publish_are_left_out() {
     retain(&bert, "t.a", 3).await;
     for pattern in ["t.a", "t.*"] {
         let mut subscription = subscribe(&cleo, pattern, SubscribeOptions::default()).await;
-        assert_eq!(numbers(&mut subscription), [kept("t.a", 1)], "{pattern}");
+        assert_eq!(numbers(&mut subscription), [retained_entry("t.a", 1)], "{pattern}");
     }
     assert!(cleo.metrics().retained_failures.get() == 0);
     assert!(
         !cleo.clear_retained(&realm(), &name("t.a")).await.unwrap(),
-        "nor may they clear those of others"
+        "clearing another node's value requires permission to publish"
     );
-    assert_eq!(found(&anna, "t.a").await, ["t.a=3"], "who has no policy believes everybody");
+    assert_eq!(found(&anna, "t.a").await, ["t.a=3"], "a node without a policy trusts every publisher");
 }

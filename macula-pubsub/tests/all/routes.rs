@@ -1,4 +1,4 @@
-//! The route cache, and what the directory may answer.
+//! The route cache, and its handling of directory failures.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use crate::mesh::{Mesh, let_pass, name, next, number, publish, realm, subscribe};
 
 #[tokio::test(start_paused = true)]
-async fn the_cache_is_bounded_and_numbers_go_on_after_eviction() {
+async fn cache_is_bounded_and_sequence_survives_eviction() {
     let mut mesh = Mesh::new();
     mesh.config.max_cache_size = NonZeroUsize::new(20).unwrap();
     let [anna, bert] = mesh.nodes();
@@ -52,7 +52,7 @@ async fn the_cache_is_bounded_and_numbers_go_on_after_eviction() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_routes_go_and_used_ones_stay() {
+async fn only_idle_routes_are_evicted() {
     let mut mesh = Mesh::new();
     mesh.config.cache_ttl = Duration::from_secs(60);
     let [anna, bert] = mesh.nodes();
@@ -71,31 +71,31 @@ async fn idle_routes_go_and_used_ones_stay() {
 
 /// How the directory under test behaves.
 #[derive(Clone, Copy, PartialEq)]
-enum Mood {
+enum Fault {
     Fine,
-    /// Look-ups never end.
+    /// Lookups never complete.
     Silent,
-    /// It has met nobody.
+    /// The node has no peers.
     Alone,
-    /// Nobody takes a record.
+    /// Announcements fail.
     Refusing,
-    /// It answers with a sample.
+    /// Lookups return only a sample.
     Sampling,
 }
 
 #[derive(Clone)]
-struct Moody {
+struct FaultyDirectory {
     inner: MemoryDirectory,
-    mood: Arc<Mutex<Mood>>,
+    fault: Arc<Mutex<Fault>>,
     announced: Arc<AtomicUsize>,
     sources: Arc<Mutex<Vec<WatchSource>>>,
 }
 
-impl Directory for Moody {
+impl Directory for FaultyDirectory {
     async fn announce(&self, key: Key, value: Bytes) -> Result<Announced, DirectoryError> {
         self.announced.fetch_add(1, Ordering::Relaxed);
-        let_pass(Duration::from_millis(100)).await; // a network's time
-        if *self.mood.lock() == Mood::Refusing {
+        let_pass(Duration::from_millis(100)).await; // simulated network latency
+        if *self.fault.lock() == Fault::Refusing {
             return Err(DirectoryError::Refused("full".into()));
         }
         self.inner.announce(key, value).await
@@ -106,7 +106,7 @@ impl Directory for Moody {
     }
 
     async fn withdraw(&self, key: Key) -> Result<(), DirectoryError> {
-        if *self.mood.lock() == Mood::Refusing {
+        if *self.fault.lock() == Fault::Refusing {
             return Err(DirectoryError::Refused("busy".into()));
         }
         self.inner.withdraw(key).await
@@ -118,23 +118,25 @@ impl Directory for Moody {
 
     fn watch(&self, key: Key) -> Watch {
         let (source, watch) = Watch::new();
-        match *self.mood.lock() {
-            Mood::Fine | Mood::Refusing => return self.inner.watch(key),
-            Mood::Silent => {}
-            Mood::Alone => source.failed(DirectoryError::NoPeers),
-            Mood::Sampling => source.update(Found { records: Vec::new(), estimate: 5 }),
+        match *self.fault.lock() {
+            Fault::Fine | Fault::Refusing => return self.inner.watch(key),
+            Fault::Silent => {}
+            Fault::Alone => source.failed(DirectoryError::NoPeers),
+            Fault::Sampling => source.update(Found { records: Vec::new(), estimate: 5 }),
         }
         self.sources.lock().push(source);
         watch
     }
 }
 
-fn moody(mood: Mood) -> (PubSub<MemoryTransport, Moody>, Moody, MemoryDirectoryNetwork) {
+fn with_fault(
+    fault: Fault,
+) -> (PubSub<MemoryTransport, FaultyDirectory>, FaultyDirectory, MemoryDirectoryNetwork) {
     let transport = MemoryNetwork::new(1).node(1);
     let network = MemoryDirectoryNetwork::default();
-    let directory = Moody {
+    let directory = FaultyDirectory {
         inner: network.directory_of(transport.local()),
-        mood: Arc::new(Mutex::new(mood)),
+        fault: Arc::new(Mutex::new(fault)),
         announced: Arc::default(),
         sources: Arc::default(),
     };
@@ -148,8 +150,8 @@ fn moody(mood: Mood) -> (PubSub<MemoryTransport, Moody>, Moody, MemoryDirectoryN
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_look_up_that_takes_too_long_is_an_error_that_says_whom_the_message_reached() {
-    let (node, directory, _) = moody(Mood::Silent);
+async fn lookup_timeout_reports_partial_delivery() {
+    let (node, directory, _) = with_fault(Fault::Silent);
     let mut subscription =
         node.subscribe(&realm(), "a.b".parse().unwrap(), SubscribeOptions::default()).await.unwrap();
     let started = Instant::now();
@@ -168,7 +170,7 @@ async fn a_look_up_that_takes_too_long_is_an_error_that_says_whom_the_message_re
 
 #[tokio::test(start_paused = true)]
 async fn a_message_to_all_is_sent_once_all_are_looked_up_or_not_at_all() {
-    let (node, directory, _) = moody(Mood::Silent);
+    let (node, directory, _) = with_fault(Fault::Silent);
     let mut subscription =
         node.subscribe(&realm(), "a".parse().unwrap(), SubscribeOptions::default()).await.unwrap();
     let realm = realm();
@@ -187,12 +189,12 @@ async fn a_message_to_all_is_sent_once_all_are_looked_up_or_not_at_all() {
         next(&mut subscription).await.payload.clone()
     });
     assert_eq!(first, "2");
-    assert!(sent.unwrap().is_complete(), "subscribers have all of their time");
+    assert!(sent.unwrap().is_complete(), "the lookup does not use up the subscribers' time");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lone_node_publishes_to_itself() {
-    let (node, _, _) = moody(Mood::Alone);
+    let (node, _, _) = with_fault(Fault::Alone);
     let mut subscription =
         node.subscribe(&realm(), "a".parse().unwrap(), SubscribeOptions::default()).await.unwrap();
     let published = node.publish(&realm(), &name("a"), Payload::new("1")).await.unwrap();
@@ -201,15 +203,15 @@ async fn a_lone_node_publishes_to_itself() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sample_is_called_one() {
-    let (node, _, _) = moody(Mood::Sampling);
+async fn sampled_lookup_reports_unlisted_nodes() {
+    let (node, _, _) = with_fault(Fault::Sampling);
     let published = node.publish(&realm(), &name("a"), Payload::new("1")).await.unwrap();
     assert_eq!((published.peers, published.unnamed), (0, 15));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_announcement_undoes_the_subscription_and_is_withdrawn_later() {
-    let (node, directory, network) = moody(Mood::Refusing);
+    let (node, directory, network) = with_fault(Fault::Refusing);
     let running = node.clone();
     tokio::spawn(async move { running.run(Default::default()).await });
     let refused = node.subscribe(&realm(), "a".parse().unwrap(), SubscribeOptions::default()).await;
@@ -217,7 +219,7 @@ async fn a_refused_announcement_undoes_the_subscription_and_is_withdrawn_later()
     assert!(node.subscriptions().is_empty());
     let_pass(Duration::from_secs(10)).await;
     assert!(node.metrics().announce_failures.get() > 1, "it is tried again");
-    *directory.mood.lock() = Mood::Fine;
+    *directory.fault.lock() = Fault::Fine;
     let _subscription =
         node.subscribe(&realm(), "a".parse().unwrap(), SubscribeOptions::default()).await.unwrap();
     let_pass(Duration::from_secs(100)).await;
@@ -227,16 +229,16 @@ async fn a_refused_announcement_undoes_the_subscription_and_is_withdrawn_later()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_subscription_leaves_another_to_the_same_pattern_its_record() {
-    let (node, directory, network) = moody(Mood::Fine);
+async fn refused_subscription_preserves_existing_record() {
+    let (node, directory, network) = with_fault(Fault::Fine);
     let running = node.clone();
     tokio::spawn(async move { running.run(Default::default()).await });
     let [hot, cold] = ["header.hot", "header.cold"].map(|it| SubscribeOptions::default().filter(it).unwrap());
     let _subscription = node.subscribe(&realm(), "a".parse().unwrap(), hot).await.unwrap();
-    *directory.mood.lock() = Mood::Refusing;
+    *directory.fault.lock() = Fault::Refusing;
     let refused = node.subscribe(&realm(), "a".parse().unwrap(), cold).await;
     assert!(matches!(refused, Err(SubscribeError::Directory(DirectoryError::Refused(_)))));
-    *directory.mood.lock() = Mood::Fine;
+    *directory.fault.lock() = Fault::Fine;
     let_pass(Duration::from_secs(100)).await;
     let key = macula_pubsub::announced_at(&realm(), &"a".parse().unwrap());
     let other = network.directory(NodeId::from_bytes([7; 32]));
@@ -245,7 +247,7 @@ async fn a_refused_subscription_leaves_another_to_the_same_pattern_its_record() 
 
 #[tokio::test(start_paused = true)]
 async fn many_subscriptions_at_once_cost_few_announcements() {
-    let (node, directory, network) = moody(Mood::Fine);
+    let (node, directory, network) = with_fault(Fault::Fine);
     let started = Instant::now();
     let tasks: Vec<_> = (0..500)
         .map(|n| {
@@ -273,7 +275,7 @@ async fn many_subscriptions_at_once_cost_few_announcements() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_subscribe_leaves_nothing() {
-    let (node, _, network) = moody(Mood::Fine);
+    let (node, _, network) = with_fault(Fault::Fine);
     let running = node.clone();
     tokio::spawn(async move { running.run(Default::default()).await });
     let realm = realm();
@@ -286,11 +288,11 @@ async fn a_cancelled_subscribe_leaves_nothing() {
     assert!(other.find(key).await.unwrap().records.is_empty());
 }
 
-/// Says no to every subscriber once it is told to.
+/// A gate that can be switched to deny all subscriptions.
 #[derive(Default)]
-struct Shut(AtomicBool);
+struct SwitchableGate(AtomicBool);
 
-impl Gate for Shut {
+impl Gate for SwitchableGate {
     fn check(&self, access: Access<'_>) -> Result<(), Forbidden> {
         let is_subscriber = matches!(access.action, Action::Subscribe(_));
         if is_subscriber && self.0.load(Ordering::Relaxed) { Err(access.forbidden()) } else { Ok(()) }
@@ -300,7 +302,7 @@ impl Gate for Shut {
 #[tokio::test(start_paused = true)]
 async fn a_changed_policy_reaches_cached_routes() {
     let mut mesh = Mesh::new();
-    let gate = Arc::new(Shut::default());
+    let gate = Arc::new(SwitchableGate::default());
     mesh.gate = gate.clone();
     let [anna, bert] = mesh.nodes();
     let _subscription = subscribe(&bert, "t").await;
@@ -310,20 +312,20 @@ async fn a_changed_policy_reaches_cached_routes() {
     assert_eq!(publish(&anna, "t", 2).await.peers, 0);
 }
 
-/// Holds everybody for gone once it is told to.
+/// A liveness source that can be switched to report every node as gone.
 #[derive(Default)]
-pub(crate) struct Doomsday(pub(crate) AtomicBool);
+pub(crate) struct SwitchableLiveness(pub(crate) AtomicBool);
 
-impl Liveness for Doomsday {
+impl Liveness for SwitchableLiveness {
     fn is_gone(&self, _id: &NodeId) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_sent_to_those_who_are_gone_until_they_are_back() {
+async fn gone_nodes_are_skipped_until_they_return() {
     let mut mesh = Mesh::new();
-    let liveness = Arc::new(Doomsday::default());
+    let liveness = Arc::new(SwitchableLiveness::default());
     mesh.liveness = liveness.clone();
     let [anna, bert] = mesh.nodes();
     let _subscription = subscribe(&bert, "t").await;

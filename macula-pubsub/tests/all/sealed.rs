@@ -1,4 +1,4 @@
-//! What lies in the directory for the members of a realm is sealed where the gate has a key.
+//! Sealing of a realm's directory records when the gate has a key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,13 +42,13 @@ async fn retained(node: &Node, pattern: &str) -> Vec<String> {
     found.values.iter().map(|value| String::from_utf8_lossy(&value.payload.bytes).into_owned()).collect()
 }
 
-/// What those who keep the records at a key see.
-async fn lies_at(mesh: &Mesh, key: Key) -> Vec<Record> {
+/// Returns the records at `key` as the storing nodes see them.
+async fn raw_records(mesh: &Mesh, key: Key) -> Vec<Record> {
     mesh.directory.directory(NodeId::from_bytes([9; 32])).find(key).await.unwrap().records
 }
 
 #[tokio::test(start_paused = true)]
-async fn names_and_values_are_read_by_those_who_have_the_key() {
+async fn sealed_records_require_the_realm_key() {
     let mut mesh = Mesh::new();
     mesh.gate = Arc::new(Keyed(Mutex::new(Some(RealmKey::from_bytes([7; 32])))));
     let [anna, bert] = mesh.nodes();
@@ -59,7 +59,7 @@ async fn names_and_values_are_read_by_those_who_have_the_key() {
     for key in
         [announced_at(&realm(), &"door.*".parse().unwrap()), retained_at(&realm(), &name("door.front"))]
     {
-        let records = lies_at(&mesh, key).await;
+        let records = raw_records(&mesh, key).await;
         assert!(!records.is_empty() && records.iter().all(|record| RealmKey::is_sealed(&record.value)));
     }
     assert_eq!(
@@ -73,18 +73,18 @@ async fn names_and_values_are_read_by_those_who_have_the_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_lies_there_already_is_sealed_once_there_is_a_key() {
+async fn existing_records_are_sealed_once_a_key_is_set() {
     let mut mesh = Mesh::new();
     let gate = Arc::new(Keyed::default());
     mesh.gate = gate.clone();
     let [anna, bert] = mesh.nodes();
     let _subscription = subscribe(&bert, "door.*").await;
     let key = announced_at(&realm(), &"door.*".parse().unwrap());
-    assert!(!RealmKey::is_sealed(&lies_at(&mesh, key).await[0].value));
+    assert!(!RealmKey::is_sealed(&raw_records(&mesh, key).await[0].value));
     *gate.0.lock() = Some(RealmKey::from_bytes([7; 32]));
     bert.policy_changed();
     let_pass(Duration::from_secs(1)).await;
-    assert!(RealmKey::is_sealed(&lies_at(&mesh, key).await[0].value));
+    assert!(RealmKey::is_sealed(&raw_records(&mesh, key).await[0].value));
     anna.policy_changed();
     assert_eq!(publish(&anna, "door.front", 1).await.peers, 1);
 }

@@ -1,10 +1,10 @@
-//! One node's part in a tree: which neighbours it has push to it, and what it pushes to them.
+//! Eager and lazy links of a single tree member.
 
 use std::time::Duration;
 
 use macula_proto::{Contact, NodeId, Timestamp};
 use macula_pubsub::tree::{
-    Body, Effect, HOPS_UNKNOWN, Parcel, Span, StreamId, Tree, TreeConfig, TreeMetrics, Word,
+    Body, ControlMessage, Effect, Gossip, HOPS_UNKNOWN, Span, StreamId, Tree, TreeConfig, TreeMetrics,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -20,7 +20,7 @@ const FIRST: u8 = 2;
 const SECOND: u8 = 3;
 const THIRD: u8 = 4;
 
-/// No neighbours.
+/// Publishers that are not neighbours.
 const PUBLISHER: u8 = 8;
 const OTHER: u8 = 9;
 
@@ -32,15 +32,15 @@ fn stream(publisher: u8) -> StreamId {
     StreamId { origin: contact(publisher).id, run: 1 }
 }
 
-fn parcel(publisher: u8, number: u64, answer: bool) -> Parcel<Nothing> {
-    Parcel { stream: stream(publisher), number, since: 1, continued: false, hops: 2, answer, body: Nothing }
+fn gossip(publisher: u8, number: u64, answer: bool) -> Gossip<Nothing> {
+    Gossip { stream: stream(publisher), number, since: 1, continued: false, hops: 2, answer, body: Nothing }
 }
 
 fn span(publisher: u8, number: u64) -> Span {
     Span { stream: stream(publisher), first: number, last: number, hops: HOPS_UNKNOWN, late: false }
 }
 
-/// A node with three neighbours, and what it does.
+/// A member with three neighbours, and the effects it has emitted.
 struct Node {
     tree: Tree<Nothing>,
     now: Timestamp,
@@ -53,18 +53,18 @@ impl Node {
         let mut out = Vec::new();
         let mut tree = Tree::new(now, contact(1), TreeConfig::default(), TreeMetrics::default(), 7);
         for neighbour in [FIRST, SECOND, THIRD] {
-            tree.on_word(now, &contact(neighbour), Word::Ask { urgent: false }, &mut out);
+            tree.on_control(now, &contact(neighbour), ControlMessage::Ask { urgent: false }, &mut out);
         }
         Self { tree, now: Timestamp::from_start(Duration::from_secs(10)), out }
     }
 
-    fn hears(&mut self, from: u8, word: Word) -> &mut Self {
-        self.tree.on_word(self.now, &contact(from), word, &mut self.out);
+    fn hears(&mut self, from: u8, word: ControlMessage) -> &mut Self {
+        self.tree.on_control(self.now, &contact(from), word, &mut self.out);
         self
     }
 
-    fn gets(&mut self, from: u8, parcel: Parcel<Nothing>) -> &mut Self {
-        self.tree.on_parcel(self.now, contact(from).id, parcel, &mut self.out);
+    fn gets(&mut self, from: u8, gossip: Gossip<Nothing>) -> &mut Self {
+        self.tree.on_gossip(self.now, contact(from).id, gossip, &mut self.out);
         self
     }
 
@@ -74,10 +74,10 @@ impl Node {
         self
     }
 
-    /// The requests since the last time: to whom, for which numbers, and whether to push what follows.
+    /// Returns the requests since the last call, as recipient, message numbers and graft flag.
     fn wants(&mut self) -> Vec<(u8, Vec<u64>, bool)> {
         let wants = self.out.drain(..).filter_map(|effect| match effect {
-            Effect::Tell { to, word: Word::Want { spans, graft } } => {
+            Effect::Tell { to, word: ControlMessage::Want { spans, graft } } => {
                 let numbers = spans.iter().flat_map(|span| span.first..=span.last).collect();
                 Some((to.id.as_bytes()[0], numbers, graft))
             }
@@ -86,11 +86,11 @@ impl Node {
         wants.collect()
     }
 
-    /// To whom messages were pushed since the last time, in order of number.
+    /// Returns the pushes since the last call with their recipients, sorted by message number.
     fn pushes(&mut self) -> Vec<(u64, Vec<u8>)> {
         let pushes = self.out.drain(..).filter_map(|effect| match effect {
-            Effect::Push { to, parcel } if !parcel.answer => {
-                Some((parcel.number, to.iter().map(|id| id.as_bytes()[0]).collect()))
+            Effect::Push { to, parcel: gossip } if !gossip.answer => {
+                Some((gossip.number, to.iter().map(|id| id.as_bytes()[0]).collect()))
             }
             _ => None,
         });
@@ -99,113 +99,121 @@ impl Node {
 }
 
 #[test]
-fn the_first_neighbour_that_has_a_publishers_message_pushes_all_that_follow() {
+fn first_announcer_is_grafted() {
     let mut node = Node::new();
-    node.hears(SECOND, Word::Have(vec![span(PUBLISHER, 1)]))
-        .hears(FIRST, Word::Have(vec![span(PUBLISHER, 1)]));
+    node.hears(SECOND, ControlMessage::Have(vec![span(PUBLISHER, 1)]))
+        .hears(FIRST, ControlMessage::Have(vec![span(PUBLISHER, 1)]));
     assert_eq!(node.wants(), [(SECOND, vec![1], true)]);
-    node.gets(SECOND, parcel(PUBLISHER, 1, true)).hears(FIRST, Word::Have(vec![span(PUBLISHER, 2)]));
+    node.gets(SECOND, gossip(PUBLISHER, 1, true))
+        .hears(FIRST, ControlMessage::Have(vec![span(PUBLISHER, 2)]));
     node.waits(Duration::from_millis(500))
-        .gets(SECOND, parcel(PUBLISHER, 2, false))
+        .gets(SECOND, gossip(PUBLISHER, 2, false))
         .waits(Duration::from_secs(1));
-    assert_eq!(node.wants(), [], "it came by itself");
-    node.hears(FIRST, Word::Have(vec![span(OTHER, 1)]));
+    assert_eq!(node.wants(), [], "the message was pushed");
+    node.hears(FIRST, ControlMessage::Have(vec![span(OTHER, 1)]));
     assert_eq!(node.wants(), [(FIRST, vec![1], true)], "each publisher has a tree of its own");
 }
 
 #[test]
-fn who_does_not_push_in_time_is_replaced_and_told_so_if_its_copy_comes_after_all() {
+fn late_parent_is_replaced_and_pruned() {
     let mut node = Node::new();
-    node.gets(FIRST, parcel(PUBLISHER, 1, false));
+    node.gets(FIRST, gossip(PUBLISHER, 1, false));
     for number in [2, 3] {
-        node.hears(SECOND, Word::Have(vec![span(PUBLISHER, number)]));
+        node.hears(SECOND, ControlMessage::Have(vec![span(PUBLISHER, number)]));
     }
     assert_eq!(node.wants(), []);
     node.waits(Duration::from_secs(1));
-    assert_eq!(node.wants(), [(SECOND, vec![2, 3], true)], "nothing that follows the first is waited for");
+    assert_eq!(node.wants(), [(SECOND, vec![2, 3], true)], "later missing messages are requested too");
     for number in [2, 3] {
-        node.gets(SECOND, parcel(PUBLISHER, number, true));
+        node.gets(SECOND, gossip(PUBLISHER, number, true));
     }
-    node.gets(FIRST, parcel(PUBLISHER, 2, false));
-    assert!(node.out.contains(&Effect::Tell { to: contact(FIRST), word: Word::Prune }));
+    node.gets(FIRST, gossip(PUBLISHER, 2, false));
+    assert!(node.out.contains(&Effect::Tell { to: contact(FIRST), word: ControlMessage::Prune }));
     let delivered = node.out.iter().filter(|effect| matches!(effect, Effect::Deliver(_)));
     assert_eq!(delivered.count(), 2, "each once");
 }
 
 #[test]
-fn only_the_publisher_whose_messages_come_twice_is_not_pushed_any_more() {
+fn prune_affects_only_the_duplicated_publisher() {
     let mut node = Node::new();
     let mut neighbour = Node::new();
-    let want = |publisher| Word::Want { spans: vec![span(publisher, 1)], graft: true };
+    let want = |publisher| ControlMessage::Want { spans: vec![span(publisher, 1)], graft: true };
     for publisher in [PUBLISHER, OTHER] {
-        neighbour.gets(SECOND, parcel(publisher, 1, false)).hears(FIRST, want(publisher));
+        neighbour.gets(SECOND, gossip(publisher, 1, false)).hears(FIRST, want(publisher));
     }
-    node.gets(FIRST, parcel(PUBLISHER, 1, false)).gets(SECOND, parcel(OTHER, 1, false));
+    node.gets(FIRST, gossip(PUBLISHER, 1, false)).gets(SECOND, gossip(OTHER, 1, false));
     node.out.clear();
-    node.gets(FIRST, parcel(OTHER, 1, false));
+    node.gets(FIRST, gossip(OTHER, 1, false));
     for effect in node.out.drain(..) {
         let Effect::Tell { to, word } = effect else { panic!("{effect:?}") };
         assert_eq!(to, contact(FIRST));
         neighbour.hears(FIRST, word);
     }
     neighbour.pushes();
-    neighbour.gets(SECOND, parcel(PUBLISHER, 2, false)).gets(SECOND, parcel(OTHER, 3, false));
+    neighbour.gets(SECOND, gossip(PUBLISHER, 2, false)).gets(SECOND, gossip(OTHER, 3, false));
     assert_eq!(neighbour.pushes(), [(2, vec![FIRST])]);
 }
 
 #[test]
-fn who_is_known_to_no_publisher_gets_what_came_to_its_neighbours_directly() {
+fn unlisted_node_gets_its_neighbours_direct_messages() {
     let mut unlisted = Node::new();
     unlisted.out.clear();
     unlisted.tree.set_unlisted(unlisted.now, true, &mut unlisted.out);
-    let Some(Effect::Tell { to, word }) = unlisted.out.first().cloned() else { panic!("it says nothing") };
+    let Some(Effect::Tell { to, word }) = unlisted.out.first().cloned() else {
+        panic!("expected a control message")
+    };
     assert_eq!(to, contact(FIRST));
 
     let mut neighbour = Node::new();
-    neighbour.tree.on_direct(neighbour.now, parcel(PUBLISHER, 1, false), &mut neighbour.out);
-    assert_eq!(neighbour.wants(), [], "all others get it directly, too");
+    neighbour.tree.on_direct(neighbour.now, gossip(PUBLISHER, 1, false), &mut neighbour.out);
+    assert_eq!(neighbour.wants(), [], "listed neighbours get direct copies");
     neighbour.hears(SECOND, word);
-    neighbour.tree.on_direct(neighbour.now, parcel(PUBLISHER, 2, false), &mut neighbour.out);
-    assert_eq!(neighbour.wants(), [(PUBLISHER, vec![2], false)], "a copy that is signed");
+    neighbour.tree.on_direct(neighbour.now, gossip(PUBLISHER, 2, false), &mut neighbour.out);
+    assert_eq!(neighbour.wants(), [(PUBLISHER, vec![2], false)], "requests a signed copy");
 }
 
 #[test]
-fn a_feeder_that_goes_or_only_announces_is_replaced_at_once() {
+fn lost_or_lazy_parent_is_replaced_immediately() {
     let mut node = Node::new();
-    node.gets(FIRST, parcel(PUBLISHER, 1, false)).hears(FIRST, Word::Have(vec![span(PUBLISHER, 2)]));
+    node.gets(FIRST, gossip(PUBLISHER, 1, false))
+        .hears(FIRST, ControlMessage::Have(vec![span(PUBLISHER, 2)]));
     assert_eq!(node.wants(), [(FIRST, vec![2], true)]);
-    node.gets(FIRST, parcel(PUBLISHER, 2, true)).hears(FIRST, Word::Leave);
-    node.hears(THIRD, Word::Have(vec![span(PUBLISHER, 3)]));
+    node.gets(FIRST, gossip(PUBLISHER, 2, true)).hears(FIRST, ControlMessage::Leave);
+    node.hears(THIRD, ControlMessage::Have(vec![span(PUBLISHER, 3)]));
     assert_eq!(node.wants(), [(THIRD, vec![3], true)]);
 }
 
 #[test]
 fn many_missing_messages_are_not_waited_for() {
     let mut node = Node::new();
-    node.gets(FIRST, parcel(PUBLISHER, 1, false));
+    node.gets(FIRST, gossip(PUBLISHER, 1, false));
     let many = TreeConfig::default().held_max as u64 / 2;
-    node.hears(SECOND, Word::Have(vec![Span { first: 2, last: 1 + many, ..span(PUBLISHER, 0) }]));
+    node.hears(SECOND, ControlMessage::Have(vec![Span { first: 2, last: 1 + many, ..span(PUBLISHER, 0) }]));
     assert_eq!(node.wants(), []);
-    node.hears(SECOND, Word::Have(vec![span(PUBLISHER, 2 + many)]));
+    node.hears(SECOND, ControlMessage::Have(vec![span(PUBLISHER, 2 + many)]));
     assert_eq!(node.wants(), [(SECOND, (2..=2 + many).collect(), true)]);
 }
 
 #[test]
-fn neighbours_are_pushed_what_they_asked_for_and_nothing_that_they_have() {
+fn only_grafted_neighbours_lacking_the_message_are_pushed() {
     let mut node = Node::new();
-    node.gets(FIRST, parcel(PUBLISHER, 1, false)).gets(FIRST, parcel(OTHER, 1, false));
-    assert_eq!(node.pushes(), [], "nobody asked for anything");
-    let want = |publisher| Word::Want { spans: vec![span(publisher, 1)], graft: true };
+    node.gets(FIRST, gossip(PUBLISHER, 1, false)).gets(FIRST, gossip(OTHER, 1, false));
+    assert_eq!(node.pushes(), [], "no neighbour has grafted yet");
+    let want = |publisher| ControlMessage::Want { spans: vec![span(publisher, 1)], graft: true };
     node.hears(SECOND, want(PUBLISHER));
-    // Older nodes do not say whose.
-    node.hears(THIRD, Word::Want { spans: Vec::new(), graft: true });
-    node.gets(FIRST, parcel(PUBLISHER, 2, false)).gets(FIRST, parcel(OTHER, 2, false));
+    // Older versions graft all publishers at once.
+    node.hears(THIRD, ControlMessage::Want { spans: Vec::new(), graft: true });
+    node.gets(FIRST, gossip(PUBLISHER, 2, false)).gets(FIRST, gossip(OTHER, 2, false));
     assert_eq!(node.pushes(), [(2, vec![SECOND, THIRD]), (2, vec![THIRD])]);
-    node.hears(SECOND, Word::Have(vec![span(PUBLISHER, 3)])).gets(FIRST, parcel(PUBLISHER, 3, false));
+    node.hears(SECOND, ControlMessage::Have(vec![span(PUBLISHER, 3)]))
+        .gets(FIRST, gossip(PUBLISHER, 3, false));
     assert_eq!(node.pushes(), [(3, vec![THIRD])]);
-    node.hears(THIRD, Word::Prune).gets(FIRST, parcel(PUBLISHER, 4, false));
+    node.hears(THIRD, ControlMessage::Prune).gets(FIRST, gossip(PUBLISHER, 4, false));
     assert_eq!(node.pushes(), [(4, vec![SECOND])]);
     node.waits(Duration::from_millis(30));
-    let announced = |effect: &Effect<Nothing>| matches!(effect, Effect::Tell { word: Word::Have(spans), .. } if !spans.is_empty());
-    assert!(node.out.iter().any(announced), "all others are told of it");
+    let announced = |effect: &Effect<Nothing>| match effect {
+        Effect::Tell { word: ControlMessage::Have(spans), .. } => !spans.is_empty(),
+        _ => false,
+    };
+    assert!(node.out.iter().any(announced), "lazy neighbours get an announcement");
 }

@@ -1,5 +1,4 @@
-//! Trees over whole nodes on the in-memory network: nobody is left out, in order and once, while trees come into being, lose
-//! nodes, and are given up.
+//! End-to-end tests of complete, ordered, exactly-once delivery while trees form, lose nodes and dissolve.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::mesh::{Mesh, Node, let_pass, name, next, number, publish, realm, subscribe};
 
-/// Nodes with the pattern, more than are sent to directly.
+/// Number of subscribing nodes, which exceeds `direct_max`.
 const SUBSCRIBERS: u8 = 24;
 
 fn crowded() -> Mesh {
@@ -40,10 +39,10 @@ async fn until_announced(publisher: &Node, subscribers: &[(Node, Subscription)],
             return n + 1;
         }
     }
-    panic!("not all take part in the tree");
+    panic!("not all subscribers joined the tree");
 }
 
-/// What came, as far as it has come by now.
+/// Returns the numbers of the messages received so far.
 fn received(subscription: &mut Subscription) -> Vec<u32> {
     std::iter::from_fn(|| subscription.try_recv())
         .map(|message| std::str::from_utf8(&message.payload).unwrap().parse().unwrap())
@@ -51,7 +50,7 @@ fn received(subscription: &mut Subscription) -> Vec<u32> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crowd_becomes_a_tree_and_nobody_misses_anything() {
+async fn tree_forms_without_loss() {
     let mut mesh = crowded();
     let mut subscribers = subscribers(&mut mesh, "news.*").await;
     let publisher = mesh.node(100);
@@ -92,7 +91,7 @@ async fn a_subscriber_publishes_through_its_own_links() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn few_are_sent_to_directly() {
+async fn few_subscribers_get_direct_copies() {
     let mut mesh = crowded();
     let publisher = mesh.node(100);
     let mut few = Vec::new();
@@ -112,7 +111,7 @@ async fn few_are_sent_to_directly() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_comes_late_is_served_at_once_and_then_by_the_tree() {
+async fn late_subscriber_is_served_directly_then_by_tree() {
     let mut mesh = crowded();
     let subscribers = subscribers(&mut mesh, "news").await;
     let publisher = mesh.node(100);
@@ -147,7 +146,7 @@ async fn a_second_publisher_finds_the_tree_and_sends_few_copies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_rest_goes_on_when_nodes_die() {
+async fn tree_survives_node_failures() {
     let mut mesh = crowded();
     let mut subscribers = subscribers(&mut mesh, "news").await;
     let publisher = mesh.node(100);
@@ -204,12 +203,12 @@ async fn a_tree_that_is_too_small_is_given_up_without_loss() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn acknowledged_messages_go_to_all_that_are_known_and_lose_nothing_of_the_others() {
+async fn acknowledged_and_plain_messages_mix_without_loss() {
     let mut mesh = crowded();
     let mut subscribers = subscribers(&mut mesh, "news").await;
     let publisher = mesh.node(100);
     let first = until_announced(&publisher, &subscribers, "news").await;
-    let takers = subscribers.iter_mut().map(|(_, subscription)| async {
+    let recipient_sets = subscribers.iter_mut().map(|(_, subscription)| async {
         let mut taken = Vec::new();
         for _ in 0..first + 2 {
             taken.push(number(subscription).await);
@@ -223,7 +222,7 @@ async fn acknowledged_messages_go_to_all_that_are_known_and_lose_nothing_of_the_
         let options = PublishOptions::default();
         publisher.publish_acknowledged(&realm(), &name("news"), payload, options, within).await.unwrap()
     };
-    let (acknowledged, taken) = tokio::join!(publishing, join_all(takers));
+    let (acknowledged, taken) = tokio::join!(publishing, join_all(recipient_sets));
     assert_eq!(acknowledged.taken.len(), usize::from(SUBSCRIBERS));
     for mut taken in taken {
         taken.sort_unstable();
@@ -231,11 +230,11 @@ async fn acknowledged_messages_go_to_all_that_are_known_and_lose_nothing_of_the_
     }
 }
 
-/// Of all subscribers, the directory names only some.
+/// Number of subscribers that the directory lists.
 const NAMED: u8 = 8;
 
 #[tokio::test(start_paused = true)]
-async fn more_can_subscribe_than_the_directory_names_and_all_get_everything() {
+async fn unlisted_subscribers_receive_everything() {
     let mut mesh = crowded();
     mesh.directory.limit(NAMED.into());
     let mut subscribers = subscribers(&mut mesh, "news").await;
@@ -247,7 +246,7 @@ async fn more_can_subscribe_than_the_directory_names_and_all_get_everything() {
     let published = publish(&publisher, "news", 40).await;
     assert_eq!((published.by_trees, published.unnamed), (usize::from(SUBSCRIBERS), 0));
     assert!(published.peers <= 3, "{published:?}");
-    // Some that the directory names, and some that it does not.
+    // Include both listed and unlisted nodes.
     let dead = [2, 7, 15, 20];
     dead.iter().for_each(|victim| mesh.network.crash(mesh.id(*victim)));
     for n in 41..120 {
@@ -263,9 +262,9 @@ async fn more_can_subscribe_than_the_directory_names_and_all_get_everything() {
     }
 }
 
-/// Nobody has said yet to be in a tree, nor published anything.
+/// No node has announced tree membership or published anything yet.
 #[tokio::test(start_paused = true)]
-async fn who_finds_no_room_in_the_directory_is_reached_within_two_seconds() {
+async fn unlisted_subscriber_is_reached_within_two_seconds() {
     let mut mesh = crowded();
     mesh.directory.limit(12);
     let mut named = Vec::new();
@@ -280,7 +279,7 @@ async fn who_finds_no_room_in_the_directory_is_reached_within_two_seconds() {
     let publisher = mesh.node(100);
     publish(&publisher, "news", 0).await;
     let_pass(Duration::from_secs(1)).await;
-    assert_eq!(received(&mut late), [0], "it does not wait for the next one");
+    assert_eq!(received(&mut late), [0], "delivered without waiting for a later message");
     for n in 1..60 {
         publish(&publisher, "news", n).await;
         let_pass(Duration::from_millis(250)).await;
@@ -293,7 +292,7 @@ async fn who_finds_no_room_in_the_directory_is_reached_within_two_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_message_of_a_burst_comes_though_no_node_had_room_for_it() {
+async fn last_message_of_burst_is_retried() {
     let mut mesh = crowded();
     let mut subscribers = subscribers(&mut mesh, "news").await;
     let publisher = mesh.node(100);
@@ -319,7 +318,7 @@ async fn the_last_message_of_a_burst_comes_though_no_node_had_room_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn acknowledged_messages_reach_all_and_those_without_a_record_are_said_to_be_missing() {
+async fn acknowledged_publish_reaches_and_reports_unlisted_nodes() {
     let mut mesh = crowded();
     mesh.directory.limit(NAMED.into());
     let mut subscribers = subscribers(&mut mesh, "news").await;
@@ -342,7 +341,7 @@ async fn acknowledged_messages_reach_all_and_those_without_a_record_are_said_to_
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_had_no_room_for_a_record_gets_one_when_others_leave() {
+async fn unlisted_node_is_listed_when_others_leave() {
     let mut mesh = crowded();
     mesh.directory.limit(NAMED.into());
     let mut subscribers = subscribers(&mut mesh, "news").await;
@@ -365,7 +364,7 @@ async fn who_had_no_room_for_a_record_gets_one_when_others_leave() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_without_room_refuses_who_wants_something_else() {
+async fn full_key_refuses_other_patterns() {
     let mut mesh = crowded();
     mesh.directory.limit(NAMED.into());
     let _subscribers = subscribers(&mut mesh, "news.*").await;
@@ -430,7 +429,7 @@ async fn queue_groups_and_filters_keep_their_promises_in_a_tree() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_knows_no_trees_gets_everything_directly() {
+async fn node_without_trees_gets_direct_copies() {
     let mut mesh = crowded();
     let subscribers = subscribers(&mut mesh, "news").await;
     mesh.has_trees = false;
@@ -447,9 +446,9 @@ async fn who_knows_no_trees_gets_everything_directly() {
     }
 }
 
-/// Ids are of keys: this one's is what its transport says.
+/// Node ids derive from keys, so the signature identifies the publisher.
 #[tokio::test(start_paused = true)]
-async fn the_publisher_is_proven_to_those_who_get_it_from_others() {
+async fn forwarded_messages_authenticate_their_publisher() {
     let mut mesh = crowded();
     let mut subscribers = subscribers(&mut mesh, "news").await;
     let publisher = mesh.node(100);

@@ -1,6 +1,6 @@
-//! Whole nodes' pub/sub over the in-memory network and directory.
+//! A test mesh of pub/sub nodes on the in-memory network and directory.
 
-#![allow(dead_code, clippy::unwrap_used, reason = "for tests, not all of which use all of it")]
+#![allow(dead_code, clippy::unwrap_used, reason = "test support; not every test binary uses all of it")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use macula_proto::{
     AllowAll, Clock, Ed25519Verifier, Frame, Gate, Liveness, Name, NodeId, Realm, SecretKey, Unwatched,
 };
 use macula_pubsub::{
-    KeptReader, LastValues, Message, Payload, PubSub, PubSubConfig, Published, SubscribeOptions, Subscription,
+    LastValues, Message, Payload, PubSub, PubSubConfig, Published, StoredValueReader, SubscribeOptions,
+    Subscription,
 };
 use macula_transport::memory::{MemoryConfig, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
 use macula_transport::{Inbound, LaneId, LaneMemory, PeerEvent, TokioClock, Transport};
@@ -25,11 +26,11 @@ pub(crate) struct Mesh {
     pub(crate) config: PubSubConfig,
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) liveness: Arc<dyn Liveness>,
-    /// That of nodes started from now on.
+    /// Configuration for nodes started later.
     pub(crate) clock: Arc<dyn Clock>,
-    /// Nodes started from now on take part in trees.
+    /// Whether nodes started later use trees.
     pub(crate) has_trees: bool,
-    /// Nodes started from now on keep retained values there; this takes trees.
+    /// Store for the retained values of nodes started later. Requires trees.
     pub(crate) values: Option<Arc<dyn LastValues>>,
     epoch: u64,
     ids: BTreeMap<u8, NodeId>,
@@ -99,8 +100,8 @@ impl Mesh {
             node
         };
         if let Some(values) = &self.values {
-            let reader = KeptReader::new(self.gate.clone(), Arc::new(Ed25519Verifier));
-            node.keep_in(values.clone(), reader);
+            let reader = StoredValueReader::new(self.gate.clone(), Arc::new(Ed25519Verifier));
+            node.set_retained_store(values.clone(), reader);
         }
         let stop = CancellationToken::new();
         tokio::spawn({
@@ -156,7 +157,7 @@ pub(crate) async fn number(subscription: &mut Subscription) -> u32 {
     std::str::from_utf8(&next(subscription).await.payload).unwrap().parse().unwrap()
 }
 
-/// Lets paused time pass, in which everything that falls due happens.
+/// Advances paused time, running everything that becomes due.
 pub(crate) async fn let_pass(time: Duration) {
-    tokio::time::sleep(time).await; // tidy: allow(sleep): time is paused, so this waits for events and not for luck
+    tokio::time::sleep(time).await; // tidy: allow(sleep): time is paused, so this is deterministic
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use macula_proto::Timestamp;
 
-use super::effect::{Body, Parcel, SPAN_NUMBERS_MAX, StreamId};
+use super::effect::{Body, Gossip, SPAN_NUMBERS_MAX, StreamId};
 
 #[derive(Debug)]
 pub(crate) struct Cache<M> {
-    parcels: BTreeMap<(StreamId, u64), Parcel<M>>,
+    messages: BTreeMap<(StreamId, u64), Gossip<M>>,
     /// Insertion times, oldest first.
     ages: VecDeque<(Timestamp, StreamId, u64)>,
     bytes: usize,
@@ -21,7 +21,7 @@ pub(crate) struct Cache<M> {
 impl<M: Body> Cache<M> {
     pub(crate) fn new(messages_max: usize, bytes_max: usize, ttl: Duration) -> Self {
         Self {
-            parcels: BTreeMap::new(),
+            messages: BTreeMap::new(),
             ages: VecDeque::new(),
             bytes: 0,
             messages_max: messages_max.max(1),
@@ -30,43 +30,47 @@ impl<M: Body> Cache<M> {
         }
     }
 
-    pub(crate) fn put(&mut self, now: Timestamp, parcel: Parcel<M>) {
-        let stream = parcel.stream;
-        let number = parcel.number;
-        if self.parcels.contains_key(&(stream, number)) {
+    pub(crate) fn put(&mut self, now: Timestamp, gossip: Gossip<M>) {
+        let stream = gossip.stream;
+        let number = gossip.number;
+        if self.messages.contains_key(&(stream, number)) {
             return;
         }
-        self.bytes += parcel.body.bytes();
-        self.parcels.insert((stream, number), parcel);
+        self.bytes += gossip.body.bytes();
+        self.messages.insert((stream, number), gossip);
         self.ages.push_back((now, stream, number));
         while self.is_too_much(now) {
             self.drop_oldest();
         }
     }
 
-    pub(crate) fn get(&self, stream: StreamId, number: u64) -> Option<&Parcel<M>> {
-        self.parcels.get(&(stream, number))
+    pub(crate) fn get(&self, stream: StreamId, number: u64) -> Option<&Gossip<M>> {
+        self.messages.get(&(stream, number))
     }
 
     /// Iterates over the messages inserted in the last `within`, newest first, up to the size of one request.
-    pub(crate) fn lately(&self, now: Timestamp, within: Duration) -> impl Iterator<Item = (StreamId, u64)> {
+    pub(crate) fn recent_messages(
+        &self,
+        now: Timestamp,
+        within: Duration,
+    ) -> impl Iterator<Item = (StreamId, u64)> {
         let ages = self.ages.iter().rev().take(SPAN_NUMBERS_MAX as usize - 1);
-        let lately = ages.take_while(move |(at, ..)| now.since(*at) <= within);
-        lately.map(|(_, stream, number)| (*stream, *number))
+        let recent_messages = ages.take_while(move |(at, ..)| now.since(*at) <= within);
+        recent_messages.map(|(_, stream, number)| (*stream, *number))
     }
 
     fn is_too_much(&self, now: Timestamp) -> bool {
         let is_old = self.ages.front().is_some_and(|(at, ..)| now.since(*at) > self.ttl);
         // The newest message is kept even if it exceeds the size limit.
-        let is_full = self.parcels.len() > 1 && self.bytes > self.bytes_max;
-        is_old || is_full || self.parcels.len() > self.messages_max
+        let is_full = self.messages.len() > 1 && self.bytes > self.bytes_max;
+        is_old || is_full || self.messages.len() > self.messages_max
     }
 
     fn drop_oldest(&mut self) {
         if let Some((_, stream, number)) = self.ages.pop_front()
-            && let Some(parcel) = self.parcels.remove(&(stream, number))
+            && let Some(gossip) = self.messages.remove(&(stream, number))
         {
-            self.bytes -= parcel.body.bytes();
+            self.bytes -= gossip.body.bytes();
         }
     }
 }
@@ -86,28 +90,28 @@ mod tests {
         }
     }
 
-    fn parcel(number: u64) -> Parcel<TenBytes> {
+    fn gossip(number: u64) -> Gossip<TenBytes> {
         let stream = StreamId { origin: NodeId::from_bytes([1; 32]), run: 1 };
-        Parcel { stream, number, since: 1, continued: false, hops: 0, answer: false, body: TenBytes }
+        Gossip { stream, number, since: 1, continued: false, hops: 0, answer: false, body: TenBytes }
     }
 
     fn held(cache: &Cache<TenBytes>) -> Vec<u64> {
-        (0..100).filter(|number| cache.get(parcel(0).stream, *number).is_some()).collect()
+        (0..100).filter(|number| cache.get(gossip(0).stream, *number).is_some()).collect()
     }
 
     #[test]
-    fn it_is_bounded_in_number_bytes_and_age() {
+    fn cache_is_bounded_by_count_size_and_age() {
         let at = |seconds| Timestamp::from_start(Duration::from_secs(seconds));
         let mut few = Cache::new(3, 1_000, Duration::from_secs(10));
-        (1..=5).for_each(|number| few.put(at(0), parcel(number)));
+        (1..=5).for_each(|number| few.put(at(0), gossip(number)));
         assert_eq!(held(&few), [3, 4, 5]);
-        few.put(at(11), parcel(6));
+        few.put(at(11), gossip(6));
         assert_eq!(held(&few), [6]);
         let mut small = Cache::new(100, 25, Duration::from_secs(10));
-        (1..=5).for_each(|number| small.put(at(0), parcel(number)));
+        (1..=5).for_each(|number| small.put(at(0), gossip(number)));
         assert_eq!(held(&small), [4, 5]);
         let mut tiny = Cache::new(100, 1, Duration::from_secs(10));
-        tiny.put(at(0), parcel(1));
+        tiny.put(at(0), gossip(1));
         assert_eq!(held(&tiny), [1], "the newest stays");
     }
 }

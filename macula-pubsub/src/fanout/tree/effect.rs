@@ -48,7 +48,7 @@ pub trait Body: Clone {
 
 /// A message broadcast through a tree (`GOSSIP` in Plumtree).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parcel<M> {
+pub struct Gossip<M> {
     /// The stream that the message belongs to.
     pub stream: StreamId,
     /// Position in the stream, counted from 1 without gaps.
@@ -68,7 +68,7 @@ pub struct Parcel<M> {
 
 /// A control message between the members of a tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum ControlMessage {
     /// Requests a link (`NEIGHBOR` in HyParView).
     Ask {
         /// Whether the sender has no links, in which case the request must not be refused.
@@ -111,17 +111,17 @@ pub enum Effect<M> {
         /// The recipient.
         to: Contact,
         /// The control message.
-        word: Word,
+        word: ControlMessage,
     },
     /// Send a message.
     Push {
         /// The recipients.
         to: Vec<NodeId>,
         /// The message, whose `hops` includes this hop.
-        parcel: Parcel<M>,
+        parcel: Gossip<M>,
     },
     /// Deliver a message to local subscribers. Each stream is delivered in order, without duplicates.
-    Deliver(Parcel<M>),
+    Deliver(Gossip<M>),
     /// Supply more contacts: the node has no links and no candidates left.
     Alone,
 }

@@ -16,17 +16,17 @@ use std::time::Duration;
 use macula_proto::{Contact, NodeId, Timestamp};
 use rand::seq::IteratorRandom as _;
 
-use super::effect::{Body, CONTACTS_MAX, Effect, SPANS_MAX, Span, Word};
+use super::effect::{Body, CONTACTS_MAX, ControlMessage, Effect, SPANS_MAX, Span};
 use super::machine::{Timer, Tree};
 
 /// Maximum number of outstanding link requests.
 const ASKED_MAX: usize = 2;
 
 /// Backoff before retrying a peer that refused or did not answer.
-const PAUSE: Duration = Duration::from_secs(10);
+const REQUEST_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Retry interval when there are no candidates to request a link from.
-const SEEK_AGAIN: Duration = Duration::from_secs(2);
+const SEEK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A neighbour in the active view.
 #[derive(Debug)]
@@ -37,8 +37,8 @@ pub(super) struct Link {
     /// Whether all messages are pushed eagerly, because the neighbour is unlisted or is an older version that
     /// cannot graft per publisher.
     wants_all: bool,
-    pub(super) heard: Timestamp,
-    pub(super) told: Timestamp,
+    pub(super) last_received: Timestamp,
+    pub(super) last_sent: Timestamp,
     /// When a prune was last sent to this neighbour.
     pub(super) pruned: Option<Timestamp>,
     /// Whether the link overflowed again after being switched to lazy push.
@@ -48,14 +48,14 @@ pub(super) struct Link {
 
 /// An entry in the passive view.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct PassivePeer {
     contact: Contact,
     not_before: Timestamp,
 }
 
 /// An outstanding link request.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct LinkRequest {
     contact: Contact,
     until: Timestamp,
 }
@@ -66,8 +66,8 @@ impl Link {
             contact,
             wants: BTreeSet::new(),
             wants_all: false,
-            heard: now,
-            told: now,
+            last_received: now,
+            last_sent: now,
             pruned: None,
             was_slow: false,
             waiting: Vec::new(),
@@ -89,12 +89,12 @@ impl Link {
         self.wants_all || !self.wants.is_empty()
     }
 
-    pub(super) fn push_from_now_on(&mut self, origins: impl Iterator<Item = NodeId>, all: bool) {
+    pub(super) fn graft(&mut self, origins: impl Iterator<Item = NodeId>, all: bool) {
         self.wants.extend(origins);
         self.wants_all |= all;
     }
 
-    pub(super) fn only_announce(&mut self) {
+    pub(super) fn prune(&mut self) {
         self.wants.clear();
         self.wants_all = false;
     }
@@ -111,7 +111,8 @@ impl Link {
             Some(last)
                 if last.stream == span.stream && last.late == span.late && last.last + 1 == span.first =>
             {
-                (last.last, last.hops) = (span.last, span.hops);
+                last.last = span.last;
+                last.hops = span.hops;
             }
             _ => self.waiting.push(span),
         }
@@ -128,16 +129,16 @@ impl<M: Body> Tree<M> {
             if contact.id == self.me.id {
                 continue;
             }
-            if let Some(known) = self.known.get_mut(&contact.id) {
+            if let Some(known) = self.passive.get_mut(&contact.id) {
                 known.contact = contact;
                 continue;
             }
-            if self.known.len() >= self.config.known_max
-                && let Some(replaced) = self.known.keys().copied().choose(&mut self.rng)
+            if self.passive.len() >= self.config.known_max
+                && let Some(replaced) = self.passive.keys().copied().choose(&mut self.rng)
             {
-                self.known.remove(&replaced);
+                self.passive.remove(&replaced);
             }
-            self.known.insert(contact.id, Known { contact, not_before: now });
+            self.passive.insert(contact.id, PassivePeer { contact, not_before: now });
         }
         if self.links.len() < self.config.links_wanted {
             self.timers.set_by(Timer::Seek, now);
@@ -149,7 +150,7 @@ impl<M: Body> Tree<M> {
         self.asked.remove(peer);
         if self.unlink(now, peer) {
             self.metrics.links_lost.inc();
-            self.known.remove(peer);
+            self.passive.remove(peer);
         }
     }
 
@@ -160,9 +161,9 @@ impl<M: Body> Tree<M> {
         if !link.is_eager() && std::mem::replace(&mut link.was_slow, true) {
             let contact = link.contact.clone();
             self.on_lost(now, peer);
-            out.push(Effect::Tell { to: contact, word: Word::Leave });
+            out.push(Effect::Tell { to: contact, word: ControlMessage::Leave });
         } else {
-            link.only_announce();
+            link.prune();
         }
     }
 
@@ -176,7 +177,7 @@ impl<M: Body> Tree<M> {
     /// Closes all links and notifies the neighbours.
     pub fn leave(&mut self, out: &mut Vec<Effect<M>>) {
         for (_, link) in std::mem::take(&mut self.links) {
-            out.push(Effect::Tell { to: link.contact, word: Word::Leave });
+            out.push(Effect::Tell { to: link.contact, word: ControlMessage::Leave });
         }
     }
 
@@ -185,14 +186,14 @@ impl<M: Body> Tree<M> {
             if self.links.len() >= self.config.links_max {
                 if !urgent {
                     self.metrics.links_refused.inc();
-                    let others = self.some_others(&from.id, CONTACTS_MAX);
-                    return self.tell(now, from.clone(), Word::Refuse { others }, out);
+                    let others = self.sample_peers(&from.id, CONTACTS_MAX);
+                    return self.send_control(now, from.clone(), ControlMessage::Refuse { others }, out);
                 }
                 self.make_room(now, out);
             }
             self.link(now, from.clone());
         }
-        self.tell(now, from.clone(), Word::Accept, out);
+        self.send_control(now, from.clone(), ControlMessage::Accept, out);
         self.rely_on(now, from.clone(), out);
     }
 
@@ -202,14 +203,14 @@ impl<M: Body> Tree<M> {
             return;
         }
         match asked {
-            Some(Asked { contact, .. }) if self.links.len() < self.config.links_max => {
+            Some(LinkRequest { contact, .. }) if self.links.len() < self.config.links_max => {
                 self.link(now, contact.clone());
                 // The new neighbour may not know any other peers yet.
                 self.exchange(now, contact.clone(), out);
                 self.rely_on(now, contact, out);
                 self.timers.set_by(Timer::Seek, now);
             }
-            _ => self.tell(now, from.clone(), Word::Leave, out),
+            _ => self.send_control(now, from.clone(), ControlMessage::Leave, out),
         }
     }
 
@@ -248,8 +249,13 @@ impl<M: Body> Tree<M> {
             return;
         }
         if reply {
-            let answer = self.some_others(&from.id, CONTACTS_MAX);
-            self.tell(now, from.clone(), Word::Others { others: answer, reply: false }, out);
+            let answer = self.sample_peers(&from.id, CONTACTS_MAX);
+            self.send_control(
+                now,
+                from.clone(),
+                ControlMessage::Others { others: answer, reply: false },
+                out,
+            );
         }
         self.learn(now, others);
     }
@@ -266,36 +272,37 @@ impl<M: Body> Tree<M> {
         while self.links.len() + self.asked.len() < self.config.links_wanted && self.asked.len() < ASKED_MAX {
             let Some(contact) = self.draw(now) else { break };
             let until = now + self.config.ask_timeout;
-            self.asked.insert(contact.id, Asked { contact: contact.clone(), until });
-            self.tell(now, contact, Word::Ask { urgent }, out);
+            self.asked.insert(contact.id, LinkRequest { contact: contact.clone(), until });
+            self.send_control(now, contact, ControlMessage::Ask { urgent }, out);
         }
         if urgent && self.asked.is_empty() {
             out.push(Effect::Alone);
         }
         let first = self.asked.values().map(|asked| asked.until).min();
         if let Some(at) =
-            first.or_else(|| (self.links.len() < self.config.links_wanted).then(|| now + SEEK_AGAIN))
+            first.or_else(|| (self.links.len() < self.config.links_wanted).then(|| now + SEEK_INTERVAL))
         {
             self.timers.set(Timer::Seek, at);
         }
     }
 
     /// Sends keep-alives on idle links, and drops links that have timed out.
-    pub(super) fn keep(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
+    pub(super) fn keep_alive(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         let silent: Vec<NodeId> = self
             .links
             .iter()
-            .filter(|(_, link)| now.since(link.heard) > self.config.silence_max)
+            .filter(|(_, link)| now.since(link.last_received) > self.config.silence_max)
             .map(|(id, _)| *id)
             .collect();
         silent.iter().for_each(|id| self.on_lost(now, id));
-        let quiet = self.links.values_mut().filter(|link| now.since(link.told) >= self.config.keep_alive);
+        let quiet =
+            self.links.values_mut().filter(|link| now.since(link.last_sent) >= self.config.keep_alive);
         for link in quiet {
-            link.told = now;
+            link.last_sent = now;
             link.was_slow = false;
-            out.push(Effect::Tell { to: link.contact.clone(), word: Word::Have(Vec::new()) });
+            out.push(Effect::Tell { to: link.contact.clone(), word: ControlMessage::Have(Vec::new()) });
         }
-        self.timers.set(Timer::Keep, now + self.config.keep_alive);
+        self.timers.set(Timer::KeepAlive, now + self.config.keep_alive);
     }
 
     /// Exchanges contacts with a random neighbour.
@@ -308,17 +315,20 @@ impl<M: Body> Tree<M> {
 
     /// Sends a sample of contacts to a neighbour and requests one in return.
     fn exchange(&mut self, now: Timestamp, to: Contact, out: &mut Vec<Effect<M>>) {
-        let mut others = self.some_others(&to.id, CONTACTS_MAX - 1);
+        let mut others = self.sample_peers(&to.id, CONTACTS_MAX - 1);
         others.push(self.me.clone());
-        self.tell(now, to, Word::Others { others, reply: true }, out);
+        self.send_control(now, to, ControlMessage::Others { others, reply: true }, out);
     }
 
     /// Sends the queued announcements.
     pub(super) fn flush(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
         for link in self.links.values_mut() {
             for spans in std::mem::take(&mut link.waiting).chunks(SPANS_MAX) {
-                link.told = now;
-                out.push(Effect::Tell { to: link.contact.clone(), word: Word::Have(spans.to_vec()) });
+                link.last_sent = now;
+                out.push(Effect::Tell {
+                    to: link.contact.clone(),
+                    word: ControlMessage::Have(spans.to_vec()),
+                });
             }
         }
     }
@@ -333,7 +343,7 @@ impl<M: Body> Tree<M> {
     /// Asks a neighbour to push all messages, if this node is unlisted.
     pub(super) fn rely_on(&mut self, now: Timestamp, neighbour: Contact, out: &mut Vec<Effect<M>>) {
         if self.is_unlisted() {
-            self.tell(now, neighbour, Word::Want { spans: Vec::new(), graft: true }, out);
+            self.send_control(now, neighbour, ControlMessage::Want { spans: Vec::new(), graft: true }, out);
         }
     }
 
@@ -354,7 +364,7 @@ impl<M: Body> Tree<M> {
 
     /// Evicts a random neighbour, preferring one that is lazy in both directions.
     fn make_room(&mut self, now: Timestamp, out: &mut Vec<Effect<M>>) {
-        let feeds = |peer: &NodeId| self.streams.values().any(|stream| stream.feeder.as_ref() == Some(peer));
+        let feeds = |peer: &NodeId| self.streams.values().any(|stream| stream.parent.as_ref() == Some(peer));
         let lazy = self.links.iter().filter(|(peer, link)| !link.is_eager() && !feeds(peer));
         let lazy = lazy.map(|(_, link)| link.contact.clone());
         let drawn = lazy.choose(&mut self.rng);
@@ -362,28 +372,28 @@ impl<M: Body> Tree<M> {
         if let Some(contact) = drawn.or_else(any) {
             self.unlink(now, &contact.id);
             self.pause(now, &contact.id);
-            out.push(Effect::Tell { to: contact, word: Word::Leave });
+            out.push(Effect::Tell { to: contact, word: ControlMessage::Leave });
         }
     }
 
     /// Picks a random candidate from the passive view.
     fn draw(&mut self, now: Timestamp) -> Option<Contact> {
-        let free = self.known.iter().filter(|(id, known)| {
+        let free = self.passive.iter().filter(|(id, known)| {
             known.not_before <= now && !self.links.contains_key(id) && !self.asked.contains_key(id)
         });
         free.map(|(_, known)| known.contact.clone()).choose(&mut self.rng)
     }
 
     fn pause(&mut self, now: Timestamp, peer: &NodeId) {
-        if let Some(known) = self.known.get_mut(peer) {
-            known.not_before = now + PAUSE;
+        if let Some(known) = self.passive.get_mut(peer) {
+            known.not_before = now + REQUEST_BACKOFF;
         }
     }
 
     /// Samples the active and passive views, excluding `to`.
-    fn some_others(&mut self, to: &NodeId, count: usize) -> Vec<Contact> {
+    fn sample_peers(&mut self, to: &NodeId, count: usize) -> Vec<Contact> {
         let linked = self.links.values().map(|link| &link.contact);
-        let all = linked.chain(self.known.values().map(|known| &known.contact));
+        let all = linked.chain(self.passive.values().map(|known| &known.contact));
         let mut others: Vec<Contact> =
             all.filter(|contact| contact.id != *to).cloned().sample(&mut self.rng, count);
         others.sort_unstable_by_key(|contact| contact.id);

@@ -9,8 +9,8 @@ use rand::rngs::StdRng;
 
 use super::cache::Cache;
 use super::config::TreeConfig;
-use super::effect::{Body, Effect, Parcel, StreamId, Word};
-use super::links::{Asked, Known, Link};
+use super::effect::{Body, ControlMessage, Effect, Gossip, StreamId};
+use super::links::{Link, LinkRequest, PassivePeer};
 use super::metrics::TreeMetrics;
 use super::stream::Stream;
 
@@ -22,7 +22,7 @@ const SETTLED: Duration = Duration::from_secs(5);
 const SETTLED_UNLISTED: Duration = Duration::from_millis(1_500);
 
 /// Maximum number of streams known only from announcements.
-const UNBORN_MAX: usize = 64;
+const ANNOUNCED_ONLY_MAX: usize = 64;
 
 /// State machine for one node's membership in one tree.
 ///
@@ -35,8 +35,8 @@ pub struct Tree<M> {
     pub(super) metrics: TreeMetrics,
     pub(super) rng: StdRng,
     pub(super) links: BTreeMap<NodeId, Link>,
-    pub(super) known: BTreeMap<NodeId, Known>,
-    pub(super) asked: BTreeMap<NodeId, Asked>,
+    pub(super) passive: BTreeMap<NodeId, PassivePeer>,
+    pub(super) asked: BTreeMap<NodeId, LinkRequest>,
     pub(super) streams: BTreeMap<NodeId, Stream<M>>,
     pub(super) cache: Cache<M>,
     pub(super) timers: Timers<Timer>,
@@ -57,7 +57,7 @@ pub(super) enum Timer {
     /// Request more links.
     Seek,
     /// Send keep-alives and drop timed-out links.
-    Keep,
+    KeepAlive,
     /// Exchange contacts with a neighbour.
     Shuffle,
     /// Announce recent messages again.
@@ -77,7 +77,7 @@ impl<M: Body> Tree<M> {
     /// Creates a member with no links. `seed` seeds its random number generator.
     pub fn new(now: Timestamp, me: Contact, config: TreeConfig, metrics: TreeMetrics, seed: u64) -> Self {
         let mut timers = Timers::default();
-        timers.set(Timer::Keep, now + config.keep_alive);
+        timers.set(Timer::KeepAlive, now + config.keep_alive);
         timers.set(Timer::Shuffle, now + config.shuffle_interval);
         Self {
             cache: Cache::new(config.cache_messages, config.cache_bytes, config.cache_ttl),
@@ -86,7 +86,7 @@ impl<M: Body> Tree<M> {
             metrics,
             rng: StdRng::seed_from_u64(seed),
             links: BTreeMap::new(),
-            known: BTreeMap::new(),
+            passive: BTreeMap::new(),
             asked: BTreeMap::new(),
             streams: BTreeMap::new(),
             timers,
@@ -108,7 +108,7 @@ impl<M: Body> Tree<M> {
                 Timer::Repair(origin) => self.repair(now, origin, out),
                 Timer::Open(origin) => self.open(origin, out),
                 Timer::Seek => self.seek(now, out),
-                Timer::Keep => self.keep(now, out),
+                Timer::KeepAlive => self.keep_alive(now, out),
                 Timer::Shuffle => self.shuffle(now, out),
                 Timer::Repeat => self.repeat(now),
             }
@@ -151,61 +151,74 @@ impl<M: Body> Tree<M> {
     }
 
     /// Handles a control message from another node.
-    pub fn on_word(&mut self, now: Timestamp, from: &Contact, word: Word, out: &mut Vec<Effect<M>>) {
+    pub fn on_control(
+        &mut self,
+        now: Timestamp,
+        from: &Contact,
+        word: ControlMessage,
+        out: &mut Vec<Effect<M>>,
+    ) {
         let is_linked = self.hear(now, &from.id);
         match word {
-            Word::Ask { urgent } => self.on_ask(now, from, urgent, out),
-            Word::Accept => self.on_accept(now, from, out),
-            Word::Refuse { others } => self.on_refuse(now, &from.id, others, out),
-            Word::Leave => self.on_leave(now, &from.id, out),
-            Word::Others { others, reply } => self.on_others(now, from, others, reply, out),
-            Word::Prune => {
+            ControlMessage::Ask { urgent } => self.on_ask(now, from, urgent, out),
+            ControlMessage::Accept => self.on_accept(now, from, out),
+            ControlMessage::Refuse { others } => self.on_refuse(now, &from.id, others, out),
+            ControlMessage::Leave => self.on_leave(now, &from.id, out),
+            ControlMessage::Others { others, reply } => self.on_others(now, from, others, reply, out),
+            ControlMessage::Prune => {
                 if let Some(link) = self.links.get_mut(&from.id) {
-                    link.only_announce();
+                    link.prune();
                 }
             }
-            Word::Have(spans) if is_linked => self.on_have(now, from.id, &spans, out),
-            Word::Want { spans, graft } if is_linked => self.on_want(from.id, &spans, graft, out),
+            ControlMessage::Have(spans) if is_linked => self.on_have(now, from.id, &spans, out),
+            ControlMessage::Want { spans, graft } if is_linked => self.on_want(from.id, &spans, graft, out),
             // The sender assumes a link that does not exist.
-            Word::Have(_) | Word::Want { .. } => self.tell(now, from.clone(), Word::Leave, out),
+            ControlMessage::Have(_) | ControlMessage::Want { .. } => {
+                self.send_control(now, from.clone(), ControlMessage::Leave, out);
+            }
         }
     }
 
     /// Handles a message from a neighbour, or from its publisher, which needs no link.
-    pub fn on_parcel(&mut self, now: Timestamp, from: NodeId, parcel: Parcel<M>, out: &mut Vec<Effect<M>>) {
+    pub fn on_gossip(&mut self, now: Timestamp, from: NodeId, gossip: Gossip<M>, out: &mut Vec<Effect<M>>) {
         let is_linked = self.hear(now, &from);
-        let origin = parcel.stream.origin;
-        let number = parcel.number;
-        if !is_linked && from != origin && !parcel.answer {
-            return self.tell(now, Contact { id: from, addrs: Vec::new() }, Word::Leave, out);
+        let origin = gossip.stream.origin;
+        let number = gossip.number;
+        if !is_linked && from != origin && !gossip.answer {
+            return self.send_control(
+                now,
+                Contact { id: from, addrs: Vec::new() },
+                ControlMessage::Leave,
+                out,
+            );
         }
         if origin == self.me.id {
-            return self.came_twice(now, from, &parcel, out);
+            return self.on_duplicate(now, from, &gossip, out);
         }
         let is_settled = self.is_settled(now);
-        let Some(stream) = self.stream(now, parcel.stream) else { return };
+        let Some(stream) = self.stream(now, gossip.stream) else { return };
         if stream.has(number) {
-            return self.came_twice(now, from, &parcel, out);
+            return self.on_duplicate(now, from, &gossip, out);
         }
         let begins = if stream.reorder.is_open() {
             // Earlier messages were sent directly.
             stream.reorder.floor()
         } else if is_settled {
-            parcel.since
+            gossip.since
         } else {
             number
         };
-        let have = self.note_arrival(now, from, &parcel, begins);
-        self.cache.put(now, parcel.clone());
-        self.spread(now, &have, &parcel, out);
+        let have = self.note_arrival(now, from, &gossip, begins);
+        self.cache.put(now, gossip.clone());
+        self.spread(now, &have, &gossip, out);
         // A new member also gets direct copies, and an earlier one may still be delayed by a handshake.
-        let opening = match (is_settled, parcel.continued) {
+        let opening = match (is_settled, gossip.continued) {
             _ if self.is_unlisted => Duration::ZERO,
             (false, _) => SETTLED,
             (true, true) => self.config.opening,
             (true, false) => Duration::ZERO,
         };
-        self.put_in_order(now, parcel, opening, out);
+        self.put_in_order(now, gossip, opening, out);
         self.timers.set_by(Timer::Repeat, now + self.config.repeat_interval);
     }
 
@@ -213,17 +226,17 @@ impl<M: Body> Tree<M> {
     ///
     /// If a neighbour depends on this node for all messages, a forwardable copy is requested from the
     /// publisher.
-    pub fn on_direct(&mut self, now: Timestamp, parcel: Parcel<M>, out: &mut Vec<Effect<M>>) {
-        let patience = self.config.patience;
-        let origin = parcel.stream.origin;
-        let number = parcel.number;
-        let Some(stream) = self.stream(now, parcel.stream) else { return };
+    pub fn on_direct(&mut self, now: Timestamp, gossip: Gossip<M>, out: &mut Vec<Effect<M>>) {
+        let graft_timeout = self.config.patience;
+        let origin = gossip.stream.origin;
+        let number = gossip.number;
+        let Some(stream) = self.stream(now, gossip.stream) else { return };
         if !stream.reorder.is_open() {
             stream.reorder.open_by(number);
         }
         let gaps = stream.reorder.gaps_before(number);
-        if stream.reorder.put(parcel) {
-            gaps.into_iter().for_each(|gap| stream.missing_from(now, gap, now + patience, origin));
+        if stream.reorder.put(gossip) {
+            gaps.into_iter().for_each(|gap| stream.missing_from(now, gap, now + graft_timeout, origin));
         }
         let has_copy = stream.has(number);
         stream.missing.remove(&number);
@@ -239,19 +252,19 @@ impl<M: Body> Tree<M> {
     }
 
     /// Broadcasts a message published by this node. Message numbers must be consecutive.
-    pub fn publish(&mut self, now: Timestamp, parcel: Parcel<M>, out: &mut Vec<Effect<M>>) {
-        self.cache.put(now, parcel.clone());
-        if let Some(own) = self.stream(now, parcel.stream) {
-            own.arrived(&parcel, parcel.number);
-            own.heard = now;
+    pub fn publish(&mut self, now: Timestamp, gossip: Gossip<M>, out: &mut Vec<Effect<M>>) {
+        self.cache.put(now, gossip.clone());
+        if let Some(own) = self.stream(now, gossip.stream) {
+            own.arrived(&gossip, gossip.number);
+            own.last_received = now;
         }
-        self.spread(now, &[], &parcel, out);
+        self.spread(now, &[], &gossip, out);
         self.timers.set_by(Timer::Repeat, now + self.config.repeat_interval);
     }
 
     /// Records activity from `peer`. Returns `false` if it is not a neighbour.
     fn hear(&mut self, now: Timestamp, peer: &NodeId) -> bool {
-        self.links.get_mut(peer).map(|link| link.heard = now).is_some()
+        self.links.get_mut(peer).map(|link| link.last_received = now).is_some()
     }
 
     /// Returns the state for `id`, resetting it if the publisher has restarted its numbering. Returns `None`
@@ -273,7 +286,7 @@ impl<M: Body> Tree<M> {
     }
 
     fn forget_quietest(&mut self) {
-        let quietest = self.streams.iter().min_by_key(|(_, stream)| stream.heard).map(|(id, _)| *id);
+        let quietest = self.streams.iter().min_by_key(|(_, stream)| stream.last_received).map(|(id, _)| *id);
         if let Some(origin) = quietest {
             self.forget_stream(&origin);
         }
@@ -287,8 +300,8 @@ impl<M: Body> Tree<M> {
     }
 
     /// Returns whether another stream may be created from an announcement alone.
-    pub(super) fn has_room_for_unborn(&self) -> bool {
-        self.streams.values().filter(|stream| stream.seen.is_none()).count() < UNBORN_MAX
+    pub(super) fn has_room_for_announced_stream(&self) -> bool {
+        self.streams.values().filter(|stream| stream.seen.is_none()).count() < ANNOUNCED_ONLY_MAX
     }
 
     /// Buffers a message and delivers all that are in order. Delivery of a new stream is delayed by
@@ -296,13 +309,13 @@ impl<M: Body> Tree<M> {
     fn put_in_order(
         &mut self,
         now: Timestamp,
-        parcel: Parcel<M>,
+        gossip: Gossip<M>,
         opening: Duration,
         out: &mut Vec<Effect<M>>,
     ) {
-        let origin = parcel.stream.origin;
+        let origin = gossip.stream.origin;
         let Some(stream) = self.streams.get_mut(&origin) else { return };
-        stream.reorder.put(parcel);
+        stream.reorder.put(gossip);
         if !stream.reorder.is_open() {
             if opening.is_zero() {
                 stream.reorder.open(stream.began);
@@ -323,8 +336,8 @@ impl<M: Body> Tree<M> {
 
     pub(super) fn deliver(&mut self, origin: NodeId, out: &mut Vec<Effect<M>>) {
         let Some(stream) = self.streams.get_mut(&origin) else { return };
-        while let Some(parcel) = stream.reorder.take() {
-            out.push(Effect::Deliver(parcel));
+        while let Some(gossip) = stream.reorder.take() {
+            out.push(Effect::Deliver(gossip));
         }
         let floor = stream.reorder.floor();
         if stream.missing.first_key_value().is_some_and(|(first, _)| *first < floor) {
@@ -333,9 +346,15 @@ impl<M: Body> Tree<M> {
     }
 
     /// Sends a control message, and postpones the link's next keep-alive.
-    pub(super) fn tell(&mut self, now: Timestamp, to: Contact, word: Word, out: &mut Vec<Effect<M>>) {
+    pub(super) fn send_control(
+        &mut self,
+        now: Timestamp,
+        to: Contact,
+        word: ControlMessage,
+        out: &mut Vec<Effect<M>>,
+    ) {
         if let Some(link) = self.links.get_mut(&to.id) {
-            link.told = now;
+            link.last_sent = now;
         }
         out.push(Effect::Tell { to, word });
     }

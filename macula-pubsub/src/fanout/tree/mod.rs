@@ -19,7 +19,7 @@
 //! # Example
 //! ```
 //! use macula_proto::{Contact, NodeId, Timestamp};
-//! use macula_pubsub::tree::{Body, Effect, Parcel, StreamId, Tree, TreeConfig, TreeMetrics, Word};
+//! use macula_pubsub::tree::{Body, ControlMessage, Effect, Gossip, StreamId, Tree, TreeConfig, TreeMetrics};
 //!
 //! #[derive(Clone, Debug, PartialEq)]
 //! struct Text(&'static str);
@@ -30,18 +30,20 @@
 //! }
 //!
 //! let contact = |n| Contact { id: NodeId::from_bytes([n; 32]), addrs: Vec::new() };
-//! let (now, mut out) = (Timestamp::ZERO, Vec::new());
+//! let now = Timestamp::ZERO;
+//! let mut out = Vec::new();
 //! let mut tree = Tree::new(now, contact(1), TreeConfig::default(), TreeMetrics::default(), 7);
-//! tree.on_word(now, &contact(2), Word::Ask { urgent: true }, &mut out);
-//! assert_eq!(out, [Effect::Tell { to: contact(2), word: Word::Accept }]);
+//! tree.on_control(now, &contact(2), ControlMessage::Ask { urgent: true }, &mut out);
+//! assert_eq!(out, [Effect::Tell { to: contact(2), word: ControlMessage::Accept }]);
 //!
 //! // The neighbour asks for eager push.
-//! tree.on_word(now, &contact(2), Word::Want { spans: Vec::new(), graft: true }, &mut out);
+//! tree.on_control(now, &contact(2), ControlMessage::Want { spans: Vec::new(), graft: true }, &mut out);
 //! out.clear();
 //! let stream = StreamId { origin: contact(1).id, run: 1 };
-//! let hello = Parcel { stream, number: 1, since: 1, continued: false, hops: 0, answer: false, body: Text("hello") };
+//! let body = Text("hello");
+//! let hello = Gossip { stream, number: 1, since: 1, continued: false, hops: 0, answer: false, body };
 //! tree.publish(now, hello.clone(), &mut out);
-//! assert_eq!(out, [Effect::Push { to: vec![contact(2).id], parcel: Parcel { hops: 1, ..hello } }]);
+//! assert_eq!(out, [Effect::Push { to: vec![contact(2).id], parcel: Gossip { hops: 1, ..hello } }]);
 //! ```
 
 mod cache;
@@ -57,7 +59,11 @@ mod stream;
 pub(crate) use cache::Cache;
 pub use config::TreeConfig;
 pub use effect::{
-    Body, CONTACTS_MAX, Effect, HOPS_UNKNOWN, Parcel, SPAN_NUMBERS_MAX, SPANS_MAX, Span, StreamId, Word,
+    Body, CONTACTS_MAX, ControlMessage, Effect, Gossip, HOPS_UNKNOWN, SPAN_NUMBERS_MAX, SPANS_MAX, Span,
+    StreamId,
 };
 pub use machine::{LinkInfo, Tree};
 pub use metrics::TreeMetrics;
+
+#[allow(deprecated, reason = "re-exports the former names")]
+pub use crate::deprecated::{Parcel, Word};

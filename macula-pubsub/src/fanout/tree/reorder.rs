@@ -9,14 +9,14 @@
 
 use std::collections::BTreeMap;
 
-use super::effect::Parcel;
+use super::effect::Gossip;
 
 #[derive(Debug)]
 pub(super) struct Reorder<M> {
     /// Next number to deliver, or `None` until the start of the stream is known.
     next: Option<u64>,
     /// Buffered messages; `None` marks a lost one.
-    held: BTreeMap<u64, Option<Parcel<M>>>,
+    held: BTreeMap<u64, Option<Gossip<M>>>,
     held_max: usize,
 }
 
@@ -57,12 +57,12 @@ impl<M> Reorder<M> {
     }
 
     /// Buffers a message. Returns `false` if it is already buffered or delivered.
-    pub(super) fn put(&mut self, parcel: Parcel<M>) -> bool {
-        let number = parcel.number;
+    pub(super) fn put(&mut self, gossip: Gossip<M>) -> bool {
+        let number = gossip.number;
         let is_new =
             self.next.is_none_or(|next| number >= next) && self.held.get(&number).is_none_or(Option::is_none);
         if is_new {
-            self.held.insert(number, Some(parcel));
+            self.held.insert(number, Some(gossip));
         }
         if self.held.len() > self.held_max {
             self.open_at_first();
@@ -78,17 +78,17 @@ impl<M> Reorder<M> {
     }
 
     /// Takes the next message in order, skipping a gap if the buffer is over capacity.
-    pub(super) fn take(&mut self) -> Option<Parcel<M>> {
+    pub(super) fn take(&mut self) -> Option<Gossip<M>> {
         loop {
             let next = self.next?;
             let first = *self.held.keys().next()?;
             if first > next && self.held.len() <= self.held_max {
                 return None;
             }
-            let parcel = self.held.remove(&first)?;
+            let gossip = self.held.remove(&first)?;
             self.next = Some(first + 1);
-            if parcel.is_some() {
-                return parcel;
+            if gossip.is_some() {
+                return gossip;
             }
         }
     }
@@ -108,15 +108,15 @@ mod tests {
 
     fn put(reorder: &mut Reorder<()>, number: u64) -> bool {
         let stream = StreamId { origin: NodeId::from_bytes([1; 32]), run: 1 };
-        reorder.put(Parcel { stream, number, since: 1, continued: false, hops: 0, answer: false, body: () })
+        reorder.put(Gossip { stream, number, since: 1, continued: false, hops: 0, answer: false, body: () })
     }
 
     fn taken(reorder: &mut Reorder<()>) -> Vec<u64> {
-        std::iter::from_fn(|| reorder.take()).map(|parcel| parcel.number).collect()
+        std::iter::from_fn(|| reorder.take()).map(|gossip| gossip.number).collect()
     }
 
     #[test]
-    fn what_comes_out_of_turn_waits() {
+    fn out_of_order_messages_are_buffered() {
         let mut reorder = Reorder::new(10);
         reorder.open(3);
         assert!(
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_up_is_skipped_unless_it_comes_after_all() {
+    fn lost_messages_are_skipped_unless_they_arrive() {
         let mut reorder = Reorder::new(10);
         reorder.open(1);
         put(&mut reorder, 3);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_wait_than_there_is_room_for() {
+    fn overflow_skips_the_gap() {
         let mut reorder = Reorder::new(3);
         reorder.open(1);
         (2..5).for_each(|number| assert!(put(&mut reorder, number)));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_closed_until_it_is_known_where_the_stream_begins() {
+    fn delivery_waits_for_stream_start() {
         let mut reorder = Reorder::new(10);
         for number in [9, 7, 8] {
             put(&mut reorder, number);

@@ -18,12 +18,14 @@ use std::time::Duration;
 use macula_proto::{Contact, NodeId, Timestamp};
 use rand::RngExt as _;
 
-use super::effect::{Body, Effect, HOPS_UNKNOWN, Parcel, SPAN_NUMBERS_MAX, SPANS_MAX, Span, StreamId, Word};
+use super::effect::{
+    Body, ControlMessage, Effect, Gossip, HOPS_UNKNOWN, SPAN_NUMBERS_MAX, SPANS_MAX, Span, StreamId,
+};
 use super::machine::{Timer, Tree};
 use super::stream::{Missing, Stream, as_spans};
 
 /// Minimum interval between prunes sent to one neighbour.
-const PRUNE_PAUSE: Duration = Duration::from_millis(200);
+const PRUNE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Maximum number of messages sent in response to one request.
 const ANSWERS_MAX: usize = 256;
@@ -37,10 +39,10 @@ impl<M: Body> Tree<M> {
         &mut self,
         now: Timestamp,
         have: &[NodeId],
-        parcel: &Parcel<M>,
+        gossip: &Gossip<M>,
         out: &mut Vec<Effect<M>>,
     ) {
-        let Parcel { stream, number, answer, hops, .. } = *parcel;
+        let Gossip { stream, number, answer, hops, .. } = *gossip;
         let mut to = Vec::new();
         for (peer, link) in &mut self.links {
             if have.contains(peer) || *peer == stream.origin {
@@ -50,7 +52,7 @@ impl<M: Body> Tree<M> {
             // If this node had to request the message, its children have probably requested it elsewhere by
             // now.
             if is_fed && !answer {
-                link.told = now;
+                link.last_sent = now;
                 to.push(*peer);
             } else {
                 let hops = HOPS_UNKNOWN;
@@ -60,7 +62,7 @@ impl<M: Body> Tree<M> {
         }
         if !to.is_empty() {
             self.metrics.pushed.inc_by(to.len() as u64);
-            out.push(Effect::Push { to, parcel: Parcel { hops: hops.saturating_add(1), ..parcel.clone() } });
+            out.push(Effect::Push { to, parcel: Gossip { hops: hops.saturating_add(1), ..gossip.clone() } });
         }
     }
 
@@ -69,52 +71,52 @@ impl<M: Body> Tree<M> {
         &mut self,
         now: Timestamp,
         from: NodeId,
-        parcel: &Parcel<M>,
+        gossip: &Gossip<M>,
         begins: u64,
     ) -> Vec<NodeId> {
-        let Some(stream) = self.streams.get_mut(&parcel.stream.origin) else { return Vec::new() };
-        stream.heard = now;
-        let mut have = stream.missing.get(&parcel.number).map(Missing::holders).unwrap_or_default();
+        let Some(stream) = self.streams.get_mut(&gossip.stream.origin) else { return Vec::new() };
+        stream.last_received = now;
+        let mut have = stream.missing.get(&gossip.number).map(Missing::holders).unwrap_or_default();
         have.push(from);
         // Messages before the first one received are not being pushed here, so request them at once.
         let due = if stream.seen.is_some() { now + self.config.patience } else { now };
-        for gap in stream.arrived(parcel, begins) {
+        for gap in stream.arrived(gossip, begins) {
             stream.missing_from(now, gap, due, from);
         }
-        if !parcel.answer && self.links.contains_key(&from) {
-            stream.feeder = Some(from);
+        if !gossip.answer && self.links.contains_key(&from) {
+            stream.parent = Some(from);
         }
         have
     }
 
     /// Handles a duplicate, pruning the link unless the copy was expected.
-    pub(super) fn came_twice(
+    pub(super) fn on_duplicate(
         &mut self,
         now: Timestamp,
         from: NodeId,
-        parcel: &Parcel<M>,
+        gossip: &Gossip<M>,
         out: &mut Vec<Effect<M>>,
     ) {
         self.metrics.duplicates.inc();
-        let feeder = self.streams.get(&parcel.stream.origin).and_then(|stream| stream.feeder);
-        let is_expected = parcel.answer || feeder == Some(from);
+        let parent = self.streams.get(&gossip.stream.origin).and_then(|stream| stream.parent);
+        let is_expected = gossip.answer || parent == Some(from);
         let Some(link) = self.links.get_mut(&from).filter(|_| !is_expected) else { return };
-        if link.pruned.is_some_and(|at| now.since(at) < PRUNE_PAUSE) {
+        if link.pruned.is_some_and(|at| now.since(at) < PRUNE_INTERVAL) {
             return;
         }
         link.pruned = Some(now);
         let contact = link.contact.clone();
         self.metrics.prunes.inc();
-        self.tell(now, contact.clone(), Word::Prune, out);
+        self.send_control(now, contact.clone(), ControlMessage::Prune, out);
         // A prune applies to all publishers, so graft the others again with empty spans.
-        let fed = self.streams.iter().filter(|(_, stream)| stream.feeder == Some(from));
+        let fed = self.streams.iter().filter(|(_, stream)| stream.parent == Some(from));
         let nothing_of = |(origin, stream): (&NodeId, &Stream<M>)| {
             let stream = StreamId { origin: *origin, run: stream.run };
             Span { stream, first: 1, last: 0, hops: HOPS_UNKNOWN, late: false }
         };
         let spans: Vec<Span> = fed.take(SPANS_MAX).map(nothing_of).collect();
         if !spans.is_empty() {
-            self.tell(now, contact, Word::Want { spans, graft: true }, out);
+            self.send_control(now, contact, ControlMessage::Want { spans, graft: true }, out);
         }
     }
 
@@ -127,7 +129,7 @@ impl<M: Body> Tree<M> {
                 continue;
             }
             let jitter = self.rng.random_range(0..=self.config.patience.as_millis() as u64 / 2);
-            let patience = self.config.patience + Duration::from_millis(jitter);
+            let graft_timeout = self.config.patience + Duration::from_millis(jitter);
             let unasked_max = self.config.held_max / 2;
             let Some(stream) = self.stream(now, span.stream) else { continue };
             // If nothing has arrived on this stream yet, it starts at the newest announced message.
@@ -141,8 +143,8 @@ impl<M: Body> Tree<M> {
                 // If the sender was the parent, it has stopped pushing.
                 stream.lose(&from);
             }
-            let is_pushed = stream.feeder.is_some_and(|feeder| feeder != from);
-            let due = if is_pushed { now + patience } else { now };
+            let is_pushed = stream.parent.is_some_and(|parent| parent != from);
+            let due = if is_pushed { now + graft_timeout } else { now };
             lacking.into_iter().for_each(|number| stream.missing_from(now, number, due, from));
             // Request early if the reorder buffer could overflow while waiting.
             let unasked = stream.missing.values().filter(|missing| !missing.was_asked_for()).count();
@@ -157,7 +159,7 @@ impl<M: Body> Tree<M> {
     /// Returns whether an announcement may create this stream. Only a message can replace the stream of a
     /// known publisher.
     fn may_begin(&self, stream: StreamId) -> bool {
-        !self.streams.contains_key(&stream.origin) && self.has_room_for_unborn()
+        !self.streams.contains_key(&stream.origin) && self.has_room_for_announced_stream()
     }
 
     /// Handles a request for messages, and grafts the link if asked to.
@@ -165,20 +167,17 @@ impl<M: Body> Tree<M> {
         let spans = &spans[..spans.len().min(SPANS_MAX)];
         if graft && let Some(link) = self.links.get_mut(&from) {
             let origins = spans.iter().map(|span| span.stream.origin);
-            link.push_from_now_on(
-                origins.filter(|origin| self.streams.contains_key(origin)),
-                spans.is_empty(),
-            );
+            link.graft(origins.filter(|origin| self.streams.contains_key(origin)), spans.is_empty());
         }
         let numbers = spans.iter().filter(|span| span.first <= span.last).flat_map(|span| {
             let last = span.last.min(span.first.saturating_add(SPAN_NUMBERS_MAX - 1));
             (span.first..=last).map(|number| (span.stream, number))
         });
         for (stream, number) in numbers.take(ANSWERS_MAX) {
-            if let Some(parcel) = self.cache.get(stream, number) {
-                let parcel = Parcel { hops: parcel.hops.saturating_add(1), answer: true, ..parcel.clone() };
+            if let Some(gossip) = self.cache.get(stream, number) {
+                let gossip = Gossip { hops: gossip.hops.saturating_add(1), answer: true, ..gossip.clone() };
                 self.metrics.answered.inc();
-                out.push(Effect::Push { to: vec![from], parcel });
+                out.push(Effect::Push { to: vec![from], parcel: gossip });
             }
         }
     }
@@ -195,10 +194,11 @@ impl<M: Body> Tree<M> {
                 seen.insert(*number);
             }
         }
-        let is_unborn = stream.seen.is_none() && stream.missing.is_empty() && !stream.reorder.is_open();
+        let is_announced_only =
+            stream.seen.is_none() && stream.missing.is_empty() && !stream.reorder.is_open();
         self.metrics.lost.inc_by(lost.len() as u64);
         self.deliver(origin, out);
-        if is_unborn {
+        if is_announced_only {
             self.forget_stream(&origin);
         } else {
             self.ask(now, origin, out);
@@ -207,7 +207,7 @@ impl<M: Body> Tree<M> {
 
     /// Requests the missing messages whose retry is due, along with all that have not been requested yet.
     pub(super) fn ask(&mut self, now: Timestamp, origin: NodeId, out: &mut Vec<Effect<M>>) {
-        let patience = self.config.patience;
+        let graft_timeout = self.config.patience;
         let Some(stream) = self.streams.get_mut(&origin) else { return };
         let id = StreamId { origin, run: stream.run };
         let mut requests: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
@@ -217,16 +217,16 @@ impl<M: Body> Tree<M> {
                 continue;
             }
             // Wait longer for the first answer, which may just be slow. Later attempts suggest packet loss.
-            missing.due = now + if was_asked_for { patience } else { 2 * patience };
+            missing.due = now + if was_asked_for { graft_timeout } else { 2 * graft_timeout };
             if let Some(holder) = missing.next_holder() {
                 requests.entry(holder).or_default().push(*number);
             }
         }
-        let is_fed = stream.feeder.is_some_and(|feeder| requests.contains_key(&feeder));
-        let feeder = requests.keys().copied().find(|peer| !is_fed && self.links.contains_key(peer));
-        if feeder.is_some() {
+        let is_fed = stream.parent.is_some_and(|parent| requests.contains_key(&parent));
+        let parent = requests.keys().copied().find(|peer| !is_fed && self.links.contains_key(peer));
+        if parent.is_some() {
             self.metrics.grafts.inc();
-            stream.feeder = feeder;
+            stream.parent = parent;
         }
         for (holder, numbers) in requests {
             self.metrics.wanted.inc_by(numbers.len() as u64);
@@ -235,15 +235,21 @@ impl<M: Body> Tree<M> {
             spans.truncate(SPANS_MAX);
             let contact = self.links.get(&holder).map(|link| link.contact.clone());
             let contact = contact.unwrap_or(Contact { id: holder, addrs: Vec::new() });
-            self.tell(now, contact, Word::Want { spans, graft: feeder == Some(holder) }, out);
+            self.send_control(
+                now,
+                contact,
+                ControlMessage::Want { spans, graft: parent == Some(holder) },
+                out,
+            );
         }
         self.set_repair(origin);
     }
 
     /// Announces recent messages again.
     pub(super) fn repeat(&mut self, now: Timestamp) {
-        let lately = self.config.repeat_interval * REPEATED_FOR;
-        let recent = self.streams.iter().filter(|(_, stream)| now.since(stream.heard) <= lately);
+        let recent_messages = self.config.repeat_interval * REPEATED_FOR;
+        let recent =
+            self.streams.iter().filter(|(_, stream)| now.since(stream.last_received) <= recent_messages);
         let mut recent = recent.peekable();
         if recent.peek().is_some() {
             self.timers.set(Timer::Repeat, now + self.config.repeat_interval);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use macula_proto::{NodeId, Timestamp};
 
-use super::effect::{HOPS_UNKNOWN, Parcel, SPAN_NUMBERS_MAX, Span, StreamId};
+use super::effect::{Gossip, HOPS_UNKNOWN, SPAN_NUMBERS_MAX, Span, StreamId};
 use super::reorder::Reorder;
 
 /// Number of recent message numbers tracked individually. Older ones count as seen.
@@ -43,9 +43,9 @@ pub(super) struct Stream<M> {
     /// Number at which this node joined the stream.
     pub(super) began: u64,
     /// Arrival time of the latest message.
-    pub(super) heard: Timestamp,
+    pub(super) last_received: Timestamp,
     /// The neighbour that pushes this stream eagerly, or has been asked to.
-    pub(super) feeder: Option<NodeId>,
+    pub(super) parent: Option<NodeId>,
 }
 
 impl Seen {
@@ -115,8 +115,8 @@ impl<M> Stream<M> {
             missing: BTreeMap::new(),
             reorder: Reorder::new(held_max),
             began: 0,
-            heard: now,
-            feeder: None,
+            last_received: now,
+            parent: None,
         }
     }
 
@@ -145,8 +145,8 @@ impl<M> Stream<M> {
     }
 
     /// Records a message received through the tree. Returns the earlier numbers newly found to be missing.
-    pub(super) fn arrived(&mut self, parcel: &Parcel<M>, begins: u64) -> Vec<u64> {
-        let number = parcel.number;
+    pub(super) fn arrived(&mut self, gossip: &Gossip<M>, begins: u64) -> Vec<u64> {
+        let number = gossip.number;
         if self.seen.is_none() {
             self.began = begins.min(number);
         }
@@ -155,13 +155,13 @@ impl<M> Stream<M> {
         seen.insert(number);
         let seen: &Seen = seen;
         let earliest = (highest + 1).max(number.saturating_sub(SPAN_NUMBERS_MAX)).max(self.reorder.floor());
-        self.missing.retain(|known, _| !seen.contains(*known));
+        self.missing.retain(|tracked, _| !seen.contains(*tracked));
         (earliest..number).filter(|gap| !self.missing.contains_key(gap) && !seen.contains(*gap)).collect()
     }
 
     /// Clears the parent if it is `peer`.
     pub(super) fn lose(&mut self, peer: &NodeId) {
-        self.feeder = self.feeder.filter(|feeder| feeder != peer);
+        self.parent = self.parent.filter(|parent| parent != peer);
     }
 
     /// Returns the time of the next request for a missing message.
@@ -202,18 +202,18 @@ mod tests {
 
     const STREAM: StreamId = StreamId { origin: NodeId::from_bytes([1; 32]), run: 1 };
 
-    fn parcel(number: u64) -> Parcel<()> {
-        Parcel { stream: STREAM, number, since: 1, continued: false, hops: 0, answer: false, body: () }
+    fn gossip(number: u64) -> Gossip<()> {
+        Gossip { stream: STREAM, number, since: 1, continued: false, hops: 0, answer: false, body: () }
     }
 
     #[test]
-    fn what_was_seen_is_remembered_in_bounded_room() {
+    fn seen_set_is_bounded() {
         let mut seen = Seen::new(5);
         for number in [7, 5, 9] {
             seen.insert(number);
         }
-        let known: Vec<u64> = (0..12).filter(|number| seen.contains(*number)).collect();
-        assert_eq!((known, seen.highest()), (vec![0, 1, 2, 3, 4, 5, 7, 9], 9));
+        let tracked: Vec<u64> = (0..12).filter(|number| seen.contains(*number)).collect();
+        assert_eq!((tracked, seen.highest()), (vec![0, 1, 2, 3, 4, 5, 7, 9], 9));
         seen.insert(9_000);
         assert!(seen.contains(7_000) && !seen.contains(8_500) && seen.above.len() <= REMEMBERED as usize);
         (9_001..20_000).for_each(|number| seen.insert(number));
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_have_a_message_are_asked_in_turn() {
+    fn holders_are_asked_round_robin() {
         let mut missing = Missing::new(Timestamp::ZERO, Timestamp::ZERO);
         assert_eq!(missing.next_holder(), None);
         (1..20).for_each(|n| missing.held_by(id(n)));
@@ -231,28 +231,32 @@ mod tests {
 
     #[test]
     fn gaps_are_found_from_where_the_stream_begins() {
-        let mut known = Stream::new(Timestamp::ZERO, 1, 10);
-        assert_eq!(known.arrived(&parcel(5), 3), [3, 4]);
-        assert_eq!(known.arrived(&parcel(7), 7), [6]);
+        let mut tracked = Stream::new(Timestamp::ZERO, 1, 10);
+        assert_eq!(tracked.arrived(&gossip(5), 3), [3, 4]);
+        assert_eq!(tracked.arrived(&gossip(7), 7), [6]);
         assert!(
-            !known.lacks(2) && known.lacks(3) && !known.lacks(5) && known.lacks(200) && !known.lacks(2_000)
+            !tracked.lacks(2)
+                && tracked.lacks(3)
+                && !tracked.lacks(5)
+                && tracked.lacks(200)
+                && !tracked.lacks(2_000)
         );
-        known.missing_from(Timestamp::ZERO, 3, Timestamp::ZERO + Duration::from_secs(1), id(2));
-        known.arrived(&parcel(3), 3);
-        assert!(known.missing.is_empty());
+        tracked.missing_from(Timestamp::ZERO, 3, Timestamp::ZERO + Duration::from_secs(1), id(2));
+        tracked.arrived(&gossip(3), 3);
+        assert!(tracked.missing.is_empty());
     }
 
     #[test]
-    fn the_latest_messages_are_told_as_ranges() {
-        let mut known = Stream::new(Timestamp::ZERO, 1, 10);
+    fn latest_messages_are_reported_as_spans() {
+        let mut tracked = Stream::new(Timestamp::ZERO, 1, 10);
         for number in [11, 12, 14, 15] {
-            known.arrived(&parcel(number), 11);
+            tracked.arrived(&gossip(number), 11);
         }
-        let latest = |known: &Stream<()>| -> Vec<(u64, u64)> {
-            known.latest(STREAM).iter().map(|span| (span.first, span.last)).collect()
+        let latest = |tracked: &Stream<()>| -> Vec<(u64, u64)> {
+            tracked.latest(STREAM).iter().map(|span| (span.first, span.last)).collect()
         };
-        assert_eq!(latest(&known), [(11, 12), (14, 15)]);
-        known.arrived(&parcel(1_000), 11);
-        assert_eq!(latest(&known), [(1_000, 1_000)]);
+        assert_eq!(latest(&tracked), [(11, 12), (14, 15)]);
+        tracked.arrived(&gossip(1_000), 11);
+        assert_eq!(latest(&tracked), [(1_000, 1_000)]);
     }
 }

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_may_be_written_in_several_ways() {
+    fn equivalent_notations_are_equal() {
         for (a, b) in [("0.10", "0.1"), ("1e2", "100"), ("1.5E+3", "1500.0"), ("-0.0", "0"), ("12e-1", "1.2")]
         {
             assert_eq!(number(a), number(b));

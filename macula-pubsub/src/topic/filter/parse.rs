@@ -79,10 +79,10 @@ impl<'t> Parser<'t> {
         let literal = self.literal()?;
         let rule = match (operator, &literal) {
             (Operator::Equal | Operator::Unequal, _) | (_, Literal::Text(_)) => None,
-            (Operator::BeginsWith, _) => Some("`^=` compares with a text"),
+            (Operator::BeginsWith, _) => Some("`^=` requires a string"),
             (_, Literal::Number(_)) => None,
             (_, Literal::Bool(_) | Literal::Null) => {
-                Some("`<`, `<=`, `>` and `>=` compare with a number or a text")
+                Some("`<`, `<=`, `>` and `>=` require a number or a string")
             }
         };
         match rule {
@@ -166,7 +166,7 @@ impl<'t> Parser<'t> {
                     "null" => Ok(Literal::Null),
                     _ => {
                         self.at = at;
-                        Err(self.unexpected("a number, a text in quotes, true, false or null"))
+                        Err(self.unexpected("a number, a quoted string, true, false or null"))
                     }
                 }
             }

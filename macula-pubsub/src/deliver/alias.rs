@@ -11,14 +11,14 @@ use crate::deliver::window::Slot;
 use crate::message::{BadFrame, Incoming};
 
 /// Number of aliases per lane, counted from 1. Reassigning an alias replaces its header.
-pub(crate) const NUMBERS_MAX: u32 = 1_024;
+pub(crate) const ALIASES_MAX: u32 = 1_024;
 
 /// Maximum size in bytes of a header that can be given an alias.
-pub(crate) const NUMBERED_BYTES_MAX: usize = 512;
+pub(crate) const ALIASED_HEADER_BYTES_MAX: usize = 512;
 
 /// A decoded message header, with the lookups cached for messages that share it.
 #[derive(Debug)]
-pub(crate) struct Heading {
+pub(crate) struct CachedHeader {
     /// The most recent message. Its payload is cleared after delivery.
     pub(crate) incoming: Incoming,
     pub(crate) audience: Audience,
@@ -32,9 +32,9 @@ pub(crate) struct Heading {
 
 /// The topic aliases of one lane.
 #[derive(Debug, Default)]
-pub(crate) struct Numbered(Vec<Option<Box<Heading>>>);
+pub(crate) struct TopicAliases(Vec<Option<Box<CachedHeader>>>);
 
-impl Heading {
+impl CachedHeader {
     pub(crate) fn new(incoming: Incoming) -> Self {
         Self {
             incoming,
@@ -46,32 +46,32 @@ impl Heading {
     }
 }
 
-impl Numbered {
+impl TopicAliases {
     /// Resolves a header that is `bytes` long, registering its alias if it defines one.
     ///
     /// A header without an alias is stored in `other`.
-    pub(crate) fn heading<'h>(
+    pub(crate) fn resolve<'h>(
         &'h mut self,
         from: NodeId,
         header: wire::Publish,
         bytes: usize,
-        other: &'h mut Option<Heading>,
-    ) -> Result<&'h mut Heading, BadFrame> {
+        other: &'h mut Option<CachedHeader>,
+    ) -> Result<&'h mut CachedHeader, BadFrame> {
         let number = header.number;
         if number == 0 {
-            return Ok(other.insert(Heading::new(Incoming::from_wire(from, header, Bytes::new())?)));
+            return Ok(other.insert(CachedHeader::new(Incoming::from_wire(from, header, Bytes::new())?)));
         }
-        if number > NUMBERS_MAX || bytes > NUMBERED_BYTES_MAX {
+        if number > ALIASES_MAX || bytes > ALIASED_HEADER_BYTES_MAX {
             return Err(BadFrame::Malformed);
         }
         let at = number as usize - 1;
         // A header without a topic refers to an alias defined earlier.
         if !header.topic.is_empty() {
-            let heading = Heading::new(Incoming::from_wire(from, header, Bytes::new())?);
+            let cached = CachedHeader::new(Incoming::from_wire(from, header, Bytes::new())?);
             if self.0.len() <= at {
                 self.0.resize_with(at + 1, || None);
             }
-            self.0[at] = Some(Box::new(heading));
+            self.0[at] = Some(Box::new(cached));
         }
         self.0.get_mut(at).and_then(Option::as_deref_mut).ok_or(BadFrame::Malformed)
     }

@@ -8,52 +8,54 @@ use macula_dht::Directory;
 use macula_proto::{Contact, Frame, NodeId};
 use macula_transport::Transport;
 
-use super::wire::{self, Carried};
+use super::wire::{self, TreeContent};
 use super::{State, TreeKey};
-use crate::deliver::heading::Heading;
+use crate::deliver::alias::CachedHeader;
 use crate::deliver::receipt::Outcome;
-use crate::fanout::tree::{Effect, Parcel, Word};
+use crate::fanout::tree::{ControlMessage, Effect, Gossip};
 use crate::message::Incoming;
 use crate::pubsub::Inner;
 use crate::send::link::{Link, Offered, Sent};
 
 impl<T: Transport, D: Directory> Inner<T, D> {
     /// Executes `effects` and any that they trigger. Returns the number of copies pushed to peers.
-    pub(super) fn carry_out(
+    pub(super) fn execute(
         self: &Arc<Self>,
         state: &mut State,
         tree: &TreeKey,
-        effects: Vec<Effect<Carried>>,
+        effects: Vec<Effect<TreeContent>>,
     ) -> usize {
         let mut effects = VecDeque::from(effects);
         let mut pushed = 0;
         while let Some(effect) = effects.pop_front() {
             let mut more = Vec::new();
             match effect {
-                Effect::Tell { to, word } => self.tell_neighbour(state, tree, &to, &word, &mut more),
-                Effect::Push { to, parcel } => pushed += self.push(state, tree, &to, &parcel, &mut more),
-                Effect::Deliver(parcel) => {
-                    let is_unlisted = state.members.get(tree).is_some_and(|member| member.tree.is_unlisted());
-                    self.deliver_carried(&parcel.body, is_unlisted);
+                Effect::Tell { to, word } => self.send_to_neighbour(state, tree, &to, &word, &mut more),
+                Effect::Push { to, parcel: gossip } => {
+                    pushed += self.push(state, tree, &to, &gossip, &mut more);
                 }
-                Effect::Alone => self.look_for_others(state, tree),
+                Effect::Deliver(gossip) => {
+                    let is_unlisted = state.members.get(tree).is_some_and(|member| member.tree.is_unlisted());
+                    self.deliver_from_tree(&gossip.body, is_unlisted);
+                }
+                Effect::Alone => self.discover_peers(state, tree),
             }
             effects.extend(more);
         }
         pushed
     }
 
-    fn tell_neighbour(
+    fn send_to_neighbour(
         self: &Arc<Self>,
         state: &mut State,
         tree: &TreeKey,
         to: &Contact,
-        word: &Word,
-        more: &mut Vec<Effect<Carried>>,
+        word: &ControlMessage,
+        more: &mut Vec<Effect<TreeContent>>,
     ) {
-        let Ok(frame) = wire::word(tree, &self.transport.local(), word) else { return };
+        let Ok(frame) = wire::control(tree, &self.transport.local(), word) else { return };
         let link = self.link_of(state, tree, to);
-        if !self.hand_to_neighbour(tree, &link, frame)
+        if !self.queue_for_neighbour(tree, &link, frame)
             && let Some(member) = state.members.get_mut(tree)
         {
             member.tree.on_slow(self.clock.now(), &to.id, more);
@@ -65,14 +67,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         state: &mut State,
         tree: &TreeKey,
         to: &[NodeId],
-        parcel: &Parcel<Carried>,
-        more: &mut Vec<Effect<Carried>>,
+        gossip: &Gossip<TreeContent>,
+        more: &mut Vec<Effect<TreeContent>>,
     ) -> usize {
-        let Some(Ok(frame)) = wire::message(parcel) else { return 0 };
+        let Some(Ok(frame)) = wire::message(gossip) else { return 0 };
         let mut pushed = 0;
         for peer in to {
             let link = self.link_of(state, tree, &Contact { id: *peer, addrs: Vec::new() });
-            if self.hand_to_neighbour(tree, &link, frame.clone()) {
+            if self.queue_for_neighbour(tree, &link, frame.clone()) {
                 pushed += 1;
             } else if let Some(member) = state.members.get_mut(tree) {
                 self.metrics.tree_slow.inc();
@@ -85,18 +87,18 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Returns the link to `to`, which stays cached while the peer is a neighbour.
     fn link_of(&self, state: &mut State, tree: &TreeKey, to: &Contact) -> Arc<Link> {
         let Some(member) = state.members.get_mut(tree) else { return self.routes.link(to) };
-        member.ways.entry(to.id).or_insert_with(|| self.routes.link(to)).clone()
+        member.senders.entry(to.id).or_insert_with(|| self.routes.link(to)).clone()
     }
 
-    fn hand_to_neighbour(self: &Arc<Self>, tree: &TreeKey, link: &Arc<Link>, frame: Frame) -> bool {
+    fn queue_for_neighbour(self: &Arc<Self>, tree: &TreeKey, link: &Arc<Link>, frame: Frame) -> bool {
         let tree = tree.clone();
         let peer = link.peer();
-        self.hand(link, frame, move |inner| inner.link_failed(&tree, &peer))
+        self.queue_frame(link, frame, move |inner| inner.link_failed(&tree, &peer))
     }
 
     /// Queues a frame on a link, returning `false` if it is full. Calls `failed` if connecting fails or times
     /// out.
-    pub(super) fn hand(
+    pub(super) fn queue_frame(
         self: &Arc<Self>,
         link: &Arc<Link>,
         frame: Frame,
@@ -129,10 +131,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     /// Delivers a tree message to local subscribers, never waiting for one because that would stall the tree.
     ///
     /// `is_unlisted` indicates that this node may have no record in the directory.
-    pub(super) fn deliver_carried(self: &Arc<Self>, carried: &Carried, is_unlisted: bool) {
-        let content = carried.content().clone();
-        let mut scope = carried.scope().clone();
-        if let Some(number) = carried.number() {
+    pub(super) fn deliver_from_tree(self: &Arc<Self>, tree_content: &TreeContent, is_unlisted: bool) {
+        let content = tree_content.content().clone();
+        let mut scope = tree_content.scope().clone();
+        if let Some(number) = tree_content.number() {
             // Listed nodes receive this message directly. Both copies arrive if the publisher has only just
             // seen this node's record.
             if !is_unlisted || !self.acks.open(content.publisher, content.epoch, number) {
@@ -142,9 +144,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             self.acks.settle_quietly(content.publisher, number, Outcome::Forgotten);
             scope.handed_over = false;
         }
-        let incoming = Incoming { content, wait: Duration::ZERO, scope, number: None, places: Vec::new() };
-        let mut heading = Heading { is_relayed: !carried.is_direct(), ..Heading::new(incoming) };
-        heading.audience.renew(&self.local, &heading.incoming.content);
-        self.deliver(&mut heading, None);
+        let incoming = Incoming { content, wait: Duration::ZERO, scope, number: None, positions: Vec::new() };
+        let mut cached =
+            CachedHeader { is_relayed: !tree_content.is_direct(), ..CachedHeader::new(incoming) };
+        cached.audience.renew(&self.local, &cached.incoming.content);
+        self.deliver(&mut cached, None);
     }
 }

@@ -1,4 +1,4 @@
-//! Retained values in a store of their own, and nodes beside it that know of the directory alone.
+//! Retained values in a `LastValues` store, including meshes with directory-only members.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -12,8 +12,8 @@ use macula_proto::{
     Access, Action, Domain, Forbidden, Gate, Name, NodeId, Realm, SecretKey, UnixMillis, seal, wire,
 };
 use macula_pubsub::{
-    FoundValue, KEPT_BYTES_MAX, Keeping, KeptFound, KeptMark, KeptValue, LastValues, Payload, PublishOptions,
-    RetainError, Retained, SubscribeOptions, Subscription, retained_at,
+    FoundValue, LastValues, Payload, PublishOptions, RetainError, Retained, STORED_PAYLOAD_BYTES_MAX,
+    StoreFuture, StoredValue, StoredValues, SubscribeOptions, Subscription, ValueVersion, retained_at,
 };
 use macula_transport::TokioClock;
 use prost::Message as _;
@@ -22,11 +22,11 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::mesh::{Mesh, Node, let_pass, name, next, publish, realm};
 
-/// Values that all nodes of a mesh share. Each answer takes some time.
+/// A store shared by all nodes of a mesh, with simulated latency.
 #[derive(Default)]
 struct Store {
-    values: Mutex<BTreeMap<Name, KeptValue>>,
-    has_older: AtomicBool,
+    values: Mutex<BTreeMap<Name, StoredValue>>,
+    uses_directory: AtomicBool,
     left: Mutex<Vec<wire::Signed>>,
     /// Times after this one are ahead of the publisher's clock.
     horizon: Mutex<Option<UnixMillis>>,
@@ -37,21 +37,24 @@ struct Store {
 }
 
 impl Store {
-    fn put(&self, topic: &Name, value: KeptValue) {
+    fn put(&self, topic: &Name, value: StoredValue) {
         let mut values = self.values.lock().unwrap();
         if values.get(topic).is_none_or(|there| there.mark < value.mark || self.is_ahead(there.mark.at)) {
             values.insert(topic.clone(), value);
         }
     }
 
-    fn found(&self, wanted: impl Fn(&Name) -> bool) -> KeptFound {
+    fn found(&self, wanted: impl Fn(&Name) -> bool) -> StoredValues {
         let values = self.values.lock().unwrap();
-        let found = |(topic, value): (&Name, &KeptValue)| FoundValue {
+        let found = |(topic, value): (&Name, &StoredValue)| FoundValue {
             topic: topic.clone(),
             bytes: value.bytes.clone(),
             is_proven: false,
         };
-        KeptFound { values: values.iter().filter(|(topic, _)| wanted(topic)).map(found).collect(), failed: 0 }
+        StoredValues {
+            values: values.iter().filter(|(topic, _)| wanted(topic)).map(found).collect(),
+            failed: 0,
+        }
     }
 }
 
@@ -60,8 +63,8 @@ impl LastValues for Store {
         &'a self,
         _realm: &'a Realm,
         topic: &'a Name,
-        value: KeptValue,
-    ) -> Keeping<'a, Result<usize, DirectoryError>> {
+        value: StoredValue,
+    ) -> StoreFuture<'a, Result<usize, DirectoryError>> {
         Box::pin(async move {
             let_pass(Duration::from_millis(3)).await;
             let is_refused = self.refuses_ahead.load(Relaxed) && self.is_ahead(value.mark.at);
@@ -79,11 +82,16 @@ impl LastValues for Store {
         !self.is_cut_off.load(Relaxed)
     }
 
-    fn last<'a>(&'a self, _realm: &'a Realm, topic: &'a Name) -> Keeping<'a, KeptFound> {
+    fn last<'a>(&'a self, _realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues> {
         self.find(_realm, topic.as_str(), true)
     }
 
-    fn find<'a>(&'a self, _realm: &'a Realm, prefix: &'a str, _with_over: bool) -> Keeping<'a, KeptFound> {
+    fn find<'a>(
+        &'a self,
+        _realm: &'a Realm,
+        prefix: &'a str,
+        _with_over: bool,
+    ) -> StoreFuture<'a, StoredValues> {
         Box::pin(async move {
             let_pass(Duration::from_millis(2)).await;
             let found = self.found(|topic| topic.as_str().starts_with(prefix));
@@ -93,15 +101,15 @@ impl LastValues for Store {
     }
 
     fn has_older_members(&self) -> bool {
-        self.has_older.load(Relaxed)
+        self.uses_directory.load(Relaxed)
     }
 
-    fn directory_records(&self) -> Keeping<'_, Vec<wire::Signed>> {
+    fn directory_records(&self) -> StoreFuture<'_, Vec<wire::Signed>> {
         Box::pin(async { self.left.lock().unwrap().clone() })
     }
 }
 
-/// A mesh whose nodes share a store.
+/// Creates a mesh whose nodes share a store.
 fn mesh() -> (Mesh, Arc<Store>) {
     let mut mesh = Mesh::new();
     let store = Arc::new(Store::default());
@@ -130,14 +138,17 @@ async fn found(node: &Node, pattern: &str) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn values_are_large_and_many_and_come_first_whatever_the_queue_has_room_for() {
+async fn stored_values_come_first_regardless_of_queue_limits() {
     let (mut mesh, _) = mesh();
     let [anna, bert] = mesh.nodes();
     let of = async |bytes| {
         anna.publish_retained(&realm(), &name("large"), Payload::new(vec![7; bytes]), options()).await
     };
-    assert_eq!(of(KEPT_BYTES_MAX).await.unwrap().holders, 5);
-    assert_eq!(of(KEPT_BYTES_MAX + 1).await, Err(RetainError::TooLarge(KEPT_BYTES_MAX + 1)));
+    assert_eq!(of(STORED_PAYLOAD_BYTES_MAX).await.unwrap().holders, 5);
+    assert_eq!(
+        of(STORED_PAYLOAD_BYTES_MAX + 1).await,
+        Err(RetainError::TooLarge(STORED_PAYLOAD_BYTES_MAX + 1))
+    );
     for n in 0..200 {
         retain(&anna, &format!("many.{n}"), "1").await;
     }
@@ -156,7 +167,7 @@ fn options() -> PublishOptions {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_is_over_in_time_or_when_it_is_cleared_and_clocks_may_be_wrong() {
+async fn values_expire_and_clear_despite_clock_skew() {
     let (mut mesh, _) = mesh();
     let [late, early] = [1 << 41, 5].map(|unix| Arc::new(TokioClock::starting_at(UnixMillis(unix))));
     mesh.clock = late;
@@ -174,7 +185,7 @@ async fn a_value_is_over_in_time_or_when_it_is_cleared_and_clocks_may_be_wrong()
     mesh.clock = early;
     let bert = mesh.node(2);
     retain(&bert, "t.long", "3").await;
-    assert_eq!(found(&anna, "#").await, ["t.long=3"], "whoever comes later has the last word");
+    assert_eq!(found(&anna, "#").await, ["t.long=3"], "the later publish wins");
     assert!(bert.clear_retained(&realm(), &name("t.long")).await.unwrap());
     assert!(!anna.clear_retained(&realm(), &name("t.long")).await.unwrap());
     assert_eq!(found(&anna, "#").await, [""; 0]);
@@ -224,7 +235,7 @@ async fn a_value_inherits_a_future_time_only_if_other_replicas_accept_it() {
     assert_eq!(found(&bert, "t").await, ["t=3"]);
 }
 
-/// Whenever somebody subscribes while somebody publishes: the last value, then each further one, none twice.
+/// A concurrent subscriber gets the last value, followed by each later one exactly once.
 #[tokio::test(start_paused = true)]
 async fn subscribers_miss_nothing_and_get_nothing_twice_while_others_publish() {
     const LAST: u32 = 300;
@@ -257,7 +268,7 @@ async fn subscribers_miss_nothing_and_get_nothing_twice_while_others_publish() {
     }
 }
 
-/// Nobody but one node may publish.
+/// A gate that lets only one node publish.
 struct Only(NodeId);
 
 impl Gate for Only {
@@ -270,20 +281,20 @@ impl Gate for Only {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_what_is_signed_by_somebody_who_may_publish_is_shown() {
+async fn only_values_signed_by_authorized_publishers_are_returned() {
     let (mut mesh, store) = mesh();
     let [anna, bert] = mesh.nodes();
     retain(&anna, "t", "1").await;
     let first = store.values.lock().unwrap()[&name("t")].clone();
     retain(&anna, "t", "2").await;
     assert_eq!(found(&bert, "t").await, ["t=2"]);
-    // A value of another topic, and one that was changed on its way.
+    // Insert a value from another topic, and one that was tampered with.
     store.put(&name("other"), first.clone());
     let mut changed = first.bytes.to_vec();
     let at = changed.len() / 2;
     changed[at] ^= 1;
-    let later = KeptMark { at: UnixMillis(u64::MAX), ..first.mark };
-    store.put(&name("t"), KeptValue { bytes: changed.into(), mark: later });
+    let later = ValueVersion { at: UnixMillis(u64::MAX), ..first.mark };
+    store.put(&name("t"), StoredValue { bytes: changed.into(), mark: later });
     assert_eq!(found(&bert, "#").await, [""; 0]);
 
     mesh.gate = Arc::new(Only(mesh.id(1)));
@@ -295,15 +306,15 @@ async fn only_what_is_signed_by_somebody_who_may_publish_is_shown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn beside_older_members_both_see_what_both_publish() {
+async fn values_are_shared_with_legacy_members() {
     let (mut mesh, store) = mesh();
     let anna = mesh.node(1);
     retain(&anna, "before", "1").await;
     mesh.values = None;
     let old = mesh.node(9);
-    store.has_older.store(true, Relaxed);
+    store.uses_directory.store(true, Relaxed);
     let_pass(Duration::from_secs(3)).await;
-    assert_eq!(found(&old, "#").await, ["before=1"], "it is announced as soon as there are such members");
+    assert_eq!(found(&old, "#").await, ["before=1"], "the value is announced once a legacy member joins");
 
     retain(&old, "t", "2").await;
     assert_eq!(found(&anna, "#").await, ["before=1", "t=2"]);
@@ -313,7 +324,7 @@ async fn beside_older_members_both_see_what_both_publish() {
     assert_eq!(found(&anna, "#").await, ["before=1", "t=4"]);
     assert!(anna.clear_retained(&realm(), &name("t")).await.unwrap());
     assert_eq!((found(&anna, "t").await, found(&old, "t").await), (vec![], vec![]));
-    // What is too large for them hides what they would show instead.
+    // A value too large for legacy members hides the previous one from them.
     retain(&old, "large", "5").await;
     retain(&anna, "large", &"6".repeat(2_000)).await;
     assert_eq!(found(&old, "large").await, [""; 0]);
@@ -321,12 +332,12 @@ async fn beside_older_members_both_see_what_both_publish() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_cleared_while_there_are_no_older_members_is_not_shown_to_the_next() {
+async fn cleared_value_is_hidden_from_later_legacy_members() {
     let (mut mesh, store) = mesh();
     let anna = mesh.node(1);
-    store.has_older.store(true, Relaxed);
+    store.uses_directory.store(true, Relaxed);
     retain(&anna, "t", "1").await;
-    store.has_older.store(false, Relaxed);
+    store.uses_directory.store(false, Relaxed);
     let_pass(Duration::from_mins(1)).await;
     assert!(anna.clear_retained(&realm(), &name("t")).await.unwrap());
     let_pass(Duration::from_secs(1)).await;
@@ -335,7 +346,7 @@ async fn what_is_cleared_while_there_are_no_older_members_is_not_shown_to_the_ne
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_others_cleared_or_replaced_does_not_come_back_with_older_members() {
+async fn superseded_value_does_not_return_with_legacy_members() {
     let (mut mesh, store) = mesh();
     let [anna, bert] = mesh.nodes();
     for topic in ["cleared", "replaced", "stands"] {
@@ -343,9 +354,9 @@ async fn what_others_cleared_or_replaced_does_not_come_back_with_older_members()
     }
     assert!(bert.clear_retained(&realm(), &name("cleared")).await.unwrap());
     retain(&bert, "replaced", "2").await;
-    // By then, nobody remembers that there was a value.
+    // By now, the tombstone has been forgotten.
     store.values.lock().unwrap().remove(&name("cleared"));
-    store.has_older.store(true, Relaxed);
+    store.uses_directory.store(true, Relaxed);
     let_pass(Duration::from_secs(3)).await;
     mesh.values = None;
     let old = mesh.node(9);
@@ -355,7 +366,7 @@ async fn what_others_cleared_or_replaced_does_not_come_back_with_older_members()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_says_when_nothing_older_can_come_back() {
+async fn value_records_when_it_can_be_deleted() {
     let (mut mesh, store) = mesh();
     let anna = mesh.node(1);
     let said = || {
@@ -381,7 +392,7 @@ async fn a_value_says_when_nothing_older_can_come_back() {
     assert_eq!((said().gone_unix_ms, retain_for(60).await.gone_unix_ms), (0, 0));
 }
 
-/// What a publisher without shared state announced.
+/// Builds the directory record of a publisher without shared state.
 fn announced(by: u8, topic: &str, value: &str, at: u64) -> wire::Signed {
     let retained = wire::Retained {
         topic: topic.into(),
@@ -401,18 +412,22 @@ fn announced(by: u8, topic: &str, value: &str, at: u64) -> wire::Signed {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_older_members_leave_behind_is_taken_over() {
+async fn legacy_records_are_migrated() {
     let (mut mesh, store) = mesh();
     let [anna, bert] = mesh.nodes();
-    store.has_older.store(true, Relaxed);
+    store.uses_directory.store(true, Relaxed);
     let_pass(Duration::from_secs(3)).await;
     retain(&anna, "mine", "new").await;
     let records = [(8, "t", "older", 5), (9, "t", "newer", 6), (9, "mine", "old", 7)];
     *store.left.lock().unwrap() =
         records.map(|(by, topic, value, at)| announced(by, topic, value, at)).to_vec();
-    store.has_older.store(false, Relaxed);
+    store.uses_directory.store(false, Relaxed);
     let_pass(Duration::from_mins(1)).await;
     assert_eq!(found(&bert, "#").await, ["mine=new", "t=newer"]);
     let shown = bert.retained(&realm(), &"t".parse().unwrap()).await.unwrap();
-    assert_eq!(shown.values[0].publisher, SecretKey::from_seed([9; 32]).node_id(), "as it signed it");
+    assert_eq!(
+        shown.values[0].publisher,
+        SecretKey::from_seed([9; 32]).node_id(),
+        "the original signer is preserved"
+    );
 }

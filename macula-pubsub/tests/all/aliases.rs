@@ -1,4 +1,4 @@
-//! Headers that a peer knows by number.
+//! Topic aliases.
 
 use std::ops::Range;
 
@@ -10,7 +10,8 @@ use macula_transport::memory::MemoryConfig;
 
 use crate::mesh::{Mesh, Node, name, next, realm, subscribe};
 
-/// Publishes on these topics three times in turns: with a whole header, with one that gets a number, and under that.
+/// Publishes three times on each topic: with a full header, with one that defines an alias, and with the
+/// alias.
 async fn publish_on(node: &Node, topics: Range<u32>, subscription: &mut Subscription) {
     for topic in (0..3).flat_map(|_| topics.clone()).map(|n| format!("t.{n}")) {
         let payload = Payload::new(topic.clone()).content_type("text/plain");
@@ -23,11 +24,11 @@ async fn publish_on(node: &Node, topics: Range<u32>, subscription: &mut Subscrip
 }
 
 #[tokio::test(start_paused = true)]
-async fn numbers_are_given_again_and_every_message_keeps_its_header() {
+async fn reused_aliases_preserve_headers() {
     let mut mesh = Mesh::new();
     let [anna, bert] = mesh.nodes();
     let mut subscription = subscribe(&bert, "t.*").await;
-    // A lane has 1,024 numbers: the second topics take some of those of the first.
+    // A lane has 1,024 aliases, so the second set of topics reuses some of the first set's.
     for topics in [0..700, 700..1_400, 0..700] {
         publish_on(&anna, topics, &mut subscription).await;
     }
@@ -35,7 +36,7 @@ async fn numbers_are_given_again_and_every_message_keeps_its_header() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_knows_no_numbers_is_sent_whole_headers() {
+async fn peer_without_alias_support_gets_full_headers() {
     let mut mesh = Mesh::new();
     let old = MemoryConfig { capabilities: Capabilities::DIRECTORY, ..MemoryConfig::from(2) };
     let anna = mesh.node(1);
@@ -50,7 +51,7 @@ async fn a_peer_that_knows_no_numbers_is_sent_whole_headers() {
         }
     }
     publish_on(&anna, 0..3, &mut subscription).await;
-    // Nothing came that such a peer would refuse.
+    // The peer received no frames that it would reject.
     assert_eq!(
         bert.metrics().refused.get_or_create(&RefuseLabels { reason: RefuseReason::Malformed }).get(),
         0
@@ -58,7 +59,7 @@ async fn a_peer_that_knows_no_numbers_is_sent_whole_headers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_number_holds_on_its_lane_alone() {
+async fn aliases_are_scoped_to_their_lane() {
     let mut mesh = Mesh::new();
     let [bert] = mesh.nodes();
     let mut subscription = subscribe(&bert, "#").await;
@@ -70,18 +71,18 @@ async fn a_number_holds_on_its_lane_alone() {
         number: 7,
         ..Default::default()
     };
-    let brief = |sequence| wire::Publish { sequence, number: 7, ..Default::default() };
+    let short_header = |sequence| wire::Publish { sequence, number: 7, ..Default::default() };
     let frame =
         |header: wire::Publish| Frame::new(FrameKind::PUBLISH, &header, Bytes::from_static(b"1")).unwrap();
     let mut lanes = [LaneMemory::default(), LaneMemory::default(), LaneMemory::default()];
     let sent = [
         (0, whole("a", 1)),
         (1, whole("b", 1)),
-        (0, brief(2)),
-        (1, brief(2)),
+        (0, short_header(2)),
+        (1, short_header(2)),
         (0, whole("c", 1)),
-        (0, brief(2)),
-        (2, brief(9)),
+        (0, short_header(2)),
+        (2, short_header(9)),
     ];
     for (lane, header) in sent {
         bert.on_lane_frame_with(anna, frame(header), &mut lanes[lane]).await;
@@ -93,5 +94,5 @@ async fn a_number_holds_on_its_lane_alone() {
     assert_eq!(received, expected.map(|(topic, sequence)| (topic.to_owned(), sequence)));
     let refused =
         bert.metrics().refused.get_or_create(&RefuseLabels { reason: RefuseReason::Malformed }).get();
-    assert_eq!(refused, 1, "the third lane knows nothing yet");
+    assert_eq!(refused, 1, "the alias is undefined on the third lane");
 }

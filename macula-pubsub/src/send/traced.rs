@@ -12,18 +12,18 @@ use tokio::time::{Instant, timeout_at};
 use crate::deliver::receipt::Outcome;
 use crate::pubsub::{Inner, PubSub};
 use crate::send::acknowledged::read_outcome;
-use crate::send::dispatch::Terms;
+use crate::send::dispatch::SendOptions;
 use crate::send::progress::{Pending, Progress};
 use crate::{Group, MissReason, Payload, PublishError, PublishOptions};
 
-/// Result of [`PubSub::publish_followed`].
+/// Result of [`PubSub::publish_traced`].
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub struct Followed {
+pub struct PublishTrace {
     /// Time taken to look up the subscribers.
     pub looked_up: Duration,
     /// One entry per node and queue group, in order of completion.
-    pub copies: Vec<FollowedCopy>,
+    pub copies: Vec<TracedCopy>,
     /// Upper bound on the remote nodes that the directory did not list. They receive the message through a
     /// tree.
     pub unnamed: usize,
@@ -34,7 +34,7 @@ pub struct Followed {
 /// Outcome and timing of one copy of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct FollowedCopy {
+pub struct TracedCopy {
     /// The receiving node, or `None` if no member of the queue group processed the message.
     pub node: Option<NodeId>,
     /// The queue group that the copy was addressed to, if any.
@@ -70,7 +70,7 @@ impl From<Result<Outcome, MissReason>> for CopyOutcome {
 }
 
 /// The node, queue group and outcome of a copy.
-type Fate = (Option<NodeId>, Option<Group>, CopyOutcome);
+type CopyResult = (Option<NodeId>, Option<Group>, CopyOutcome);
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Like [`publish_acknowledged`](Self::publish_acknowledged), but reports the outcome and timing of each
@@ -78,42 +78,43 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ///
     /// # Errors
     /// See [`publish_acknowledged`](Self::publish_acknowledged).
-    pub async fn publish_followed(
+    pub async fn publish_traced(
         &self,
         realm: &Realm,
         topic: &Name,
         payload: Payload,
         options: PublishOptions,
         within: Duration,
-    ) -> Result<Followed, PublishError> {
+    ) -> Result<PublishTrace, PublishError> {
         let inner = &self.inner;
         let route = inner.route_for(realm, topic, &payload)?;
         let begun = Instant::now();
-        let patience = within.min(inner.config.lookup_timeout);
-        let terms = Terms { is_acknowledged: true, ..options.into() };
-        let (progress, unresolved) = inner.look_up(route, payload, terms, begun + patience).await?;
+        let timeout = within.min(inner.config.lookup_timeout);
+        let terms = SendOptions { is_acknowledged: true, ..options.into() };
+        let (progress, unresolved) = inner.look_up(route, payload, terms, begun + timeout).await?;
         let unnamed = progress.published.unnamed;
         let sent = Instant::now();
-        let copies = inner.follow_all(progress, options, sent, begun + within).await;
-        Ok(Followed { looked_up: sent - begun, copies, unnamed, unresolved })
+        let copies = inner.trace_all(progress, options, sent, begun + within).await;
+        Ok(PublishTrace { looked_up: sent - begun, copies, unnamed, unresolved })
     }
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
-    async fn follow_all(
+    async fn trace_all(
         self: &Arc<Self>,
         progress: Progress,
         options: PublishOptions,
         sent: Instant,
         deadline: Instant,
-    ) -> Vec<FollowedCopy> {
+    ) -> Vec<TracedCopy> {
         let pending = progress.pending.unwrap_or_default();
-        let Pending { errands, full, delivery, outcome: outcome_here, unserved, content, .. } = *pending;
-        let mut fates: JoinSet<Fate> = JoinSet::new();
-        for errand in errands {
+        let Pending { unacked_copies, full, delivery, outcome: outcome_here, unserved, content, .. } =
+            *pending;
+        let mut results: JoinSet<CopyResult> = JoinSet::new();
+        for unacked_copy in unacked_copies {
             let inner = self.clone();
-            fates.spawn(async move {
-                let (node, outcome) = inner.follow(errand, deadline).await;
+            results.spawn(async move {
+                let (node, outcome) = inner.trace_copy(unacked_copy, deadline).await;
                 (Some(node), None, outcome.into())
             });
         }
@@ -121,7 +122,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             let inner = self.clone();
             let content = content.clone();
             let group = pick.group.clone();
-            fates.spawn(async move {
+            results.spawn(async move {
                 let node = inner.serve_group(&content, pick, options.into(), deadline).await;
                 let outcome = if node.is_some() { CopyOutcome::Taken } else { CopyOutcome::Unserved };
                 (node, Some(group), outcome)
@@ -129,18 +130,19 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         }
         if let Some(outcome) = outcome_here {
             let me = self.me;
-            fates.spawn(async move {
+            results.spawn(async move {
                 let outcome = timeout_at(deadline, outcome).await.ok().and_then(Result::ok);
                 (Some(me), None, read_outcome(outcome).into())
             });
         }
         let refused = |peer| (Some(peer), None, CopyOutcome::Missed(MissReason::Full));
-        let copy = |(node, group, outcome): Fate| FollowedCopy { node, group, outcome, took: sent.elapsed() };
-        let mut copies: Vec<FollowedCopy> = full.into_iter().map(refused).map(copy).collect();
+        let copy =
+            |(node, group, outcome): CopyResult| TracedCopy { node, group, outcome, took: sent.elapsed() };
+        let mut copies: Vec<TracedCopy> = full.into_iter().map(refused).map(copy).collect();
         self.settle_delivery(delivery, (Instant::now() + options.wait).min(deadline)).await;
-        while let Some(fate) = fates.join_next().await {
-            match fate {
-                Ok(fate) => copies.push(copy(fate)),
+        while let Some(result) = results.join_next().await {
+            match result {
+                Ok(result) => copies.push(copy(result)),
                 Err(error) => tracing::error!(%error, "could not trace a copy of a message"),
             }
         }

@@ -24,20 +24,20 @@ use parking_lot::Mutex;
 use crate::message::HEADERS_BYTES_MAX;
 use crate::metrics::RefuseReason;
 use crate::retain::last_value::Claim;
-use crate::retain::older::open_record;
+use crate::retain::legacy::open_record;
 
 /// Maximum payload size of a retained message in [`LastValues`], in bytes.
-pub const KEPT_BYTES_MAX: usize = 64 * 1024;
+pub const STORED_PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 
-/// Maximum size of a [`KeptValue`] in bytes, including topic, headers and signature.
-pub const KEPT_VALUE_BYTES_MAX: usize = KEPT_BYTES_MAX + HEADERS_BYTES_MAX + 2 * 1024;
+/// Maximum size of a [`StoredValue`] in bytes, including topic, headers and signature.
+pub const STORED_VALUE_BYTES_MAX: usize = STORED_PAYLOAD_BYTES_MAX + HEADERS_BYTES_MAX + 2 * 1024;
 
 /// The future returned by the methods of [`LastValues`].
-pub type Keeping<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type StoreFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A store for the last value of each topic. Unlike in the directory, values survive a restart of all nodes.
 ///
-/// Of two values for a topic, the one with the greater [`KeptMark`] wins.
+/// Of two values for a topic, the one with the greater [`ValueVersion`] wins.
 pub trait LastValues: Send + Sync + 'static {
     /// Stores a value unless a newer one exists, and returns the number of nodes that have it. That includes
     /// every node that reads query, unless one times out.
@@ -49,24 +49,29 @@ pub trait LastValues: Send + Sync + 'static {
         &'a self,
         realm: &'a Realm,
         topic: &'a Name,
-        value: KeptValue,
-    ) -> Keeping<'a, Result<usize, DirectoryError>>;
+        value: StoredValue,
+    ) -> StoreFuture<'a, Result<usize, DirectoryError>>;
 
     /// Returns a topic's value, even if it has expired.
-    fn last<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> Keeping<'a, KeptFound>;
+    fn last<'a>(&'a self, realm: &'a Realm, topic: &'a Name) -> StoreFuture<'a, StoredValues>;
 
     /// Returns the values of all topics that start with `prefix`, including expired ones if `with_over` is
     /// set.
-    fn find<'a>(&'a self, realm: &'a Realm, prefix: &'a str, with_over: bool) -> Keeping<'a, KeptFound>;
+    fn find<'a>(
+        &'a self,
+        realm: &'a Realm,
+        prefix: &'a str,
+        with_over: bool,
+    ) -> StoreFuture<'a, StoredValues>;
 
     /// Returns whether the mesh has members that only support retained values in the directory.
     fn has_older_members(&self) -> bool;
 
     /// Returns the persistent directory records stored on this node, as signed by their announcers.
-    fn directory_records(&self) -> Keeping<'_, Vec<wire::Signed>>;
+    fn directory_records(&self) -> StoreFuture<'_, Vec<wire::Signed>>;
 
-    /// Returns whether a value with this time lies too far in the future to be accepted, by this node's clock. If so, a value with a
-    /// correct time replaces it here, although its mark is lower.
+    /// Returns whether a value with this time lies too far in the future to be accepted, by this node's
+    /// clock. If so, a value with a correct time replaces it here, although its mark is lower.
     fn is_ahead(&self, _at: UnixMillis) -> bool {
         false
     }
@@ -83,16 +88,16 @@ pub trait LastValues: Send + Sync + 'static {
 
 /// A topic's last value, as stored in [`LastValues`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptValue {
-    /// The encoded and signed value, at most [`KEPT_VALUE_BYTES_MAX`] bytes.
+pub struct StoredValue {
+    /// The encoded and signed value, at most [`STORED_VALUE_BYTES_MAX`] bytes.
     pub bytes: Bytes,
     /// The version contained in `bytes`.
-    pub mark: KeptMark,
+    pub mark: ValueVersion,
 }
 
-/// Version of a retained value, which determines the newest one for a topic. See [`KeptReader::mark`].
+/// Version of a retained value, which determines the newest one for a topic. See [`StoredValueReader::mark`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeptMark {
+pub struct ValueVersion {
     /// Publication time by the publisher's clock, advanced past all values that the publisher knew of.
     pub at: UnixMillis,
     /// The node that published the value.
@@ -105,7 +110,7 @@ pub struct KeptMark {
 
 /// Result of a query to [`LastValues`].
 #[derive(Clone, Debug, Default)]
-pub struct KeptFound {
+pub struct StoredValues {
     /// One value per topic, in arbitrary order.
     pub values: Vec<FoundValue>,
     /// Number of incomplete queries. If nonzero, values may be missing or stale.
@@ -117,7 +122,7 @@ pub struct KeptFound {
 pub struct FoundValue {
     /// The value's topic.
     pub topic: Name,
-    /// The [encoded value](KeptValue::bytes).
+    /// The [encoded value](StoredValue::bytes).
     pub bytes: Bytes,
     /// Whether this node already verified the signature when it stored the value.
     pub is_proven: bool,
@@ -126,54 +131,54 @@ pub struct FoundValue {
 /// Decodes stored values and verifies that an authorized publisher signed them. Clones share a cache of
 /// verified signatures.
 #[derive(Clone)]
-pub struct KeptReader {
+pub struct StoredValueReader {
     gate: Arc<dyn Gate>,
     verifier: Arc<dyn Verifier>,
-    known: Arc<Mutex<Known>>,
+    cache: Arc<Mutex<VerificationCache>>,
     /// Randomly keyed, so that an attacker cannot craft a collision with a verified value.
     hashes: RandomState,
 }
 
 /// Cache of verification results. Verifying takes 50 µs, and a value may arrive from several nodes.
 #[derive(Default)]
-struct Known {
+struct VerificationCache {
     /// Hashes of values with valid signatures.
     values: HashSet<u64>,
     signers: BTreeMap<[u8; 32], (PublicKey, NodeId)>,
 }
 
 /// Number of signatures verified per batch.
-const PROVEN_TOGETHER: usize = 512;
+const VERIFY_BATCH_SIZE: usize = 512;
 
 /// Size at which the cache is cleared.
-const KNOWN_VALUES_MAX: usize = 250_000;
-const KNOWN_SIGNERS_MAX: usize = 10_000;
+const CACHED_VALUES_MAX: usize = 250_000;
+const CACHED_SIGNERS_MAX: usize = 10_000;
 
-impl Known {
+impl VerificationCache {
     fn add_values(&mut self, values: impl IntoIterator<Item = u64>) {
-        if self.values.len() >= KNOWN_VALUES_MAX {
+        if self.values.len() >= CACHED_VALUES_MAX {
             self.values.clear();
         }
         self.values.extend(values);
     }
 
     fn add_signer(&mut self, key: [u8; 32], signer: (PublicKey, NodeId)) {
-        if self.signers.len() >= KNOWN_SIGNERS_MAX {
+        if self.signers.len() >= CACHED_SIGNERS_MAX {
             self.signers.clear();
         }
         self.signers.insert(key, signer);
     }
 }
 
-impl KeptReader {
+impl StoredValueReader {
     /// Creates a reader that authorizes publishers with `gate`.
     pub fn new(gate: Arc<dyn Gate>, verifier: Arc<dyn Verifier>) -> Self {
-        Self { gate, verifier, known: Arc::default(), hashes: RandomState::new() }
+        Self { gate, verifier, cache: Arc::default(), hashes: RandomState::new() }
     }
 
     /// Verifies a value and returns its version. Returns `None` if it belongs to another topic or is not
     /// signed by an authorized publisher.
-    pub fn mark(&self, realm: &Realm, topic: &Name, value: &Bytes) -> Option<KeptMark> {
+    pub fn mark(&self, realm: &Realm, topic: &Name, value: &Bytes) -> Option<ValueVersion> {
         Some(self.claim(realm, topic, value, false).ok()?.mark())
     }
 
@@ -181,31 +186,31 @@ impl KeptReader {
     /// one. It can be deleted after that.
     pub fn gone_by(&self, value: &Bytes) -> Option<UnixMillis> {
         let signed = decode::<wire::KeptValue>(value.clone()).ok()?.value?;
-        let said: wire::Retained = decode(signed.body).ok()?;
-        (said.gone_unix_ms > 0).then_some(UnixMillis(said.gone_unix_ms))
+        let body: wire::Retained = decode(signed.body).ok()?;
+        (body.gone_unix_ms > 0).then_some(UnixMillis(body.gone_unix_ms))
     }
 
     /// Verifies signatures in batches, to speed up later calls to [`mark`](Self::mark). If a batch fails,
     /// `mark` verifies its values individually.
     pub fn prove(&self, values: &[&Bytes]) {
-        for some in values.chunks(PROVEN_TOGETHER) {
+        for some in values.chunks(VERIFY_BATCH_SIZE) {
             let hashes: Vec<_> = some.iter().map(|value| self.hashes.hash_one(&value[..])).collect();
             let is_new: Vec<_> = {
-                let known = self.known.lock();
-                hashes.iter().map(|hash| !known.values.contains(hash)).collect()
+                let cache = self.cache.lock();
+                hashes.iter().map(|hash| !cache.values.contains(hash)).collect()
             };
             let new = some.iter().zip(&is_new).filter(|(_, is_new)| **is_new);
-            let kept: Vec<_> =
+            let stored: Vec<_> =
                 new.map(|(value, _)| decode::<wire::KeptValue>((*value).clone()).ok()).collect();
-            let signed: Option<Vec<_>> = kept.iter().map(|kept| self.signed(kept.as_ref()?)).collect();
+            let signed: Option<Vec<_>> = stored.iter().map(|stored| self.signed(stored.as_ref()?)).collect();
             if signed.is_some_and(|signed| !signed.is_empty() && self.verifier.verify_all(&signed)) {
-                self.known.lock().add_values(hashes);
+                self.cache.lock().add_values(hashes);
             }
         }
     }
 
-    fn signed<'a>(&self, kept: &'a wire::KeptValue) -> Option<SignedBytes<'a>> {
-        let (domain, signed) = match (&kept.value, &kept.record) {
+    fn signed<'a>(&self, stored: &'a wire::KeptValue) -> Option<SignedBytes<'a>> {
+        let (domain, signed) = match (&stored.value, &stored.record) {
             (Some(value), None) => (Domain::RETAINED, value),
             (None, Some(record)) => (Domain::RECORD, record),
             _ => return None,
@@ -218,12 +223,12 @@ impl KeptReader {
     /// Returns the claimed signer's public key and node id.
     fn key_of(&self, signed: &wire::Signed) -> Option<(PublicKey, NodeId)> {
         let key: [u8; 32] = signed.public_key.as_ref().try_into().ok()?;
-        if let Some(known) = self.known.lock().signers.get(&key) {
-            return Some(*known);
+        if let Some(cache) = self.cache.lock().signers.get(&key) {
+            return Some(*cache);
         }
         let public = PublicKey::from_bytes(&key).ok()?;
         let signer = (public, public.node_id());
-        self.known.lock().add_signer(key, signer);
+        self.cache.lock().add_signer(key, signer);
         Some(signer)
     }
 
@@ -234,11 +239,11 @@ impl KeptReader {
         value: &Bytes,
         is_proven: bool,
     ) -> Result<Claim, RefuseReason> {
-        let value = Some(value).filter(|value| value.len() <= KEPT_VALUE_BYTES_MAX);
+        let value = Some(value).filter(|value| value.len() <= STORED_VALUE_BYTES_MAX);
         let value = value.ok_or(RefuseReason::Malformed)?;
-        let kept: wire::KeptValue = decode(value.clone()).map_err(|_| RefuseReason::Malformed)?;
-        let publisher = if is_proven { self.signer(&kept) } else { self.proven_signer(&kept, value) };
-        let claim = match (publisher, &kept.value, &kept.record) {
+        let stored: wire::KeptValue = decode(value.clone()).map_err(|_| RefuseReason::Malformed)?;
+        let publisher = if is_proven { self.signer(&stored) } else { self.verified_signer(&stored, value) };
+        let claim = match (publisher, &stored.value, &stored.record) {
             (Some(by), Some(signed), None) => open_value(realm, topic, by, signed),
             (Some(by), None, Some(signed)) => open_record(realm, topic, by, signed, &*self.gate),
             _ => None,
@@ -249,28 +254,28 @@ impl KeptReader {
     }
 
     /// Returns the claimed signer of a value, without verifying it.
-    fn signer(&self, kept: &wire::KeptValue) -> Option<NodeId> {
-        let (_, signer) = self.key_of(kept.value.as_ref().or(kept.record.as_ref())?)?;
+    fn signer(&self, stored: &wire::KeptValue) -> Option<NodeId> {
+        let (_, signer) = self.key_of(stored.value.as_ref().or(stored.record.as_ref())?)?;
         Some(signer)
     }
 
     /// Verifies the signature of a value and returns its signer.
-    fn proven_signer(&self, kept: &wire::KeptValue, value: &Bytes) -> Option<NodeId> {
+    fn verified_signer(&self, stored: &wire::KeptValue, value: &Bytes) -> Option<NodeId> {
         let hash = self.hashes.hash_one(&value[..]);
-        if !self.known.lock().values.contains(&hash) {
-            let SignedBytes { key, domain, bytes, signature } = self.signed(kept)?;
+        if !self.cache.lock().values.contains(&hash) {
+            let SignedBytes { key, domain, bytes, signature } = self.signed(stored)?;
             if !self.verifier.verify(&key, domain, bytes, &signature) {
                 return None;
             }
-            self.known.lock().add_values([hash]);
+            self.cache.lock().add_values([hash]);
         }
-        self.signer(kept)
+        self.signer(stored)
     }
 }
 
 fn open_value(realm: &Realm, topic: &Name, publisher: NodeId, signed: &wire::Signed) -> Option<Claim> {
-    let said: wire::Retained = decode(signed.body.clone()).ok()?;
-    let is_of_topic = said.topic == topic.as_str() && said.realm == realm.to_wire();
-    let said = Some(said).filter(|said| is_of_topic && said.payload.len() <= KEPT_BYTES_MAX)?;
-    Claim::of(realm, topic, publisher, said, 0).filter(Claim::is_timed)
+    let body: wire::Retained = decode(signed.body.clone()).ok()?;
+    let is_of_topic = body.topic == topic.as_str() && body.realm == realm.to_wire();
+    let body = Some(body).filter(|body| is_of_topic && body.payload.len() <= STORED_PAYLOAD_BYTES_MAX)?;
+    Claim::of(realm, topic, publisher, body, 0).filter(Claim::is_timed)
 }

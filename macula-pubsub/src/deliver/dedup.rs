@@ -27,11 +27,11 @@ use crate::send::group::Scope;
 pub const IDS_REMEMBERED: usize = 100_000;
 
 /// Maximum number of duplicates waiting for the first copy's outcome. Further ones are reported as lost.
-const REPETITIONS_MAX: usize = 64;
+const WAITING_DUPLICATES_MAX: usize = 64;
 
 /// The message ids that this node has seen.
 #[derive(Debug, Default)]
-pub(crate) struct Once(Mutex<Ids>);
+pub(crate) struct Deduplicator(Mutex<Ids>);
 
 /// Hash of a message's realm, topic and id, and of the queue group it is addressed to, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,14 +39,14 @@ pub(crate) struct IdKey(u128);
 
 #[derive(Debug, Default)]
 struct Ids {
-    recent: BTreeMap<IdKey, Given>,
+    recent: BTreeMap<IdKey, FirstCopy>,
     /// The previous contents of `recent`, moved here when it filled up.
-    older: BTreeMap<IdKey, Given>,
+    older: BTreeMap<IdKey, FirstCopy>,
 }
 
 /// Delivery state of the first copy with a given id.
 #[derive(Debug)]
-enum Given {
+enum FirstCopy {
     /// Subscriptions are still processing it.
     Open(Arc<Waiting>),
     Settled {
@@ -57,7 +57,7 @@ enum Given {
 /// Receipts to complete with the first copy's outcome.
 type Waiting = Mutex<Vec<Receipt>>;
 
-impl Once {
+impl Deduplicator {
     /// Offers a message to local subscribers, skipping those that have already been given its id.
     pub(crate) fn offer(self: &Arc<Self>, audience: &Audience, offering: Offering<'_>) -> Delivery {
         let Some(id) = offering.content.payload.headers.id() else { return audience.offer(offering) };
@@ -85,24 +85,24 @@ impl Once {
         let mut ids = self.0.lock();
         match ids.get(key) {
             None => {}
-            Some(Given::Open(waiting)) => {
+            Some(FirstCopy::Open(waiting)) => {
                 let mut waiting = waiting.lock();
-                if waiting.len() < REPETITIONS_MAX {
+                if waiting.len() < WAITING_DUPLICATES_MAX {
                     waiting.extend(receipt);
                 }
                 return None;
             }
-            Some(Given::Settled { is_taken }) => {
+            Some(FirstCopy::Settled { is_taken }) => {
                 receipt.iter().filter(|_| *is_taken).for_each(Receipt::received);
                 return None;
             }
         }
         let is_awaited = receipt.is_some();
         let waiting = Arc::new(Waiting::new(receipt.into_iter().collect()));
-        ids.insert(key, Given::Open(waiting.clone()));
-        let once = self.clone();
-        Some(Tracker::noting(is_awaited, move |outcome, is_received| {
-            once.settle(key, &waiting, outcome, is_received);
+        ids.insert(key, FirstCopy::Open(waiting.clone()));
+        let dedup = self.clone();
+        Some(Tracker::with_callback(is_awaited, move |outcome, is_received| {
+            dedup.settle(key, &waiting, outcome, is_received);
         }))
     }
 
@@ -110,10 +110,10 @@ impl Once {
     fn settle(&self, key: IdKey, waiting: &Arc<Waiting>, outcome: Outcome, is_received: bool) {
         let mut ids = self.0.lock();
         // The entry may have been evicted and recreated by a later copy.
-        let is_this = |given: &Given| matches!(given, Given::Open(of) if Arc::ptr_eq(of, waiting));
+        let is_this = |given: &FirstCopy| matches!(given, FirstCopy::Open(of) if Arc::ptr_eq(of, waiting));
         if let Some(given) = ids.get(key).filter(|given| is_this(given)) {
             if is_received {
-                *given = Given::Settled { is_taken: outcome == Outcome::Taken };
+                *given = FirstCopy::Settled { is_taken: outcome == Outcome::Taken };
             } else {
                 ids.remove(key);
             }
@@ -127,11 +127,11 @@ impl Once {
 }
 
 impl Ids {
-    fn get(&mut self, key: IdKey) -> Option<&mut Given> {
+    fn get(&mut self, key: IdKey) -> Option<&mut FirstCopy> {
         self.recent.get_mut(&key).or_else(|| self.older.get_mut(&key))
     }
 
-    fn insert(&mut self, key: IdKey, given: Given) {
+    fn insert(&mut self, key: IdKey, given: FirstCopy) {
         if self.recent.len() >= IDS_REMEMBERED {
             self.older = std::mem::take(&mut self.recent);
         }
@@ -180,54 +180,60 @@ mod tests {
 
     /// Returns a tracker and the channel on which it reports the outcome.
     fn publisher() -> (Tracker, mpsc::Receiver<Outcome>) {
-        let (tell, told) = mpsc::sync_channel(1);
-        (Tracker::new(move |outcome| tell.send(outcome).unwrap()), told)
+        let (sender, outcomes) = mpsc::sync_channel(1);
+        (Tracker::new(move |outcome| sender.send(outcome).unwrap()), outcomes)
     }
 
     #[test]
-    fn a_repetition_hears_what_becomes_of_the_first_and_no_earlier() {
-        let once = Arc::new(Once::default());
-        let (first, told_first) = publisher();
-        let given = once.begin(key(1), Some(first.receipt())).expect("first copy");
+    fn duplicate_waits_for_outcome_of_original() {
+        let dedup = Arc::new(Deduplicator::default());
+        let (first, first_outcome) = publisher();
+        let given = dedup.begin(key(1), Some(first.receipt())).expect("first copy");
         let copy = given.receipt();
         drop((first, given));
-        let (again, told_again) = publisher();
-        assert!(once.begin(key(1), Some(again.receipt())).is_none());
+        let (again, duplicate_outcome) = publisher();
+        assert!(dedup.begin(key(1), Some(again.receipt())).is_none());
         drop(again);
         copy.received();
-        assert!(told_first.try_recv().is_err() && told_again.try_recv().is_err(), "still being processed");
+        assert!(
+            first_outcome.try_recv().is_err() && duplicate_outcome.try_recv().is_err(),
+            "still being processed"
+        );
         drop(copy);
-        assert_eq!((told_first.try_recv(), told_again.try_recv()), (Ok(Outcome::Taken), Ok(Outcome::Taken)));
-        let (late, told_late) = publisher();
-        assert!(once.begin(key(1), Some(late.receipt())).is_none());
+        assert_eq!(
+            (first_outcome.try_recv(), duplicate_outcome.try_recv()),
+            (Ok(Outcome::Taken), Ok(Outcome::Taken))
+        );
+        let (late, late_outcome) = publisher();
+        assert!(dedup.begin(key(1), Some(late.receipt())).is_none());
         drop(late);
-        assert_eq!(told_late.try_recv(), Ok(Outcome::Taken));
+        assert_eq!(late_outcome.try_recv(), Ok(Outcome::Taken));
     }
 
     #[test]
-    fn what_nobody_received_may_come_again_and_what_was_received_may_not() {
-        let once = Arc::new(Once::default());
-        let (first, told) = publisher();
-        let given = once.begin(key(1), Some(first.receipt())).unwrap();
+    fn only_unreceived_ids_can_be_retried() {
+        let dedup = Arc::new(Deduplicator::default());
+        let (first, outcomes) = publisher();
+        let given = dedup.begin(key(1), Some(first.receipt())).unwrap();
         drop((given.receipt(), given, first));
-        assert_eq!(told.try_recv(), Ok(Outcome::Lagged), "it was pushed out of its queue");
-        let given = once.begin(key(1), None).expect("a retry is delivered");
+        assert_eq!(outcomes.try_recv(), Ok(Outcome::Lagged), "it was pushed out of its queue");
+        let given = dedup.begin(key(1), None).expect("a retry is delivered");
         let copy = given.receipt();
         drop(given);
         copy.received();
         copy.lost();
         drop(copy);
-        let (again, told) = publisher();
-        assert!(once.begin(key(1), Some(again.receipt())).is_none(), "the first copy was received");
+        let (again, outcomes) = publisher();
+        assert!(dedup.begin(key(1), Some(again.receipt())).is_none(), "the first copy was received");
         drop(again);
-        assert_eq!(told.try_recv(), Ok(Outcome::Lagged));
+        assert_eq!(outcomes.try_recv(), Ok(Outcome::Lagged));
     }
 
     #[test]
-    fn the_last_ids_are_remembered_and_not_all() {
-        let once = Arc::new(Once::default());
+    fn remembered_ids_are_bounded() {
+        let dedup = Arc::new(Deduplicator::default());
         let give = |n| {
-            let given = once.begin(key(n), None);
+            let given = dedup.begin(key(n), None);
             given.as_ref().map(Tracker::receipt).iter().for_each(Receipt::received);
             given.is_some()
         };
@@ -235,7 +241,7 @@ mod tests {
         assert!(!give(0) && !give(1) && !give(IDS_REMEMBERED));
         assert!((0..IDS_REMEMBERED).all(|n| give(IDS_REMEMBERED + 1 + n)));
         assert!(give(0), "the oldest id has been evicted");
-        let ids = once.0.lock();
+        let ids = dedup.0.lock();
         assert!(ids.recent.len() + ids.older.len() <= 2 * IDS_REMEMBERED);
     }
 }

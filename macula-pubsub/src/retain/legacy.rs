@@ -27,17 +27,17 @@ use prost::Message as _;
 
 use crate::message::Content;
 use crate::pubsub::Inner;
-use crate::retain::kept::KeptValue;
 use crate::retain::keys::{RETAINED_BYTES_MAX, RetainedValue, retained_at};
 use crate::retain::last_value::{Claim, Rank, last_claim};
 use crate::retain::shared::Shared;
-use crate::retain::values::some_at_a_time;
+use crate::retain::store::StoredValue;
+use crate::retain::values::run_bounded;
 
 /// Interval between checks for legacy members.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time allowed for all nodes to migrate the records of departed legacy members.
-const TAKEN_OVER_AFTER: Duration = Duration::from_secs(30);
+const MIGRATION_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// Decodes a retained value from a signed directory record.
 pub(super) fn open_record(
@@ -59,7 +59,7 @@ pub(super) fn open_record(
 impl<T: Transport, D: Directory> Inner<T, D> {
     /// Mirrors a topic's new value, which supersedes `before`, to the directory. If legacy members cannot
     /// represent it, they see no value.
-    pub(super) async fn show_to_older(
+    pub(super) async fn mirror_to_legacy(
         &self,
         shared: &Shared,
         rank: &Rank,
@@ -69,16 +69,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     ) {
         let realm = &content.realm;
         let topic = &content.topic;
-        if shared.has_older()
+        if shared.uses_directory()
             && let Err(error) = self.resume_retained(realm).await
         {
             // Announcing an incomplete index would hide this node's earlier values.
             return tracing::debug!(%error, %topic, "could not mirror a retained value for older members");
         }
-        let record = rank.of_value(content).ok().filter(|_| can_have);
-        let has_older = shared.has_older();
+        let record = rank.to_record(content).ok().filter(|_| can_have);
+        let uses_directory = shared.uses_directory();
         let shown = self.retained.with(|table| {
-            table.show(has_older);
+            table.show(uses_directory);
             let value = RetainedValue::new(content.sequence, record?);
             table.set(realm, topic, value).ok()
         });
@@ -87,40 +87,40 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             None => self.retained.with(|table| table.clear(realm, topic)),
         };
         self.metrics.retained.set(self.retained.with(|table| table.len()) as i64);
-        if !has_older && !before.iter().any(|claim| claim.is_record) {
+        if !uses_directory && !before.iter().any(|claim| claim.is_record) {
             return;
         }
-        let mut told = Ok(());
-        if shown.is_none() || !has_older {
+        let mut result = Ok(());
+        if shown.is_none() || !uses_directory {
             // Without a tombstone, future legacy members would see the superseded records.
-            told = self.retained.leave(&retained_at(realm, topic), rank.of_none(content)).await;
+            result = self.retained.leave(&retained_at(realm, topic), rank.to_tombstone(content)).await;
         }
         let in_step = self.retained.sync_all(keys).await;
-        if let Err(error) = told.and(in_step.map(drop)) {
+        if let Err(error) = result.and(in_step.map(drop)) {
             tracing::debug!(%error, %topic, "older members may not see a retained value yet");
         }
     }
 
     /// Reacts to legacy members joining and leaving. Never returns.
-    pub(crate) async fn tend_older(&self) {
+    pub(crate) async fn maintain_legacy(&self) {
         let Some(shared) = self.shared.get() else { return std::future::pending().await };
-        if !shared.has_older() {
+        if !shared.uses_directory() {
             self.show_records(false);
         }
         let mut last = None;
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let are_there = shared.has_older_members();
             if last.replace(are_there) != Some(are_there) {
                 shared.values.rely_on_directory(are_there);
                 if are_there {
-                    self.show_all_to_older(shared).await;
+                    self.mirror_all_to_legacy(shared).await;
                 }
             }
-            if !are_there && shared.has_older() {
-                self.take_over_from_older(shared).await;
-                tokio::time::sleep(TAKEN_OVER_AFTER).await;
-                shared.had_older.store(false, Relaxed);
+            if !are_there && shared.uses_directory() {
+                self.migrate_from_legacy(shared).await;
+                tokio::time::sleep(MIGRATION_GRACE_PERIOD).await;
+                shared.had_legacy.store(false, Relaxed);
                 self.show_records(false);
             }
         }
@@ -136,10 +136,10 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self.retained.sync_later(keys);
     }
 
-    async fn show_all_to_older(&self, shared: &Shared) {
+    async fn mirror_all_to_legacy(&self, shared: &Shared) {
         for realm in &self.config.realms {
             if let Err(error) = self.resume_retained(realm).await {
-                tracing::debug!(%error, %realm, "older members may miss retained values of this node's last run");
+                tracing::debug!(%error, %realm, "could not recover retained values for older members");
             }
         }
         let own = self.retained.with(|table| table.of_this_run()).into_iter();
@@ -151,7 +151,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             }
         });
         let mut changed = Vec::new();
-        for (realm, topic, number, found) in some_at_a_time(last).await.into_iter().flatten() {
+        for (realm, topic, number, found) in run_bounded(last).await.into_iter().flatten() {
             let claims = self.open_values(shared, &realm, found).await;
             let is_own = |content: &Content| content.publisher == self.me && content.sequence == number;
             if !claims.iter().any(|(_, claim)| claim.value.as_ref().is_some_and(is_own)) {
@@ -164,7 +164,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Copies the directory records stored on this node to shared state, where they are newer.
-    async fn take_over_from_older(&self, shared: &Shared) {
+    async fn migrate_from_legacy(&self, shared: &Shared) {
         let mut at_key: BTreeMap<Bytes, Vec<wire::Signed>> = BTreeMap::new();
         for signed in shared.values.directory_records().await {
             if let Ok(record) = decode::<wire::DhtRecord>(signed.body.clone()) {
@@ -174,7 +174,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         for records in at_key.into_values() {
             // Tombstones do not contain the topic.
             if let Some((realm, topic)) = records.iter().find_map(|signed| self.topic_of(signed)) {
-                self.take_over_topic(shared, realm, &topic, records).await;
+                self.migrate_topic(shared, realm, &topic, records).await;
             }
         }
     }
@@ -184,25 +184,19 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let record: wire::DhtRecord = decode(signed.body.clone()).ok()?;
         let key = Key::from_bytes(record.key.as_ref().try_into().ok()?);
         self.config.realms.iter().find_map(|realm| {
-            let said: wire::Retained = decode(self.gate.unseal(realm, &key, &record.value)?).ok()?;
-            let topic: Name = said.topic.parse().ok()?;
+            let body: wire::Retained = decode(self.gate.unseal(realm, &key, &record.value)?).ok()?;
+            let topic: Name = body.topic.parse().ok()?;
             (key == retained_at(realm, &topic)).then_some((realm, topic))
         })
     }
 
-    async fn take_over_topic(
-        &self,
-        shared: &Shared,
-        realm: &Realm,
-        topic: &Name,
-        records: Vec<wire::Signed>,
-    ) {
+    async fn migrate_topic(&self, shared: &Shared, realm: &Realm, topic: &Name, records: Vec<wire::Signed>) {
         let mut values = Vec::new();
         let mut claims = Vec::new();
         for signed in records {
             let bytes = wire::KeptValue { value: None, record: Some(signed) }.encode_to_vec().into();
             if let Ok(claim) = shared.reader.claim(realm, topic, &bytes, false) {
-                values.push(KeptValue { bytes, mark: claim.mark() });
+                values.push(StoredValue { bytes, mark: claim.mark() });
                 claims.push(claim);
             }
         }

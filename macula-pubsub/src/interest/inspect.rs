@@ -43,7 +43,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             found
                 .records
                 .iter()
-                .for_each(|record| self.inner.note_subscriber(record, (realm, topic), &mut known));
+                .for_each(|record| self.inner.note_subscriber(record, realm, topic, &mut known));
         }
         // Refreshing the plan records the nodes lost since the last message.
         if let Some(mut order) = route.order() {
@@ -61,7 +61,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     fn note_subscriber(
         &self,
         record: &Record,
-        (realm, topic): (&Realm, &Name),
+        realm: &Realm,
+        topic: &Name,
         known: &mut BTreeMap<NodeId, KnownSubscriber>,
     ) {
         let node = record.announcer.id;

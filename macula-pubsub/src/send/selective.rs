@@ -14,13 +14,13 @@ use macula_dht::Directory;
 use macula_proto::{Frame, NodeId};
 use macula_transport::Transport;
 
-use crate::deliver::once::IdKey;
+use crate::deliver::dedup::IdKey;
 use crate::deliver::receipt::Tracker;
 use crate::fanout::Spread;
 use crate::interest::subscribers::Chosen;
-use crate::message::{Content, Place};
+use crate::message::{Content, TreePosition};
 use crate::pubsub::Inner;
-use crate::send::dispatch::Terms;
+use crate::send::dispatch::SendOptions;
 use crate::send::group::{Member, Pick, Scope};
 use crate::send::link::Link;
 use crate::send::plan::Plan;
@@ -46,12 +46,12 @@ struct Copies {
 
 impl<T: Transport, D: Directory> Inner<T, D> {
     /// Sends each recipient its variant of the plan's message.
-    pub(super) fn send_specially(
+    pub(super) fn send_selective(
         self: &Arc<Self>,
         plan: &Plan,
-        terms: Terms,
+        terms: SendOptions,
     ) -> Result<Progress, PayloadError> {
-        let Terms { options, is_acknowledged, .. } = terms;
+        let SendOptions { options, is_acknowledged, .. } = terms;
         let copies = self.copies(plan, is_acknowledged);
         let Plan { content, there, here, .. } = plan;
         let number = is_acknowledged.then(|| self.next_number());
@@ -61,14 +61,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // Trees do not serve queue groups, so with trees a chosen node needs both copies.
         let links = links.filter(|link| has_trees || !copies.picked.contains_key(&link.peer()));
         // Acknowledged messages go directly to all listed nodes, and through trees only to unlisted ones.
-        let places: &[Place] = if is_acknowledged { &[] } else { copies.spread.places.as_slice() };
-        let frame = content.to_frame_at(options.wait, &copies.scope, number, places)?;
+        let positions: &[TreePosition] =
+            if is_acknowledged { &[] } else { copies.spread.positions.as_slice() };
+        let frame = content.to_frame_at(options.wait, &copies.scope, number, positions)?;
         let picked = frames_for_groups(content, &copies, options)?;
 
         let mut progress = Progress::of(1);
         links.for_each(|link| match number {
             None => progress.add(self.offer(link, frame.clone(), options), Vec::new()),
-            Some(number) => progress.entrust(self.entrust(link, frame.clone(), number, terms)),
+            Some(number) => progress.send_reliably(self.send_reliably(link, frame.clone(), number, terms)),
         });
         for (frame, (link, picks)) in picked.into_iter().zip(copies.picked.values()) {
             progress.add(self.offer(link, frame, options), picks.clone());
@@ -76,7 +77,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         progress.published.peers += self.spread(content, &copies.spread, number);
         self.count_sent(there, &mut progress);
         if has_trees && !is_acknowledged {
-            (progress.published.by_trees, progress.published.unnamed) = (there.covered + there.unnamed, 0);
+            progress.published.by_trees = there.covered + there.unnamed;
+            progress.published.unnamed = 0;
         }
         if !here.is_empty() {
             let (tracker, outcome) = is_acknowledged.then(Tracker::with_outcome).unzip();
@@ -93,7 +95,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let Plan { content, there, here, .. } = plan;
         let Chosen { links, mut groups } = there.choose(&content.payload, is_acknowledged, &self.metrics);
         let mut copies =
-            Copies { links, spread: self.places(there, content.sequence - 1), ..Copies::default() };
+            Copies { links, spread: self.positions(there, content.sequence - 1), ..Copies::default() };
         copies.scope.apart = is_acknowledged && !copies.spread.is_empty();
         if is_acknowledged || !groups.is_empty() {
             copies.here.grouped = true;
