@@ -1,1 +1,72 @@
-//! Configuration schema and sources of a Macula node.
+//! Configuration of a Macula node: one schema for files, environment variables, builders and run-time changes.
+//!
+//! ```text
+//!  macula.toml ─┐
+//!  MACULA_* ────┼─▶ RawConfig ── build() ──▶ Config
+//!  the program ─┘   unvalidated values       typed fields, and the source of each value
+//! ```
+//!
+//! [`RawConfig`] collects values and reports all errors together. The resulting [`Config`] exposes them as typed
+//! fields and by key. [`KEYS`] describes every key, and [`reference_page`] renders that description as Markdown.
+//! [`data_dir`] locates and locks the directory in which a node stores its files.
+//!
+//! # Example
+//! ```
+//! use std::time::Duration;
+//!
+//! use macula_config::{Origin, RawConfig};
+//!
+//! let mut config = RawConfig::new()
+//!     .text("macula.toml", "[quic]\nidle_timeout = \"2m\"\n")
+//!     .set("node.name", "edge-7")
+//!     .build()?;
+//! assert_eq!(config.quic.idle_timeout, Duration::from_secs(120));
+//! assert_eq!(config.entry("node.name")?.origin, Origin::Program);
+//!
+//! // Some keys can change while the node runs, and others require a restart.
+//! config.set("rpc.default_timeout", "2s")?;
+//! assert!(config.set("node.name", "edge-8").is_err());
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Features
+//! - `dns`: accepts `bootstrap.dns_servers`, and seeds that are domains with SRV records.
+//! - `otel`: accepts `log.traces`.
+
+mod config;
+mod constraint;
+pub mod data_dir;
+mod deprecated;
+mod error;
+mod hint;
+mod schema;
+mod source;
+mod value;
+
+pub use config::{Config, Entry};
+pub use error::{ConfigError, ConfigErrors, Origin};
+pub use schema::field::{Anonymous, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy};
+pub use schema::key::{Change, Key};
+pub use schema::reference::reference_page;
+pub use schema::rule::is_valid_node_name;
+pub use schema::{
+    AdminSection, BootstrapSection, GatewaySection, KEYS, LogSection, MembershipSection, NodeSection,
+    PlatformSection, PubsubSection, QuicSection, RoutingSection, RpcSection, Sections, SecuritySection,
+    StateSection, SupervisionSection,
+};
+pub use source::RawConfig;
+pub use source::encoding::{TextError, decoded, first_line};
+pub use source::path::expanded;
+pub use value::ip_range::{IpRange, IpRangeError};
+pub use value::tag::{Tag, TagError};
+pub use value::{Kind, Raw, Rule, Value};
+
+/// Functions for reading other user-edited TOML files with the same quality of error messages.
+pub mod parsing {
+    pub use crate::hint::{edit_distance, nearest};
+    pub use crate::source::{explain_toml_error, parse_toml, read_text};
+}
+
+#[cfg(test)]
+#[path = "config_test.rs"]
+mod tests;

@@ -1,1 +1,72 @@
-//! Peer discovery for the Macula mesh: seeds, DNS and multicast.
+//! Peer discovery for the Macula mesh: finds a node's first peers, and finds them again after a restart or a
+//! partition.
+//!
+//! ```text
+//!  configured seeds ────▶ SeedList, Resolver ────┐
+//!  multicast beacons ───▶ NearbyNodes ───────────┼─▶ Joiner ─▶ dials a target, then calls Mesh::sync
+//!  the previous run ────▶ PeersFile, TableFile ──┘      ▲
+//!                                                       └─ BootstrapPlan: which target to dial, and when
+//! ```
+//!
+//! [`Joiner`] runs the whole process on any transport. It reaches membership and the DHT only through the
+//! [`Mesh`] trait. The parts can also be used on their own: [`BootstrapPlan`] is a state machine without I/O, and
+//! [`multicast`] finds nodes on the local network.
+//!
+//! Every source provides only addresses to try. Peers are authenticated by the transport's handshake.
+//!
+//! # Example
+//! ```
+//! use macula_discovery::{BootstrapPlan, BootstrapTarget, MeshState, PlanConfig, Seed};
+//! use macula_proto::Timestamp;
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let now = Timestamp::ZERO;
+//! let seed: Seed = "127.0.0.1:4000".parse()?;
+//! let mut plan = BootstrapPlan::new(PlanConfig::default(), 7);
+//! plan.add(now, BootstrapTarget::Seed(seed));
+//!
+//! let mut due = Vec::new();
+//! plan.poll(now, &mut due);
+//! for target in &due {
+//!     if let BootstrapTarget::Seed(seed) = target {
+//!         println!("dial {:?}", seed.resolve().await?);
+//!     }
+//!     plan.on_success(now, target);
+//! }
+//! plan.on_members(now, 2);
+//! assert_eq!(plan.mesh_state(), MeshState::Joined);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Features
+//! - `dns`: seeds that are domains with SRV records.
+//! - `testing`: fuzzing entry points and, with `dns`, a mock DNS server.
+
+mod deprecated;
+mod dial;
+#[cfg(feature = "dns")]
+mod dns;
+mod error;
+#[cfg(feature = "testing")]
+pub mod fuzzing;
+mod join;
+pub mod multicast;
+mod resolver;
+mod saved;
+mod seed;
+
+#[allow(deprecated)]
+pub use deprecated::Mood;
+pub use dial::first_to_answer;
+#[cfg(all(feature = "dns", any(test, feature = "testing")))]
+pub use dns::mock::serve_srv_records;
+pub use error::JoinError;
+pub use join::{
+    Attempt, BootstrapPlan, BootstrapTarget, Joined, Joiner, Mesh, MeshState, PeerSources, PlanConfig,
+    TargetStatus,
+};
+pub use resolver::Resolver;
+pub use saved::{KnownPeer, PEERS_MAX, PeersFile, SavedFiles, SavedTable, TableFile};
+pub use seed::{SEEDS_MAX, Seed, SeedEntry, SeedError, SeedList, SeedOrigin};

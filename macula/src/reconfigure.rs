@@ -8,10 +8,10 @@ use crate::config::{Config, ConfigError, Entry, Raw};
 use crate::credentials::CredentialFiles;
 use crate::{Node, StartError, check, tags};
 
-/// The keys that name the node's own certificate and private key.
+/// The keys for the node's own certificate and private key.
 const OWN_FILES: [&str; 2] = ["quic.cert_file", "quic.key_file"];
 
-/// A change that [`Node::set_configs`] made, and that [`Node::revert_config`] can undo.
+/// A change made by [`Node::set_configs`], which [`Node::revert_config`] can undo.
 #[derive(Debug)]
 pub struct ConfigChange {
     entries: Vec<Entry>,
@@ -25,10 +25,10 @@ impl ConfigChange {
     }
 }
 
-/// Changing several configuration keys at once.
+/// Atomic configuration changes.
 impl Node {
-    /// Changes several configuration keys in one step, such as a certificate and its private key. Rules between keys are checked on the
-    /// result only.
+    /// Changes several configuration keys atomically, such as a certificate and its private key. Constraints
+    /// between keys are checked only on the result.
     ///
     /// ```
     /// # #[tokio::main]
@@ -43,23 +43,23 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// As for [`set_config`](Self::set_config). No key has changed then.
+    /// As for [`set_config`](Self::set_config). The configuration is then unchanged.
     pub fn set_configs<K: AsRef<str>, V: Into<Raw>>(
         &self,
         values: impl IntoIterator<Item = (K, V)>,
     ) -> Result<ConfigChange, ConfigError> {
         let values = values.into_iter().map(|(key, value)| (key.as_ref().to_owned(), value.into())).collect();
-        let _one_at_a_time = self.inner.changing.lock();
+        let _guard = self.inner.changing.lock();
         self.set_locked(values)
     }
 
-    /// Gives the keys of a change their previous values and sources again.
+    /// Restores the values and sources that the keys had before `change`.
     ///
     /// # Errors
-    /// [`ConfigError::Invalid`] if these break a rule because other keys have changed since, or if the previous policy or certificate can no longer
-    /// be used. No key has changed then.
+    /// [`ConfigError::Invalid`] if the old values conflict with keys that have changed since, or if the old
+    /// policy or certificate is no longer usable. The configuration is then unchanged.
     pub fn revert_config(&self, change: ConfigChange) -> Result<(), ConfigError> {
-        let _one_at_a_time = self.inner.changing.lock();
+        let _guard = self.inner.changing.lock();
         let mut config = Config::clone(&self.inner.config.load());
         config.restore(&change.previous)?;
         self.apply_config(config, &change.previous)
@@ -71,13 +71,13 @@ impl Node {
         key: &str,
         value: impl FnOnce(&Config) -> Raw,
     ) -> Result<Entry, ConfigError> {
-        let _one_at_a_time = self.inner.changing.lock();
+        let _guard = self.inner.changing.lock();
         let value = value(&self.inner.config.load());
         let mut change = self.set_locked(vec![(key.to_owned(), value)])?;
         Ok(change.entries.remove(0))
     }
 
-    /// The caller holds `changing`.
+    /// The caller must hold the `changing` lock.
     fn set_locked(&self, values: Vec<(String, Raw)>) -> Result<ConfigChange, ConfigError> {
         let mut config = Config::clone(&self.inner.config.load());
         let previous = values.iter().map(|(key, _)| config.entry(key)).collect::<Result<_, _>>()?;
@@ -92,7 +92,7 @@ impl Node {
 
     fn apply_config(&self, config: Config, changed: &[Entry]) -> Result<(), ConfigError> {
         let is_changed = |key: &str| changed.iter().any(|entry| entry.key.name == key);
-        // The steps that can fail come first.
+        // Run the fallible steps first, so that an error leaves the node unchanged.
         let own_file = OWN_FILES.into_iter().find(|key| is_changed(key));
         let identity = own_file.map(|key| self.replacement_identity(&config, key)).transpose()?;
         if is_changed("security.policy_file") {
@@ -109,7 +109,7 @@ impl Node {
                 .expect("the key was checked to be this node's");
         }
         if is_changed("bootstrap.seeds") {
-            self.inner.presence.configured(&config.bootstrap.seeds);
+            self.inner.presence.set_configured_seeds(&config.bootstrap.seeds);
         }
         if is_changed("node.tags") {
             tags::apply(&self.inner.core, &config, self.inner.groups.keeper_tag(&config));
@@ -129,12 +129,12 @@ impl Node {
         let files = CredentialFiles::of(config);
         let identity = files.identity(None).map_err(unusable)?;
         if identity.id() != self.node_id() {
-            let why = "the key is the node's identity, and this is another one";
+            let why = "a different key would change the node's identity";
             return Err(ConfigError::Fixed { key: "quic.key_file", why });
         }
         let warnings = files.warnings(&identity).map_err(unusable)?;
         match warnings.iter().find(|warning| matches!(warning, CertificateWarning::Refused { .. })) {
-            Some(refusal) => Err(check::invalid(config, "quic.cert_file", refusal)),
+            Some(warning) => Err(check::invalid(config, "quic.cert_file", warning)),
             None => Ok(identity),
         }
     }

@@ -1,76 +1,63 @@
-//! What a node says about itself.
+//! The node's tags, including the reserved ones that carry its name and policy digest.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use macula_config::is_valid_node_name;
 use macula_membership::{Member, Membership, TAGS_BYTES_MAX, TAGS_MAX, Tags};
 use macula_transport::Transport;
 
 use crate::Node;
 use crate::authorization::Authorization;
-use crate::config::{Config, ConfigError, Origin, Raw, Tag, rule};
+use crate::config::{Config, ConfigError, Origin, Raw, Tag};
 use crate::core::Core;
 
-/// The key that holds them.
 const KEY: &str = "node.tags";
 
-/// The tag that carries a node's [name](Node::names) to the others, where somebody chose one. No configured tag can be called so. Nodes
-/// of version 0.1.0 pass it on like any other, and show it; this one shows it as a name alone.
+/// The reserved tag that carries a node's [name](Node::names), if one was configured.
+///
+/// It cannot collide with a configured tag. Nodes of version 0.1.0 forward and display it as an ordinary tag.
 pub const NAME_TAG: &str = "@name";
 
-/// The tag that tells which policy is in force at a node, if it has one.
+/// The reserved tag that carries the digest of the node's policy, if it has one.
 const POLICY_TAG: &str = "@policy";
 
-/// What the tags begin with that are no configured ones.
-const OWN: char = '@';
+/// Prefix of reserved tags. It is not allowed in the names of configured tags.
+const RESERVED_PREFIX: char = '@';
 
-/// The name that is claimed by tags as they travel, if it is one that a node can have. Anybody can claim any name.
+/// Returns the node name in a member's raw tags, if it is valid. Names are not authenticated.
 pub fn claimed_name(tags: &Tags) -> Option<&str> {
-    tags.get(NAME_TAG).map(String::as_str).filter(|name| (rule::NODE_NAME.check)(name).is_ok())
+    tags.get(NAME_TAG).map(String::as_str).filter(|name| is_valid_node_name(name))
 }
 
-/// Tags as they travel, without those that nobody configured: the [name](Node::names) of a node, and whether it keeps shared state.
+/// Returns a member's raw tags without the reserved ones, such as its [name](Node::names).
 pub fn configured_tags(tags: &Tags) -> Tags {
     tags.iter()
-        .filter(|(key, _)| !key.starts_with(OWN))
+        .filter(|(key, _)| !key.starts_with(RESERVED_PREFIX))
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect()
 }
 
-/// A member as applications see it: its name is none of its tags.
+/// Removes the reserved tags from a member before it is shown to the application.
 pub(crate) fn apart(mut member: Member) -> Member {
-    if member.tags.keys().any(|key| key.starts_with(OWN)) {
+    if member.tags.keys().any(|key| key.starts_with(RESERVED_PREFIX)) {
         member.tags = Arc::new(configured_tags(&member.tags));
     }
     member
 }
 
-/// Most tags: as many as membership carries.
-pub(crate) const COUNT_MAX: usize = TAGS_MAX;
-
-/// Whether no name stands twice.
-pub(crate) fn are_distinct(tags: &[Tag]) -> bool {
-    tags.iter().map(|tag| &tag.name).collect::<BTreeSet<_>>().len() == tags.len()
-}
-
-/// Whether membership can carry them.
-pub(crate) fn fit(tags: &[Tag]) -> bool {
-    tags.iter().map(|tag| tag.name.len() + tag.value.len()).sum::<usize>() <= TAGS_BYTES_MAX
-}
-
-/// Its tags: small words such as a zone or a role, which every member sees beside its own.
+/// Tags: labels such as a zone or a role, which are visible to all members.
 impl Node {
-    /// This node's tags, by name.
+    /// Returns this node's tags.
     pub fn tags(&self) -> Arc<Tags> {
         Arc::new(configured_tags(&self.inner.core.swim.local().tags))
     }
 
-    /// Replaces its tags; the other members see the new ones within a few rounds of gossip. The same as setting
-    /// `node.tags`.
+    /// Replaces this node's tags, which is equivalent to setting `node.tags`. Other members see the change
+    /// within a few gossip rounds.
     ///
     /// # Errors
-    /// [`ConfigError::Invalid`] with the rule that they break: at most 32 tags, with at most 512 bytes of names and values
-    /// in all, of the characters that [`Tag`] allows. Then nothing has changed.
+    /// [`ConfigError::Invalid`] if there are more than 32 tags, if names and values exceed 512 bytes in
+    /// total, or if one is not a valid [`Tag`]. The tags are then unchanged.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -90,57 +77,60 @@ impl Node {
         V: Into<String>,
     {
         let tags: Tags = tags.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-        self.set_config(KEY, written(&tags)).map(drop)
+        self.set_config(KEY, to_strings(&tags)).map(drop)
     }
 
-    /// Removes the tags of these names, then sets those, and leaves the others as they are. Concurrent changes do not
-    /// undo each other.
+    /// Atomically removes the tags named in `remove` and then sets those in `set`. Other tags are unchanged.
     ///
     /// # Errors
     /// As for [`set_tags`](Self::set_tags).
     pub fn change_tags(&self, set: &Tags, remove: &[String]) -> Result<(), ConfigError> {
         let changed = self.change_config(KEY, |config| {
-            let mut tags = read(&config.node.tags);
+            let mut tags = to_map(&config.node.tags);
             tags.retain(|name, _| !remove.contains(name));
             tags.extend(set.clone());
-            Raw::List(written(&tags))
+            Raw::List(to_strings(&tags))
         });
         changed.map(drop)
     }
 }
 
-/// Tells membership the configured tags, the node's name if somebody chose it, and whether it keeps shared state.
-pub(crate) fn apply<T: Transport>(core: &Core<T>, config: &Config, keeper: Option<(&'static str, String)>) {
-    let mut tags = said(config, keeper);
+/// Publishes the configured tags, the node's name and the tag that marks it as a replica of shared state.
+pub(crate) fn apply<T: Transport>(
+    core: &Core<T>,
+    config: &Config,
+    replica_tag: Option<(&'static str, String)>,
+) {
+    let mut tags = published_tags(config, replica_tag);
     if let Some(policy) = core.swim.local().tags.get(POLICY_TAG) {
         add(&mut tags, POLICY_TAG, policy.clone());
     }
-    let told = core.swim.set_tags(tags);
-    told.expect("the configuration has the limits of membership: a test compares them");
+    let result = core.swim.set_tags(tags);
+    result.expect("the configuration enforces the membership limits");
 }
 
-/// Tells membership which policy is in force here, now and later.
+/// Publishes the digest of the current policy, and updates it when the policy changes.
 pub(crate) fn follow_policy<T: Transport>(core: &Core<T>, authorization: &Authorization) {
     let core = core.clone();
-    authorization.tell(move |digest| say_policy(&core, digest));
+    authorization.tell(move |digest| publish_policy(&core, digest));
 }
 
-/// Where the other tags leave no room for the policy's, the node seems to have none.
-fn say_policy<T: Transport>(core: &Core<T>, digest: Option<[u8; 8]>) {
+/// If the policy tag does not fit, the node appears to have no policy.
+fn publish_policy<T: Transport>(core: &Core<T>, digest: Option<[u8; 8]>) {
     let mut tags = Tags::clone(&core.swim.local().tags);
     tags.remove(POLICY_TAG);
     if let Some(digest) = digest {
         add(&mut tags, POLICY_TAG, format!("{:016x}", u64::from_be_bytes(digest)));
     }
-    core.swim.set_tags(tags).expect("there are no more of them than there is room for");
+    core.swim.set_tags(tags).expect("the policy tag is added only if it fits");
 }
 
-/// Which policy is in force at a node with these tags, as they travel.
+/// Returns the policy digest in a member's raw tags.
 pub(crate) fn policy_of(tags: &Tags) -> Option<&str> {
     tags.get(POLICY_TAG).map(String::as_str)
 }
 
-/// Adds a tag if there is room for it, and says whether there is.
+/// Adds a tag if it fits within the membership limits, and returns whether it did.
 fn add(tags: &mut Tags, name: &str, value: String) -> bool {
     let bytes: usize = tags.iter().map(|(key, value)| key.len() + value.len()).sum();
     let has_room = tags.len() < TAGS_MAX && bytes + name.len() + value.len() <= TAGS_BYTES_MAX;
@@ -150,29 +140,29 @@ fn add(tags: &mut Tags, name: &str, value: String) -> bool {
     has_room
 }
 
-/// What the others are told. Tags come before the name where there is no room for both.
-fn said(config: &Config, keeper: Option<(&'static str, String)>) -> Tags {
-    let mut tags = read(&config.node.tags);
+/// Returns the tags to publish. Configured tags take priority over reserved ones if space runs out.
+fn published_tags(config: &Config, replica_tag: Option<(&'static str, String)>) -> Tags {
+    let mut tags = to_map(&config.node.tags);
     let is_chosen = config.entry("node.name").is_ok_and(|entry| entry.origin != Origin::Default);
     let name = &config.node.name;
     if is_chosen && !add(&mut tags, NAME_TAG, name.clone()) {
-        tracing::info!(%name, "the tags leave no room for the node's name: other members see only its id");
+        tracing::info!(%name, "the tags leave no room for the node's name, so other members see only its id");
     }
-    if let Some((key, value)) = keeper
+    if let Some((key, value)) = replica_tag
         && !add(&mut tags, key, value)
     {
         tracing::warn!(
-            "the tags leave no room to say that this node keeps shared state: others will not ask it to"
+            "the tags leave no room to advertise that this node stores shared state, so it will receive no replicas"
         );
     }
     tags
 }
 
-fn read(tags: &[Tag]) -> Tags {
+fn to_map(tags: &[Tag]) -> Tags {
     tags.iter().map(|tag| (tag.name.clone(), tag.value.clone())).collect()
 }
 
-fn written(tags: &Tags) -> Vec<String> {
+fn to_strings(tags: &Tags) -> Vec<String> {
     tags.iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
 
@@ -180,42 +170,25 @@ fn written(tags: &Tags) -> Vec<String> {
 mod tests {
     use crate::config::{Config, RawConfig};
 
-    fn set(tags: &[String]) -> Result<usize, String> {
-        let mut config = Config::default();
-        let set = config.set(super::KEY, tags.to_vec()).map_err(|error| error.to_string());
-        set.map(|_| config.node.tags.len())
-    }
-
     #[test]
-    fn the_limits_are_those_of_membership() {
-        let of_bytes = |bytes: usize| vec![format!("k={}", "v".repeat(bytes - 1))];
-        assert_eq!(set(&of_bytes(512)), Ok(1));
-        let refusal = set(&of_bytes(513)).unwrap_err();
-        assert!(refusal.ends_with("names and values must have at most 512 bytes in all"), "{refusal}");
-        let many = |count: usize| (0..count).map(|n| format!("t{n}=v")).collect::<Vec<_>>();
-        assert_eq!(set(&many(32)), Ok(32));
-        let refusal = set(&many(33)).unwrap_err();
-        assert!(refusal.contains("a list of 0 to 32") && refusal.ends_with("there are 33"), "{refusal}");
-    }
-
-    #[test]
-    fn a_chosen_name_travels_with_the_tags_where_there_is_room() {
+    fn configured_name_is_published_if_it_fits() {
         let config = |tags: &[String]| {
             let raw = RawConfig::new().set("node.name", "edge-7");
             raw.set_list("node.tags", tags).build().unwrap()
         };
-        assert_eq!(super::claimed_name(&super::said(&config(&["zone=a".into()]), None)), Some("edge-7"));
-        let full = super::said(&config(&[format!("k={}", "v".repeat(505))]), None);
+        assert_eq!(
+            super::claimed_name(&super::published_tags(&config(&["zone=a".into()]), None)),
+            Some("edge-7")
+        );
+        let full = super::published_tags(&config(&[format!("k={}", "v".repeat(505))]), None);
         assert_eq!((full.len(), super::claimed_name(&full)), (1, None));
-        assert_eq!(super::said(&Config::default(), None), super::Tags::new(), "nobody chose `node`");
+        assert_eq!(
+            super::published_tags(&Config::default(), None),
+            super::Tags::new(),
+            "the default name is not published"
+        );
         let claimed =
             |name: &str| super::claimed_name(&[(super::NAME_TAG.into(), name.into())].into()).is_some();
         assert!(!claimed("\u{1b}[31m") && !claimed("") && !claimed("a b"));
-    }
-
-    #[test]
-    fn a_name_stands_once() {
-        let refusal = set(&["zone=a".into(), "role=b".into(), "zone=c".into()]).unwrap_err();
-        assert!(refusal.ends_with("no name may be given twice"), "{refusal}");
     }
 }

@@ -1,0 +1,332 @@
+//! The validated configuration, and changes to it at run time.
+
+use std::borrow::Cow;
+use std::ops::Deref;
+
+use macula_proto::{NodeId, Realm};
+use macula_trust::Ticket;
+
+use crate::RawConfig;
+use crate::constraint::{CONSTRAINTS, Constraint};
+use crate::error::{ConfigError, Origin};
+use crate::hint::nearest;
+use crate::schema::field::NodeIdSetting;
+use crate::schema::key::{Change, Key};
+use crate::schema::{KEYS, Sections, key_index};
+use crate::source::path::{ResolvedPath, resolve};
+use crate::value::{Kind, Raw, Value};
+
+/// A validated configuration. Values are read as fields, such as `config.quic.idle_timeout`.
+///
+/// ```
+/// use macula_config::Config;
+///
+/// let mut config = Config::default();
+/// assert_eq!(config.get("quic.connections_max")?.to_string(), "100");
+/// config.set("log.level", "debug")?;
+/// let error = config.set("node.address", "0.0.0.0:1").unwrap_err();
+/// assert!(error.to_string().contains("cannot be changed while the node runs"));
+/// # Ok::<(), macula_config::ConfigError>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct Config {
+    sections: Sections,
+    /// One setting per entry of [`KEYS`].
+    settings: Vec<Setting>,
+    warnings: Vec<String>,
+}
+
+/// A key with its current value and the source of that value.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// The key's definition.
+    pub key: &'static Key,
+    /// The current value.
+    pub value: Value,
+    /// The source of the value.
+    pub origin: Origin,
+    /// Whether the key can be changed while the node runs.
+    pub runtime: bool,
+}
+
+#[derive(Clone)]
+struct Setting {
+    value: Value,
+    origin: Origin,
+}
+
+impl std::fmt::Debug for Setting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} from {}", Ticket::redact(&format!("{:?}", self.value)), self.origin)
+    }
+}
+
+/// The only key whose value is a secret.
+const TICKET: &str = "bootstrap.ticket";
+
+impl Config {
+    /// Returns a builder that starts from the defaults.
+    pub fn builder() -> RawConfig {
+        RawConfig::new()
+    }
+
+    /// Returns the value of a key.
+    ///
+    /// # Errors
+    /// [`ConfigError::Unknown`] if there is no such key.
+    pub fn get(&self, key: &str) -> Result<Value, ConfigError> {
+        self.entry(key).map(|entry| entry.value)
+    }
+
+    /// Returns the value of a key together with its source.
+    ///
+    /// # Errors
+    /// [`ConfigError::Unknown`] if there is no such key.
+    pub fn entry(&self, key: &str) -> Result<Entry, ConfigError> {
+        self.find(key).map(|at| self.entry_at(at))
+    }
+
+    /// Returns all keys with their values and sources, in the order of [`KEYS`].
+    pub fn entries(&self) -> Vec<Entry> {
+        (0..KEYS.len()).map(|at| self.entry_at(at)).collect()
+    }
+
+    /// Changes a key at run time. The caller is responsible for applying the new value.
+    ///
+    /// # Errors
+    /// [`ConfigError::Unknown`] if there is no such key, [`ConfigError::Fixed`] if the key requires a
+    /// restart, or [`ConfigError::Invalid`] if the value is rejected. The configuration is then unchanged.
+    pub fn set(&mut self, key: &str, value: impl Into<Raw>) -> Result<Entry, ConfigError> {
+        Ok(self.set_all(vec![(key.to_owned(), value.into())])?.remove(0))
+    }
+
+    /// Changes several keys atomically. Constraints between keys are checked only on the result.
+    ///
+    /// # Errors
+    /// As for [`set`](Self::set). Giving a key twice is also an error.
+    pub fn set_all(&mut self, values: Vec<(String, Raw)>) -> Result<Vec<Entry>, ConfigError> {
+        let mut settings = self.settings.clone();
+        let mut changed = Vec::new();
+        for (key, raw) in values {
+            let at = self.find(&key)?;
+            let key = &KEYS[at];
+            if let Change::Restart(why) = key.change {
+                return Err(ConfigError::Fixed { key: key.name, why });
+            }
+            if changed.contains(&at) {
+                return Err(invalid(key.name, &raw, "the key is given twice".into(), Origin::Runtime));
+            }
+            let value = read(key, &raw, &Origin::Runtime, &mut Vec::new());
+            let value = value.map_err(|rule| invalid(key.name, &raw, rule, Origin::Runtime))?;
+            settings[at] = Setting { value, origin: Origin::Runtime };
+            changed.push(at);
+        }
+        self.replace_settings(settings)?;
+        Ok(changed.into_iter().map(|at| self.entry_at(at)).collect())
+    }
+
+    /// Restores the values and sources of entries that were read earlier.
+    ///
+    /// # Errors
+    /// [`ConfigError::Invalid`] if the result violates a constraint. The configuration is then unchanged.
+    pub fn restore(&mut self, entries: &[Entry]) -> Result<(), ConfigError> {
+        let mut settings = self.settings.clone();
+        for entry in entries {
+            settings[self.find(entry.key.name)?] =
+                Setting { value: entry.value.clone(), origin: entry.origin.clone() };
+        }
+        self.replace_settings(settings)
+    }
+
+    fn replace_settings(&mut self, settings: Vec<Setting>) -> Result<(), ConfigError> {
+        let sections = sections(&settings);
+        if let Some(error) = violations(&sections, &settings, &[]).into_iter().next() {
+            return Err(error);
+        }
+        self.sections = sections;
+        self.settings = settings;
+        Ok(())
+    }
+
+    /// Checks `node.id` against the id derived from the node's key.
+    ///
+    /// # Errors
+    /// [`ConfigError::Invalid`] if a different id is configured.
+    pub fn check_id(&self, found: NodeId) -> Result<(), ConfigError> {
+        match self.node.id {
+            NodeIdSetting::Exactly(id) if id != found => {
+                let Entry { key, value, origin, .. } = self.entry("node.id")?;
+                let rule = format!("the node's key belongs to {found}");
+                Err(ConfigError::Invalid { key: key.name, value: value.to_string(), rule, origin })
+            }
+            NodeIdSetting::Exactly(_) | NodeIdSetting::Auto => Ok(()),
+        }
+    }
+
+    /// Sets `node.realms` to the realms of the node's certificate, unless the key was set explicitly.
+    ///
+    /// # Errors
+    /// [`ConfigError::Invalid`] if an explicitly configured realm is not in `certified`.
+    pub fn enter_realms(&mut self, certified: &[Realm]) -> Result<(), ConfigError> {
+        let at = self.find("node.realms")?;
+        if self.settings[at].origin == Origin::Default {
+            let realms = Value::List(certified.iter().map(ToString::to_string).collect());
+            self.settings[at] = Setting { value: realms, origin: Origin::Certificate };
+            self.sections = sections(&self.settings);
+            return Ok(());
+        }
+        if self.node.realms.iter().all(|realm| certified.contains(realm)) {
+            return Ok(());
+        }
+        let Entry { key, value, origin, .. } = self.entry_at(at);
+        let named: Vec<_> = certified.iter().map(Realm::as_str).collect();
+        let rule = format!("this node's certificate is valid only for these realms: {}", named.join(", "));
+        Err(ConfigError::Invalid { key: key.name, value: value.to_string(), rule, origin })
+    }
+
+    /// Returns warnings about settings that are valid but suspicious. The caller should log them.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Validates raw values, substituting the default for each invalid one, and returns all errors.
+    pub(crate) fn from_raw(
+        raw: Vec<Option<(Raw, Origin)>>,
+        mut errors: Vec<ConfigError>,
+        mut warnings: Vec<String>,
+    ) -> (Self, Vec<ConfigError>) {
+        let mut settings = vec![];
+        let mut failed = vec![];
+        for (key, given) in KEYS.iter().zip(raw) {
+            let default = || Setting { value: key.default_value(), origin: Origin::Default };
+            settings.push(match given {
+                None => default(),
+                Some((raw, origin)) => match read(key, &raw, &origin, &mut warnings) {
+                    Ok(value) => Setting { value, origin },
+                    Err(rule) => {
+                        errors.push(invalid(key.name, &raw, rule, origin));
+                        failed.push(key.name);
+                        default()
+                    }
+                },
+            });
+        }
+        let sections = sections(&settings);
+        errors.extend(violations(&sections, &settings, &failed));
+        warnings.extend(unused_settings(&sections, &settings));
+        (Self { sections, settings, warnings }, errors)
+    }
+
+    fn find(&self, key: &str) -> Result<usize, ConfigError> {
+        key_index(key).ok_or_else(|| ConfigError::Unknown {
+            key: key.into(),
+            origin: Origin::Runtime,
+            hint: nearest(key, KEYS.iter().map(|key| key.name)).map(String::from),
+        })
+    }
+
+    fn entry_at(&self, at: usize) -> Entry {
+        let Setting { value, origin } = self.settings[at].clone();
+        let key = &KEYS[at];
+        Entry { key, value, origin, runtime: key.change == Change::Live }
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        RawConfig::new().build().expect("the defaults are valid")
+    }
+}
+
+/// There is no `DerefMut`, because a direct write would bypass validation and leave the recorded source
+/// stale.
+impl Deref for Config {
+    type Target = Sections;
+
+    fn deref(&self) -> &Sections {
+        &self.sections
+    }
+}
+
+/// Parses a key's value, and resolves it if it is a path.
+fn read(key: &Key, raw: &Raw, origin: &Origin, warnings: &mut Vec<String>) -> Result<Value, String> {
+    // The values of all other keys appear in status pages and logs.
+    if key.name != TICKET && matches!(Ticket::redact(&raw.to_string()), Cow::Owned(_)) {
+        return Err(format!("a ticket is a secret, and belongs in `{TICKET}` or `--join`"));
+    }
+    let value = key.read(raw)?;
+    warnings.extend(
+        key.unit_warning(raw).map(|unit_warning| format!("{origin}: `{}`: {unit_warning}", key.name)),
+    );
+    let (Kind::Path, Value::Text(written)) = (key.kind, &value) else { return Ok(value) };
+    let ResolvedPath { path, warning } = resolve(written, origin)?;
+    warnings.extend(warning.map(|warning| format!("{origin}: `{}`: {warning}", key.name)));
+    Ok(Value::Text(path.into_os_string().into_string().map_err(|_| "the resolved path is not valid UTF-8")?))
+}
+
+fn sections(settings: &[Setting]) -> Sections {
+    Sections::from_values(settings.iter().map(|setting| &setting.value))
+}
+
+/// Returns warnings about security settings that have no effect. They are not errors, because a listener can
+/// be opened later and an unused certificate lifetime is harmless.
+fn unused_settings(all: &Sections, settings: &[Setting]) -> Vec<String> {
+    const NO_LISTENER: &str = "no listener uses it yet, such as `gateway.mqtt_tls` or `gateway.http_tls`";
+    let gateway = &all.gateway;
+    let listeners = [gateway.http, gateway.http_tls, gateway.mqtt, gateway.mqtt_tls, gateway.mqtt_ws];
+    let has_gateway = listeners.iter().any(Option::is_some);
+    let has_https = all.admin.http.is_some() || has_gateway && gateway.cert_file.is_none();
+    let rules = [
+        ("gateway.cert_file", has_gateway, NO_LISTENER),
+        ("gateway.client_ca_file", has_gateway, NO_LISTENER),
+        ("admin.https_cert_file", has_https, "no listener uses it yet, such as `admin.http`"),
+        (
+            "security.certificate_life",
+            all.quic.cert_file.is_none(),
+            "a node with `quic.cert_file` issues no certificates",
+        ),
+    ];
+    let warning = |(key, is_used, why): (&str, bool, &str)| {
+        let Setting { value, origin } = &settings[key_index(key)?];
+        let is_set = *origin != Origin::Default && !matches!(value, Value::Unset);
+        (is_set && !is_used).then(|| format!("{origin}: `{key}` has no effect: {why}"))
+    };
+    rules.into_iter().filter_map(warning).collect()
+}
+
+/// Returns an error for each violated constraint, skipping those that involve a key in `failed`.
+fn violations(all: &Sections, settings: &[Setting], failed: &[&str]) -> Vec<ConfigError> {
+    let is_checked = |constraint: &&Constraint| !constraint.keys.iter().any(|key| failed.contains(key));
+    let broken = CONSTRAINTS.iter().filter(is_checked).filter(|constraint| !(constraint.holds)(all));
+    broken.filter_map(|constraint| violation_error(constraint, settings)).collect()
+}
+
+/// Attributes a violation to the first of its keys that was set explicitly.
+fn violation_error(constraint: &Constraint, settings: &[Setting]) -> Option<ConfigError> {
+    let set = |key: &&&str| key_index(key).is_some_and(|at| settings[at].origin != Origin::Default);
+    let name = constraint.keys.iter().find(set).or(constraint.keys.first())?;
+    let at = key_index(name)?;
+    let Setting { value, origin } = settings[at].clone();
+    let rule = if Some(name) == constraint.keys.first() {
+        constraint.rule.into()
+    } else {
+        qualified_rule(constraint)
+    };
+    Some(ConfigError::Invalid { key: KEYS[at].name, value: value.to_string(), rule, origin })
+}
+
+fn qualified_rule(constraint: &Constraint) -> String {
+    format!("`{}`: {}", constraint.keys[0], constraint.rule)
+}
+
+fn invalid(key: &'static str, raw: &Raw, rule: String, origin: Origin) -> ConfigError {
+    let value = Ticket::redact(&raw.to_string()).into_owned();
+    let value = match value.rsplit_once('@') {
+        // A mistyped ticket still contains its secret.
+        _ if key == TICKET => value.chars().take(8).chain("…\"".chars()).collect(),
+        // A URL may contain a password.
+        Some((_, host)) if value.contains("://") => format!("\"…@{host}"),
+        _ => value,
+    };
+    ConfigError::Invalid { key, value, rule, origin }
+}

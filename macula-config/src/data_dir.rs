@@ -1,0 +1,469 @@
+//! The layout of a node's data directory, and the location of its admin socket.
+//!
+//! ```text
+//!  DATA_DIR/                  created with mode 0700
+//!  ├── lock                   locked while a node runs; contains its process id
+//!  ├── node.key               the private key, which determines the node's id
+//!  ├── peers.json             peers saved for the next run
+//!  ├── routing.table          the saved routing table
+//!  ├── notices                members' certificates and statements of the mesh's authorities
+//!  ├── mesh/                  the node's certificate in a closed mesh (docs/MESH.md)
+//!  ├── port                   the last port used, if none is configured
+//!  ├── tokens.json            hashes of access tokens (docs/CONSOLE.md)
+//!  ├── sessions.json          browser sessions, keyed by cookie hash
+//!  ├── https.pem              the generated HTTPS certificate, if none is configured
+//!  ├── groups.redb            Raft state of elections, locks and logs
+//!  ├── groups.redb.journal    recent writes; must be kept together with groups.redb
+//!  ├── groups.redb.made       marks that both were created, so that their loss is detected
+//!  ├── groups.redb.stamp      records their version, so that a restored backup is detected
+//!  ├── groups.redb.reserve    empty space that is released when the disk is full
+//!  ├── state.redb             shared state, including replicas held for other nodes
+//!  ├── gateway.redb           sessions of gateway clients
+//!  └── *.redb.damaged*        unreadable databases that were replaced
+//!
+//!  $XDG_RUNTIME_DIR/macula/NAME.sock     the admin socket
+//!  ~/.local/state/macula/run/NAME.sock   a link to it, for sessions without that variable
+//!  $TMPDIR/macula/run/NAME.sock          used instead if there is no home directory
+//! ```
+
+use std::ffi::OsString;
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, Read, Seek, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use macula_transport::file::adopt;
+use rustix::fs::{StatVfs, statvfs};
+
+use crate::Sections;
+#[allow(deprecated)]
+pub use crate::deprecated::Places;
+
+/// Maximum length of a Unix socket path. `sun_path` holds 108 bytes, including the terminating NUL.
+pub const SOCKET_PATH_BYTES_MAX: usize = 107;
+
+/// Maximum number of bytes read from a lock file, which is ample for a process id.
+const LOCK_BYTES_MAX: u64 = 32;
+
+/// Free space below which a disk is considered full.
+const FREE_BYTES_MIN: u64 = 1024 * 1024;
+
+/// The user's base directories, as defined by the XDG Base Directory Specification.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BaseDirs {
+    /// `$XDG_STATE_HOME`, if it is an absolute path.
+    pub state_home: Option<PathBuf>,
+    /// `$HOME`, if it is an absolute path.
+    pub home: Option<PathBuf>,
+    /// `$XDG_RUNTIME_DIR`, if it is an absolute path.
+    pub runtime_dir: Option<PathBuf>,
+}
+
+/// An error from locating or opening the data directory or the admin socket.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum DataDirError {
+    /// Neither the configuration nor the environment specifies a data directory.
+    #[error(
+        "cannot locate the data directory: neither $XDG_STATE_HOME nor $HOME is an absolute path; set `node.data_dir`"
+    )]
+    NoHome,
+    /// Another node has locked the directory.
+    #[error(
+        "{} is in use by another node{}: stop it, or give this one another `node.name` or `node.data_dir`",
+        path.display(),
+        process(pid)
+    )]
+    InUse {
+        /// The data directory.
+        path: PathBuf,
+        /// The process id from the lock file, if it could be read.
+        pid: Option<u32>,
+    },
+    /// A file system operation failed.
+    #[error("{}: {cause}", path.display())]
+    Io {
+        /// The affected file or directory.
+        path: PathBuf,
+        /// The underlying I/O error.
+        cause: Arc<io::Error>,
+    },
+    /// The socket path exceeds [`SOCKET_PATH_BYTES_MAX`].
+    #[error(
+        "the socket path {} has {bytes} bytes: at most {SOCKET_PATH_BYTES_MAX} are allowed; set `admin.socket` to \
+         a shorter one",
+        path.display()
+    )]
+    SocketPath {
+        /// The socket path.
+        path: PathBuf,
+        /// The length of the path in bytes.
+        bytes: usize,
+    },
+}
+
+fn process(pid: &Option<u32>) -> String {
+    pid.map(|pid| format!(" (process {pid})")).unwrap_or_default()
+}
+
+impl BaseDirs {
+    /// Reads the directories from the process environment.
+    pub fn from_environment() -> Self {
+        Self::from_lookup(|name| std::env::var_os(name))
+    }
+
+    /// Reads the directories through `lookup`. Relative paths are ignored, as the specification requires.
+    pub fn from_lookup(lookup: impl Fn(&str) -> Option<OsString>) -> Self {
+        let absolute = |name| lookup(name).map(PathBuf::from).filter(|path| path.is_absolute());
+        Self {
+            state_home: absolute("XDG_STATE_HOME"),
+            home: absolute("HOME"),
+            runtime_dir: absolute("XDG_RUNTIME_DIR"),
+        }
+    }
+
+    /// Returns the data directory for `config`, which need not exist yet.
+    ///
+    /// # Errors
+    /// [`DataDirError::NoHome`] if neither the configuration nor the environment specifies one.
+    pub fn data_dir(&self, config: &Sections) -> Result<PathBuf, DataDirError> {
+        if let Some(path) = &config.node.data_dir {
+            return Ok(path.clone());
+        }
+        let state = self.state_home().ok_or(DataDirError::NoHome)?;
+        Ok(state.join("macula").join(&config.node.name))
+    }
+
+    /// Returns the default directory for admin sockets, where clients can find a node by name.
+    ///
+    /// This is `$XDG_RUNTIME_DIR/macula`, or else `run` next to the default data directories.
+    pub fn socket_dir(&self) -> PathBuf {
+        match (&self.runtime_dir, self.state_home()) {
+            (Some(runtime), _) => runtime.join("macula"),
+            (None, Some(state)) => state.join("macula/run"),
+            (None, None) => fallback_socket_dir(),
+        }
+    }
+
+    /// Returns every directory that may hold a socket or socket link of this user's nodes, starting with that
+    /// of the current session.
+    pub fn socket_dirs(&self) -> Vec<PathBuf> {
+        let runtime = self.runtime_dir.iter().map(|runtime| runtime.join("macula"));
+        let all = runtime.chain(self.link_dirs()).chain([fallback_socket_dir()]);
+        all.fold(vec![self.socket_dir()], |mut distinct, directory| {
+            if !distinct.contains(&directory) {
+                distinct.push(directory);
+            }
+            distinct
+        })
+    }
+
+    /// Returns the paths at which the node creates links to its admin socket, for clients in other sessions
+    /// that know only the user's home directory.
+    pub fn admin_links(&self, config: &Sections) -> Vec<PathBuf> {
+        let socket = self.admin_socket(config).ok();
+        let links = self.link_dirs().map(|directory| directory.join(format!("{}.sock", config.node.name)));
+        links.filter(|link| Some(link) != socket.as_ref()).collect()
+    }
+
+    /// Returns the socket directories that are independent of the session. There is at least one.
+    fn link_dirs(&self) -> impl Iterator<Item = PathBuf> {
+        let of_home = self.home.as_ref().map(|home| home.join(".local/state"));
+        let own = self.state_home.clone().filter(|state| Some(state) != of_home.as_ref());
+        let fallback_socket_dir = self.state_home().is_none().then(fallback_socket_dir);
+        own.into_iter().chain(of_home).map(|state| state.join("macula/run")).chain(fallback_socket_dir)
+    }
+
+    /// Returns the path of the admin socket for `config`. The node and its clients both use this.
+    ///
+    /// # Errors
+    /// [`DataDirError::SocketPath`] if the path is too long.
+    pub fn admin_socket(&self, config: &Sections) -> Result<PathBuf, DataDirError> {
+        let by_name = || self.socket_dir().join(format!("{}.sock", config.node.name));
+        let path = config.admin.socket.clone().unwrap_or_else(by_name);
+        let bytes = path.as_os_str().len();
+        if bytes > SOCKET_PATH_BYTES_MAX { Err(DataDirError::SocketPath { path, bytes }) } else { Ok(path) }
+    }
+
+    fn state_home(&self) -> Option<PathBuf> {
+        let from_home = || self.home.as_ref().map(|home| home.join(".local/state"));
+        self.state_home.clone().or_else(from_home)
+    }
+}
+
+/// Returns the socket directory for nodes without a home directory, such as system services.
+fn fallback_socket_dir() -> PathBuf {
+    std::env::temp_dir().join("macula/run")
+}
+
+/// A data directory that is exclusively locked until this value is dropped.
+///
+/// ```
+/// use macula_config::data_dir::{DataDir, DataDirError};
+///
+/// let temp = tempfile::tempdir()?;
+/// let dir = DataDir::open(temp.path().join("node"))?;
+/// assert!(matches!(DataDir::open(dir.path()), Err(DataDirError::InUse { .. })));
+/// drop(dir);
+/// DataDir::open(temp.path().join("node"))?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct DataDir {
+    path: PathBuf,
+    /// The operating system releases the lock when the file is closed, even if the process is killed.
+    lock: File,
+}
+
+/// A file system that reports no size is never considered full.
+fn is_full(disk: &StatVfs) -> bool {
+    disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN
+}
+
+impl DataDir {
+    /// Locks the directory, first creating it with owner-only access if necessary.
+    ///
+    /// # Errors
+    /// [`DataDirError::InUse`] if another node holds the lock, or [`DataDirError::Io`] on an I/O error.
+    pub fn open(path: impl Into<PathBuf>) -> Result<Self, DataDirError> {
+        let path = path.into();
+        create_adopted(&path).map_err(|cause| failed(&path, cause))?;
+        let lock = lock(&path)?;
+        Ok(Self { path, lock })
+    }
+
+    /// Releases the lock before this is dropped. The caller must have closed all files in the directory.
+    pub fn unlock(&self) {
+        if let Err(error) = self.lock.unlock() {
+            tracing::warn!(path = %self.path.display(), %error, "failed to unlock the data directory");
+        }
+    }
+
+    /// Returns the path of the directory.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns whether less than 1 MiB is available on the directory's file system.
+    pub fn is_disk_full(&self) -> bool {
+        statvfs(&self.path).is_ok_and(|disk| is_full(&disk))
+    }
+
+    /// Returns the path of the node's private key.
+    pub fn key_file(&self) -> PathBuf {
+        self.path.join("node.key")
+    }
+
+    /// Returns the path of the saved peers.
+    pub fn peers_file(&self) -> PathBuf {
+        self.path.join("peers.json")
+    }
+
+    /// Returns the path of the saved routing table.
+    pub fn table_file(&self) -> PathBuf {
+        self.path.join("routing.table")
+    }
+
+    /// Returns the path of the members' certificates and the authorities' statements.
+    pub fn notices_file(&self) -> PathBuf {
+        self.path.join("notices")
+    }
+
+    /// Returns the path of the file that records the last port, if none is configured.
+    pub fn port_file(&self) -> PathBuf {
+        self.path.join("port")
+    }
+
+    /// Returns the path of the database for elections, locks and logs.
+    pub fn groups_file(&self) -> PathBuf {
+        self.path.join("groups.redb")
+    }
+
+    /// Returns the path of the database for shared state.
+    pub fn state_file(&self) -> PathBuf {
+        self.path.join("state.redb")
+    }
+}
+
+/// Creates a directory and its missing parents with owner-only access.
+///
+/// An existing directory keeps its mode. If other users can access it, this only logs a warning, because that
+/// may be intended, for example for a group of operators.
+///
+/// # Errors
+/// Fails if the directory cannot be created or inspected.
+pub fn create_private(path: &Path) -> io::Result<()> {
+    let mut builder = fs::DirBuilder::new();
+    builder.recursive(true);
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+        builder.mode(0o700).create(path)?;
+        let mode = fs::metadata(path)?.permissions().mode() & 0o777;
+        if mode & 0o077 != 0 {
+            tracing::warn!(
+                path = %path.display(), mode = format!("{mode:o}"),
+                "other users can enter this private directory; set its mode to 0700"
+            );
+        }
+        Ok(())
+    }
+    #[cfg(not(unix))]
+    builder.create(path)
+}
+
+/// Like [`create_private`], but directories that root creates inside another user's directory are handed over
+/// to that user.
+///
+/// # Errors
+/// As for [`create_private`].
+pub fn create_adopted(path: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|directory| !directory.exists()).collect();
+    create_private(path)?;
+    missing.into_iter().rev().for_each(adopt);
+    Ok(())
+}
+
+fn lock(dir: &Path) -> Result<File, DataDirError> {
+    let path = dir.join("lock");
+    let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
+    let mut file = open.map_err(|cause| failed(&path, cause))?;
+    adopt(&path);
+    match file.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => {
+            return Err(DataDirError::InUse { path: dir.into(), pid: read_pid(&mut file) });
+        }
+        Err(TryLockError::Error(cause)) => return Err(failed(&path, cause)),
+    }
+    write_pid(&mut file).map_err(|cause| failed(&path, cause))?;
+    Ok(file)
+}
+
+fn read_pid(file: &mut File) -> Option<u32> {
+    let mut text = String::new();
+    file.take(LOCK_BYTES_MAX).read_to_string(&mut text).ok()?;
+    text.trim().parse().ok()
+}
+
+fn write_pid(file: &mut File) -> io::Result<()> {
+    file.set_len(0)?;
+    file.rewind()?;
+    writeln!(file, "{}", std::process::id())
+}
+
+fn failed(path: &Path, cause: io::Error) -> DataDirError {
+    DataDirError::Io { path: path.into(), cause: Arc::new(cause) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, RawConfig};
+
+    fn dirs() -> BaseDirs {
+        BaseDirs::from_lookup(|name| match name {
+            "XDG_STATE_HOME" => Some("relative/is/ignored".into()),
+            "HOME" => Some("/ada".into()),
+            "XDG_RUNTIME_DIR" => Some("/run/user/7".into()),
+            _ => None,
+        })
+    }
+
+    fn config(values: &[(&str, &str)]) -> Config {
+        values.iter().fold(RawConfig::new(), |raw, (key, value)| raw.set(key, *value)).build().unwrap()
+    }
+
+    #[test]
+    fn disk_is_full_below_free_space_threshold() {
+        let mut disk = statvfs("/").unwrap();
+        for (blocks, left, full) in [(1_000, 255, true), (1_000, 256, false), (0, 0, false)] {
+            (disk.f_blocks, disk.f_frsize, disk.f_bavail) = (blocks, 4_096, left);
+            assert_eq!(is_full(&disk), full, "{left} of {blocks}");
+        }
+    }
+
+    #[test]
+    fn data_dir_is_configured_or_derived_from_name() {
+        let named = config(&[("node.name", "edge")]);
+        assert_eq!(dirs().data_dir(&named).unwrap(), Path::new("/ada/.local/state/macula/edge"));
+        let state = BaseDirs { state_home: Some("/var/state".into()), ..dirs() };
+        assert_eq!(state.data_dir(&named).unwrap(), Path::new("/var/state/macula/edge"));
+        let set = config(&[("node.data_dir", "/srv/m")]);
+        assert_eq!(BaseDirs::default().data_dir(&set).unwrap(), Path::new("/srv/m"));
+        assert!(matches!(BaseDirs::default().data_dir(&named), Err(DataDirError::NoHome)));
+    }
+
+    #[test]
+    fn socket_path_follows_config_and_environment() {
+        let socket = |values: &[(&str, &str)], dirs: &BaseDirs| dirs.admin_socket(&config(values)).unwrap();
+        assert_eq!(socket(&[], &dirs()), Path::new("/run/user/7/macula/node.sock"));
+        assert_eq!(socket(&[("admin.socket", "/srv/a")], &dirs()), Path::new("/srv/a"));
+        let no_runtime = BaseDirs { runtime_dir: None, ..dirs() };
+        let edge = socket(&[("node.name", "edge")], &no_runtime);
+        assert_eq!(edge, Path::new("/ada/.local/state/macula/run/edge.sock"));
+        let nothing = socket(&[], &BaseDirs::default());
+        assert_eq!(nothing, std::env::temp_dir().join("macula/run/node.sock"));
+    }
+
+    #[test]
+    fn socket_is_found_from_any_session() {
+        let edge = config(&[("node.name", "edge")]);
+        let service = BaseDirs { runtime_dir: None, ..dirs() };
+        let whole = BaseDirs { state_home: Some("/var/state".into()), ..dirs() };
+        for (node, client) in
+            [(&service, &dirs()), (&dirs(), &service), (&whole, &service), (&service, &whole)]
+        {
+            let mut sockets = node.admin_links(&edge);
+            sockets.push(node.admin_socket(&edge).unwrap());
+            let found = |directory: &PathBuf| sockets.contains(&directory.join("edge.sock"));
+            assert!(client.socket_dirs().iter().any(found), "{node:?} from {client:?}");
+        }
+        assert_eq!(dirs().socket_dirs()[0], dirs().socket_dir());
+        assert_eq!(BaseDirs::default().socket_dirs(), [BaseDirs::default().socket_dir()]);
+        let moved = config(&[("node.name", "edge"), ("admin.socket", "/srv/a")]);
+        assert_eq!(dirs().admin_links(&moved), [Path::new("/ada/.local/state/macula/run/edge.sock")]);
+        assert_eq!(
+            BaseDirs::default().admin_links(&moved),
+            [std::env::temp_dir().join("macula/run/edge.sock")]
+        );
+    }
+
+    #[test]
+    fn socket_path_is_limited_to_107_bytes() {
+        let of = |bytes: usize| config(&[("admin.socket", &format!("/{}", "s".repeat(bytes - 1)))]);
+        assert!(dirs().admin_socket(&of(107)).is_ok());
+        let error = dirs().admin_socket(&of(108)).unwrap_err().to_string();
+        assert!(error.contains("108 bytes") && error.contains("admin.socket"), "{error}");
+    }
+
+    #[test]
+    fn locked_directory_reports_holder_pid() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("a/b");
+        let dir = DataDir::open(&path).unwrap();
+        let error = DataDir::open(&path).unwrap_err();
+        let myself = std::process::id();
+        assert!(matches!(error, DataDirError::InUse { pid: Some(pid), .. } if pid == myself), "{error}");
+        drop(dir);
+        assert!(DataDir::open(&path).is_ok());
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn new_directory_is_private() {
+        use std::os::unix::fs::PermissionsExt;
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(temp.path().join("a/b")).unwrap();
+        assert_eq!(fs::metadata(dir.path()).unwrap().permissions().mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn unusable_path_is_named_in_error() {
+        let temp = tempfile::tempdir().unwrap();
+        let file = temp.path().join("file");
+        fs::write(&file, "").unwrap();
+        let error = DataDir::open(&file).unwrap_err().to_string();
+        assert!(error.starts_with(&file.display().to_string()), "{error}");
+    }
+}

@@ -1,0 +1,93 @@
+//! The definition of a configuration key.
+
+use std::time::Duration;
+
+use crate::source::from_text;
+use crate::value::quantity::show_duration;
+use crate::value::{Kind, Raw, Value, bare_number};
+
+/// Durations at least this long never cause a warning about a missing unit.
+const UNIT_WARNING_LIMIT: Duration = Duration::from_secs(1);
+
+/// The definition of a configuration key.
+#[derive(Clone, Copy, Debug)]
+pub struct Key {
+    /// The full name, including the section, such as `quic.idle_timeout`.
+    pub name: &'static str,
+    /// The type and range of valid values.
+    pub kind: Kind,
+    /// The default in environment variable syntax, or `None` if the key is optional.
+    pub default: Option<&'static str>,
+    /// The documentation, in Markdown.
+    pub doc: &'static str,
+    /// Whether the key can be changed while the node runs.
+    pub change: Change,
+}
+
+/// Whether a key can be changed while the node runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// A change takes effect immediately.
+    Live,
+    /// A change requires a restart, for the given reason.
+    Restart(&'static str),
+}
+
+impl Key {
+    /// Returns the name of the key's environment variable, such as `MACULA_QUIC_IDLE_TIMEOUT`.
+    pub fn env(&self) -> String {
+        format!("MACULA_{}", self.name.replace('.', "_").to_ascii_uppercase())
+    }
+
+    /// Returns the name of the key's section.
+    pub fn section(&self) -> &'static str {
+        self.name.split_once('.').map_or(self.name, |(section, _)| section)
+    }
+
+    /// Returns the key's name without its section.
+    pub fn field(&self) -> &'static str {
+        self.name.split_once('.').map_or(self.name, |(_, field)| field)
+    }
+
+    /// Parses a value, or describes the rule that it violates. Empty untyped text unsets an optional key.
+    pub(crate) fn read(&self, raw: &Raw) -> Result<Value, String> {
+        let Raw::Plain(text) = raw else { return self.kind.read(raw) };
+        match from_text(text) {
+            Raw::Plain(text) if text.trim().is_empty() && self.default.is_none() => Ok(Value::Unset),
+            raw => self.kind.read(&raw),
+        }
+    }
+
+    /// Returns a warning if `raw` is a duration without a unit that was probably meant in seconds.
+    ///
+    /// A bare number is read as milliseconds. It is suspicious if it is below one second and below a tenth of
+    /// the default.
+    ///
+    /// ```
+    /// use macula_config::{KEYS, Raw};
+    ///
+    /// let timeout = KEYS.iter().find(|key| key.name == "rpc.default_timeout").unwrap();
+    /// assert_eq!(timeout.doubt(&Raw::from("10")).unwrap(), "10 without a unit is 10ms; write 10s for seconds");
+    /// assert_eq!(timeout.doubt(&Raw::from("10ms")), None);
+    /// ```
+    pub fn unit_warning(&self, raw: &Raw) -> Option<String> {
+        let number = match raw {
+            Raw::Plain(text) => bare_number(&from_text(text))?,
+            raw => bare_number(raw)?,
+        };
+        let (Ok(Value::Duration(read)), Value::Duration(default)) = (self.read(raw), self.default_value())
+        else {
+            return None;
+        };
+        let is_unusual = read < UNIT_WARNING_LIMIT && read < default / 10;
+        is_unusual.then(|| {
+            format!("{number} without a unit is {}; write {number}s for seconds", show_duration(read))
+        })
+    }
+
+    /// Returns the parsed default.
+    pub fn default_value(&self) -> Value {
+        let Some(default) = self.default else { return Value::Unset };
+        self.read(&Raw::Plain(default.into())).expect("every default is valid for its key")
+    }
+}

@@ -1,0 +1,548 @@
+//! The configuration schema: the type, range, default and documentation of every key.
+//!
+//! Each key is declared once, in the `schema!` invocation below. Parsing, validation, environment variable
+//! names and the reference page are all derived from it.
+
+pub(crate) mod field;
+pub(crate) mod key;
+pub(crate) mod reference;
+pub(crate) mod rule;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use macula_discovery::Seed;
+use macula_membership::TAGS_MAX;
+use macula_proto::{NodeId, Realm};
+use macula_trust::Ticket;
+
+use self::field::{
+    Anonymous, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RoutingStrategy,
+};
+use self::key::{Change, Key};
+use crate::value::ip_range::IpRange;
+use crate::value::tag::Tag;
+use crate::value::{Kind, Rule, Value};
+
+/// Generates the section structs, [`KEYS`] and [`Sections`] from `name: Type = kind, default, change;` entries.
+macro_rules! schema {
+    ($(
+        $(#[doc = $section_doc:literal])+
+        $section:ident: $Section:ident {
+            $(
+                $(#[doc = $doc:literal])+
+                $field:ident: $Type:ty = $kind:expr, $default:expr, $change:expr;
+            )+
+        }
+    )+) => {
+        $(
+            $(#[doc = $section_doc])+
+            #[derive(Clone, Debug, PartialEq)]
+            #[non_exhaustive]
+            pub struct $Section {
+                $( $(#[doc = $doc])+ pub $field: $Type, )+
+            }
+        )+
+
+        /// The typed values of all keys, grouped by section.
+        #[derive(Clone, Debug, PartialEq)]
+        #[non_exhaustive]
+        pub struct Sections {
+            $( $(#[doc = $section_doc])+ pub $section: $Section, )+
+        }
+
+        /// All configuration keys, in the order of the reference page.
+        pub const KEYS: &[Key] = &[$($(
+            Key {
+                name: concat!(stringify!($section), ".", stringify!($field)),
+                kind: $kind,
+                default: $default,
+                doc: concat!($($doc, "\n"),+),
+                change: $change,
+            },
+        )+)+];
+
+        /// The name and description of each section.
+        pub(crate) const SECTIONS: &[(&str, &str)] =
+            &[$((stringify!($section), concat!($($section_doc, "\n"),+))),+];
+
+        impl Sections {
+            /// Builds the sections from one value per entry of [`KEYS`], in the same order.
+            pub(crate) fn from_values<'a>(values: impl Iterator<Item = &'a Value>) -> Self {
+                let mut values = values;
+                Self { $( $section: $Section { $( $field: next(&mut values), )+ }, )+ }
+            }
+        }
+    };
+}
+
+fn next<'a, T: Field>(values: &mut impl Iterator<Item = &'a Value>) -> T {
+    values.next().and_then(T::from_value).expect("each key's kind matches the type of its field")
+}
+
+const fn duration(min: Duration, max: Duration) -> Kind {
+    Kind::Duration { min, max }
+}
+
+const fn count(min: u64, max: u64, unit: &'static str) -> Kind {
+    Kind::Count { min, max, unit }
+}
+
+const fn size(min: u64, max: u64) -> Kind {
+    Kind::Size { min, max }
+}
+
+const fn list(each: Rule, items_min: usize, items_max: usize) -> Kind {
+    Kind::List { each, items_min, items_max }
+}
+
+const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+const fn secs(secs: u64) -> Duration {
+    Duration::from_secs(secs)
+}
+
+const HOUR: Duration = secs(3_600);
+const DAY: Duration = secs(86_400);
+
+const IDENTITY: Change = Change::Restart("it is part of the node's identity");
+const SOCKET: Change = Change::Restart("sockets are bound when the node starts");
+const STARTUP: Change = Change::Restart("it is read when the node starts");
+
+schema! {
+    /// The node's identity, addresses and data directory.
+    node: NodeSection {
+        /// Expected id of this node. An id is the hash of the node's key, so it cannot be chosen. `auto`
+        /// accepts the key's id, and any other value makes startup fail unless it matches. Set it to detect a
+        /// lost or swapped key file.
+        id: NodeIdSetting = Kind::Text(rule::NODE_ID), Some("auto"), IDENTITY;
+
+        /// Human-readable name of the node. If set, it is shown to all members next to the node's id. Names
+        /// are not authenticated: any node can claim any name. The name also determines the default data
+        /// directory and admin socket, so nodes of the same user on one machine need different names.
+        name: String = Kind::Text(rule::NODE_NAME), Some("node"), IDENTITY;
+
+        /// IP address and UDP port to listen on. The default accepts both IPv6 and IPv4, while `0.0.0.0:4000`
+        /// accepts only IPv4. If the key is not set and the default port is in use, the node picks one of the
+        /// following ports and reuses it on later starts. Port 0 picks any free port.
+        address: SocketAddr = Kind::Text(rule::LISTEN), Some("[::]:4000"), SOCKET;
+
+        /// Addresses at which peers can reach this node. Set them if they differ from the listen address, for
+        /// example behind a NAT or in a container. If empty, the node advertises the addresses that this
+        /// machine uses to reach other networks, and updates them when they change.
+        advertise: Vec<SocketAddr> = list(rule::ADVERTISED, 0, 8), Some(""), SOCKET;
+
+        /// Directory for the node's key, saved peers and coordination data. If unset, it is
+        /// `$XDG_STATE_HOME/macula/NAME`, or else `~/.local/state/macula/NAME`. Two running nodes cannot
+        /// share a directory.
+        data_dir: Option<PathBuf> = Kind::Path, None, IDENTITY;
+
+        /// Realms that this node belongs to. Each realm has its own topics, procedures and state.
+        realms: Vec<Realm> = list(rule::REALM, 1, 64), Some("default"), IDENTITY;
+
+        /// Labels that every member can see, such as `zone=eu-west` or `role=edge`. Tags are gossiped with
+        /// membership updates, so names and values together are limited to 512 bytes.
+        tags: Vec<Tag> = list(rule::TAG, 0, TAGS_MAX), Some(""), Change::Live;
+    }
+
+    /// The encrypted transport between nodes.
+    quic: QuicSection {
+        /// ALPN protocols offered in the TLS handshake, in order of preference. Two nodes connect only if
+        /// they share one, so a custom name separates meshes on the same network.
+        alpn: Vec<String> = list(rule::ALPN, 1, 8), Some("macula/1"), SOCKET;
+
+        /// Certificate chain that the node presents to its peers. If unset, the node generates a self-signed
+        /// certificate from its key. This file, `key_file`, `ca_file` and `crl_file` are reloaded when they
+        /// change. A running node can switch to another file, but setting or unsetting the key requires a
+        /// restart. See docs/CERTIFICATES.md.
+        cert_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// The node's private key (Ed25519, PKCS#8). If unset, it is `node.key` in the data directory. Unless
+        /// a certificate is configured, a missing file is generated on first start. A running node with
+        /// `cert_file` can switch to another file that holds the same key. A different key changes the node's
+        /// id and requires a restart.
+        key_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Certificates of the trusted authorities. Every peer's chain must lead to one of them. If unset,
+        /// the node runs in open mode and accepts any peer that proves possession of its own key.
+        ca_file: Option<PathBuf> = Kind::Path, None, SOCKET;
+
+        /// Certificate revocation lists issued by the authorities. Connections to a revoked peer are closed.
+        crl_file: Option<PathBuf> = Kind::Path, None, SOCKET;
+
+        /// Maximum combined duration of the TLS handshake and the hello exchange, for both incoming and
+        /// outgoing connections. The default tolerates two lost packets on a slow link.
+        handshake_timeout: Duration = duration(ms(100), secs(60)), Some("5s"), STARTUP;
+
+        /// Maximum time to wait for the first frame on a stream opened by a peer.
+        stream_timeout: Duration = duration(ms(100), HOUR), Some("5s"), STARTUP;
+
+        /// Time without application frames after which a connection is closed. Keep-alive pings do not reset
+        /// it.
+        idle_timeout: Duration = duration(secs(1), DAY), Some("60s"), STARTUP;
+
+        /// Interval between keep-alive pings on a quiet connection, which keep NAT and firewall mappings
+        /// open. A peer that stays silent for 2.5 times this interval is considered unreachable.
+        keep_alive: Duration = duration(ms(100), HOUR), Some("30s"), STARTUP;
+
+        /// Maximum number of open connections. Above the limit, the least recently used idle connection is
+        /// closed. Each connection uses a few hundred KiB under load.
+        connections_max: usize = count(1, 10_000, "connections"), Some("100"), STARTUP;
+
+        /// Upper bound for path MTU discovery, as a UDP payload size in bytes. Larger packets cost less per
+        /// byte on networks that carry them. Above 6552 bytes, the kernel's segmentation offload could no
+        /// longer send ten packets at once.
+        mtu_max: u16 = size(1_200, 6_552), Some("6500"), STARTUP;
+    }
+
+    /// Membership and failure detection (SWIM).
+    membership: MembershipSection {
+        /// Interval between probes. Shorter periods detect failures sooner and cause more traffic. A failed
+        /// member is first suspected after about 1.6 periods, regardless of the size of the mesh. If a probe
+        /// is unanswered after half a period, other members are asked to probe indirectly.
+        protocol_period: Duration = duration(ms(10), secs(60)), Some("1s"), STARTUP;
+
+        /// Number of members asked to probe a member that did not answer directly. Three are enough to
+        /// distinguish a failed member from a bad link, at little cost in traffic.
+        indirect_count: usize = count(0, 16, "members"), Some("3"), STARTUP;
+
+        /// Minimum time that a suspected member has to refute the suspicion before it is declared dead. The
+        /// actual timeout is longer while few members confirm the suspicion, and grows with the logarithm of
+        /// the mesh size.
+        suspect_timeout: Duration = duration(ms(20), HOUR), Some("4s"), STARTUP;
+    }
+
+    /// The distributed directory that locates subscribers and providers (Kademlia).
+    routing: RoutingSection {
+        /// Size of a routing table bucket, and number of nodes that store each record.
+        k: usize = count(1, 64, "nodes"), Some("20"), STARTUP;
+
+        /// Number of concurrent requests at the start of a lookup.
+        alpha: usize = count(1, 16, "requests"), Some("3"), STARTUP;
+
+        /// Number of disjoint paths that a lookup follows. Four paths need about three times as many requests
+        /// as one, but succeed even if one node in five is malicious. One path is enough if the nodes trust
+        /// each other.
+        paths: usize = count(1, 8, "paths"), Some("1"), STARTUP;
+
+        /// Maximum number of routing table contacts from one public subnet (IPv4 /24, IPv6 /48). A single
+        /// bucket holds at most a fifth of this number, and a lookup queries at most two fifths. This limits
+        /// Sybil attacks, since ids are cheap to create and addresses are not. If all nodes share one public
+        /// subnet, set it to about the number of nodes.
+        subnet_max: usize = count(1, 100_000, "contacts"), Some("10"), STARTUP;
+
+        /// Time without a lookup after which a routing table bucket is refreshed.
+        refresh_interval: Duration = duration(secs(1), DAY), Some("15m"), STARTUP;
+    }
+
+    /// Publish/subscribe messaging.
+    pubsub: PubsubSection {
+        /// Time for which a topic's subscriber list stays cached after the last publish to it. The directory
+        /// keeps cached lists up to date, so this setting does not affect staleness.
+        cache_ttl: Duration = duration(ms(100), DAY), Some("5m"), STARTUP;
+
+        /// Interval at which subscriptions and procedures are re-announced. An announcement is valid for
+        /// three intervals, so two in a row can be lost.
+        announce_interval: Duration = duration(secs(1), secs(16 * 3_600)), Some("20m"), STARTUP;
+
+        /// Maximum number of topics with a cached subscriber list. The least recently used are evicted first.
+        max_cache_size: usize = count(1, 1_000_000, "topics"), Some("10000"), STARTUP;
+
+        /// Maximum number of nodes subscribed to one pattern that a publisher sends to directly. Above it,
+        /// the subscribers forward messages to each other along a tree, until their number falls to half the
+        /// limit. Direct delivery takes only one hop, but needs a connection per subscriber; see
+        /// `quic.connections_max`.
+        direct_max: usize = count(1, 100_000, "nodes"), Some("64"), STARTUP;
+
+        /// Maximum number of forwarding trees that this node joins as a subscriber. Each tree uses up to
+        /// eight connections. For further patterns, publishers send to this node directly. Set it to 0 to
+        /// join no trees.
+        trees_max: usize = count(0, 1_000, "trees"), Some("8"), STARTUP;
+    }
+
+    /// Remote procedure calls.
+    rpc: RpcSection {
+        /// Timeout for calls that do not set their own.
+        default_timeout: Duration = duration(ms(1), HOUR), Some("5s"), Change::Live;
+
+        /// Whether to cache replies and reuse them for identical requests. A reply is cached only if its
+        /// provider allows it, and only for as long as the provider specifies.
+        cache_enabled: bool = Kind::Flag, Some("true"), Change::Live;
+
+        /// Maximum time for which a reply is cached, even if its provider allows longer.
+        cache_age_max: Duration = duration(ms(1), DAY), Some("5m"), STARTUP;
+
+        /// Maximum total size of cached replies and their requests, in bytes. The least recently used are
+        /// evicted first.
+        cache_bytes_max: usize = size(0, 1 << 30), Some("8388608"), STARTUP;
+
+        /// Strategy for choosing a provider when a call does not specify one.
+        routing_strategy: RoutingStrategy = Kind::Choice(RoutingStrategy::WORDS), Some("local-first"), Change::Live;
+    }
+
+    /// Elections, locks and logs, which a Raft group replicates in each realm.
+    platform: PlatformSection {
+        /// Ids of the nodes that found the realm's group together, including this one. The list must be
+        /// identical on all of them. If empty, a node without seeds founds a group by itself when one is
+        /// needed and none exists, and the other nodes join that group.
+        founders: Vec<NodeId> = list(rule::FOUNDER, 0, 7), Some(""), STARTUP;
+
+        /// Initial number of nodes in a deployment where every node has seeds, as in Kubernetes. Once that
+        /// many nodes know each other and none has ever been in a group, one of them founds the group. Set it
+        /// to 0 to disable this.
+        founders_expected: usize = count(0, 64, "nodes"), Some("0"), STARTUP;
+
+        /// Target number of voters in a group. Three voters tolerate one failure. Five tolerate two, but make
+        /// every command more expensive. An even number tolerates no more failures than the odd number below
+        /// it.
+        voters: usize = count(1, 7, "voters"), Some("3"), STARTUP;
+
+        /// Whether this node may become a voter. A node without a data directory never votes, because it
+        /// would lose acknowledged writes on restart.
+        eligible: bool = Kind::Flag, Some("true"), STARTUP;
+
+        /// Time after which an unreachable member is removed from the group, unless it is a voter and no
+        /// replacement is available. If another node has caught up, a voter is replaced sooner: within
+        /// seconds after a crash, or 15 s after a clean shutdown to allow for a restart. A replaced voter
+        /// that returns continues as a non-voter and is first in line for the next vacancy.
+        replace_after: Duration = duration(secs(1), DAY), Some("5m"), STARTUP;
+
+        /// Time for which a failed node keeps its locks and election leaderships. The timer restarts when the
+        /// group's leader changes. Shorter values speed up failover, but need more messages and make slow
+        /// nodes lose their locks more often. Holders also lose their locks if electing a new group leader
+        /// takes longer than this.
+        session_ttl: Duration = duration(ms(100), secs(60)), Some("1s"), STARTUP;
+
+        /// Timing profile for detecting the failure of the group's leader. `lan` takes about a third of a
+        /// second and expects round trips of a few milliseconds. `wan` takes two seconds. All nodes of a
+        /// realm must use the same value.
+        timing: GroupTiming = Kind::Choice(GroupTiming::WORDS), Some("lan"), STARTUP;
+    }
+
+    /// Shared state: replicated registers, counters, sets and maps that any node can update at any time.
+    state: StateSection {
+        /// Whether this node stores replicas of shared state for other nodes. Each object is replicated on
+        /// five such nodes.
+        keep: bool = Kind::Flag, Some("true"), STARTUP;
+
+        /// Maximum memory for the shared state of one realm, in bytes. At the limit, the node rejects updates
+        /// that would use more.
+        memory_max: usize = size(1 << 20, 1 << 40), Some("268435456"), STARTUP;
+
+        /// Maximum time that a stopping or leaving node spends handing its shared state and retained values
+        /// over to the remaining nodes. Configure your process supervisor to wait 30 s longer than this
+        /// before it kills the process.
+        handover_timeout: Duration = duration(secs(1), DAY), Some("30s"), Change::Live;
+    }
+
+    /// Access control, certificates and trusted proxies.
+    security: SecuritySection {
+        /// TOML file with the access policy, which grants the rights to publish, subscribe, call and so on.
+        /// Anything that it does not allow is denied, including to this node. If unset, everything is
+        /// allowed. The file is reloaded when it changes. If the new version is invalid, the old policy stays
+        /// in force and `macula_ctl status` shows the error. See docs/POLICY.md.
+        policy_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Validity period of the certificates that this node issues, if it holds the key of the mesh's
+        /// authority. Nodes renew their certificates automatically after two thirds of this period. See
+        /// docs/MESH.md for the related timings.
+        certificate_life: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("30d"), STARTUP;
+
+        /// Time after a member's certificate expires during which this node still renews it, if this node
+        /// holds the key of the mesh's authority. After that, the member needs a new ticket. If unset, there
+        /// is no limit, and only revocation removes a member.
+        renewal_grace: Option<Duration> = duration(secs(0), secs(3_650 * 86_400)), None, STARTUP;
+
+        /// File whose first line is the passphrase that encrypts the authority's key on this node. If unset,
+        /// an encrypted key must be unlocked with `macula_ctl cert unlock` after every start.
+        passphrase_file: Option<PathBuf> = Kind::Path, None, STARTUP;
+
+        /// Addresses or networks of the reverse proxies in front of the gateway and the admin API, such as
+        /// `127.0.0.1` or `10.0.0.0/8`. Limits, logs and client lists use the client address that these
+        /// proxies report. A connection from a trusted proxy is never treated as local.
+        trusted_proxies: Vec<IpRange> = list(rule::IP_RANGE, 0, 64), Some(""), Change::Live;
+
+        /// Header from which to read the client address reported by a trusted proxy. The proxy must set this
+        /// header or append to it. The other headers are ignored, because proxies pass them through from the
+        /// client unchanged.
+        forwarded_header: ForwardedHeader = Kind::Choice(ForwardedHeader::WORDS), Some("x-forwarded-for"), Change::Live;
+    }
+
+    /// Discovery of the node's first peers.
+    bootstrap: BootstrapSection {
+        /// Nodes to contact in order to join the mesh. If a host name has several addresses, all of them are
+        /// tried. A domain without a port, such as `example.org`, is resolved through the DNS SRV records of
+        /// `_macula._udp.example.org`. `MACULA_SEEDS` is an alias for this key's environment variable, and
+        /// takes precedence if both are set. A node without seeds waits for others to contact it.
+        seeds: Vec<Seed> = list(rule::SEED, 0, 64), Some(""), Change::Live;
+
+        /// DNS servers for resolving SRV records and their targets, such as `127.0.0.1:8600` for a local
+        /// Consul agent. If empty, the system's servers are used.
+        dns_servers: Vec<SocketAddr> = list(rule::DNS_SERVER, 0, 4), Some(""), STARTUP;
+
+        /// Whether to discover nodes on the local network, and be discoverable, by multicast on UDP port
+        /// 4100. Routers do not forward these packets. Two nodes discover each other if they share a protocol
+        /// in `quic.alpn` and either a realm or a certificate authority. Discovered nodes still authenticate
+        /// in the handshake.
+        multicast: bool = Kind::Flag, Some("false"), SOCKET;
+
+        /// Ticket from `macula_ctl invite` for joining a closed mesh. On its first start with the ticket, the
+        /// node obtains a certificate from the node that issued the ticket, and then uses that node as a
+        /// seed. See docs/MESH.md.
+        ticket: Option<Ticket> = Kind::Text(rule::TICKET), None, Change::Restart("it is used when the node starts");
+    }
+
+    /// Restart policy for the node's internal tasks.
+    supervision: SupervisionSection {
+        /// Maximum number of times that a failed task is restarted within `restart_window`. After one more
+        /// failure, the task stays down and the node reports itself as unhealthy.
+        restarts_max: u32 = count(0, 1_000, "restarts"), Some("5"), STARTUP;
+
+        /// Time window over which restarts count towards `restarts_max`.
+        restart_window: Duration = duration(ms(100), HOUR), Some("10s"), STARTUP;
+    }
+
+    /// Logging and tracing.
+    log: LogSection {
+        /// Log filter: a default level, optionally followed by levels for individual modules. `macula_ctl`
+        /// prepends `openraft=off` unless the filter is already more restrictive, because that library logs
+        /// many warnings per second while a member is down. Use `info,openraft=warn` to see them.
+        level: String = Kind::LogFilter, Some("info"), Change::Live;
+
+        /// Format of log lines: human-readable text or JSON.
+        format: LogFormat = Kind::Choice(LogFormat::WORDS), Some("text"), Change::Restart("the log is opened when the process starts");
+
+        /// OpenTelemetry collector that receives the spans of messages and calls, as OTLP over HTTP. If
+        /// unset, no spans are exported. Requires the `otel` feature. All traces are sampled unless
+        /// `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG` specify otherwise. See docs/MONITORING.md.
+        traces: Option<String> = Kind::Text(rule::COLLECTOR), None, Change::Restart("the log is opened when the process starts");
+    }
+
+    /// The admin API and web console, served on a Unix socket and over HTTP.
+    admin: AdminSection {
+        /// Path of the admin socket, at most 107 bytes long. If unset, it is
+        /// `$XDG_RUNTIME_DIR/macula/NAME.sock`. Without that variable, it is `macula/run/NAME.sock` under
+        /// `$XDG_STATE_HOME`, under `~/.local/state`, or, without `$HOME`, under `/tmp`. If the socket is
+        /// elsewhere, the node creates a link to it at this fallback location, so that `macula_ctl nodes` and
+        /// `--node NAME` find it from any session of the same user. If several nodes have the same name,
+        /// later links are named `NAME-2.sock` and so on.
+        socket: Option<PathBuf> = Kind::Path, None, SOCKET;
+
+        /// Listen address of the web console and the admin API, such as `127.0.0.1:8080`. A bare port listens
+        /// on loopback only, and port 0 picks a free port. Remote clients are served over HTTPS. If unset,
+        /// there is no listener until `macula_ctl console` opens one. See docs/CONSOLE.md for authentication.
+        http: Option<SocketAddr> = Kind::Text(rule::HTTP), None, Change::Live;
+
+        /// Host names under which browsers reach the console and the gateway, such as `macula.example.org`.
+        /// `localhost` and IP addresses need not be listed. To prevent DNS rebinding attacks, requests for
+        /// any other name require a token, password or certificate.
+        http_names: Vec<String> = list(rule::HOST, 0, 16), Some(""), Change::Live;
+
+        /// Certificate chain for HTTPS (PEM or DER), reloaded when it changes. If unset, the node generates a
+        /// self-signed certificate, which browsers do not trust, and stores it as `https.pem` in its data
+        /// directory.
+        https_cert_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Unencrypted private key for `https_cert_file`. If unset, the key is read from the certificate
+        /// file.
+        https_key_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+    }
+
+    /// The gateway for MQTT, HTTP and WebSocket clients such as devices, scripts and web pages. See
+    /// docs/GATEWAY.md for setup and authentication.
+    gateway: GatewaySection {
+        /// Listen address for HTTP and WebSocket clients, such as `0.0.0.0:8081`. A bare port listens on
+        /// loopback only, and port 0 picks a free port. If unset, the listener is disabled.
+        http: Option<SocketAddr> = Kind::Text(rule::HTTP), None, Change::Live;
+
+        /// Listen address for HTTP and WebSocket clients over TLS.
+        http_tls: Option<SocketAddr> = Kind::Text(rule::HTTP), None, Change::Live;
+
+        /// Listen address for MQTT 3.1.1 and 5 clients, such as `0.0.0.0:1883` (the standard port). Traffic
+        /// on this listener is unencrypted, including passwords.
+        mqtt: Option<SocketAddr> = Kind::Text(rule::HTTP), None, Change::Live;
+
+        /// Listen address for MQTT over TLS, such as `0.0.0.0:8883`.
+        mqtt_tls: Option<SocketAddr> = Kind::Text(rule::HTTP), None, Change::Live;
+
+        /// Dedicated listen address for MQTT over WebSocket. The HTTP listeners also serve it at the path
+        /// `/mqtt`.
+        mqtt_ws: Option<SocketAddr> = Kind::Text(rule::HTTP), None, Change::Live;
+
+        /// Clients that may connect without a password: those on this machine (`local`), all (`always`) or
+        /// none (`never`). A policy refers to them as `user:anonymous`.
+        anonymous: Anonymous = Kind::Choice(Anonymous::WORDS), Some("local"), Change::Live;
+
+        /// File of users and password hashes in `mosquitto_passwd` format, as written by
+        /// `macula_ctl user add`. It is reloaded when it changes, and a configured file must exist and be
+        /// readable. If unset, the optional file `users` in the data directory is used.
+        users_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// File that defines links to other meshes, with one TOML table per link. It is reloaded when it
+        /// changes. If unset, it is `links.toml` in the data directory. See docs/LINKS.md.
+        links_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Certificate chain for the TLS listeners (PEM or DER), reloaded when it changes. If unset, the web
+        /// console's certificate is used; see `admin.https_cert_file`.
+        cert_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Unencrypted private key for `cert_file`. If unset, the key is read from the certificate file.
+        key_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Certificate authorities for client certificates (PEM or DER). A client with a valid certificate
+        /// needs no password, and the certificate's common name is its user name. If unset, client
+        /// certificates are not used.
+        client_ca_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// Origins of the web pages that may use the HTTP listeners from a browser, such as
+        /// `https://home.example.org`. `*` allows all origins. Pages served by the node itself are always
+        /// allowed.
+        origins: Vec<String> = list(rule::ORIGIN, 0, 64), Some(""), Change::Live;
+
+        /// Maximum number of concurrently connected clients. Further connections are refused. The number of
+        /// persistent sessions is limited to ten times this value.
+        clients_max: usize = count(1, 1_000_000, "clients"), Some("10000"), Change::Live;
+
+        /// Maximum total number of subscriptions across all clients. Further subscriptions are refused.
+        subscriptions_max: usize = count(1, 100_000_000, "subscriptions"), Some("500000"), Change::Live;
+
+        /// Percentage of the connections, persistent sessions, subscriptions and queue memory not taken by
+        /// other users that a single user may take. Lower it if users do not trust each other. At 100, one
+        /// user can exhaust these resources.
+        user_share_percent: usize = count(1, 100, "percent"), Some("90"), Change::Live;
+
+        /// Maximum number of messages queued for one client. When the queue is full, the oldest messages that
+        /// need no acknowledgement are dropped first, and then new messages. `macula_ctl clients` shows the
+        /// number of drops.
+        queue_messages_max: usize = count(1, 10_000_000, "messages"), Some("10000"), Change::Live;
+
+        /// Maximum total size of the messages queued for one client, in bytes. Overflow is handled as for
+        /// `queue_messages_max`.
+        queue_bytes_max: usize = size(1 << 16, 1 << 40), Some("67108864"), Change::Live;
+
+        /// Maximum memory for all client queues together, in bytes. A message that is in several queues
+        /// counts once. Near the limit, long queues and those of offline clients drop messages first.
+        queue_total_bytes_max: usize = size(1 << 20, 1 << 40), Some("268435456"), Change::Live;
+
+        /// Maximum number of messages per second from one client, with bursts of up to five seconds' worth.
+        /// Above the limit, the gateway briefly stops reading from the client's connection without closing
+        /// it, and rejects individual HTTP requests.
+        rate_messages_max: usize = count(1, 100_000_000, "messages"), Some("1000000"), Change::Live;
+
+        /// Maximum number of message bytes per second from one client. It is enforced like
+        /// `rate_messages_max`.
+        rate_bytes_max: usize = size(1 << 20, 1 << 40), Some("1073741824"), Change::Live;
+
+        /// Maximum time for which the subscriptions and queued messages of a disconnected client are
+        /// retained.
+        session_expiry_max: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("30d"), Change::Live;
+    }
+}
+
+/// Returns the index of a key in [`KEYS`].
+pub(crate) fn key_index(name: &str) -> Option<usize> {
+    KEYS.iter().position(|key| key.name == name)
+}

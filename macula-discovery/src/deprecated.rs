@@ -1,0 +1,15 @@
+//! Former names of public items.
+
+use crate::{BootstrapPlan, MeshState};
+
+#[deprecated(since = "0.2.0", note = "renamed to `MeshState`")]
+#[doc(hidden)]
+pub type Mood = MeshState;
+
+impl BootstrapPlan {
+    #[deprecated(since = "0.2.0", note = "renamed to `mesh_state`")]
+    #[doc(hidden)]
+    pub fn mood(&self) -> MeshState {
+        self.mesh_state()
+    }
+}

@@ -1,0 +1,44 @@
+//! Staggered dialing of several alternative addresses.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use macula_transport::{PeerInfo, Target, Transport, TransportError};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+/// Delay before the next address is dialed. All 16 targets of a domain are started within 8 s.
+const STAGGER: Duration = Duration::from_millis(500);
+
+/// Connects to the first of `addrs` that answers.
+///
+/// Addresses are dialed in order, 500 ms apart or as soon as an attempt fails, so a dead node behind a shared
+/// name causes only a short delay.
+///
+/// # Errors
+/// If all attempts fail, returns [`TransportError::Myself`] if one address was the local node's, and
+/// otherwise the last error.
+pub async fn first_to_answer<T: Transport>(
+    transport: &T,
+    addrs: Vec<SocketAddr>,
+) -> Result<(SocketAddr, PeerInfo), TransportError> {
+    let mut failure = TransportError::Unreachable { addrs: Vec::new(), waited: Duration::ZERO };
+    let mut left = addrs.into_iter();
+    let mut dials = JoinSet::new();
+    loop {
+        if let Some(at) = left.next() {
+            let transport = transport.clone();
+            dials.spawn(async move { (at, transport.connect(Target::Addr(at)).await) });
+        }
+        let dialled = tokio::select! {
+            dialled = dials.join_next() => dialled,
+            () = sleep(STAGGER), if left.len() > 0 => continue,
+        };
+        match dialled {
+            Some(Ok((at, Ok(peer)))) => return Ok((at, peer)),
+            Some(Ok((_, Err(cause)))) if !matches!(failure, TransportError::Myself) => failure = cause,
+            Some(_) => {}
+            None => return Err(failure),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Outcomes of join attempts, which show operators how a node joined or why it has not.
+
+use std::collections::BTreeMap;
+
+use macula_proto::Timestamp;
+
+use super::plan::BootstrapTarget;
+use crate::SeedOrigin;
+
+/// A bootstrap target and the outcome of the last attempt on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TargetStatus {
+    /// The seed, saved peer or multicast address.
+    pub target: BootstrapTarget,
+    /// The target as text: `host:port`, a domain, or the id of a peer without a known address.
+    pub addr: String,
+    /// The source of the target.
+    pub origin: SeedOrigin,
+    /// The last finished attempt, if any.
+    pub last: Option<Attempt>,
+    /// Whether the node joined its mesh through this target. False for all targets if the other nodes joined
+    /// through this node instead.
+    pub has_joined: bool,
+}
+
+/// A finished join attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    /// Time at which the attempt finished.
+    pub at: Timestamp,
+    /// The reason for the failure, or `None` on success.
+    pub failure: Option<String>,
+}
+
+/// The last attempt on each target, and the target through which the node joined.
+#[derive(Debug, Default)]
+pub(super) struct JoinHistory {
+    attempts: BTreeMap<BootstrapTarget, Attempt>,
+    /// Stored separately from `attempts`, because the target may be removed from the plan after the join.
+    joined_through: Option<(BootstrapTarget, Attempt)>,
+}
+
+impl JoinHistory {
+    /// Records the outcome of an attempt. The caller bounds the number of targets.
+    pub(super) fn record(&mut self, now: Timestamp, target: BootstrapTarget, failure: Option<String>) {
+        self.attempts.insert(target, Attempt { at: now, failure });
+    }
+
+    pub(super) fn forget(&mut self, target: &BootstrapTarget) {
+        self.attempts.remove(target);
+    }
+
+    /// Records the target through which the node joined, unless one is already recorded.
+    pub(super) fn record_join(&mut self, now: Timestamp, target: &BootstrapTarget) {
+        self.joined_through.get_or_insert_with(|| (target.clone(), Attempt { at: now, failure: None }));
+    }
+
+    /// Clears that target after the node has lost all its peers.
+    pub(super) fn clear_join(&mut self) {
+        self.joined_through = None;
+    }
+
+    pub(super) fn joined_through(&self) -> Option<&BootstrapTarget> {
+        self.joined_through.as_ref().map(|(target, _)| target)
+    }
+
+    pub(super) fn tried(&self) -> impl Iterator<Item = &BootstrapTarget> {
+        self.attempts.keys()
+    }
+
+    pub(super) fn status(&self, target: BootstrapTarget, addr: String, origin: SeedOrigin) -> TargetStatus {
+        let joined_through =
+            self.joined_through.as_ref().filter(|(joined_through, _)| *joined_through == target);
+        let last = self.attempts.get(&target).or(joined_through.map(|(_, attempt)| attempt)).cloned();
+        TargetStatus { addr, origin, last, has_joined: joined_through.is_some(), target }
+    }
+}

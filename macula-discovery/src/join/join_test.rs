@@ -1,0 +1,149 @@
+//! Tests of the join loop on an in-memory network.
+
+use macula_proto::{Contact, Frame};
+use macula_transport::memory::{MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
+use macula_transport::{AddressBook, Inbound, LaneId, PeerEvent, TokioClock};
+
+use super::*;
+use crate::{PeersFile, TableFile};
+
+/// A mesh whose members are the peers that it has synchronized with.
+struct FakeMesh {
+    transport: MemoryTransport,
+    peers: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Mesh for FakeMesh {
+    type Transport = MemoryTransport;
+    type Subscription = ();
+
+    fn transport(&self) -> &MemoryTransport {
+        &self.transport
+    }
+
+    fn address_book(&self) -> &AddressBook {
+        self.transport.book()
+    }
+
+    fn peer_count(&self) -> usize {
+        self.peers.lock().len()
+    }
+
+    fn peers(&self) -> Vec<Contact> {
+        self.peers.lock().iter().map(|id| Contact { id: *id, addrs: self.address_book().addrs(id) }).collect()
+    }
+
+    fn subscribe(&self) {}
+
+    async fn next_change((): &mut ()) {
+        std::future::pending::<()>().await;
+    }
+
+    async fn sync(&self, peer: NodeId) -> Result<(), String> {
+        self.peers.lock().insert(peer);
+        Ok(())
+    }
+}
+
+/// Ignores all incoming traffic.
+struct Discard;
+
+impl Inbound<MemoryTransport> for Discard {
+    fn on_peer(&self, _: PeerEvent) {}
+
+    fn on_datagram(&self, _: NodeId, _: Frame) {}
+
+    async fn on_lane(&self, _: NodeId, _: LaneId, _: Frame) {}
+
+    async fn on_stream(&self, _: NodeId, _: Frame, _: MemoryTx, _: MemoryRx) {}
+}
+
+async fn start_transport(network: &MemoryNetwork, n: u8) -> MemoryTransport {
+    let transport = network.node(n);
+    let serving = transport.clone();
+    tokio::spawn(async move { serving.serve(Discard, CancellationToken::new()).await });
+    tokio::task::yield_now().await;
+    transport
+}
+
+fn joiner(transport: MemoryTransport, seeds: &[Seed], files: Option<SavedFiles>) -> Joiner<FakeMesh> {
+    let sources = PeerSources::default();
+    sources.seeds.lock().replace(SeedOrigin::Config, seeds);
+    let mesh = FakeMesh { transport, peers: Mutex::default() };
+    Joiner::new(mesh, sources, files, Arc::new(TokioClock::default()), Events::default(), 1)
+}
+
+fn seed_of(transport: &MemoryTransport) -> Seed {
+    transport.local().addrs[0].to_string().parse().unwrap()
+}
+
+/// Runs the joiner until it has settled, then stops it.
+async fn settle(joiner: &Joiner<FakeMesh>) {
+    let stop = CancellationToken::new();
+    let task = tokio::spawn(joiner.clone().run(stop.clone()));
+    timeout(Duration::from_secs(60), joiner.settled()).await.unwrap();
+    stop.cancel();
+    task.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn joins_through_seed() {
+    let network = MemoryNetwork::new(1);
+    let first = start_transport(&network, 1).await;
+    let second = joiner(start_transport(&network, 2).await, &[seed_of(&first)], None);
+    settle(&second).await;
+    assert_eq!(second.mesh().peer_count(), 1);
+    let [status] = &second.targets()[..] else { panic!("expected one target") };
+    assert!(status.has_joined && status.origin == SeedOrigin::Config, "{status:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_is_its_own_seed_settles_alone() {
+    let network = MemoryNetwork::new(1);
+    let transport = start_transport(&network, 1).await;
+    let first = joiner(transport.clone(), &[seed_of(&transport)], None);
+    settle(&first).await;
+    assert!(first.is_alone() && first.failure().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreachable_seed_is_reported_and_does_not_settle() {
+    let network = MemoryNetwork::new(1);
+    let node = joiner(start_transport(&network, 1).await, &["10.0.0.9:4000".parse().unwrap()], None);
+    tokio::spawn(node.clone().run(CancellationToken::new()));
+    assert!(timeout(Duration::from_secs(60), node.settled()).await.is_err());
+    assert!(node.failure().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_left_rejoins_only_on_request() {
+    let network = MemoryNetwork::new(1);
+    let first = start_transport(&network, 1).await;
+    let seed = seed_of(&first);
+    let second = joiner(start_transport(&network, 2).await, std::slice::from_ref(&seed), None);
+    second.leave();
+    tokio::spawn(second.clone().run(CancellationToken::new()));
+    sleep(Duration::from_secs(60)).await;
+    assert!(second.is_alone());
+    let joined = second.join(&seed, &seed.to_string()).await.unwrap();
+    assert_eq!((joined.seed, joined.members, second.has_left()), (first.local().id, 2, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_node_joins_through_saved_peers() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = SavedFiles {
+        peers: PeersFile::new(dir.path().join("peers.json")),
+        table: TableFile::new(dir.path().join("routing.table")),
+    };
+    let network = MemoryNetwork::new(1);
+    let first = start_transport(&network, 1).await;
+    let before = joiner(start_transport(&network, 2).await, &[seed_of(&first)], Some(files.clone()));
+    before.mesh().address_book().learn(&first.local());
+    settle(&before).await;
+
+    let after = joiner(start_transport(&network, 3).await, &[], Some(files));
+    settle(&after).await;
+    let [status] = &after.targets()[..] else { panic!("expected one target") };
+    assert!(status.has_joined && status.origin == SeedOrigin::LastRun, "{status:?}");
+}

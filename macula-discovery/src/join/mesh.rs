@@ -1,0 +1,57 @@
+//! The interface through which the join loop reaches the other layers.
+
+use bytes::Bytes;
+use macula_proto::{Contact, NodeId};
+use macula_transport::{AddressBook, Transport};
+
+/// The local node's transport, membership and routing table, as far as a [`Joiner`](crate::Joiner) needs them.
+pub trait Mesh: Send + Sync + 'static {
+    /// The transport used to dial bootstrap targets.
+    type Transport: Transport;
+
+    /// A subscription to membership changes.
+    type Subscription: Send;
+
+    /// Returns the transport.
+    fn transport(&self) -> &Self::Transport;
+
+    /// Returns the address book that the transport uses to dial peers by id.
+    fn address_book(&self) -> &AddressBook;
+
+    /// Returns the number of live members, excluding the local node.
+    fn peer_count(&self) -> usize;
+
+    /// Returns the live members, excluding the local node.
+    fn peers(&self) -> Vec<Contact>;
+
+    /// Returns nodes that must be saved for the next run even while they are down, ahead of all other peers.
+    fn essential_peers(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
+    /// Subscribes to membership changes.
+    fn subscribe(&self) -> Self::Subscription;
+
+    /// Waits for the next membership change. Must be cancel-safe, and may merge several changes into one.
+    fn next_change(subscription: &mut Self::Subscription) -> impl Future<Output = ()> + Send;
+
+    /// Exchanges members and routing contacts with a connected peer.
+    ///
+    /// # Errors
+    /// Returns a description of the failure, which becomes the cause of a
+    /// [`JoinError::Sync`](crate::JoinError::Sync).
+    fn sync(&self, peer: NodeId) -> impl Future<Output = Result<(), String>> + Send;
+
+    /// Called after each successful join attempt, unless the node has left in the meantime.
+    fn on_joined(&self) {}
+
+    /// Returns the encoded routing table, or `None` if it is unavailable.
+    fn export_table(&self) -> impl Future<Output = Option<Bytes>> + Send {
+        async { None }
+    }
+
+    /// Restores a saved routing table, and returns the number of contacts that will be tried.
+    fn import_table(&self, _table: Bytes) -> usize {
+        0
+    }
+}

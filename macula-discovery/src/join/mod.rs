@@ -1,0 +1,513 @@
+//! The join loop, which dials bootstrap targets to bring a node into its mesh and keep it there.
+
+mod history;
+mod mesh;
+mod persistence;
+mod plan;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use macula_proto::{Clock, Events, NodeId, report};
+use macula_transport::{Target, Transport as _, TransportError};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::history::JoinHistory;
+pub use self::history::{Attempt, TargetStatus};
+pub use self::mesh::Mesh;
+pub use self::plan::{BootstrapPlan, BootstrapTarget, MeshState, PlanConfig};
+use crate::multicast::NearbyNodes;
+use crate::{JoinError, Resolver, SavedFiles, Seed, SeedEntry, SeedList, SeedOrigin, first_to_answer};
+
+/// Timeout for joining through a seed, including name resolution.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Interval between saves of the peers while the membership is unchanged.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Delay between a membership change and the next save, which also limits the rate of writes.
+const SAVE_DELAY: Duration = Duration::from_secs(1);
+
+/// Maximum time between polls of the plan, regardless of its deadline.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
+
+/// The result of a successful join.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Joined {
+    /// The node that answered at the address.
+    pub seed: NodeId,
+    /// Number of live members after the join, including the local node.
+    pub members: usize,
+    /// Duration of the join.
+    pub took: Duration,
+}
+
+/// The sources of bootstrap targets that can change while a node runs. Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub struct PeerSources {
+    /// The seeds. Notify `changed` after modifying them.
+    pub seeds: Arc<Mutex<SeedList>>,
+    /// The resolver for seeds.
+    pub resolver: Resolver,
+    /// The nodes discovered by multicast.
+    pub nearby: NearbyNodes,
+    /// Wakes the join loop so that it reads the sources again.
+    pub changed: Arc<Notify>,
+}
+
+impl PeerSources {
+    /// Resolves all seeds, and returns their addresses followed by those discovered by multicast.
+    pub async fn discovered_addrs(&self) -> Vec<SocketAddr> {
+        let seeds = self.seeds.lock().entries();
+        let mut lookups = JoinSet::new();
+        for SeedEntry { seed, .. } in seeds {
+            let resolver = self.resolver.clone();
+            lookups.spawn(async move { timeout(JOIN_TIMEOUT, resolver.addresses(&seed)).await.ok()?.ok() });
+        }
+        let resolved = lookups.join_all().await.into_iter().flatten().flatten();
+        resolved.chain(self.nearby.addrs()).collect()
+    }
+
+    /// Returns the seeds and the nodes discovered by multicast, each with its origin.
+    fn targets(&self) -> Vec<(BootstrapTarget, SeedOrigin)> {
+        let seeds = self.seeds.lock().entries();
+        let seeds = seeds.into_iter().map(|SeedEntry { seed, origin }| (BootstrapTarget::Seed(seed), origin));
+        let nearby = self.nearby.addrs().into_iter().map(BootstrapTarget::Nearby);
+        seeds.chain(nearby.map(|target| (target, SeedOrigin::Multicast))).collect()
+    }
+}
+
+/// Joins a mesh through seeds, saved peers and multicast, and rejoins it after a partition.
+///
+/// Run [`run`](Self::run) as a task. Clones are handles to the same joiner.
+pub struct Joiner<M> {
+    /// The sources of targets. Replace them only before the joiner is cloned or run.
+    pub sources: PeerSources,
+    shared: Arc<Shared<M>>,
+}
+
+struct Shared<M> {
+    mesh: M,
+    clock: Arc<dyn Clock>,
+    events: Events,
+    files: Option<SavedFiles>,
+    rng_seed: u64,
+    history: Mutex<JoinHistory>,
+    progress: watch::Sender<Progress>,
+    /// Set when the node leaves, and cleared by an explicit join. No attempts start while it is set.
+    has_left: AtomicBool,
+    /// Cancelled when the node leaves, so that a running attempt cannot bring it back.
+    cancel_attempts: Mutex<CancellationToken>,
+    /// Peer count of the last `mesh_joined` event, so that concurrent successes are logged once.
+    logged_peers: AtomicUsize,
+    /// Whether a seed has turned out to be the local node.
+    is_own_seed: AtomicBool,
+    /// Files whose last save failed.
+    unsaved: Mutex<BTreeSet<PathBuf>>,
+}
+
+/// Progress of the initial join.
+#[derive(Debug, Default)]
+struct Progress {
+    /// Whether the node has met a peer since it started, or has no target left to wait for.
+    is_settled: bool,
+    /// The last failed attempt, if none has succeeded since.
+    failure: Option<(BootstrapTarget, JoinError)>,
+}
+
+/// The outcome of one scheduled attempt.
+enum Outcome {
+    Joined,
+    Failed(JoinError),
+    /// The node left the mesh during the attempt.
+    Cancelled,
+}
+
+impl<M> Clone for Joiner<M> {
+    fn clone(&self) -> Self {
+        Self { sources: self.sources.clone(), shared: self.shared.clone() }
+    }
+}
+
+impl<M: Mesh> Joiner<M> {
+    /// Creates a joiner. Without `files`, no peers are loaded or saved. `rng_seed` initializes the retry jitter.
+    pub fn new(
+        mesh: M,
+        sources: PeerSources,
+        files: Option<SavedFiles>,
+        clock: Arc<dyn Clock>,
+        events: Events,
+        rng_seed: u64,
+    ) -> Self {
+        let shared = Shared {
+            mesh,
+            clock,
+            events,
+            files,
+            rng_seed,
+            history: Mutex::default(),
+            progress: watch::Sender::default(),
+            has_left: AtomicBool::new(false),
+            cancel_attempts: Mutex::default(),
+            logged_peers: AtomicUsize::new(0),
+            is_own_seed: AtomicBool::new(false),
+            unsaved: Mutex::default(),
+        };
+        Self { sources, shared: Arc::new(shared) }
+    }
+
+    /// Returns the mesh that this joiner acts on.
+    pub fn mesh(&self) -> &M {
+        &self.shared.mesh
+    }
+
+    /// Dials targets as scheduled by a [`BootstrapPlan`], and saves peers and the routing table, until `stop` is
+    /// cancelled.
+    pub async fn run(self, stop: CancellationToken) {
+        let mut plan = BootstrapPlan::new(PlanConfig::default(), self.shared.rng_seed);
+        self.load_saved(&mut plan);
+        let mut changes = self.mesh().subscribe();
+        let mut save_at = tokio::time::Instant::now() + SAVE_DELAY;
+        let mut attempts: JoinSet<(BootstrapTarget, Outcome)> = JoinSet::new();
+        let mut due = Vec::new();
+        let mut planned = BTreeSet::new();
+        loop {
+            let now = self.shared.clock.now();
+            self.update_targets(&mut plan, &mut planned);
+            plan.on_members(now, self.mesh().peer_count());
+            if self.is_alone() {
+                self.shared.history.lock().clear_join();
+            }
+            if !self.has_left() {
+                plan.poll(now, &mut due);
+            }
+            for target in due.drain(..) {
+                let joiner = self.clone();
+                attempts.spawn(async move {
+                    let outcome = joiner.attempt(&target).await;
+                    (target, outcome)
+                });
+            }
+            self.update_progress(&plan, attempts.is_empty());
+            let delay = plan.deadline().map_or(POLL_INTERVAL_MAX, |deadline| deadline.since(now));
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => break,
+                Some(finished) = attempts.join_next() => {
+                    // A panicked attempt is not reported, and eventually times out in the plan.
+                    if let Ok((target, outcome)) = finished {
+                        self.on_outcome(&mut plan, &target, outcome);
+                    }
+                }
+                () = self.sources.changed.notified() => {}
+                () = M::next_change(&mut changes) => {
+                    save_at = save_at.min(tokio::time::Instant::now() + SAVE_DELAY);
+                }
+                () = sleep_until(save_at) => {
+                    self.save().await;
+                    save_at = tokio::time::Instant::now() + SAVE_INTERVAL;
+                }
+                () = sleep(delay.clamp(Duration::from_millis(10), POLL_INTERVAL_MAX)) => {}
+            }
+        }
+        self.save().await;
+    }
+
+    /// Makes one attempt to join through `seed`, and resumes automatic attempts if the node had left.
+    ///
+    /// `addr` is the seed as the user wrote it, for error messages.
+    ///
+    /// # Errors
+    /// Fails if the seed cannot be resolved or reached, if the exchange fails, if the node leaves in the meantime,
+    /// or after 20 seconds.
+    pub async fn join(&self, seed: &Seed, addr: &str) -> Result<Joined, JoinError> {
+        self.shared.has_left.store(false, Ordering::Relaxed);
+        self.sources.changed.notify_one();
+        let cancel = self.shared.cancel_attempts.lock().clone();
+        let was_alone = self.is_alone();
+        let Some(result) = until_cancelled(&cancel, timeout(JOIN_TIMEOUT, self.join_seed(seed))).await else {
+            let cause = "the node was told to leave meanwhile".into();
+            return Err(JoinError::Sync { addr: addr.into(), cause });
+        };
+        let Ok(result) = result else {
+            return Err(JoinError::Timeout { addr: addr.into(), waited: JOIN_TIMEOUT });
+        };
+        let joined = result?;
+        self.on_joined();
+        if was_alone {
+            self.record_join(&BootstrapTarget::Seed(seed.clone()));
+        }
+        Ok(joined)
+    }
+
+    /// Joins through a peer that has just become reachable, without waiting for the plan's next attempt.
+    pub async fn join_peer(&self, id: NodeId) {
+        if !self.has_left() && matches!(self.attempt(&BootstrapTarget::Peer(id)).await, Outcome::Joined) {
+            self.on_joined();
+        }
+    }
+
+    /// Stops starting new attempts until the next call to [`join`](Self::join). Running attempts continue.
+    pub fn begin_leave(&self) {
+        self.shared.has_left.store(true, Ordering::Relaxed);
+    }
+
+    /// Stops new attempts, cancels the running ones, and wakes all callers of [`settled`](Self::settled).
+    pub fn leave(&self) {
+        self.begin_leave();
+        std::mem::take(&mut *self.shared.cancel_attempts.lock()).cancel();
+        self.shared.progress.send_modify(|progress| progress.is_settled = true);
+    }
+
+    /// Returns whether the node has left and has not been asked to join since.
+    pub fn has_left(&self) -> bool {
+        self.shared.has_left.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the node knows no other member.
+    pub fn is_alone(&self) -> bool {
+        self.mesh().peer_count() == 0
+    }
+
+    /// Waits until the node has joined, has left, or has no target to join through.
+    pub async fn settled(&self) {
+        // `self` owns the sender, so the channel cannot close.
+        let _ = self.shared.progress.subscribe().wait_for(|progress| progress.is_settled).await;
+    }
+
+    /// Returns whether [`settled`](Self::settled) would complete immediately.
+    pub fn is_settled(&self) -> bool {
+        self.shared.progress.borrow().is_settled
+    }
+
+    /// Returns the error of the last failed attempt, if none has succeeded since.
+    pub fn failure(&self) -> Option<JoinError> {
+        self.shared.progress.borrow().failure.as_ref().map(|(_, error)| error.clone())
+    }
+
+    /// Returns the status of each seed, each node discovered by multicast, and each saved peer that was tried.
+    pub fn targets(&self) -> Vec<TargetStatus> {
+        let mut targets = self.sources.targets();
+        let history = self.shared.history.lock();
+        for target in history.tried().chain(history.joined_through()) {
+            let origin = match target {
+                BootstrapTarget::Seed(_) => SeedOrigin::Join,
+                BootstrapTarget::Peer(_) => SeedOrigin::LastRun,
+                BootstrapTarget::Nearby(_) => SeedOrigin::Multicast,
+            };
+            if !targets.iter().any(|(listed, _)| listed == target) {
+                targets.push((target.clone(), origin));
+            }
+        }
+        let status = |(target, origin)| {
+            let addr = self.display_addr(&target);
+            history.status(target, addr, origin)
+        };
+        targets.into_iter().map(status).collect()
+    }
+
+    fn display_addr(&self, target: &BootstrapTarget) -> String {
+        match target {
+            BootstrapTarget::Seed(seed) => seed.to_string(),
+            BootstrapTarget::Nearby(addr) => addr.to_string(),
+            BootstrapTarget::Peer(id) => {
+                let addrs = self.mesh().address_book().addrs(id);
+                addrs.first().map_or_else(|| id.to_string(), ToString::to_string)
+            }
+        }
+    }
+
+    /// Applies changes of the sources to the plan. `planned` holds the targets of the previous call.
+    fn update_targets(&self, plan: &mut BootstrapPlan, planned: &mut BTreeSet<BootstrapTarget>) {
+        let now = self.shared.clock.now();
+        let targets: BTreeSet<_> = self.sources.targets().into_iter().map(|(target, _)| target).collect();
+        for removed in planned.difference(&targets) {
+            plan.remove(removed);
+            self.shared.history.lock().forget(removed);
+        }
+        for added in targets.difference(planned) {
+            plan.add(now, added.clone());
+        }
+        *planned = targets;
+    }
+
+    /// Settles the initial join without a successful attempt if peers have joined through this node, or if all
+    /// targets were tried and this node is the first of its mesh.
+    fn update_progress(&self, plan: &BootstrapPlan, is_idle: bool) {
+        let is_first_node = || {
+            !self.sources.nearby.is_awaited()
+                && (self.sources.seeds.lock().is_empty() || self.shared.is_own_seed.load(Ordering::Relaxed))
+        };
+        if (is_idle && !self.is_alone()) || (plan.has_tried_all() && is_first_node()) {
+            self.shared
+                .progress
+                .send_if_modified(|progress| !std::mem::replace(&mut progress.is_settled, true));
+        }
+    }
+
+    async fn attempt(&self, target: &BootstrapTarget) -> Outcome {
+        let cancel = self.shared.cancel_attempts.lock().clone();
+        let before = self.mesh().peer_count();
+        self.shared.logged_peers.fetch_min(before, Ordering::Relaxed);
+        match until_cancelled(&cancel, self.join_target(target)).await {
+            None => return Outcome::Cancelled,
+            Some(Err(error)) => return Outcome::Failed(error),
+            Some(Ok(())) => {}
+        }
+        let after = self.mesh().peer_count();
+        if before == 0 {
+            self.record_join(target);
+        }
+        // Periodic attempts usually find no new members, and are logged only if they do.
+        if after > before && after > self.shared.logged_peers.fetch_max(after, Ordering::Relaxed) {
+            report!(self.shared.events, Info, "mesh_joined", "joined", through = target, members = after + 1);
+        }
+        Outcome::Joined
+    }
+
+    async fn join_target(&self, target: &BootstrapTarget) -> Result<(), JoinError> {
+        let (addr, target) = match target {
+            BootstrapTarget::Seed(seed) => {
+                return match timeout(JOIN_TIMEOUT, self.join_seed(seed)).await {
+                    Ok(result) => result.map(drop),
+                    Err(_) => Err(JoinError::Timeout { addr: seed.to_string(), waited: JOIN_TIMEOUT }),
+                };
+            }
+            BootstrapTarget::Peer(id) => (id.short(), Target::Id(*id)),
+            BootstrapTarget::Nearby(addr) => (addr.to_string(), Target::Addr(*addr)),
+        };
+        match self.mesh().transport().connect(target).await {
+            Ok(peer) => self.sync(&addr, peer.id).await,
+            Err(cause) => Err(JoinError::Connect { addr, cause }),
+        }
+    }
+
+    /// Connects to the first of a seed's addresses that answers, and synchronizes with that peer.
+    async fn join_seed(&self, seed: &Seed) -> Result<Joined, JoinError> {
+        let started = Instant::now();
+        let addr = seed.to_string();
+        let addrs = match self.sources.resolver.addresses(seed).await {
+            Ok(addrs) => addrs,
+            Err(error) => return Err(JoinError::Address { addr, cause: error.to_string() }),
+        };
+        let transport = self.mesh().transport();
+        let seed = match first_to_answer(transport, addrs).await {
+            Ok((socket_addr, peer)) => self.sync_or_redial(&addr, socket_addr, peer.id).await?,
+            // A seed list shared by all nodes contains this node's own address.
+            Err(TransportError::Myself) if !self.is_alone() => transport.local().id,
+            Err(cause) => return Err(JoinError::Connect { addr, cause }),
+        };
+        Ok(Joined { seed, members: self.mesh().peer_count() + 1, took: started.elapsed() })
+    }
+
+    /// Synchronizes with the node at `socket_addr`, and returns its id.
+    ///
+    /// The connection to `peer` may be a stale one to a process that has died. The failed exchange reveals that, so
+    /// the address is dialed once more in case another node now listens there.
+    async fn sync_or_redial(
+        &self,
+        addr: &str,
+        socket_addr: SocketAddr,
+        peer: NodeId,
+    ) -> Result<NodeId, JoinError> {
+        let Err(error) = self.sync(addr, peer).await else { return Ok(peer) };
+        match self.mesh().transport().connect(Target::Addr(socket_addr)).await {
+            Ok(current) if current.id != peer => self.sync(addr, current.id).await.map(|()| current.id),
+            _ => Err(error),
+        }
+    }
+
+    async fn sync(&self, addr: &str, peer: NodeId) -> Result<(), JoinError> {
+        self.mesh().sync(peer).await.map_err(|cause| JoinError::Sync { addr: addr.into(), cause })
+    }
+
+    fn on_outcome(&self, plan: &mut BootstrapPlan, target: &BootstrapTarget, outcome: Outcome) {
+        let now = self.shared.clock.now();
+        match outcome {
+            Outcome::Joined => {
+                self.on_joined();
+                self.record_attempt(plan, target, None);
+                plan.on_success(now, target);
+            }
+            Outcome::Failed(error) => {
+                self.report_failure(target, &error);
+                self.record_attempt(plan, target, Some(&error));
+                plan.on_failure(now, target);
+            }
+            Outcome::Cancelled => plan.on_failure(now, target),
+        }
+    }
+
+    fn on_joined(&self) {
+        self.shared.progress.send_replace(Progress { is_settled: true, failure: None });
+        if !self.has_left() {
+            self.mesh().on_joined();
+        }
+    }
+
+    fn report_failure(&self, target: &BootstrapTarget, error: &JoinError) {
+        let Shared { events, progress, is_own_seed, .. } = &*self.shared;
+        if matches!(target, BootstrapTarget::Nearby(_)) {
+            // This target was not configured, so it may simply belong to another mesh.
+            report!(
+                events,
+                Info,
+                "neighbour_join_failed",
+                "could not join a node on the local network; retrying",
+                error = error
+            );
+        } else if error.is_own_address() {
+            // The first node of a shared seed list finds only itself. Clear an earlier failure of this seed: the
+            // name of a new pod, for example, does not resolve at first.
+            progress.send_if_modified(|progress| {
+                progress.failure.take_if(|(failed, _)| failed == target).is_some()
+            });
+            if !is_own_seed.swap(true, Ordering::Relaxed) {
+                tracing::info!(through = %target, "this node is its own seed: it waits for others to join");
+            }
+        } else {
+            report!(events, Warn, "mesh_join_failed", "could not join; retrying", error = error);
+            progress.send_modify(|progress| progress.failure = Some((target.clone(), error.clone())));
+        }
+    }
+
+    /// Adds an attempt to the history, unless its target has been removed from the plan.
+    fn record_attempt(&self, plan: &BootstrapPlan, target: &BootstrapTarget, error: Option<&JoinError>) {
+        if !plan.has(target) {
+            return;
+        }
+        let failure = error.map(|error| match error.is_own_address() {
+            true => "it is this node itself".into(),
+            false => error.to_string(),
+        });
+        self.shared.history.lock().record(self.shared.clock.now(), target.clone(), failure);
+    }
+
+    /// Records that a previously lone node joined through `target`, if it now has peers.
+    fn record_join(&self, target: &BootstrapTarget) {
+        if !self.is_alone() {
+            self.shared.history.lock().record_join(self.shared.clock.now(), target);
+        }
+    }
+}
+
+/// Runs `future` unless `cancel` fires. Cancellation wins if both are ready.
+async fn until_cancelled<F: Future>(cancel: &CancellationToken, future: F) -> Option<F::Output> {
+    tokio::select! {
+        biased;
+        () = cancel.cancelled() => None,
+        output = future => Some(output),
+    }
+}
+
+#[cfg(test)]
+#[path = "join_test.rs"]
+mod tests;

@@ -1,0 +1,100 @@
+//! Saving and loading of the peers and the routing table, so that a restarted node can rejoin.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use macula_proto::{Contact, UnixMillis, report};
+use macula_transport::Transport as _;
+
+use super::{BootstrapPlan, BootstrapTarget, Joiner, Mesh};
+use crate::{KnownPeer, PEERS_MAX, PeersFile, TableFile};
+
+/// Timeout for exporting the routing table, which stalls while the directory's task restarts.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl<M: Mesh> Joiner<M> {
+    /// Loads the files of the previous run.
+    ///
+    /// The saved peers, and then the routing contacts, become targets of the plan up to a total of [`PEERS_MAX`].
+    /// All contacts are also handed to the routing table.
+    pub(super) fn load_saved(&self, plan: &mut BootstrapPlan) {
+        let Some(files) = &self.shared.files else { return };
+        let peers = files.peers.load().into_iter().map(|peer| peer.contact);
+        let table = files.table.load();
+        let contacts = table.iter().flat_map(|table| table.contacts.iter().cloned());
+        for (index, contact) in peers.chain(contacts).enumerate() {
+            self.mesh().address_book().learn(&contact);
+            if index < PEERS_MAX {
+                plan.add(self.shared.clock.now(), BootstrapTarget::Peer(contact.id));
+            }
+        }
+        if let Some(table) = table {
+            let contacts = self.mesh().import_table(table.bytes);
+            tracing::info!(contacts, "trying the contacts of the last run");
+        }
+    }
+
+    pub(super) async fn save(&self) {
+        let Some(files) = self.shared.files.clone() else { return };
+        self.save_peers(files.peers).await;
+        self.save_table(files.table).await;
+    }
+
+    async fn save_peers(&self, file: PeersFile) {
+        let mesh = self.mesh();
+        let last_seen = self.shared.clock.unix();
+        let mut peers: Vec<_> =
+            mesh.peers().into_iter().map(|contact| KnownPeer { contact, last_seen }).collect();
+        // While the node is alone, the previous list is more useful than an empty one.
+        if peers.is_empty() && file.path().exists() {
+            return;
+        }
+        // A later timestamp sorts essential peers first, so that they survive the truncation to `PEERS_MAX`.
+        let local = mesh.transport().local().id;
+        for id in mesh.essential_peers().into_iter().filter(|id| *id != local).take(PEERS_MAX / 4) {
+            let contact = Contact { id, addrs: mesh.address_book().addrs(&id) };
+            peers.push(KnownPeer { contact, last_seen: UnixMillis(last_seen.0.saturating_add(1)) });
+        }
+        if peers.iter().all(|peer| peer.contact.addrs.is_empty()) {
+            return;
+        }
+        self.write(file.path().to_owned(), move || file.save(peers)).await;
+    }
+
+    async fn save_table(&self, file: TableFile) {
+        let Ok(Some(table)) = tokio::time::timeout(EXPORT_TIMEOUT, self.mesh().export_table()).await else {
+            return;
+        };
+        // While the node is alone, the previous table is more useful than an empty one.
+        if !table.is_empty() {
+            self.write(file.path().to_owned(), move || file.save(&table)).await;
+        }
+    }
+
+    /// Runs `save` on a blocking thread. Reports only the first of repeated failures, and the recovery.
+    async fn write(&self, path: PathBuf, save: impl FnOnce() -> io::Result<()> + Send + 'static) {
+        let error = match tokio::task::spawn_blocking(save).await {
+            Ok(result) => result.err().map(|error| error.to_string()),
+            Err(error) => Some(error.to_string()),
+        };
+        let mut unsaved = self.shared.unsaved.lock();
+        let shown = path.display().to_string();
+        match error {
+            None if unsaved.remove(&path) => {
+                report!(self.shared.events, Info, "file_saved_again", "can be saved again", path = shown);
+            }
+            Some(error) if unsaved.insert(path) => {
+                report!(
+                    self.shared.events,
+                    Warn,
+                    "file_not_saved",
+                    "could not be saved; will keep retrying silently",
+                    path = shown,
+                    error = error
+                );
+            }
+            None | Some(_) => {}
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! The sans-IO state machine that schedules join attempts.
+//!
+//! ```text
+//!                first member               over a quarter of the members lost
+//!   Alone ─────────────────────▶ Joined ─────────────────────────────────────▶ Shrunk
+//!     ▲                           │  ▲                                          │ │
+//!     │                           │  └── members return, or `shrunk_for` ends ──┘ │
+//!     └───────────────────────────┴───────────── no members left ─────────────────┘
+//! ```
+//!
+//! While the node is alone, it tries its seeds and saved peers with exponential backoff. After joining, it no
+//! longer tries saved peers. It still retries its seeds, frequently if the mesh has shrunk and rarely
+//! otherwise, because two partitions that have forgotten each other cannot reconnect in any other way.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use macula_proto::{NodeId, Timestamp};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::Seed;
+
+/// Timing parameters of a [`BootstrapPlan`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PlanConfig {
+    /// Delay after a target's first failure, doubled for each further failure. Defaults to 500 ms.
+    pub backoff_min: Duration,
+    /// Maximum backoff while the node is alone or the mesh has shrunk. Defaults to 30 s.
+    pub backoff_max: Duration,
+    /// Delay before a reachable seed is retried while the node is still alone. Defaults to 5 s.
+    pub alone_interval: Duration,
+    /// Interval between attempts on a reachable seed while the mesh has shrunk. Defaults to 30 s.
+    pub shrunk_interval: Duration,
+    /// Interval between attempts on a seed after joining, and the maximum backoff in that state. Defaults to
+    /// 10 min.
+    pub joined_interval: Duration,
+    /// Time after which the size of a shrunk mesh is accepted as normal. Defaults to 15 min.
+    pub shrunk_for: Duration,
+    /// Maximum number of concurrent attempts. Defaults to 4.
+    pub attempts_max: usize,
+    /// Time after which a running attempt no longer counts towards `attempts_max`, so that dead saved peers
+    /// do not delay the other targets. Defaults to 1 s.
+    pub attempt_patience: Duration,
+    /// Time after which an attempt without a reported outcome counts as failed. Defaults to 2 min.
+    pub attempt_timeout: Duration,
+}
+
+impl Default for PlanConfig {
+    fn default() -> Self {
+        Self {
+            backoff_min: Duration::from_millis(500),
+            backoff_max: Duration::from_secs(30),
+            alone_interval: Duration::from_secs(5),
+            shrunk_interval: Duration::from_secs(30),
+            joined_interval: Duration::from_secs(600),
+            shrunk_for: Duration::from_secs(900),
+            attempts_max: 4,
+            attempt_patience: Duration::from_secs(1),
+            attempt_timeout: Duration::from_secs(120),
+        }
+    }
+}
+
+/// A node or address to join through. Seeds are tried before saved peers.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum BootstrapTarget {
+    /// A seed, which must be resolved before dialing.
+    Seed(Seed),
+    /// A peer saved by the previous run. Its addresses are in the address book.
+    Peer(NodeId),
+    /// The address of a node discovered by multicast.
+    Nearby(SocketAddr),
+}
+
+impl fmt::Display for BootstrapTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Seed(seed) => write!(f, "seed {seed}"),
+            Self::Peer(id) => write!(f, "{}, a peer of the last run", id.short()),
+            Self::Nearby(addr) => write!(f, "{addr}, on the local network"),
+        }
+    }
+}
+
+/// The state of the mesh as seen by the local node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MeshState {
+    /// The node knows no other member.
+    Alone,
+    /// More than a quarter of the members were lost recently, which may indicate a partition.
+    Shrunk,
+    /// The node has peers, and the mesh has its usual size.
+    Joined,
+}
+
+/// Decides which bootstrap targets to dial, and when.
+///
+/// Call [`poll`](Self::poll) at each [`deadline`](Self::deadline) and after every other call. Report each
+/// returned target exactly once, with [`on_success`](Self::on_success) or [`on_failure`](Self::on_failure).
+/// Call [`on_members`](Self::on_members) whenever the membership changes.
+///
+/// ```
+/// use macula_discovery::{BootstrapPlan, BootstrapTarget, PlanConfig};
+/// use macula_proto::Timestamp;
+///
+/// let seed = BootstrapTarget::Seed("seed.example.org:4000".parse()?);
+/// let mut plan = BootstrapPlan::new(PlanConfig::default(), 7);
+/// plan.add(Timestamp::ZERO, seed.clone());
+/// let mut out = vec![];
+/// plan.poll(Timestamp::ZERO, &mut out);
+/// assert_eq!(out, [seed.clone()]);
+/// plan.on_failure(Timestamp::ZERO, &seed);
+/// assert!(plan.deadline() > Some(Timestamp::ZERO));
+/// # Ok::<(), macula_discovery::SeedError>(())
+/// ```
+#[derive(Debug)]
+pub struct BootstrapPlan {
+    config: PlanConfig,
+    targets: BTreeMap<BootstrapTarget, TargetState>,
+    /// Number of targets added so far. Targets due at the same time are tried in insertion order.
+    added: u64,
+    members: usize,
+    /// Highest recent member count.
+    members_peak: usize,
+    shrunk_since: Option<Timestamp>,
+    rng: StdRng,
+}
+
+#[derive(Debug)]
+struct TargetState {
+    order: u64,
+    failures: u32,
+    /// Whether at least one attempt has finished, successfully or not.
+    tried: bool,
+    due: Timestamp,
+    /// Start time of the running attempt, if any.
+    in_flight: Option<Timestamp>,
+}
+
+impl BootstrapPlan {
+    /// Creates a plan without targets or members. `seed` initializes the random jitter.
+    pub fn new(config: PlanConfig, seed: u64) -> Self {
+        Self {
+            config,
+            targets: BTreeMap::new(),
+            added: 0,
+            members: 0,
+            members_peak: 0,
+            shrunk_since: None,
+            rng: StdRng::seed_from_u64(seed),
+        }
+    }
+
+    /// Adds a target that is due immediately, and returns whether it was new.
+    ///
+    /// The caller must bound the number of targets; see [`SEEDS_MAX`](crate::SEEDS_MAX) and
+    /// [`PEERS_MAX`](crate::PEERS_MAX).
+    pub fn add(&mut self, now: Timestamp, target: BootstrapTarget) -> bool {
+        if self.targets.contains_key(&target) {
+            return false;
+        }
+        let attempts =
+            TargetState { order: self.added, failures: 0, tried: false, due: now, in_flight: None };
+        self.targets.insert(target, attempts);
+        self.added += 1;
+        true
+    }
+
+    /// Removes a target and returns whether it was present. Later reports about it are ignored.
+    pub fn remove(&mut self, target: &BootstrapTarget) -> bool {
+        self.targets.remove(target).is_some()
+    }
+
+    /// Returns whether the plan contains `target`.
+    pub fn has(&self, target: &BootstrapTarget) -> bool {
+        self.targets.contains_key(target)
+    }
+
+    /// Reports how many other members are alive.
+    pub fn on_members(&mut self, now: Timestamp, members: usize) {
+        let before = self.mesh_state();
+        self.members = members;
+        self.members_peak = self.members_peak.max(members);
+        self.shrunk_since = match (self.looks_shrunk(), self.shrunk_since) {
+            (false, _) => None,
+            (true, since) => since.or(Some(now)),
+        };
+        match (before, self.mesh_state()) {
+            (MeshState::Alone, _) | (_, MeshState::Joined) | (MeshState::Shrunk, MeshState::Shrunk) => {}
+            (_, MeshState::Alone) => self.reset_backoff(now, self.config.backoff_min),
+            (_, MeshState::Shrunk) => self.reset_backoff(now, self.config.shrunk_interval),
+        }
+    }
+
+    /// Records a successful attempt and schedules the next one.
+    pub fn on_success(&mut self, now: Timestamp, target: &BootstrapTarget) {
+        let delay = match self.mesh_state() {
+            MeshState::Alone => self.config.alone_interval,
+            MeshState::Shrunk => self.config.shrunk_interval,
+            MeshState::Joined => self.config.joined_interval,
+        };
+        self.report(now, target, delay, |_| 0);
+    }
+
+    /// Records a failed attempt and schedules a retry with backoff.
+    pub fn on_failure(&mut self, now: Timestamp, target: &BootstrapTarget) {
+        let Some(attempts) = self.targets.get(target) else { return };
+        let doubled = 1u32.checked_shl(attempts.failures).unwrap_or(u32::MAX);
+        let delay_max = match self.mesh_state() {
+            MeshState::Alone | MeshState::Shrunk => self.config.backoff_max,
+            MeshState::Joined => self.config.joined_interval,
+        };
+        let delay = self.config.backoff_min.saturating_mul(doubled).min(delay_max);
+        self.report(now, target, delay, |failures| failures.saturating_add(1));
+    }
+
+    /// Appends the targets that should be dialed now to `out`.
+    pub fn poll(&mut self, now: Timestamp, out: &mut Vec<BootstrapTarget>) {
+        if self.shrunk_since.is_some_and(|since| now.since(since) >= self.config.shrunk_for) {
+            (self.shrunk_since, self.members_peak) = (None, self.members);
+        }
+        for target in self.timed_out(now) {
+            self.on_failure(now, &target);
+        }
+        let holds_slot = |since: Timestamp| now.since(since) < self.config.attempt_patience;
+        let in_flight = self.targets.values().filter_map(|attempts| attempts.in_flight);
+        let in_flight = in_flight.filter(|since| holds_slot(*since)).count();
+        let mesh_state = self.mesh_state();
+        let is_due = |target: &BootstrapTarget, attempts: &TargetState| {
+            attempts.in_flight.is_none() && attempts.due <= now && worth_trying(mesh_state, target)
+        };
+        let mut due: Vec<_> =
+            self.targets.iter_mut().filter(|(target, attempts)| is_due(target, attempts)).collect();
+        due.sort_by_key(|(target, attempts)| (is_peer(target), attempts.due, attempts.order));
+        for (target, attempts) in due.into_iter().take(self.config.attempts_max.saturating_sub(in_flight)) {
+            attempts.in_flight = Some(now);
+            out.push(target.clone());
+        }
+    }
+
+    /// Returns the time of the next call to [`poll`](Self::poll), or `None` if nothing is scheduled.
+    pub fn deadline(&self) -> Option<Timestamp> {
+        let mesh_state = self.mesh_state();
+        let mut in_flight: Vec<Timestamp> =
+            self.targets.values().filter_map(|attempts| attempts.in_flight).collect();
+        in_flight.sort_unstable_by(|a, b| b.cmp(a));
+        // A slot becomes free when the oldest of the last `attempts_max` attempts stops counting.
+        let latest = self.config.attempts_max.checked_sub(1).and_then(|nth| in_flight.get(nth));
+        let slot_free_at = latest.map_or(Timestamp::ZERO, |since| *since + self.config.attempt_patience);
+        let timed_out = in_flight.iter().map(|since| *since + self.config.attempt_timeout);
+        let waiting = self
+            .targets
+            .iter()
+            .filter(|(target, attempts)| attempts.in_flight.is_none() && worth_trying(mesh_state, target));
+        let normal = self.shrunk_since.map(|since| since + self.config.shrunk_for);
+        waiting.map(|(_, attempts)| attempts.due.max(slot_free_at)).chain(timed_out).chain(normal).min()
+    }
+
+    /// Returns whether every target has at least one finished attempt.
+    pub fn has_tried_all(&self) -> bool {
+        self.targets.values().all(|attempts| attempts.tried)
+    }
+
+    /// Returns the current state of the mesh.
+    pub fn mesh_state(&self) -> MeshState {
+        match self.members {
+            0 => MeshState::Alone,
+            _ if self.shrunk_since.is_some() => MeshState::Shrunk,
+            _ => MeshState::Joined,
+        }
+    }
+
+    /// Uses a threshold of one quarter, so that normal churn in a large mesh is ignored.
+    fn looks_shrunk(&self) -> bool {
+        self.members.saturating_mul(4) < self.members_peak.saturating_mul(3)
+    }
+
+    /// Resets the backoff and makes every target due within `span`. The delay is random because other nodes
+    /// react to the same event at the same time.
+    fn reset_backoff(&mut self, now: Timestamp, span: Duration) {
+        for attempts in self.targets.values_mut() {
+            attempts.failures = 0;
+            attempts.due = attempts.due.min(now + span.mul_f64(self.rng.random_range(0.0..=1.0)));
+        }
+    }
+
+    fn report(
+        &mut self,
+        now: Timestamp,
+        target: &BootstrapTarget,
+        delay: Duration,
+        failures: fn(u32) -> u32,
+    ) {
+        let delay = delay.mul_f64(self.rng.random_range(0.5..=1.0));
+        let Some(attempts) = self.targets.get_mut(target) else { return };
+        attempts.failures = failures(attempts.failures);
+        attempts.tried = true;
+        attempts.due = now + delay;
+        attempts.in_flight = None;
+    }
+
+    fn timed_out(&self, now: Timestamp) -> Vec<BootstrapTarget> {
+        let timed_out = |since: Timestamp| now.since(since) >= self.config.attempt_timeout;
+        let timed_out = self.targets.iter().filter(|(_, attempts)| attempts.in_flight.is_some_and(timed_out));
+        timed_out.map(|(target, _)| target.clone()).collect()
+    }
+}
+
+/// Saved peers are useful only while the node is alone. After that, membership has newer information.
+fn worth_trying(mesh_state: MeshState, target: &BootstrapTarget) -> bool {
+    mesh_state == MeshState::Alone || !is_peer(target)
+}
+
+fn is_peer(target: &BootstrapTarget) -> bool {
+    matches!(target, BootstrapTarget::Peer(_))
+}
+
+#[cfg(test)]
+#[path = "plan_test.rs"]
+mod tests;

@@ -1,0 +1,200 @@
+//! The `peers.json` file, which lets a restarted node rejoin without its seeds.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use macula_proto::limits::CONTACT_ADDRS_MAX;
+use macula_proto::{Contact, UnixMillis};
+use macula_transport::file::{load_or_quarantine, replace_own};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of peers in a [`PeersFile`].
+pub const PEERS_MAX: usize = 64;
+
+/// Size above which the file is treated as corrupt. 64 peers with 8 addresses each take far less.
+const FILE_BYTES_MAX: u64 = 128 * 1024;
+
+/// Version of the file format.
+const VERSION: u32 = 1;
+
+/// A peer recorded in a [`PeersFile`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KnownPeer {
+    /// The peer's id and addresses.
+    pub contact: Contact,
+    /// Time at which the peer was last known to be alive.
+    pub last_seen: UnixMillis,
+}
+
+/// A JSON file that lists recently seen peers.
+///
+/// The entries are only hints: each peer still authenticates in the handshake. [`load`](Self::load) and
+/// [`save`](Self::save) block on disk I/O, so async callers should use `spawn_blocking`.
+///
+/// ```
+/// use macula_discovery::{KnownPeer, PeersFile};
+/// use macula_proto::{Contact, NodeId, UnixMillis};
+///
+/// let dir = tempfile::tempdir()?;
+/// let file = PeersFile::new(dir.path().join("peers.json"));
+/// assert!(file.load().is_empty());
+/// let contact = Contact::new(NodeId::from_bytes([1; 32]), "192.0.2.1:4000".parse()?);
+/// let peer = KnownPeer { contact, last_seen: UnixMillis(1_700_000_000_000) };
+/// file.save(vec![peer.clone()])?;
+/// assert_eq!(file.load(), [peer]);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct PeersFile {
+    path: PathBuf,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Content {
+    version: u32,
+    peers: Vec<Entry>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Entry {
+    id: String,
+    addrs: Vec<SocketAddr>,
+    last_seen_unix_ms: u64,
+}
+
+impl PeersFile {
+    /// Creates a handle for the file at `path`, which need not exist.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self { path: path.into() }
+    }
+
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the saved peers, most recently seen first.
+    ///
+    /// Returns an empty list if the file is missing or corrupt, because a node must be able to start without
+    /// it. A corrupt file is moved aside with a warning.
+    pub fn load(&self) -> Vec<KnownPeer> {
+        load_or_quarantine(&self.path, "the known peers", FILE_BYTES_MAX, read).unwrap_or_default()
+    }
+
+    /// Atomically replaces the file, keeping the [`PEERS_MAX`] most recently seen peers.
+    ///
+    /// # Errors
+    /// Returns the I/O error, and leaves the old file in place.
+    pub fn save(&self, peers: Vec<KnownPeer>) -> io::Result<()> {
+        let peers = newest(peers).into_iter().map(|peer| Entry {
+            id: peer.contact.id.to_string(),
+            addrs: peer.contact.addrs,
+            last_seen_unix_ms: peer.last_seen.0,
+        });
+        let content = Content { version: VERSION, peers: peers.collect() };
+        let mut json = serde_json::to_vec_pretty(&content)?;
+        json.push(b'\n');
+        replace_own(&self.path, &json)
+    }
+}
+
+pub(crate) fn read(json: &[u8]) -> Result<Vec<KnownPeer>, String> {
+    let content: Content = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+    if content.version != VERSION {
+        return Err(format!("it has version {}, not {VERSION}", content.version));
+    }
+    let peers = content.peers.into_iter().map(|entry| {
+        let id = entry.id.parse().map_err(|error: macula_proto::IdError| error.to_string())?;
+        let mut addrs = entry.addrs;
+        addrs.truncate(CONTACT_ADDRS_MAX);
+        let last_seen = UnixMillis(entry.last_seen_unix_ms);
+        Ok(KnownPeer { contact: Contact { id, addrs }, last_seen })
+    });
+    peers.collect::<Result<_, _>>().map(newest)
+}
+
+/// Removes duplicates and peers without an address, and keeps the most recently seen.
+fn newest(mut peers: Vec<KnownPeer>) -> Vec<KnownPeer> {
+    peers.retain(|peer| !peer.contact.addrs.is_empty());
+    peers.sort_by_key(|peer| (peer.contact.id, std::cmp::Reverse(peer.last_seen)));
+    peers.dedup_by_key(|peer| peer.contact.id);
+    peers.sort_by_key(|peer| (std::cmp::Reverse(peer.last_seen), peer.contact.id));
+    peers.truncate(PEERS_MAX);
+    peers
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use macula_proto::NodeId;
+
+    use super::*;
+
+    fn peer(n: u8, last_seen: u64) -> KnownPeer {
+        let contact = Contact::new(NodeId::from_bytes([n; 32]), SocketAddr::from(([192, 0, 2, n], 4000)));
+        KnownPeer { contact, last_seen: UnixMillis(last_seen) }
+    }
+
+    fn file() -> (tempfile::TempDir, PeersFile) {
+        let dir = tempfile::tempdir().unwrap();
+        let file = PeersFile::new(dir.path().join("peers.json"));
+        (dir, file)
+    }
+
+    #[test]
+    fn peers_are_sorted_deduplicated_and_bounded() {
+        let (_dir, file) = file();
+        let mut peers: Vec<_> = (0..100).map(|n| peer(n, u64::from(n))).collect();
+        peers.push(peer(99, 5));
+        peers.push(KnownPeer {
+            contact: Contact { id: NodeId::from_bytes([200; 32]), addrs: vec![] },
+            ..peer(0, 999)
+        });
+        file.save(peers).unwrap();
+        let expected: Vec<_> = (36..100).rev().map(|n| peer(n, u64::from(n))).collect();
+        assert_eq!(file.load(), expected);
+    }
+
+    #[test]
+    fn corrupt_file_is_moved_aside_and_replaced() {
+        let (dir, file) = file();
+        file.save(vec![peer(1, 1)]).unwrap();
+        let good = fs::read_to_string(dir.path().join("peers.json")).unwrap();
+        let truncated = &good.as_bytes()[..good.len() / 2];
+        let other_version = good.replace("\"version\": 1", "\"version\": 2");
+        let bad_id = good.replace(&NodeId::from_bytes([1; 32]).to_string(), "invalid");
+        let huge = vec![b' '; 200_000];
+        for damage in [truncated, b"", b"\xff\xfe", b"[]", other_version.as_bytes(), bad_id.as_bytes(), &huge]
+        {
+            fs::write(dir.path().join("peers.json"), damage).unwrap();
+            assert!(file.load().is_empty());
+            assert_eq!(fs::read(dir.path().join("peers.json.broken")).unwrap(), damage);
+            assert!(file.load().is_empty(), "the corrupt file should have been moved aside");
+            file.save(vec![peer(2, 2)]).unwrap();
+            assert_eq!(file.load(), [peer(2, 2)]);
+        }
+    }
+
+    #[test]
+    fn failed_save_keeps_old_file() {
+        let (dir, file) = file();
+        file.save(vec![peer(1, 1)]).unwrap();
+        let moved = dir.path().with_extension("moved");
+        fs::rename(dir.path(), &moved).unwrap();
+        assert!(file.save(vec![peer(2, 2)]).is_err());
+        fs::rename(&moved, dir.path()).unwrap();
+        assert_eq!(file.load(), [peer(1, 1)]);
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn file_is_private_to_owner() {
+        use std::os::unix::fs::PermissionsExt;
+        let (dir, file) = file();
+        file.save(vec![]).unwrap();
+        let mode = fs::metadata(dir.path().join("peers.json")).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+    }
+}

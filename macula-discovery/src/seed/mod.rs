@@ -1,0 +1,360 @@
+//! Seeds: the addresses that a node contacts first to join a mesh.
+
+mod ticket;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+
+use self::ticket::contains_ticket;
+use crate::Resolver;
+
+/// Maximum number of seeds in a [`SeedList`].
+pub const SEEDS_MAX: usize = 64;
+
+/// Longest host name, in bytes (RFC 1035 §2.3.4, without the root's dot).
+const HOST_BYTES_MAX: usize = 253;
+
+/// An entry point into a mesh: a host name or IP address with a port, or a domain with SRV records (RFC
+/// 2782).
+///
+/// A domain has no port and contains a dot, and parsing one requires the `dns` feature. The records of
+/// `example.org` are looked up at `_macula._udp.example.org`. A domain without SRV records is treated as a
+/// host that listens on port 4000. Names are resolved again for every attempt, so DNS changes take effect.
+///
+/// ```
+/// use macula_discovery::Seed;
+/// let seed: Seed = "seed.example.org:4000".parse()?;
+/// assert_eq!((seed.host(), seed.port()), ("seed.example.org", 4000));
+/// assert_eq!("[2001:db8::1]:4000".parse::<Seed>()?.to_string(), "[2001:db8::1]:4000");
+/// # Ok::<(), macula_discovery::SeedError>(())
+/// ```
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Seed {
+    /// Lower-case host name or IP address, without brackets.
+    host: String,
+    /// UDP port, or 0 for a domain whose SRV records provide it.
+    port: u16,
+}
+
+/// An error from parsing a seed or adding it to a [`SeedList`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SeedError {
+    /// The text is not of the form `host:port`.
+    #[error("`{0}` is not of the form host:port")]
+    Form(String),
+    /// The port is not a number from 1 to 65535.
+    #[error("`{0}` has no port from 1 to 65535")]
+    Port(String),
+    /// The host is neither an IP address nor a valid host name.
+    #[error("`{0}` is neither an IP address nor a host name (put an IPv6 address in brackets)")]
+    Host(String),
+    /// The text is a domain without a port, and the `dns` feature is disabled.
+    #[error(
+        "`{0}` has no port. To find the port by SRV records, the program must be built with the feature `dns` of the crate `macula`"
+    )]
+    NoDns(String),
+    /// The list already holds [`SEEDS_MAX`] seeds.
+    #[error("a node keeps at most {SEEDS_MAX} seeds: remove one first")]
+    Full,
+    /// The text contains a ticket. Tickets are secret, so the error does not include the text.
+    #[error(
+        "this is a ticket, not an address: use it with `--join`, `macula_ctl mesh join` or `bootstrap.ticket`"
+    )]
+    Ticket,
+}
+
+impl Seed {
+    /// Returns the host name, or the IP address without brackets.
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// Returns the UDP port, or 0 for a domain whose SRV records provide it.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Resolves the seed to a list of distinct addresses.
+    ///
+    /// The addresses of a host are in the system's order of preference. The targets of SRV records are
+    /// ordered by priority and weight.
+    ///
+    /// # Errors
+    /// Returns the resolver's error. A lookup can be slow, so the caller should apply a timeout.
+    pub async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
+        Resolver::default().addresses(self).await
+    }
+}
+
+impl FromStr for Seed {
+    type Err = SeedError;
+
+    fn from_str(text: &str) -> Result<Self, SeedError> {
+        let text = text.trim();
+        let quoted: String = text.chars().take(HOST_BYTES_MAX).collect();
+        // Part of a ticket may be a valid host name, which would be listed and sent to a DNS server.
+        if contains_ticket(text) {
+            return Err(SeedError::Ticket);
+        }
+        let Some((host, port)) = text.rsplit_once(':') else {
+            return match is_domain(text) {
+                true if cfg!(feature = "dns") => Ok(Self { host: normalize(text), port: 0 }),
+                true => Err(SeedError::NoDns(quoted)),
+                false => Err(SeedError::Form(quoted)),
+            };
+        };
+        let port = match port.parse() {
+            Ok(port) if port != 0 && port_is_plain(text) => port,
+            _ => return Err(SeedError::Port(quoted)),
+        };
+        let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let host = match (bracketed, host.parse::<IpAddr>()) {
+            (Some(v6), _) if v6.parse::<std::net::Ipv6Addr>().is_ok() => v6.to_ascii_lowercase(),
+            (None, Ok(IpAddr::V4(v4))) => v4.to_string(),
+            (None, Err(_)) if is_host_name(host) => normalize(host),
+            _ => return Err(SeedError::Host(quoted)),
+        };
+        Ok(Self { host, port })
+    }
+}
+
+/// Normalizes a host name for comparison.
+fn normalize(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
+}
+
+/// Requires a dot, because a single label is more likely a host whose port was forgotten.
+fn is_domain(text: &str) -> bool {
+    is_host_name(text) && text.trim_end_matches('.').contains('.')
+}
+
+/// Rejects the leading plus sign that `u16::from_str` accepts.
+fn port_is_plain(text: &str) -> bool {
+    text.ends_with(|c: char| c.is_ascii_digit()) && !text.contains(":+")
+}
+
+fn is_host_name(host: &str) -> bool {
+    let host = host.strip_suffix('.').unwrap_or(host);
+    let is_valid_label = |label: &str| {
+        let alphabet = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+        (1..=63).contains(&label.len()) && label.chars().all(alphabet) && !label.starts_with('-')
+    };
+    // A name without letters is probably a mistyped IPv4 address.
+    let has_letter = host.chars().any(|c| c.is_ascii_alphabetic());
+    host.len() <= HOST_BYTES_MAX && has_letter && host.split('.').all(is_valid_label)
+}
+
+impl fmt::Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.host.contains(':'), self.port) {
+            (_, 0) => f.write_str(&self.host),
+            (true, port) => write!(f, "[{}]:{port}", self.host),
+            (false, port) => write!(f, "{}:{port}", self.host),
+        }
+    }
+}
+
+/// The source of a seed or another bootstrap target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum SeedOrigin {
+    /// A configuration file or the program.
+    Config,
+    /// An environment variable.
+    Environment,
+    /// A call to `add_seed` on the running node.
+    Runtime,
+    /// A call to `join` on the running node. The address was tried only once.
+    Join,
+    /// A multicast beacon on the local network.
+    Multicast,
+    /// The peers saved by the node's previous run.
+    LastRun,
+}
+
+impl fmt::Display for SeedOrigin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Config => "configuration",
+            Self::Environment => "environment",
+            Self::Runtime => "added at run time",
+            Self::Join => "`join`",
+            Self::Multicast => "local network",
+            Self::LastRun => "last run",
+        })
+    }
+}
+
+/// A seed and its source.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SeedEntry {
+    /// The seed's address.
+    pub seed: Seed,
+    /// The source that first added the seed.
+    pub origin: SeedOrigin,
+}
+
+/// A sorted set of at most [`SEEDS_MAX`] seeds.
+#[derive(Clone, Debug, Default)]
+pub struct SeedList {
+    seeds: BTreeMap<Seed, SeedOrigin>,
+}
+
+impl SeedList {
+    /// Creates an empty list.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a seed, and returns whether it was new. A known seed keeps its first origin.
+    ///
+    /// # Errors
+    /// [`SeedError::Full`] if the list already holds [`SEEDS_MAX`] seeds.
+    pub fn add(&mut self, seed: Seed, origin: SeedOrigin) -> Result<bool, SeedError> {
+        if self.seeds.contains_key(&seed) {
+            return Ok(false);
+        }
+        if self.seeds.len() >= SEEDS_MAX {
+            return Err(SeedError::Full);
+        }
+        self.seeds.insert(seed, origin);
+        Ok(true)
+    }
+
+    /// Removes a seed and returns whether it was present.
+    pub fn remove(&mut self, seed: &Seed) -> bool {
+        self.seeds.remove(seed).is_some()
+    }
+
+    /// Replaces the configured seeds, keeping those that were added at run time.
+    ///
+    /// Seeds that do not fit are skipped with a warning.
+    pub fn replace(&mut self, origin: SeedOrigin, seeds: &[Seed]) {
+        self.seeds.retain(|_, origin| *origin == SeedOrigin::Runtime);
+        for seed in seeds {
+            if let Err(error) = self.add(seed.clone(), origin) {
+                tracing::warn!(%seed, %error, "ignored a seed");
+            }
+        }
+    }
+
+    /// Returns the seeds and their sources, in sorted order.
+    pub fn entries(&self) -> Vec<SeedEntry> {
+        self.seeds.iter().map(|(seed, origin)| SeedEntry { seed: seed.clone(), origin: *origin }).collect()
+    }
+
+    /// Returns the number of seeds.
+    pub fn len(&self) -> usize {
+        self.seeds.len()
+    }
+
+    /// Returns whether the list has no seeds.
+    pub fn is_empty(&self) -> bool {
+        self.seeds.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn all_seed_forms_round_trip() {
+        for (text, shown) in [
+            ("seed.example.org:4000", "seed.example.org:4000"),
+            ("Seed.Example.ORG.:1", "seed.example.org:1"),
+            ("localhost:4000", "localhost:4000"),
+            ("my_pod-0.svc:4000", "my_pod-0.svc:4000"),
+            ("192.0.2.1:65535", "192.0.2.1:65535"),
+            ("[2001:DB8::1]:4000", "[2001:db8::1]:4000"),
+        ] {
+            assert_eq!(text.parse::<Seed>().map(|seed| seed.to_string()), Ok(shown.into()));
+        }
+    }
+
+    #[test]
+    fn domain_without_port_requires_dns_feature() {
+        let seed = "Mesh.Example.org.".parse::<Seed>();
+        if cfg!(feature = "dns") {
+            let seed = seed.unwrap();
+            assert_eq!((seed.to_string().as_str(), seed.port()), ("mesh.example.org", 0));
+        } else {
+            assert!(seed.unwrap_err().to_string().contains("feature `dns`"));
+        }
+    }
+
+    #[test]
+    fn invalid_seeds_return_specific_errors() {
+        for bad in ["seed", "seed.", "1.2.3.4", "a..b"] {
+            assert_eq!(bad.parse::<Seed>(), Err(SeedError::Form(bad.into())));
+        }
+        for bad in ["seed:0", "seed:", "seed:65536", "seed:http", "seed:+1", "seed:-1"] {
+            assert_eq!(bad.parse::<Seed>(), Err(SeedError::Port(bad.into())), "{bad}");
+        }
+        for bad in [
+            ":4000",
+            "2001:db8::1:4000",
+            "[]:4000",
+            "[x]:1",
+            "[1.2.3.4]:1",
+            "1.2.3:1",
+            "a..b:1",
+            "a b:1",
+            "-a:1",
+        ] {
+            assert_eq!(bad.parse::<Seed>(), Err(SeedError::Host(bad.into())), "{bad}");
+        }
+    }
+
+    #[test]
+    fn list_is_deduplicated_and_bounded() {
+        let mut list = SeedList::new();
+        let seed = |n: usize| format!("s{n}.example:4000").parse::<Seed>().unwrap();
+        for n in 0..SEEDS_MAX {
+            assert_eq!(list.add(seed(n), SeedOrigin::Config), Ok(true));
+        }
+        assert_eq!(list.add(seed(0), SeedOrigin::Runtime), Ok(false));
+        assert_eq!(list.entries()[0], SeedEntry { seed: seed(0), origin: SeedOrigin::Config });
+        assert_eq!(list.add(seed(SEEDS_MAX), SeedOrigin::Runtime), Err(SeedError::Full));
+        assert!(list.remove(&seed(0)) && !list.remove(&seed(0)));
+        assert_eq!(list.add(seed(SEEDS_MAX), SeedOrigin::Runtime), Ok(true));
+        assert_eq!(list.len(), SEEDS_MAX);
+    }
+
+    #[test]
+    fn replace_keeps_runtime_seeds() {
+        let seed = |n: usize| format!("s{n}.example:4000").parse::<Seed>().unwrap();
+        let mut list = SeedList::new();
+        list.replace(SeedOrigin::Environment, &[seed(1), seed(2)]);
+        list.add(seed(3), SeedOrigin::Runtime).unwrap();
+        list.replace(SeedOrigin::Config, &[seed(2), seed(3), seed(4)]);
+        let entries: Vec<_> = list.entries().into_iter().map(|entry| (entry.seed, entry.origin)).collect();
+        let expected =
+            [(seed(2), SeedOrigin::Config), (seed(3), SeedOrigin::Runtime), (seed(4), SeedOrigin::Config)];
+        assert_eq!(entries, expected);
+    }
+
+    #[tokio::test]
+    async fn ip_literals_and_localhost_resolve() {
+        for (text, addr) in [("127.0.0.1:4000", "127.0.0.1:4000"), ("[::1]:4000", "[::1]:4000")] {
+            let seed: Seed = text.parse().unwrap();
+            assert_eq!(seed.resolve().await.unwrap(), [addr.parse::<SocketAddr>().unwrap()]);
+        }
+        let addrs = "localhost:4000".parse::<Seed>().unwrap().resolve().await.unwrap();
+        assert!(addrs.iter().all(|addr| addr.ip().is_loopback() && addr.port() == 4000), "{addrs:?}");
+    }
+
+    proptest! {
+        #[test]
+        fn parsed_values_round_trip(text in "[a-zA-Z0-9:.\\[\\]_-]{0,24}:[0-9]{1,5}") {
+            if let Ok(seed) = text.parse::<Seed>() {
+                prop_assert_eq!(seed.to_string().parse(), Ok(seed));
+            }
+        }
+    }
+}

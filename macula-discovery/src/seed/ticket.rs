@@ -1,0 +1,89 @@
+//! Detects a ticket that was given as a seed, so that its secret is never logged or sent to a DNS server.
+//!
+//! The rules must match those of `Ticket::redact` in `macula-trust`, which this crate cannot depend on. A test in
+//! `macula-config` compares the two.
+
+/// Start of every ticket, without the version digit.
+const NAME: &[u8] = b"macula";
+
+/// Minimum number of characters after the version digit. The secret takes the first 26.
+const BODY_CHARS_MIN: usize = 24;
+
+/// Maximum number of characters after the version digit.
+const BODY_CHARS_MAX: usize = 152;
+
+/// Minimum number of characters before the first line break. This excludes host names such as `macula1`.
+const FIRST_PART_CHARS_MIN: usize = 8;
+
+/// Minimum length of a part that follows a space instead of a line break. This excludes most words.
+const SPACED_PART_CHARS_MIN: usize = 16;
+
+/// Minimum length of a ticket whose prefix is damaged. Node ids and DNS labels are shorter.
+const UNPREFIXED_CHARS_MIN: usize = 64;
+
+/// Returns whether `text` contains a ticket, even a damaged or line-wrapped one.
+pub(super) fn contains_ticket(text: &str) -> bool {
+    let mut start = 0;
+    while let Some(offset) = text[start..].find(|c: char| c.is_ascii_alphanumeric()) {
+        start += offset;
+        let word = word_at(text, start);
+        let end = start + word.len();
+        if let Some(at) = word.windows(NAME.len() + 1).position(is_prefix) {
+            let first = word.len() - at - NAME.len() - 1;
+            if first >= FIRST_PART_CHARS_MIN && wrapped_len(text, end, first) >= BODY_CHARS_MIN {
+                return true;
+            }
+        } else if is_unprefixed(word) {
+            return true;
+        }
+        start = end;
+    }
+    false
+}
+
+fn word_at(text: &str, start: usize) -> &[u8] {
+    let rest = &text.as_bytes()[start..];
+    &rest[..rest.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count()]
+}
+
+fn is_prefix(window: &[u8]) -> bool {
+    window[..NAME.len()].eq_ignore_ascii_case(NAME) && window[NAME.len()].is_ascii_digit()
+}
+
+const fn is_base32(byte: &u8) -> bool {
+    byte.is_ascii_alphabetic() || matches!(byte, b'2'..=b'7')
+}
+
+/// Returns whether a word is long, random base32 in one case, which hexadecimal and base64 are not.
+fn is_unprefixed(word: &[u8]) -> bool {
+    let count = |is: fn(&u8) -> bool| word.iter().filter(|byte| is(byte)).count();
+    (UNPREFIXED_CHARS_MIN..=NAME.len() + 2 + BODY_CHARS_MAX).contains(&word.len())
+        && word.len() - count(is_base32) <= 2
+        && count(u8::is_ascii_lowercase).min(count(u8::is_ascii_uppercase)) <= 1
+        && count(u8::is_ascii_digit) >= 3
+        && count(|byte| byte.to_ascii_lowercase() > b'f') >= word.len() / 4
+}
+
+/// Returns the total length of a wrapped ticket that has `chars` characters up to `end`.
+fn wrapped_len(text: &str, mut end: usize, mut chars: usize) -> usize {
+    loop {
+        let mut rest = &text[end..];
+        let mut has_line_break = false;
+        loop {
+            // Line breaks are escaped in JSON and in quoted values.
+            let line_break = ["\n", "\r", "\\n", "\\r"].iter().find_map(|mark| rest.strip_prefix(mark));
+            has_line_break |= line_break.is_some();
+            let is_filler = |c: char| c.is_whitespace() || ">|=\u{ad}\u{200b}".contains(c);
+            let Some(after) = line_break.or_else(|| rest.strip_prefix(is_filler)) else { break };
+            rest = after;
+        }
+        let start = text.len() - rest.len();
+        let part = word_at(text, start);
+        let chars_min = if has_line_break { 1 } else { SPACED_PART_CHARS_MIN };
+        if part.len() < chars_min || chars + part.len() > BODY_CHARS_MAX || !part.iter().all(is_base32) {
+            return chars;
+        }
+        end = start + part.len();
+        chars += part.len();
+    }
+}

@@ -1,0 +1,89 @@
+//! Runs multicast discovery for a node.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use macula_discovery::PeerSources;
+#[cfg(feature = "testing")]
+pub(crate) use macula_discovery::multicast as beacon;
+pub(crate) use macula_discovery::multicast::NearbyNodes;
+use macula_discovery::multicast::{self, LocalNode, MulticastConfig, MulticastDiscovery};
+use macula_membership::Membership as _;
+use macula_transport::{QuicTransport, TokioClock, Transport as _};
+
+use crate::config::Config;
+use crate::core::task;
+use crate::join::Presence;
+use crate::supervisor::Supervisor;
+
+/// Adapts a node to [`LocalNode`].
+pub(crate) struct Nearby(Arc<Presence<QuicTransport>>);
+
+impl Nearby {
+    /// Spawns multicast discovery as a supervised task, if `bootstrap.multicast` is enabled.
+    pub(crate) fn spawn(
+        config: &Config,
+        presence: &Arc<Presence<QuicTransport>>,
+        clock: &Arc<TokioClock>,
+        seed: u64,
+        supervisor: &Supervisor,
+    ) {
+        if !config.bootstrap.multicast {
+            return;
+        }
+        let node = Self(presence.clone());
+        let sources = PeerSources::clone(presence);
+        let discovery =
+            Arc::new(MulticastDiscovery::new(multicast_config(config), node, sources, clock.clone(), seed));
+        let spawned = supervisor.spawn(task::MULTICAST, move |stop| discovery.clone().run(stop));
+        spawned.expect("task names are unique");
+    }
+}
+
+impl LocalNode for Nearby {
+    fn instance(&self) -> u64 {
+        self.0.core().swim.local().instance
+    }
+
+    fn port(&self) -> u16 {
+        self.0.core().transport.local_addr().port()
+    }
+
+    fn advertised_addrs(&self) -> Vec<SocketAddr> {
+        self.0.core().transport.local().addrs
+    }
+
+    fn authorities(&self) -> Vec<[u8; 32]> {
+        self.0.core().transport.authorities()
+    }
+
+    fn is_member(&self, instance: u64) -> bool {
+        self.0.core().swim.members().iter().any(|member| member.instance == instance)
+    }
+
+    fn is_alone(&self) -> bool {
+        self.0.is_alone()
+    }
+
+    fn has_left(&self) -> bool {
+        self.0.has_left()
+    }
+}
+
+/// Returns the addresses of the nodes on the local network that match `config` and `authorities`.
+pub(crate) async fn who_is_there(
+    config: &Config,
+    authorities: &[[u8; 32]],
+) -> io::Result<BTreeSet<SocketAddr>> {
+    multicast::query(&multicast_config(config), authorities).await
+}
+
+fn multicast_config(config: &Config) -> MulticastConfig {
+    MulticastConfig {
+        listen: config.node.address.ip(),
+        alpn: config.quic.alpn.clone(),
+        realms: config.node.realms.clone(),
+    }
+}
