@@ -1,4 +1,4 @@
-//! [`Visitor`]: a look at a mesh from outside.
+//! Inspection of a mesh without joining it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,14 +22,16 @@ use crate::dial::first_to_answer;
 use crate::names::Names;
 use crate::{Error, JoinError, StartError, tags};
 
-/// Addresses that are remembered: those of the nodes that are asked.
+/// Capacity of the address book, which only needs to hold the queried nodes.
 const BOOK_NODES_MAX: usize = 1_024;
 
-/// How long each question may take, connecting included.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for one request, including the time to connect.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Looks at a mesh through any of its nodes, and becomes no member of anything: neither the member list, nor the directory, nor a group
-/// has it afterwards. The nodes that it asks see a connection that comes and goes.
+/// A client that inspects a mesh through any of its nodes, without joining it.
+///
+/// It never appears in the member list, the directory or a Raft group. The queried nodes see only a temporary
+/// connection.
 ///
 /// ```
 /// use macula::{Config, Node, Visitor};
@@ -39,7 +41,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// let node = Node::builder().listen("127.0.0.1:0").start().await?;
 /// let visitor = Visitor::new(&Config::default())?;
 /// let members = visitor.members(&node.listen_addrs()[0].to_string()).await?;
-/// assert_eq!(members.len(), 1, "the visitor is none");
+/// assert_eq!(members.len(), 1, "the visitor is not a member");
 /// visitor.leave().await;
 /// # Ok(())
 /// # }
@@ -52,7 +54,7 @@ pub struct Visitor {
     pub(crate) names: Names,
     pub(crate) resolver: Resolver,
     pub(crate) config: Config,
-    served: JoinHandle<()>,
+    server: JoinHandle<()>,
     stop: DropGuard,
 }
 
@@ -88,50 +90,54 @@ impl Visitor {
             rand::random(),
         );
         let gate = Arc::new(AllowAll);
-        let calls = RpcConfig { seed: rand::random(), ..RpcConfig::default() };
-        let rpc = Rpc::new(transport.clone(), directory.clone(), gate, Arc::new(Unwatched), clock, calls);
+        let rpc_config = RpcConfig { seed: rand::random(), ..RpcConfig::default() };
+        let rpc =
+            Rpc::new(transport.clone(), directory.clone(), gate, Arc::new(Unwatched), clock, rpc_config);
         let realm = config.node.realms.first().cloned().unwrap_or_default();
         let stop = CancellationToken::new();
         tokio::spawn(driver.run(stop.clone()));
         let serving = transport.clone();
         let stopped = stop.clone();
-        let served = tokio::spawn(async move { serving.serve(Closed, stopped).await });
+        let server = tokio::spawn(async move { serving.serve(RejectAll, stopped).await });
         let names = Names::default();
         let resolver = Resolver::new(&config.bootstrap.dns_servers);
         let config = config.clone();
         let stop = stop.drop_guard();
-        Ok(Self { transport, directory, rpc, realm, names, resolver, config, served, stop })
+        Ok(Self { transport, directory, rpc, realm, names, resolver, config, server, stop })
     }
 
-    /// The first realm of its configuration.
+    /// Returns the first configured realm.
     pub fn realm(&self) -> Realm {
         self.realm.clone()
     }
 
-    /// The live members of the mesh, in order of id, as the node at `host:port` sees them; it is one of them. [`Member::since`] is zero.
+    /// Returns the live members known to the node at `host:port`, including that node, sorted by id.
+    ///
+    /// [`Member::since`] is always zero.
     ///
     /// # Errors
-    /// [`Error::Join`]: nobody there, or nobody who lets this visitor in.
+    /// [`Error::Join`] if the node is unreachable or refuses the connection.
     pub async fn members(&self, addr: &str) -> Result<Vec<Member>, Error> {
-        let looking = async {
+        let request = async {
             let peer = self.connect(addr).await?;
             let members = macula_membership::look(&self.transport, peer.id, &Ed25519Verifier).await;
             members.map_err(|cause| JoinError::Sync { addr: addr.into(), cause: cause.to_string() })
         };
-        let members = in_time(addr, looking).await?;
+        let members = with_timeout(addr, request).await?;
         members.iter().for_each(|member| self.names.learn(member));
         Ok(members.into_iter().map(tags::apart).collect())
     }
 
-    /// The [name](crate::Node::names) of a member that [`members`](Self::members) has listed.
+    /// Returns the [name](crate::Node::names) of a member that [`members`](Self::members) has listed.
     pub fn name_of(&self, id: &NodeId) -> Option<Arc<str>> {
         self.names.of(id)
     }
 
-    /// Who offers a procedure, in order of node id, found through the node at `host:port`.
+    /// Looks up the providers of a procedure through the node at `host:port`, sorted by node id.
     ///
     /// # Errors
-    /// [`Error::Name`]; [`Error::Join`] as above; [`Error::Directory`] if they could not be looked up.
+    /// [`Error::Name`] if the name is invalid, [`Error::Join`] if the node is unreachable or refuses the
+    /// connection, or [`Error::Directory`] if the lookup fails.
     pub async fn providers(
         &self,
         addr: &str,
@@ -139,18 +145,20 @@ impl Visitor {
         procedure: &str,
     ) -> Result<Vec<ProviderInfo>, Error> {
         let procedure: Name = procedure.parse()?;
-        let peer = in_time(addr, self.connect(addr)).await?;
+        let peer = with_timeout(addr, self.connect(addr)).await?;
         self.directory.peer_up(&peer);
-        // Answered behind that: from then on the directory knows whom to ask.
+        // The directory handles commands in order, so this returns once it has added the peer.
         self.directory.routing_table().await?;
         Ok(self.rpc.providers(realm, procedure).await?)
     }
 
-    /// Closes its connections in order. Dropped without that, the nodes that it asked keep them for a minute.
+    /// Closes all connections gracefully.
+    ///
+    /// If the visitor is dropped instead, the queried nodes keep their connections for up to a minute.
     pub async fn leave(self) {
         drop(self.stop);
         // A task that panicked has nothing left to close.
-        let _ = self.served.await;
+        let _ = self.server.await;
     }
 
     async fn connect(&self, addr: &str) -> Result<PeerInfo, JoinError> {
@@ -162,15 +170,18 @@ impl Visitor {
     }
 }
 
-async fn in_time<T>(addr: &str, work: impl Future<Output = Result<T, JoinError>>) -> Result<T, JoinError> {
-    let late = || JoinError::Timeout { addr: addr.into(), waited: PATIENCE };
-    tokio::time::timeout(PATIENCE, work).await.unwrap_or_else(|_| Err(late()))
+async fn with_timeout<T>(
+    addr: &str,
+    work: impl Future<Output = Result<T, JoinError>>,
+) -> Result<T, JoinError> {
+    let timed_out = || JoinError::Timeout { addr: addr.into(), waited: REQUEST_TIMEOUT };
+    tokio::time::timeout(REQUEST_TIMEOUT, work).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
-/// A visitor serves nobody.
-struct Closed;
+/// Inbound handler that ignores all messages and resets all streams.
+struct RejectAll;
 
-impl<T: Transport> Inbound<T> for Closed {
+impl<T: Transport> Inbound<T> for RejectAll {
     fn on_peer(&self, _event: PeerEvent) {}
 
     fn on_datagram(&self, _from: NodeId, _frame: Frame) {}
@@ -191,34 +202,38 @@ mod tests {
     use crate::{Health, Node};
 
     #[tokio::test]
-    async fn a_visitor_sees_members_and_providers_and_leaves_no_trace() {
+    async fn visitor_sees_members_and_providers_without_joining() {
         let first = Node::builder().name("edge").listen("127.0.0.1:0").tag("room", "kitchen");
         let first = first.start().await.unwrap();
-        let door = first.listen_addrs()[0].to_string();
-        let second = Node::builder().listen("127.0.0.1:0").seed(&door).start().await.unwrap();
+        let addr = first.listen_addrs()[0].to_string();
+        let second = Node::builder().listen("127.0.0.1:0").seed(&addr).start().await.unwrap();
         second.joined().await.unwrap();
         let answer = |_: Call| async { Ok::<_, macula_rpc::HandlerError>(Reply::new("")) };
         let _offer = second.register("math.add", answer).await.unwrap();
 
         let visitor = Visitor::new(&Config::default()).unwrap();
-        let members = visitor.members(&door).await.unwrap();
+        let members = visitor.members(&addr).await.unwrap();
         let ids: Vec<_> = members.iter().map(Member::id).collect();
         assert_eq!(ids, first.members().iter().map(Member::id).collect::<Vec<_>>());
         let own = members.iter().find(|member| member.id() == first.node_id()).unwrap();
         assert_eq!((own.tags["room"].as_str(), &own.contact.addrs), ("kitchen", &first.listen_addrs()));
         assert_eq!((own.tags.len(), visitor.name_of(&own.id()).as_deref()), (1, Some("edge")));
-        let providers = visitor.providers(&door, Realm::default(), "math.add").await.unwrap();
+        let providers = visitor.providers(&addr, Realm::default(), "math.add").await.unwrap();
         assert_eq!(providers.iter().map(|info| info.contact.id).collect::<Vec<_>>(), [second.node_id()]);
 
-        let me = visitor.transport.local().id;
-        assert!(first.peers().iter().any(|peer| peer.id == me), "it is connected");
+        let visitor_id = visitor.transport.local().id;
+        assert!(first.peers().iter().any(|peer| peer.id == visitor_id), "it is connected");
         visitor.leave().await;
         for node in [&first, &second] {
-            let is_known = |members: &[Member]| members.iter().any(|member| member.id() == me);
+            let is_known = |members: &[Member]| members.iter().any(|member| member.id() == visitor_id);
             assert!(!is_known(&node.members()) && !is_known(&node.gone_members()));
             let table = node.routing_table().await.unwrap();
             assert!(
-                table.buckets.iter().flat_map(|bucket| &bucket.contacts).all(|known| known.contact.id != me)
+                table
+                    .buckets
+                    .iter()
+                    .flat_map(|bucket| &bucket.contacts)
+                    .all(|entry| entry.contact.id != visitor_id)
             );
             assert!(node.groups().iter().all(|group| group.group.is_none()));
             assert_eq!(node.health(), Health::Healthy);
@@ -227,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_shares_no_realm_is_turned_away() {
+    async fn visitor_without_common_realm_is_refused() {
         let node = Node::builder().listen("127.0.0.1:0").realm("factory").start().await.unwrap();
         let visitor = Visitor::new(&Config::default()).unwrap();
         let refusal = visitor.members(&node.listen_addrs()[0].to_string()).await.unwrap_err().to_string();

@@ -1,19 +1,22 @@
-//! The checks before a node joins.
+//! Network checks that run before a node joins.
 
 use std::collections::BTreeSet;
 
-use macula_proto::{Ed25519Verifier, NodeId};
+use macula_diagnostics::checkup::network;
+use macula_diagnostics::probe::peer::probe_all;
+use macula_proto::Ed25519Verifier;
 use macula_transport::Target;
 
-use super::meet::meet;
-use super::node::{OWN_BUILD, certificate, policies};
-use super::{Check, Subject, door, judge};
+use super::node::{LOCAL_BUILD, check_certificate, check_policies, display_name};
+use super::{Check, Subject, into_checks, resolve};
 use crate::Visitor;
 use crate::nearby::who_is_there;
 
 impl Visitor {
-    /// Looks for what would keep a node that is started here, with this configuration, from the mesh of the node at `host:port` or behind a
-    /// domain.
+    /// Looks for problems that would keep a node on this machine, with this configuration, from joining a
+    /// mesh.
+    ///
+    /// `addr` is the `host:port` of a member, or a domain with SRV records.
     ///
     /// ```
     /// use macula::{Config, Node, Verdict, Visitor};
@@ -23,39 +26,40 @@ impl Visitor {
     /// let node = Node::builder().listen("127.0.0.1:0").realm("factory").start().await?;
     /// let visitor = Visitor::new(&Config::default())?;
     /// let checks = visitor.check(&node.listen_addrs()[0].to_string()).await;
-    /// let failed = checks.iter().find(|check| check.verdict == Verdict::Failure).expect("they share no realm");
+    /// let failed = checks.iter().find(|check| check.verdict == Verdict::Failure).unwrap();
     /// assert_eq!(failed.subject.name(), "realm");
     /// visitor.leave().await;
     /// # Ok(())
     /// # }
     /// ```
     pub async fn check(&self, addr: &str) -> Vec<Check> {
-        // Before anybody refuses it: that is said once.
-        let mut checks = vec![certificate(&self.transport)];
-        let (found, behind) = door::knock(&self.transport, &self.resolver, addr).await;
-        checks.extend(found);
-        let Some((peer, first)) = behind else {
-            // Nothing was wrong with the certificate, as far as could be told here.
-            checks.retain(|check| check.mend.is_some() || check.subject == Subject::Dns);
-            return checks;
+        // Check the certificate before connecting, so that a refusal is not reported twice.
+        let mut findings = vec![check_certificate(&self.transport)];
+        let probed = resolve::probe_address(&self.transport, &self.resolver, addr, &mut findings).await;
+        let Some((seed, seed_report)) = probed else {
+            // Omit a passed certificate check, since no peer has confirmed it.
+            findings.retain(|finding| finding.is_problem() || finding.subject == Subject::Dns);
+            return into_checks(findings);
         };
+
         let members =
-            macula_membership::look(&self.transport, peer.id, &Ed25519Verifier).await.unwrap_or_default();
+            macula_membership::look(&self.transport, seed, &Ed25519Verifier).await.unwrap_or_default();
         members.iter().for_each(|member| self.names.learn(member));
-        let name = |id: NodeId| self.names.of(&id).map_or_else(|| id.short(), |name| name.to_string());
-        let others = members.iter().filter(|member| member.id() != peer.id);
-        let others = others.map(|member| (name(member.id()), Target::Contact((*member.contact).clone())));
-        let mut met = vec![first];
-        met.extend(meet(&self.transport, others.collect()).await);
-        checks.push(judge::udp(&met));
-        checks.extend(judge::mtu(&met));
-        checks.extend(judge::clock(&met));
-        checks.extend(judge::versions(&met, OWN_BUILD));
-        checks.push(judge::policies(&policies(&members, name)));
+        let others = members.iter().filter(|member| member.id() != seed).map(|member| {
+            (display_name(&self.names, member.id()), Target::Contact((*member.contact).clone()))
+        });
+        let mut reports = vec![seed_report];
+        reports.extend(probe_all(&self.transport, others.collect()).await);
+
+        findings.push(network::udp(&reports));
+        findings.extend(network::mtu(&reports));
+        findings.extend(network::clock(&reports));
+        findings.extend(network::versions(&reports, LOCAL_BUILD));
+        findings.push(check_policies(&members, &self.names));
         if self.config.bootstrap.multicast {
-            let there = who_is_there(&self.config, &self.transport.authorities()).await;
-            checks.push(judge::answers(there.as_ref().map(BTreeSet::len)));
+            let responders = who_is_there(&self.config, &self.transport.authorities()).await;
+            findings.push(network::multicast_query(responders.as_ref().map(BTreeSet::len)));
         }
-        checks
+        into_checks(findings)
     }
 }

@@ -1,4 +1,4 @@
-//! A message or call that does not arrive has its reason, whatever that is.
+//! Traces identify why a message or call does not arrive.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use macula::{Call, CallRequest, Event, HandlerError, Node, Publish, Reply, Subsc
 
 use crate::mesh::{PATIENCE, all_know, builder};
 
-/// Two nodes in two realms.
+/// Starts two connected nodes that are both in the realms `home` and `shop`.
 async fn pair() -> [Node; 2] {
     let near = builder("near", None, None).realm("home").realm("shop").start().await.unwrap();
     let far = builder("far", None, Some(&near)).realm("home").realm("shop").start().await.unwrap();
@@ -22,66 +22,66 @@ async fn trace(node: &Node, topic: &str, text: &'static str) -> Trace {
     node.trace_publish(Publish::new(topic, text).unwrap(), options).await.unwrap()
 }
 
-/// The first reason, and how it ended.
-fn told(trace: &Trace) -> (TraceOutcome, Option<TraceCause>) {
+/// Returns the outcome and the first cause, and asserts that every reason has advice.
+fn diagnosis(trace: &Trace) -> (TraceOutcome, Option<TraceCause>) {
     assert!(trace.reasons.iter().all(|reason| !reason.mend.is_empty()), "{trace:?}");
     (trace.outcome, trace.reasons.first().map(|reason| reason.cause))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_does_not_arrive_has_its_reason() {
+async fn trace_explains_undelivered_messages() {
     let [near, far] = pair().await;
     let mut temp = far.subscribe("home.temp").await.unwrap();
     let mut monitor = far.subscribe("#").await.unwrap();
     far.overlook(&monitor);
-    let taking = tokio::spawn(async move { while temp.recv().await.is_some() {} });
-    let looking = tokio::spawn(async move { while monitor.recv().await.is_some() {} });
+    let consumer = tokio::spawn(async move { while temp.recv().await.is_some() {} });
+    let observer = tokio::spawn(async move { while monitor.recv().await.is_some() {} });
     let arrived = trace(&near, "home.temp", "21").await;
-    assert_eq!(told(&arrived), (TraceOutcome::Arrived, None), "{arrived:?}");
+    assert_eq!(diagnosis(&arrived), (TraceOutcome::Arrived, None), "{arrived:?}");
 
     let misspelt = trace(&near, "home.tmp", "21").await;
-    assert_eq!(told(&misspelt), (TraceOutcome::Nobody, Some(TraceCause::Name)), "{misspelt:?}");
+    assert_eq!(diagnosis(&misspelt), (TraceOutcome::Nobody, Some(TraceCause::Name)), "{misspelt:?}");
 
     let hot = SubscribeOptions::default().filter("json.celsius > 30").unwrap();
     let _hot = far.subscribe_in(far.realm(), "attic", hot).await.unwrap();
     let filtered = trace(&near, "attic", r#"{"celsius":20}"#).await;
-    assert_eq!(told(&filtered), (TraceOutcome::Lost, Some(TraceCause::Filter)), "{filtered:?}");
+    assert_eq!(diagnosis(&filtered), (TraceOutcome::Lost, Some(TraceCause::Filter)), "{filtered:?}");
 
     let shop = "shop".parse().unwrap();
     let _till = far.subscribe_in(shop, "till", SubscribeOptions::default()).await.unwrap();
     let elsewhere = trace(&near, "till", "1").await;
-    assert_eq!(told(&elsewhere), (TraceOutcome::Nobody, Some(TraceCause::Realm)), "{elsewhere:?}");
+    assert_eq!(diagnosis(&elsewhere), (TraceOutcome::Nobody, Some(TraceCause::Realm)), "{elsewhere:?}");
 
     let short = SubscribeOptions { queue_messages: NonZeroUsize::MIN, ..SubscribeOptions::default() };
     let _unread = far.subscribe_in(far.realm(), "orders", short).await.unwrap();
     far.publish("orders", "1").await.unwrap();
     let full = trace(&near, "orders", "2").await;
-    assert_eq!(told(&full), (TraceOutcome::Lost, Some(TraceCause::Full)), "{full:?}");
+    assert_eq!(diagnosis(&full), (TraceOutcome::Lost, Some(TraceCause::Full)), "{full:?}");
 
     far.set_policy(Some(Policy::parse("test", "[everybody]\nsubscribe = [\"#\"]\n").unwrap()));
     let forbidden = trace(&near, "home.temp", "22").await;
-    assert_eq!(told(&forbidden), (TraceOutcome::Lost, Some(TraceCause::Right)), "{forbidden:?}");
+    assert_eq!(diagnosis(&forbidden), (TraceOutcome::Lost, Some(TraceCause::Right)), "{forbidden:?}");
     let refused = |node: &macula::trace::TracedNode| matches!(node.answer, TracedAnswer::Refused(_));
     assert!(forbidden.nodes.iter().any(refused), "{forbidden:?}");
     assert!(
         trace(&near, "till", "1").await.reasons.iter().all(|reason| reason.instead.is_none()),
-        "it may not know"
+        "the policy should hide the subscription in the other realm"
     );
 
     far.set_policy(None);
-    [taking, looking].iter().for_each(tokio::task::JoinHandle::abort);
+    [consumer, observer].iter().for_each(tokio::task::JoinHandle::abort);
     let mut events = near.member_events();
-    // It stops without a goodbye, as if its process were killed.
+    // Dropping the node stops it without leaving the mesh, like a killed process.
     drop(far);
     let died = async { while !matches!(events.recv().await, Ok(Event::Confirmed(_))) {} };
     tokio::time::timeout(PATIENCE, died).await.unwrap();
     let dead = trace(&near, "home.temp", "23").await;
-    assert_eq!(told(&dead).1, Some(TraceCause::Dead), "{dead:?}");
+    assert_eq!(diagnosis(&dead).1, Some(TraceCause::Dead), "{dead:?}");
     near.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_that_fails_has_its_reason_and_the_mesh_can_be_surveyed() {
+async fn trace_explains_failed_call_and_survey_lists_procedure() {
     let [near, far] = pair().await;
     let echo = |call: Call| async move { Ok::<_, HandlerError>(Reply::new(call.payload)) };
     let _offer = far.register("text.echo", echo).await.unwrap();
@@ -90,10 +90,10 @@ async fn a_call_that_fails_has_its_reason_and_the_mesh_can_be_surveyed() {
         near.trace_call(request, TraceOptions::default()).await.unwrap()
     };
     let answered = call("text.echo").await;
-    assert_eq!(told(&answered), (TraceOutcome::Arrived, None), "{answered:?}");
+    assert_eq!(diagnosis(&answered), (TraceOutcome::Arrived, None), "{answered:?}");
     assert_eq!(answered.reply.unwrap().unwrap().payload, "hi");
     let misspelt = call("text.ecco").await;
-    assert_eq!(told(&misspelt), (TraceOutcome::Nobody, Some(TraceCause::Name)), "{misspelt:?}");
+    assert_eq!(diagnosis(&misspelt), (TraceOutcome::Nobody, Some(TraceCause::Name)), "{misspelt:?}");
     assert_eq!(misspelt.reasons[0].instead.as_deref(), Some("text.echo"));
 
     let survey = near.survey(near.realm()).await.unwrap();

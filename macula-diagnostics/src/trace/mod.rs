@@ -1,0 +1,29 @@
+//! Tracing of a single message or call, to explain why it does not arrive.
+//!
+//! A trace checks the local policy, looks the name up in the directory, and queries other nodes for their
+//! matching or similar subscriptions and procedures. Unless it is a dry run, it then sends the message or
+//! makes the call. The collected facts are evaluated into a [`Trace`].
+//!
+//! [`TraceService`] runs traces and answers the queries of other nodes. A query contains only the name, so
+//! filters are evaluated by the tracing node. A response contains only what the policy lets the requester
+//! see.
+
+mod call;
+mod evaluate;
+#[cfg(feature = "testing")]
+pub mod fuzzing;
+mod message;
+mod query;
+mod reasons;
+mod report;
+mod service;
+mod similarity;
+mod tracer;
+
+pub use message::TracedMessage;
+pub use report::{
+    Trace, TraceCause, TraceFinding, TraceOptions, TraceOutcome, TraceReason, TraceStage, TraceStep,
+    TraceSubject, TracedAnswer, TracedEntry, TracedNode,
+};
+pub use service::TraceService;
+pub use tracer::MeshView;
