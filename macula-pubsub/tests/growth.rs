@@ -1,4 +1,4 @@
-//! One more costs what the ones before it cost, however many there are: counted in allocations.
+//! The cost of another topic, subscription or retained value does not depend on how many exist, counted in allocations.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -13,15 +13,14 @@ use tokio::runtime::{Builder, Runtime};
 
 use mesh::{Mesh, Node, name, publish, realm, subscribe};
 
-/// Two nodes, and what runs them.
-fn two() -> (Runtime, Mesh, [Node; 2]) {
+fn two_nodes() -> (Runtime, Mesh, [Node; 2]) {
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let mut mesh = Mesh::new();
     let nodes = runtime.block_on(async { mesh.nodes() });
     (runtime, mesh, nodes)
 }
 
-/// Allocations of one step, on average.
+/// Returns the average number of allocations per step.
 fn cost(runtime: &Runtime, steps: Range<u32>, step: impl AsyncFn(u32)) -> u64 {
     let count = steps.len() as u64;
     let steps = async {
@@ -41,7 +40,7 @@ fn costs_the_same(runtime: &Runtime, many: u32, step: impl AsyncFn(u32)) {
 
 #[test]
 fn new_topics() {
-    let (runtime, _mesh, [anna, bert]) = two();
+    let (runtime, _mesh, [anna, bert]) = two_nodes();
     let _all = runtime.block_on(subscribe(&bert, "#"));
     costs_the_same(&runtime, 1_200, async |n| {
         assert_eq!(publish(&anna, &format!("sensor.{n}.temp"), n).await.peers, 1);
@@ -56,25 +55,29 @@ fn topics_beyond_the_cache_take_no_memory() {
     let [anna] = runtime.block_on(async { mesh.nodes() });
     let publish_to = async |topics: Range<u32>| {
         for n in topics {
-            publish(&anna, &format!("orders.n{n}.paid"), n).await;
+            // Scattered names fill the table of recent topics during the warm-up. Consecutive ones fill it gradually.
+            publish(&anna, &format!("orders.{:08x}.paid", n.wrapping_mul(0x9e37_79b9)), n).await;
         }
     };
-    runtime.block_on(publish_to(0..1_000));
-    let grown = measure(|| runtime.block_on(publish_to(1_000..3_000))).bytes_current;
-    assert!(grown < 2_000 * 30, "{grown} bytes for 2,000 topics");
+    // Evicted topics are pruned in batches, so memory rises and falls. Only the peaks are comparable.
+    runtime.block_on(publish_to(0..4_000));
+    let early = measure(|| runtime.block_on(publish_to(4_000..8_000)));
+    let late = measure(|| runtime.block_on(publish_to(8_000..24_000)));
+    let grown = early.bytes_current + late.bytes_max as i64 - early.bytes_max as i64;
+    assert!(grown < 16_000 * 5, "the peak rose by {grown} bytes over 16,000 topics");
     assert!(anna.is_cache_thrashing());
 }
 
 #[test]
 fn subscriptions() {
-    // Of topics, of patterns with the same beginning, and of one pattern with filters.
+    // Exact topics, patterns with a common prefix, and one pattern with different filters.
     let patterns: [fn(u32) -> (String, String); 3] = [
         |n| (format!("sensor.{n}.temp"), String::new()),
         |n| (format!("sensor.*.temp-{n}"), String::new()),
         |n| ("sensor.*.temp".into(), format!("header.n == {n}")),
     ];
     for pattern in patterns {
-        let (runtime, _mesh, [anna, _]) = two();
+        let (runtime, _mesh, [anna, _]) = two_nodes();
         let held: RefCell<Vec<Subscription>> = RefCell::default();
         costs_the_same(&runtime, 1_200, async |n| {
             let (pattern, filter) = pattern(n);
@@ -90,7 +93,7 @@ fn subscriptions() {
 
 #[test]
 fn retained_values() {
-    let (runtime, _mesh, [anna, _]) = two();
+    let (runtime, _mesh, [anna, _]) = two_nodes();
     costs_the_same(&runtime, 900, async |n| {
         let topic = name(&format!("sensor.{n:04}.temp"));
         anna.publish_retained(&realm(), &topic, Payload::new("21"), PublishOptions::default()).await.unwrap();
