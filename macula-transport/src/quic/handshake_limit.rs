@@ -7,12 +7,10 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-use macula_proto::Timestamp;
+use macula_proto::{RateLimit, RateLimiter, Timestamp};
 
-/// Sustained handshake rate of each budget.
-const HANDSHAKES_PER_SECOND: u32 = 200;
-/// Burst size of each budget, which allows for a whole mesh restarting.
-const BURST: u32 = 400;
+/// Limit of each budget. The burst of 400 handshakes allows for a whole mesh restarting.
+const LIMIT: RateLimit = RateLimit::new(200, Duration::from_secs(2));
 /// Maximum number of remembered peer sources.
 const PEER_SOURCES_MAX: usize = 4_096;
 
@@ -28,13 +26,9 @@ pub(crate) fn source(addr: IpAddr) -> IpAddr {
 #[derive(Debug, Default)]
 pub(crate) struct HandshakeLimiter {
     peer_sources: BTreeSet<IpAddr>,
-    unknown: Budget,
-    peers: Budget,
+    unknown: RateLimiter,
+    peers: RateLimiter,
 }
-
-/// The time up to which a budget has been consumed.
-#[derive(Debug, Default)]
-struct Budget(Timestamp);
 
 impl HandshakeLimiter {
     /// Records the address of an admitted peer.
@@ -49,19 +43,8 @@ impl HandshakeLimiter {
     /// address has been validated.
     pub(crate) fn take(&mut self, from: IpAddr, is_proven: bool, now: Timestamp) -> bool {
         let is_known = is_proven && self.peer_sources.contains(&source(from));
-        if is_known { self.peers.take(now) } else { self.unknown.take(now) }
-    }
-}
-
-impl Budget {
-    fn take(&mut self, now: Timestamp) -> bool {
-        let each = Duration::from_secs(1) / HANDSHAKES_PER_SECOND;
-        let spent = self.0.max(now);
-        let has_time = spent.since(now) < each * BURST;
-        if has_time {
-            self.0 = spent + each;
-        }
-        has_time
+        let budget = if is_known { &mut self.peers } else { &mut self.unknown };
+        budget.try_acquire(LIMIT, now)
     }
 }
 
@@ -76,16 +59,10 @@ mod tests {
         let peer = "2001:db8::1".parse().unwrap();
         handshake_limit.remember_peer("2001:db8::2".parse().unwrap());
         let at = |ms| Timestamp::from_start(Duration::from_millis(ms));
-        assert_eq!(
-            (0..1_000).filter(|_| handshake_limit.take(stranger, true, at(0))).count(),
-            BURST as usize
-        );
+        assert_eq!((0..1_000).filter(|_| handshake_limit.take(stranger, true, at(0))).count(), 400);
         assert!(!handshake_limit.take(peer, false, at(0)), "an unvalidated address may be spoofed");
         assert!(handshake_limit.take(peer, true, at(0)));
-        assert_eq!(
-            (0..1_000).filter(|_| handshake_limit.take(stranger, true, at(500))).count(),
-            HANDSHAKES_PER_SECOND as usize / 2
-        );
+        assert_eq!((0..1_000).filter(|_| handshake_limit.take(stranger, true, at(500))).count(), 100);
         (0..10_000_u32).for_each(|n| handshake_limit.remember_peer(IpAddr::V4(n.into())));
         assert_eq!(handshake_limit.peer_sources.len(), PEER_SOURCES_MAX);
     }
