@@ -1,5 +1,7 @@
-//! The files of keys, certificates and revocation lists: read at the start, and again whenever one of them changes. The configuration
-//! names them; otherwise they are those of the mesh that the node was taken into, if there is one.
+//! Loads a node's key, certificates and revocation lists, and reloads them when they change.
+//!
+//! Explicitly configured paths take precedence. Otherwise the files come from the mesh that the node enrolled
+//! in, if any.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,21 +21,21 @@ use crate::mesh::MeshFiles;
 use crate::mesh::notices::{Base, Notices};
 use crate::{Health, StartError};
 
-/// After so many looks, certificates and lists are checked again: their dates pass while nothing changes.
+/// Number of polls between validity checks. Certificates and lists expire even when no file changes.
 const LOOKS_A_CHECK: u64 = 10;
 
-/// Where the node's credentials are.
+/// The files that hold a node's credentials. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CredentialFiles {
-    /// All clones share it, because the paths can be changed while the node runs.
+    /// Shared, because these paths can change while the node runs.
     own: Arc<Mutex<OwnFiles>>,
     authorities: Option<PathBuf>,
     revoked: Option<PathBuf>,
-    /// Those of its mesh, if the configuration names none.
+    /// The mesh directory, used when no certificate is configured.
     mesh: Option<MeshFiles>,
-    /// What was in them when they were last read. All clones share it.
+    /// Digests of the files when they were last loaded.
     read: Arc<Mutex<Vec<Digest>>>,
-    /// Why the current content of the files is not in use. All clones share it.
+    /// The error from the last reload, if it failed.
     unusable: Arc<Mutex<Option<String>>>,
     events: Events,
 }
@@ -55,7 +57,8 @@ impl OwnFiles {
     }
 }
 
-/// A hash of what is in a file; `None` if it cannot be read. Its length and date do not tell a change: a copy may keep both.
+/// A hash of a file's contents, or `None` if it is unreadable. Size and modification time are not enough,
+/// because a copy can preserve both.
 type Digest = Option<u64>;
 
 impl CredentialFiles {
@@ -68,7 +71,6 @@ impl CredentialFiles {
         }
     }
 
-    /// The same for a node with this data directory, which may have a certificate of its mesh.
     pub(crate) fn of_node(config: &Config, data: Option<&DataDir>) -> Self {
         let files = Self::of(config);
         let Some(data) = data.filter(|_| files.configured().is_none()) else { return files };
@@ -76,7 +78,7 @@ impl CredentialFiles {
         Self { mesh: Some(MeshFiles::of(data.path())), ..files }
     }
 
-    /// The key of the configuration that says which certificate the node shows, or whom it believes.
+    /// Returns the configuration key that sets the node's certificate or authorities, if there is one.
     pub(crate) fn configured(&self) -> Option<&'static str> {
         let certificate = self.own.lock().chain.as_ref().map(|_| "quic.cert_file");
         certificate.or_else(|| self.authorities.as_ref().map(|_| "quic.ca_file"))
@@ -99,7 +101,7 @@ impl CredentialFiles {
         self.own.lock().key.clone()
     }
 
-    /// Follows the certificate and key files that `config` names from now on.
+    /// Switches to other files for the node's own certificate chain and key.
     pub(crate) fn use_own_files(&self, config: &Config) {
         *self.own.lock() = OwnFiles::of(config);
     }
@@ -108,7 +110,7 @@ impl CredentialFiles {
         self.authorities.clone().or_else(|| self.joined_mesh().map(MeshFiles::authorities))
     }
 
-    /// The others, where some are missing: those that these keys of the configuration name.
+    /// Returns a copy without the files of the configuration keys in `missing`.
     pub(crate) fn without(self, missing: &[&str]) -> Self {
         let is_there = |key: &str| !missing.contains(&key);
         let OwnFiles { chain, key } = self.own.lock().clone();
@@ -124,12 +126,14 @@ impl CredentialFiles {
         }
     }
 
-    /// Whether there is anything that an authority issues, and renews.
+    /// Returns whether the node has a certificate issued by an authority.
     pub(crate) fn are_certified(&self) -> bool {
         self.chain().is_some()
     }
 
-    /// Reads or makes the key: see `quic.key_file`.
+    /// Loads the node's identity, creating a missing key unless a certificate depends on it.
+    ///
+    /// `default_key` applies if no key file is set. Without either, the identity is temporary.
     pub(crate) fn identity(&self, data: Option<&DataDir>) -> Result<Identity, StartError> {
         data.into_iter().for_each(|data| self.note_lost_key(data));
         Ok(match (&self.chain(), &self.key(), data) {
@@ -140,7 +144,6 @@ impl CredentialFiles {
         })
     }
 
-    /// A node that ran before had a key. If there is none where it should be, as with a mistyped path, it becomes another node.
     fn note_lost_key(&self, data: &DataDir) {
         let key = self.key().unwrap_or_else(|| data.key_file());
         let is_made = !self.are_certified() && !key.exists();
@@ -149,25 +152,26 @@ impl CredentialFiles {
         }
     }
 
-    /// Reads whom to believe.
+    /// Loads the trusted authorities and revocation lists.
     pub(crate) fn trust(&self, own: &Identity) -> Result<Trust, StartError> {
         let Some(authorities) = self.authorities() else { return Ok(Trust::Open) };
         Ok(Trust::load(&authorities, self.revoked.as_deref(), own).map_err(BindError::Trust)?)
     }
 
-    /// The same, and whether others are let in as well.
+    /// Loads the trusted authorities, and whether the mesh is closed.
     pub(crate) fn base(&self, own: &Identity) -> Result<Base, StartError> {
         let base = Base::of(self.trust(own)?);
         let is_closed = base.is_closed && self.joined_mesh().is_none_or(MeshFiles::is_closed);
         Ok(Base { is_closed, ..base })
     }
 
-    /// What is wrong with certificates and lists that a node starts with all the same, if it shows `own`.
+    /// Returns the non-fatal problems with the certificate of `own` and with the revocation lists.
     pub(crate) fn warnings(&self, own: &Identity) -> Result<Vec<CertificateWarning>, StartError> {
         Ok(self.trust(own)?.warnings(own).map_err(BindError::Trust)?)
     }
 
-    /// Hands the transport what is new in the files, until `stop`. A file that cannot be used changes nothing.
+    /// Applies changed files to the transport and the store, until `stop` is cancelled. Invalid files leave
+    /// the current credentials in place.
     pub(crate) async fn follow(self, transport: QuicTransport, notices: Notices, stop: CancellationToken) {
         let mut followed = Followed::new();
         let mut told = Vec::new();
@@ -205,13 +209,13 @@ impl CredentialFiles {
         }
     }
 
-    /// What is in the files is what the node uses already.
+    /// Records the current contents of the files as already applied.
     pub(crate) async fn note_read(&self) {
         let found = self.digests().await;
         *self.read.lock() = found;
     }
 
-    /// Reads the files and uses what they say, or says why that is not possible.
+    /// Reloads the files, and records any error for health reports.
     pub(crate) async fn take_in(&self, transport: &QuicTransport, notices: &Notices) -> Result<(), String> {
         self.note_read().await;
         let reloaded = self.reload(transport, notices).await;
@@ -222,14 +226,14 @@ impl CredentialFiles {
     async fn reload(&self, transport: &QuicTransport, notices: &Notices) -> Result<(), String> {
         let files = self.clone();
         let id = transport.local().id;
-        // A revocation list may be large, and this thread carries the node's traffic.
+        // A revocation list can be large, so parse it off the thread that handles the node's traffic.
         let read = tokio::task::spawn_blocking(move || {
             let identity = match files.identity(None) {
                 Ok(identity) if identity.id() == id => Ok(identity),
                 Ok(_) => {
                     let key = files.key().unwrap_or_default();
                     Err(format!(
-                        "{}: the key is another one, hence another node: restart to become it",
+                        "{}: the key belongs to a different node id: restart the node to use it",
                         key.display()
                     ))
                 }
@@ -240,7 +244,8 @@ impl CredentialFiles {
         });
         let (identity, base) = read.await.map_err(|error| error.to_string())?;
         let use_trust = |base: Base| {
-            // Of a mesh's own authorities, notices tell the transport: there may be more than the files name.
+            // For a mesh's own authorities, gossip updates the transport, since it may know more of them than
+            // the files do.
             if self.configured().is_some() {
                 transport.reload_trust(&base.trust).map_err(|error| error.to_string())?;
             }
@@ -253,7 +258,7 @@ impl CredentialFiles {
                 use_trust(base)
             }
             Err(error) => {
-                // Revocations must not wait until this node's own certificate and key fit together again.
+                // Apply revocations even while this node's own certificate and key do not match.
                 if let Ok(base) = base
                     && self.configured().is_some()
                 {
@@ -264,7 +269,7 @@ impl CredentialFiles {
         }
     }
 
-    /// Says what is wrong with the files that are in force, each thing once.
+    /// Logs each problem with the active credentials once.
     fn warn(&self, transport: &QuicTransport, told: &mut Vec<CertificateWarning>) {
         let warnings = transport.certificate_warnings();
         for warning in warnings.iter().filter(|warning| !told.contains(warning)) {
@@ -278,7 +283,7 @@ impl CredentialFiles {
         *told = warnings;
     }
 
-    /// That peers refuse this node's certificate, as its own files (with these warnings) or the peers themselves say.
+    /// Returns why peers refuse this node's certificate, according to `warnings` or to the peers themselves.
     pub(crate) fn refusal(
         &self,
         warnings: &[CertificateWarning],
@@ -286,7 +291,7 @@ impl CredentialFiles {
     ) -> Option<Health> {
         let is_refusal =
             |warning: &&CertificateWarning| matches!(warning, CertificateWarning::Refused { .. });
-        // The node's own check may only see that a revoked certificate has expired as well.
+        // The local check may report only the expiry of a certificate that is also revoked.
         let is_revoked = matches!(
             transport.refused_by_peers(),
             Some(CertificateWarning::Refused { refusal: Refusal::Revoked, .. })
@@ -302,7 +307,7 @@ impl CredentialFiles {
         Some(if is_alone { Health::Unhealthy(refused) } else { Health::Degraded(refused) })
     }
 
-    /// Returns the node's health, given these warnings and the last attempt to reload the files.
+    /// Describes the failure of the last reload, or else the first of `warnings`.
     pub(crate) fn health(&self, warnings: &[CertificateWarning]) -> Health {
         if let Some(error) = &*self.unusable.lock() {
             return Health::Degraded(format!(
@@ -312,7 +317,7 @@ impl CredentialFiles {
         warnings.first().map_or(Health::Healthy, |warning| Health::Degraded(self.with_file(warning)))
     }
 
-    /// The key of the configuration that names the file to look at first.
+    /// Returns the configuration key of the file that most likely caused `warning`.
     pub(crate) fn key_of(&self, warning: &CertificateWarning) -> &'static str {
         match warning {
             CertificateWarning::Overdue { .. } | CertificateWarning::Foreign { .. } => "quic.crl_file",
@@ -335,7 +340,7 @@ impl CredentialFiles {
         format!("{file}{warning}")
     }
 
-    /// What is in the files. They are read elsewhere: this thread carries the node's traffic.
+    /// Hashes the files on a blocking thread.
     async fn digests(&self) -> Vec<Digest> {
         let closed = self.joined_mesh().map(MeshFiles::closed);
         let files = [self.chain(), self.key(), self.authorities(), self.revoked.clone(), closed];
@@ -379,7 +384,7 @@ mod tests {
         let transport = QuicTransport::bind(quic, Arc::new(AddressBook::new(1))).unwrap();
         let notices = Notices::new(Base::default(), Arc::new(TokioClock::default()), None).unwrap();
         assert_eq!(transport.warnings(), Vec::<String>::new());
-        // The second one certified nobody: peers with it would refuse this node.
+        // `node.pem` did not issue this node's certificate, so peers that trust it would refuse the node.
         for (authorities, warnings) in [("request.csr", 0), ("node.pem", 1), ("authority.pem", 0)] {
             put(authorities, "authorities.pem");
             assert_eq!(files.take_in(&transport, &notices).await.is_ok(), authorities != "request.csr");
@@ -391,7 +396,7 @@ mod tests {
             assert_eq!(is_blamed, warnings > 0, "{authorities}: {health:?}");
             assert_eq!(files.health(&[]) == Health::Healthy, authorities != "request.csr");
         }
-        // A key that does not fit keeps the old pair in use, and does not hold up a change of the authorities.
+        // A mismatched key keeps the old pair in use, but does not block a change of authorities.
         put("ec.key", "node.key");
         put("node.pem", "authorities.pem");
         assert!(files.take_in(&transport, &notices).await.unwrap_err().contains("node.key"));

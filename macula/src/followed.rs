@@ -1,14 +1,13 @@
-//! Files that others write, and this node follows: they are looked at every second, and count once they were the same twice. Whoever writes
-//! them may not be done.
+//! Polls files for changes. Contents count only after two identical polls, because the writer may not have
+//! finished.
 
 use std::time::Duration;
 
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-/// How often the files are looked at.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What was seen in some files.
+/// A poll timer, and the contents seen at the last poll.
 #[derive(Debug)]
 pub(crate) struct Followed<T> {
     looks: Interval,
@@ -22,12 +21,12 @@ impl<T: PartialEq> Followed<T> {
         Self { looks, seen: None }
     }
 
-    /// Waits until it is time to look again.
+    /// Waits for the next poll.
     pub(crate) async fn pause(&mut self) {
         self.looks.tick().await;
     }
 
-    /// Takes what is in the files. Returns whether it is the same as at the last look.
+    /// Records the current contents, and returns whether they match the previous poll.
     pub(crate) fn is_settled(&mut self, now: &T) -> bool
     where
         T: Clone,

@@ -1,14 +1,13 @@
-//! The keys of the realms that this node's certificate names. What it leaves in the directory for their members is sealed, since the nodes
-//! that keep it may be in other realms.
+//! Realm keys, which encrypt ("seal") directory records, because the nodes that store a record may belong to
+//! other realms.
 //!
-//! ```text
-//!   certificate issued ─▶ keys of its realms ─▶ file ─▶ Seals ─▶ the node's gate ─▶ pub/sub and calls, into the directory and out of it
-//! ```
+//! A node receives the keys of its realms with each certificate. Sealing starts once the mesh is closed,
+//! since until then some members may have no certificate and no keys.
 //!
-//! Nodes seal once the mesh is closed: before, some members may have no certificate, and no keys.
-//!
-//! A realm's key follows from the authority's, and from a number that the authority can raise. When either changes, nodes get both keys with
-//! their next certificate, and seal with the former one for a while: so all read each other, in whatever order they renew their certificates.
+//! A realm's key is derived from the authority's key and a key number that the authority can increment. When
+//! either changes, nodes receive both the old and the new key with their next certificate, and keep sealing
+//! with the old one for a while. All members can therefore read each other's records, in whatever order they
+//! renew.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,23 +20,24 @@ use data_encoding::HEXLOWER;
 use macula_proto::{Key, Realm};
 use macula_transport::{Authority, Claims, RealmKey};
 
-/// Keys of one realm that are remembered. Former ones still open what was sealed with them.
+/// Maximum number of keys retained per realm. Older keys are needed to open older records.
 const KEYS_MAX: usize = 6;
 
-/// When the number of the keys was raised, members have this long to get the new ones before they are used, in milliseconds.
+/// Time that members have to fetch new keys after the key number is incremented, before those keys are used.
 pub(crate) const KEYS_CHANGE_MS: u64 = 10 * 60 * 1_000;
 
-/// What comes with a certificate.
+/// The realm keys delivered with a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HandedKeys {
-    /// The number of the newest ones.
+    /// Key number of the newest keys.
     pub(crate) number: u64,
-    /// The keys of each realm that the certificate names, the newest first.
+    /// The keys of each realm in the certificate, newest first.
     pub(crate) realms: Vec<(Realm, Vec<RealmKey>)>,
 }
 
 impl HandedKeys {
-    /// Those that come with a certificate which says this. Of each authority, the keys of one number; the newest first.
+    /// Derives the keys for the realms in `claims`. `sources` lists authorities with their key numbers,
+    /// newest first.
     pub(crate) fn of(claims: &Claims, sources: &[(&Authority, u64)]) -> Self {
         let keys =
             |realm| sources.iter().map(|(authority, number)| authority.realm_key(realm, *number)).collect();
@@ -45,13 +45,13 @@ impl HandedKeys {
         Self { number: sources.first().map_or(0, |(_, number)| *number), realms }
     }
 
-    /// As they travel: see `Certified` in `mesh.proto`.
+    /// Encodes the keys for `Certified` in `mesh.proto`.
     pub(crate) fn to_wire(&self) -> Vec<Bytes> {
         let joined = |keys: &Vec<RealmKey>| keys.iter().flat_map(|key| *key.as_bytes()).collect();
         self.realms.iter().map(|(_, keys)| joined(keys)).collect()
     }
 
-    /// Reads what came with a certificate that says this.
+    /// Decodes the keys delivered with a certificate that has `claims`.
     pub(crate) fn from_wire(claims: &Claims, number: u64, keys: &[Bytes]) -> Self {
         let split = |joined: &Bytes| {
             let (keys, _) = joined.as_chunks::<32>();
@@ -62,30 +62,30 @@ impl HandedKeys {
     }
 }
 
-/// The keys of each realm.
+/// A node's keys for each of its realms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyRing {
-    /// The number of the newest ones.
+    /// Key number of the newest keys.
     number: u64,
     realms: BTreeMap<Realm, Keys>,
 }
 
-/// Those of one realm, the newest first. All of them open.
+/// The keys of one realm, newest first. Any of them can open a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Keys {
     all: Vec<RealmKey>,
-    /// How many came with the certificate. The others are from earlier ones.
+    /// Number of keys that came with the current certificate. The rest came with earlier ones.
     current: usize,
 }
 
 impl KeyRing {
-    /// Whether the node has older keys than those of this number, or none for a realm that its certificate names.
+    /// Returns whether the keys are older than `number`, or missing for a realm in the certificate.
     pub(crate) fn lacks(&self, number: u64, certificate: &Claims) -> bool {
         let mut realms = certificate.realms.iter().flatten();
         realms.any(|realm| self.number < number || !self.realms.contains_key(realm))
     }
 
-    /// Takes in what came with a new certificate.
+    /// Adds the keys delivered with a new certificate.
     pub(crate) fn renew(&mut self, handed: HandedKeys) {
         self.number = handed.number;
         let former = std::mem::take(&mut self.realms);
@@ -101,7 +101,8 @@ impl KeyRing {
         }
     }
 
-    /// The keys' number, and a line for each realm: its name, how many of the keys came with the certificate, and the keys in hexadecimal.
+    /// Formats the key number, followed by one line per realm with its name, the number of current keys, and
+    /// the keys in hexadecimal.
     pub(crate) fn to_text(&self) -> String {
         let mut text = format!("{}\n", self.number);
         for (realm, Keys { all, current }) in &self.realms {
@@ -111,7 +112,7 @@ impl KeyRing {
         text
     }
 
-    /// Reads that; `None` if it is something else.
+    /// Parses the output of [`to_text`](Self::to_text).
     pub(crate) fn from_text(text: &str) -> Option<Self> {
         let key = |word: &str| {
             let bytes = HEXLOWER.decode(word.as_bytes()).ok()?;
@@ -129,23 +130,23 @@ impl KeyRing {
     }
 }
 
-/// With which of its keys a node seals.
+/// Selects the key that a node seals with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Sealing {
-    /// The mesh is open.
+    /// No key, because the mesh is open.
     #[default]
     Off,
-    /// Nothing changes, or this node has not got its part in the change yet.
+    /// The newest key. No change is in progress, or this node has not received the new keys yet.
     Newest,
-    /// The authority or the number was changed, and some members may not have heard of it.
+    /// The previous key, because some members may not have received the new one.
     Former,
 }
 
-/// The realm keys in force: with them the node's gate seals what it leaves with others, and reads what others have left.
+/// Seals and opens directory records with the active realm keys.
 #[derive(Default)]
 pub(crate) struct Seals {
     in_force: ArcSwap<(KeyRing, Sealing)>,
-    /// Counts what was in force.
+    /// Incremented whenever the keys or the mode change.
     generation: AtomicU64,
 }
 
@@ -154,7 +155,7 @@ impl Seals {
         self.in_force.load().0.clone()
     }
 
-    /// Opens with these keys from now on, and seals like this. Returns whether that changes anything.
+    /// Replaces the keys and the sealing mode. Returns whether either changed.
     pub(crate) fn use_keys(&self, ring: KeyRing, sealing: Sealing) -> bool {
         let next = (ring, sealing);
         let is_new = **self.in_force.load() != next;
@@ -174,7 +175,7 @@ impl Seals {
         let in_force = self.in_force.load();
         let (ring, sealing) = &**in_force;
         let own = ring.realms.get(realm).and_then(|Keys { all, current }| match sealing {
-            // That there is nothing to say is no secret, and withdraws a record.
+            // An empty value withdraws a record and holds nothing secret.
             _ if value.is_empty() => None,
             Sealing::Off => None,
             Sealing::Newest => all.first(),
@@ -221,7 +222,7 @@ mod tests {
         assert_eq!(short.realms, [(home.0.clone(), Vec::new())]);
     }
 
-    /// What a member has after certificates that came with these keys.
+    /// Returns the sealer of a member that received these keys with successive certificates.
     fn member(certificates: &[&[u8]], sealing: Sealing) -> Seals {
         let mut ring = KeyRing::default();
         certificates.iter().for_each(|keys| ring.renew(handed(keys)));
@@ -239,13 +240,13 @@ mod tests {
         let renewed: &[&[u8]] = &[&[1], &[2, 1]];
         let new: &[&[u8]] = &[&[2, 1]];
         let changed = [renewed, new].map(|member_of| member(member_of, Sealing::Former));
-        // Of an earlier change, it may have more keys than others.
+        // A member may still have keys from an earlier change.
         let replacing: Vec<Seals> = [late, &[&[1, 0]]]
             .map(|member_of| member(member_of, Sealing::Newest))
             .into_iter()
             .chain(changed)
             .collect();
-        // The former authority is retired, and newcomers have never heard of it.
+        // The former authority is retired, so new members never receive its key.
         let replaced: Vec<Seals> =
             [renewed, new, &[&[2]]].map(|member_of| member(member_of, Sealing::Newest)).into();
         for members in [&replacing, &replaced] {
@@ -261,7 +262,7 @@ mod tests {
         assert_eq!(
             replaced[0].seal(&Realm::default(), &place, value.clone()),
             value,
-            "no certificate names it"
+            "the realm is not in the certificate"
         );
         assert_eq!(replaced[0].seal(&home, &place, Bytes::new()), Bytes::new());
     }
@@ -279,6 +280,6 @@ mod tests {
             assert_eq!(KeyRing::from_text(broken), None, "{broken}");
         }
         ring.renew(HandedKeys::default());
-        assert_eq!(ring, KeyRing::default(), "the certificate names no realm any more");
+        assert_eq!(ring, KeyRing::default(), "the new certificate has no realms");
     }
 }

@@ -1,4 +1,4 @@
-//! Refusals: which node was refused what, as a counter and in the log. A node that keeps trying does not fill it.
+//! Counts and logs denied requests, with a rate limit per node.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,15 +8,14 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
-/// Lines about one node in each [`PERIOD`].
+/// Maximum number of log lines per node in each [`PERIOD`].
 const LINES_MAX: u32 = 5;
 
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// Most nodes about which there are lines in one [`PERIOD`].
+/// Maximum number of nodes logged in each [`PERIOD`].
 const NODES_MAX: usize = 1_000;
 
-/// What the node's gate refused to peers.
 #[derive(Default)]
 pub(crate) struct Refusals {
     refused: Counter,
@@ -24,11 +23,11 @@ pub(crate) struct Refusals {
     told: Mutex<BTreeMap<NodeId, Told>>,
 }
 
-/// What the log said of a node lately.
+/// The rate limit state of one node.
 struct Told {
     since: Instant,
     lines: u32,
-    /// Refusals that it did not mention.
+    /// Number of denials suppressed since the last log line.
     left_out: u64,
 }
 
@@ -38,10 +37,10 @@ impl Refusals {
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("refusals", "What policy refused to other nodes", self.refused.clone());
+        registry.register("refusals", "Requests of other nodes that access control denied", self.refused.clone());
     }
 
-    /// Counts a refusal, and says it in the log unless that has said much of the same node.
+    /// Counts a denial, and logs it if the node's rate limit allows.
     pub(crate) fn note(&self, forbidden: &Forbidden) {
         self.refused.inc();
         if let Some(left_out) = self.line(forbidden.peer, Instant::now()) {
@@ -49,7 +48,7 @@ impl Refusals {
                 self.events,
                 Warn,
                 "peer_forbidden",
-                "refused what a node may not do",
+                "denied a request from a node",
                 peer = forbidden.peer,
                 what = forbidden,
                 left_out = left_out
@@ -57,7 +56,7 @@ impl Refusals {
         }
     }
 
-    /// Whether there is a line for a refusal, and how many before it had none.
+    /// Returns the number of suppressed denials if this one is to be logged, and `None` otherwise.
     fn line(&self, peer: NodeId, now: Instant) -> Option<u64> {
         let mut all = self.told.lock();
         if all.len() >= NODES_MAX && !all.contains_key(&peer) {
@@ -92,14 +91,14 @@ mod tests {
         let lines = |peer, now, times: usize| (0..times).filter_map(|_| refusals.line(peer, now)).count();
         assert_eq!(lines(loud, now, 100), LINES_MAX as usize);
         assert_eq!(refusals.line(quiet, now), Some(0));
-        assert_eq!(refusals.line(loud, now + PERIOD), Some(95), "it says how many it left out");
+        assert_eq!(refusals.line(loud, now + PERIOD), Some(95), "suppressed denials are reported");
         for n in 0..2 * NODES_MAX as u64 {
             let id: Vec<u8> = n.to_be_bytes().into_iter().cycle().take(32).collect();
             refusals.line(NodeId::try_from(id.as_slice()).unwrap(), now + PERIOD);
         }
         assert_eq!(refusals.told.lock().len(), NODES_MAX);
         let late = NodeId::from_bytes([3; 32]);
-        assert_eq!(refusals.line(late, now + PERIOD), None, "there is no room");
-        assert_eq!(refusals.line(late, now + 2 * PERIOD), Some(0), "there is again");
+        assert_eq!(refusals.line(late, now + PERIOD), None, "the table is full");
+        assert_eq!(refusals.line(late, now + 2 * PERIOD), Some(0), "old entries have expired");
     }
 }

@@ -1,28 +1,28 @@
-//! Patterns of a policy: which names they match, and whether together they match all that another pattern does.
+//! Pattern matching for policies, and the check that a set of rules covers another pattern.
 //!
-//! The second question is about infinitely many names, but a few of them decide it. A wildcard may stand for a segment
-//! that no rule spells out. A rule that matches such a name has a wildcard there as well, so it also matches every
-//! other name of that shape. What remains is the number of segments that each `#` stands for. Names have at most 16
-//! segments, so there are at most 24,310 shapes. [`uncovered`] walks through them segment by segment, and merges those
-//! that the rules cannot tell apart.
+//! A pattern matches infinitely many names, but a few representatives decide coverage. A wildcard can stand
+//! for a segment that appears in no rule. A rule that matches such a name must have a wildcard in that
+//! position, so it matches every other name of the same shape. That leaves only the number of segments that
+//! each `#` stands for. Names have at most 16 segments, so there are at most 24,310 shapes. [`uncovered`]
+//! enumerates them segment by segment, merging those that the rules cannot distinguish.
 
 use macula_proto::limits::NAME_SEGMENTS_MAX;
 use macula_pubsub::Pattern;
 
-/// A pattern that a policy allows.
+/// A pattern from a policy, compiled for matching.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rule {
     pub(super) pattern: Pattern,
-    /// Where it stands in the file.
+    /// Line number in the policy file.
     pub(super) line: usize,
     segments: Box<[Segment]>,
-    /// The positions before a `#`.
+    /// Positions directly before a `#`.
     many: Positions,
-    /// Those from which it matches whatever follows: only `#` is left.
+    /// Positions followed only by `#`, from which any suffix matches.
     endless: Positions,
 }
 
-/// Bit n: the first n segments of a pattern are used up. A pattern has at most 16.
+/// A set of matcher states. Bit n means that the first n of the pattern's at most 16 segments are consumed.
 type Positions = u32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,6 @@ impl Rule {
         Self { pattern, line, segments, many, endless }
     }
 
-    /// Whether it matches this name.
     pub(super) fn matches(&self, name: &Name<'_>) -> bool {
         let mut at = self.start();
         for segment in name.segments() {
@@ -71,7 +70,7 @@ impl Rule {
         self.skip_many(1)
     }
 
-    /// Where one more segment leads to; `None` is one that no rule spells out.
+    /// Advances the states by one segment. `None` stands for a segment that appears in no rule.
     fn step(&self, at: Positions, segment: Option<&str>) -> Positions {
         let mut next = 0;
         let mut left = at;
@@ -88,7 +87,7 @@ impl Rule {
         self.skip_many(next)
     }
 
-    /// A `#` may stand for nothing: what is before it is also behind it.
+    /// Adds the state after each `#`, since `#` can match zero segments.
     fn skip_many(&self, mut at: Positions) -> Positions {
         loop {
             let further = at | ((at & self.many) << 1);
@@ -104,14 +103,14 @@ impl Rule {
     }
 }
 
-/// A name, cut into its segments once for all rules.
+/// A name that is split into segments once and then matched against many rules.
 pub(super) struct Name<'n> {
     segments: [&'n str; NAME_SEGMENTS_MAX],
     len: usize,
 }
 
 impl<'n> Name<'n> {
-    /// `None` if it has more segments than any name.
+    /// Returns `None` if `text` has too many segments.
     pub(super) fn of(text: &'n str) -> Option<Self> {
         let mut name = Self { segments: [""; NAME_SEGMENTS_MAX], len: 0 };
         for segment in text.split('.') {
@@ -126,7 +125,8 @@ impl<'n> Name<'n> {
     }
 }
 
-/// Names that the pattern `wanted` matches and no rule does, as a pattern without `#`; `None` if the rules match all of them.
+/// Returns a pattern without `#` for names that match `wanted` but no rule, or `None` if the rules cover all
+/// of `wanted`.
 pub(super) fn uncovered(rules: &[&Rule], wanted: &str) -> Option<String> {
     Search { rules, wanted: wanted.split('.').collect(), segments_max: NAME_SEGMENTS_MAX, steps: 0 }.run()
 }
@@ -134,20 +134,20 @@ pub(super) fn uncovered(rules: &[&Rule], wanted: &str) -> Option<String> {
 struct Search<'a> {
     rules: &'a [&'a Rule],
     wanted: Vec<&'a str>,
-    /// The most segments that a name has.
+    /// Maximum number of segments in a name.
     segments_max: usize,
-    /// The work so far, in walks.
+    /// Number of prefixes visited so far.
     steps: usize,
 }
 
-/// The beginning of a shape.
+/// The leading segments of a shape.
 #[derive(Clone)]
 struct Walk {
-    /// How many segments of the wanted pattern are used up.
+    /// Number of consumed segments of the wanted pattern.
     at: usize,
-    /// The rules that match so far, and how much of them is used up.
+    /// The rules that still match, by index, with their states.
     live: Vec<(usize, Positions)>,
-    /// Its segments, by their places in the wanted pattern.
+    /// For each segment, its index in the wanted pattern.
     taken: [u8; NAME_SEGMENTS_MAX],
 }
 
@@ -175,7 +175,7 @@ impl Search<'_> {
         None
     }
 
-    /// Adds one more segment to a shape of `len`.
+    /// Extends a prefix of `len` segments by one segment.
     fn advance(&self, walk: &Walk, len: usize, next: &mut Vec<Walk>) {
         let wanted = self.wanted[walk.at];
         let segment = Some(wanted).filter(|wanted| !is_wildcard(wanted));
@@ -193,7 +193,8 @@ impl Search<'_> {
         self.enter(Walk { at, live, taken }, len + 1, next);
     }
 
-    /// Adds a walk, and those behind each `#` that stands for nothing, unless they end in names that are too long.
+    /// Queues a prefix and its variants in which a `#` matches nothing, skipping those that lead to overlong
+    /// names.
     fn enter(&self, mut walk: Walk, len: usize, walks: &mut Vec<Walk>) {
         loop {
             let behind = self.wanted[walk.at..].iter().filter(|segment| **segment != "#").count();
@@ -211,7 +212,7 @@ impl Search<'_> {
         walk.live.iter().any(|(number, at)| self.rules[*number].is_at_end(*at))
     }
 
-    /// A shape in full: what is left of the wanted pattern follows, with nothing in the place of a `#`.
+    /// Completes a prefix with the rest of the wanted pattern, omitting every `#`.
     fn shape(&self, walk: &Walk, len: usize) -> String {
         let taken = walk.taken[..len].iter().map(|at| self.wanted[usize::from(*at)]);
         let taken = taken.map(|segment| if is_wildcard(segment) { "*" } else { segment });

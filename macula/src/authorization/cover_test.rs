@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The longest names of the small worlds below.
+/// Maximum number of segments in the exhaustive tests.
 const SEGMENTS_MAX: usize = 5;
 
 fn rules(patterns: &[String]) -> Vec<Rule> {
@@ -20,7 +20,7 @@ fn uncovered_by(patterns: &[&str], wanted: &str) -> Option<String> {
     search(&rules(&patterns), wanted, NAME_SEGMENTS_MAX).0
 }
 
-/// Every name with up to [`SEGMENTS_MAX`] segments, of which no rule spells out `x`.
+/// Returns every name of up to [`SEGMENTS_MAX`] segments from `a`, `b` and `x`. No rule mentions `x`.
 fn names() -> Vec<macula_proto::Name> {
     let mut names: Vec<String> = ["a", "b", "x"].map(String::from).into();
     let mut from = 0;
@@ -70,7 +70,7 @@ fn names_end_after_sixteen_segments() {
 
 #[test]
 fn the_worst_pattern_has_a_bound() {
-    // These rules tell every shape from every other, and only together match all.
+    // These rules distinguish all shapes, and cover the pattern only in combination.
     let ladder = (1..=NAME_SEGMENTS_MAX).map(|len| vec!["*"; len].join("."));
     let from_the_end = (0..14).map(|behind| format!("#.a{}", ".*".repeat(behind)));
     let rules = rules(&ladder.chain(from_the_end).collect::<Vec<_>>());

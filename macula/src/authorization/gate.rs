@@ -1,10 +1,10 @@
-//! [`NodeGate`]: what all layers of a node ask before they do something for a peer, or for this node itself.
+//! The access check that every layer runs before acting for a peer or for the local node.
 //!
 //! ```text
-//!   revoked, not certified, not in the realm? ──► the policy ──► the program's own gate ──► refused: counted and logged
+//!   certificate (revoked? missing? other realm?) ──► policy ──► application's gate
 //! ```
 //!
-//! It also seals what the node leaves with others for the members of a realm.
+//! Denials are counted and logged. The gate also seals directory records with the keys of their realm.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -26,26 +26,27 @@ use crate::mesh::Standing;
 use crate::realm_keys::Seals;
 use crate::refusals::Refusals;
 
-/// The rights to what the group of a realm keeps.
+/// Rights to the objects of a realm's consensus group.
 const OF_GROUPS: [Right; 3] = [Right::Elect, Right::Lock, Right::Log];
 
-/// What the refusals of a policy end with.
+/// Suffix that identifies a denial by the policy.
 const BY_POLICY: &str = " allows it)";
 
-/// The rights to shared state and retained values.
+/// Rights to shared state and retained values.
 const OF_STATE: [Right; 3] = [Right::State, Right::Subscribe, Right::Publish];
 
+/// A [`Gate`] that checks a node's certificate, then the policy, then the application's own gate.
 pub(crate) struct NodeGate {
     standings: Arc<dyn Standings>,
-    /// Without one, everything is allowed.
+    /// `None` allows everything.
     policy: ArcSwapOption<Policy>,
-    /// Counts the policies.
+    /// Incremented whenever the policy is replaced.
     generation: AtomicU64,
-    /// The gate of the program that this node is part of.
+    /// The embedding application's gate.
     program: Arc<dyn Gate>,
     pub(crate) seals: Seals,
     refusals: Refusals,
-    /// Refusals to other nodes, by who decided them.
+    /// Denials of other nodes, by the stage that denied them.
     decided: Family<RefusedBy, Counter>,
 }
 
@@ -54,38 +55,38 @@ struct RefusedBy {
     by: &'static str,
 }
 
-/// Who refused something.
+/// The stage that denied a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Refuser {
-    /// Its certificate was revoked.
+    /// The node's certificate was revoked.
     Revocation,
-    /// The mesh is closed, and it has no certificate.
+    /// The mesh is closed and the node has no certificate.
     Authority,
-    /// Its certificate names other realms.
+    /// The node's certificate does not include the realm.
     Realm,
     Policy,
     Program,
 }
 
-/// What the policy is asked.
+/// A request, classified for the policy check.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Question<'a> {
     Name(Right, &'a str),
-    /// To store a record at a directory key, which does not tell its realm. The policy has no say.
+    /// Storing a directory record, whose key does not reveal its realm. Not subject to the policy.
     Announce,
-    /// To be in the realm, or what each node of it may do. The policy has no say.
+    /// Entering the realm, or an action open to all of its members. Not subject to the policy.
     Enter,
-    /// To use any election, lock or log. Which one is asked next.
+    /// Using any election, lock or log. The specific object is checked separately.
     Coordinate,
-    /// To be a voter, or to have the voters changed.
+    /// Voting, or changing the set of voters.
     Govern,
-    /// To keep shared state for others.
+    /// Replicating shared state.
     Keep,
-    /// Something that no policy knows.
+    /// An unknown action, which every policy denies.
     Other,
 }
 
-/// The roles that a certificate names.
+/// The roles in a node's certificate.
 #[derive(Default)]
 struct Roles(Option<Arc<Claims>>);
 
@@ -106,29 +107,28 @@ impl NodeGate {
         self.refusals.register(registry);
         registry.register(
             "refusals_decided",
-            "What was refused to other nodes, by who decided it: revocation, authority, realm, policy or program",
+            "Requests of other nodes that were denied, by stage: revocation, authority, realm, policy or program",
             self.decided.clone(),
         );
     }
 
-    /// The policy in force.
     pub(super) fn policy(&self) -> Option<Arc<Policy>> {
         self.policy.load_full()
     }
 
-    /// Puts another policy in force, or none.
+    /// Replaces or removes the policy.
     pub(super) fn enforce(&self, policy: Option<Arc<Policy>>) {
         self.policy.store(policy);
-        // Behind the change: who remembers an answer remembers it with the number from before.
+        // Incremented after the store, so that a stale answer is always cached under the old generation.
         self.generation.fetch_add(1, SeqCst);
     }
 
-    /// Counts the policies: who remembers an answer of one asks again when this has changed.
+    /// Returns a counter that grows whenever the policy is replaced, for invalidating cached answers.
     pub(super) fn policy_generation(&self) -> u64 {
         self.generation.load(SeqCst)
     }
 
-    /// Whether somebody has a right to a name, or to all names that a pattern matches.
+    /// Returns whether `who` has `right` to a name, or to every name that a pattern matches.
     pub(super) fn allows(&self, who: &Principal, realm: &Realm, right: Right, names: &str) -> bool {
         let (id, roles) = match who {
             Principal::Node(id) => match self.roles(id, Some(realm)) {
@@ -142,7 +142,7 @@ impl NodeGate {
             && id.is_none_or(|id| self.program_allows(id, realm, right, names))
     }
 
-    /// Whether somebody may do something, and who or what decides it.
+    /// Decides a request and reports the rule or stage responsible.
     pub(super) fn explain(&self, who: &Principal, realm: &Realm, permission: &Permission) -> Explanation {
         let roles = match who {
             Principal::Node(id) => match self.roles(id, Some(realm)) {
@@ -170,7 +170,7 @@ impl NodeGate {
         let name = names.parse::<Name>();
         let object = match (right, &name) {
             (Right::Subscribe, _) => return check(Action::Subscribe(names)),
-            // It is asked for single names alone.
+            // The application's gate takes only exact names for the other rights.
             (_, Err(_)) => return true,
             (Right::Publish, Ok(name)) => return check(Action::Publish(name)),
             (Right::Call, Ok(name)) => return check(Action::Call(name)),
@@ -183,7 +183,7 @@ impl NodeGate {
         check(Action::Coordinate) && self.program.check_object(peer, realm, object).is_ok()
     }
 
-    /// The roles that a node's certificate names, if it may be in the realm.
+    /// Returns the roles in a node's certificate, or an error if the node may not be in `realm`.
     fn roles(&self, id: &NodeId, realm: Option<&Realm>) -> Result<Roles, Refuser> {
         match self.standings.standing(id) {
             Standing::Open => Ok(Roles::default()),
@@ -196,7 +196,7 @@ impl NodeGate {
         }
     }
 
-    /// Asks everybody but the program.
+    /// Checks the certificate and the policy, but not the application's gate.
     fn judge(&self, peer: NodeId, realm: &Realm, question: Question<'_>) -> Result<(), Refuser> {
         let roles = self.roles(&peer, Some(realm).filter(|_| question != Question::Announce))?;
         let policy = self.policy.load();
@@ -206,7 +206,7 @@ impl NodeGate {
         let is_allowed = match question {
             Question::Name(right, name) => policy.allows(&who, roles, realm, right, name),
             Question::Announce | Question::Enter => true,
-            // Members of the group ask such questions on their own.
+            // Group members make these requests on their own behalf.
             Question::Coordinate => {
                 policy.allows_some(&who, roles, realm, &OF_GROUPS)
                     || policy.may_keep(&who, roles, realm, Right::Log, &OF_GROUPS)
@@ -218,7 +218,7 @@ impl NodeGate {
         if is_allowed { Ok(()) } else { Err(Refuser::Policy) }
     }
 
-    /// The same, in words.
+    /// Like [`evaluate`](Self::evaluate), but describes a denial in its error.
     fn decide(
         &self,
         peer: NodeId,
@@ -235,7 +235,7 @@ impl NodeGate {
         })
     }
 
-    /// The sections of the policy that apply to a node.
+    /// Formats the policy sections that apply to a node, for use in a denial.
     fn sections(&self, peer: NodeId) -> String {
         let roles = self.roles(&peer, None).unwrap_or_default();
         let sections = self.policy().map(|policy| policy.sections(&Principal::Node(peer), roles.as_slice()));
@@ -244,7 +244,7 @@ impl NodeGate {
     }
 }
 
-/// A refusal says why, behind the action.
+/// Denials append their reason to the description of the action.
 impl Gate for NodeGate {
     fn check(&self, access: Access<'_>) -> Result<(), Forbidden> {
         self.decide(access.peer, access.realm, Question::of(access.action), &access.action)?;
@@ -261,7 +261,8 @@ impl Gate for NodeGate {
         self.program.check_further(access)
     }
 
-    /// If the program's gate does not count, nobody may remember its answers. All else is counted all the same.
+    /// Adds to the application's generation, so an uncounted gate stays uncounted while other changes remain
+    /// visible.
     fn generation(&self) -> u64 {
         let own = self.standings.generation() + self.generation.load(SeqCst) + self.seals.generation();
         self.program.generation().wrapping_add(own)
@@ -288,7 +289,7 @@ impl Gate for NodeGate {
 }
 
 impl Refuser {
-    /// Its name in metrics.
+    /// Returns the metric label.
     const fn word(self) -> &'static str {
         match self {
             Self::Revocation => "revocation",
@@ -299,14 +300,14 @@ impl Refuser {
         }
     }
 
-    /// As it stands in the log, and in what the refused one is told.
+    /// Returns the reason that is logged and sent to the peer.
     const fn reason(self) -> &'static str {
         match self {
             Self::Revocation => "its certificate was revoked",
             Self::Authority => "the mesh is closed, and no certificate of this node is known",
             Self::Realm => "its certificate does not name this realm",
             Self::Policy => "no rule of the policy allows it",
-            Self::Program => "the program that this node is part of refuses it",
+            Self::Program => "the application that embeds this node refuses it",
         }
     }
 }

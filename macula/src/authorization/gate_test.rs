@@ -11,7 +11,6 @@ const OTHER: NodeId = NodeId::from_bytes([2; 32]);
 const REVOKED: NodeId = NodeId::from_bytes([3; 32]);
 const STRANGER: NodeId = NodeId::from_bytes([4; 32]);
 
-/// A closed mesh.
 struct Closed(BTreeMap<NodeId, Standing>);
 
 impl Closed {
@@ -35,7 +34,7 @@ impl Standings for Closed {
     }
 }
 
-/// Refuses one topic, and remembers what it was asked.
+/// Denies one topic and records every request.
 #[derive(Default)]
 struct Program(Mutex<Vec<String>>);
 
@@ -78,11 +77,11 @@ fn standing_comes_before_the_policy_and_brings_roles() {
         assert_eq!(may(&gate, peer, realm, publish), is_allowed, "{} in {realm}", peer.short());
     }
     assert!(may(&gate, SENSOR, "home", Action::Coordinate));
-    assert!(!may(&gate, OTHER, "home", Action::Coordinate), "no election, lock or log is for it");
+    assert!(!may(&gate, OTHER, "home", Action::Coordinate), "it has no right to any election, lock or log");
     let home = "home".parse().unwrap();
     assert!(gate.check_object(SENSOR, &home, Object::Log("a")).is_ok());
     assert!(gate.check_object(SENSOR, &home, Object::Lock("a")).is_err());
-    // A directory key does not tell its realm.
+    // A directory key does not reveal its realm.
     let announce = Action::Announce(Key::from(SENSOR));
     assert!(may(&gate, SENSOR, "default", announce));
     assert!(!may(&gate, REVOKED, "default", announce));
@@ -128,9 +127,9 @@ fn answers_may_be_remembered_until_the_generation_grows() {
     assert!(may(&gate, SENSOR, "home", Action::Govern), "without a policy everything is allowed");
     let uncounted = NodeGate::new(Arc::new(OpenMesh), Arc::<Program>::default(), Events::default());
     let before = uncounted.generation();
-    assert!(before >= UNCOUNTED, "the program may answer differently each time");
+    assert!(before >= UNCOUNTED, "the application's answers cannot be cached");
     uncounted.enforce(None);
-    assert!(uncounted.generation() > before, "other changes are noticed all the same");
+    assert!(uncounted.generation() > before, "other changes are still visible");
 }
 
 #[test]

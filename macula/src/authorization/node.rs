@@ -1,4 +1,4 @@
-//! The policy of a running node, for programs.
+//! The policy methods of [`Node`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,27 +8,27 @@ use macula_proto::Realm;
 use super::{Explanation, Permission, Policy, Principal, Right};
 use crate::Node;
 
-/// Which policy a node holds itself and others to.
+/// The state of a node's policy.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct PolicyStatus {
-    /// The policy in force; `None`: everything is allowed.
+    /// The active policy. `None` means that everything is allowed.
     pub policy: Option<Arc<Policy>>,
-    /// For how long it has been in force.
+    /// How long the policy has been active.
     pub since: Option<Duration>,
-    /// Why the file as it is now is not in force. The policy from before is.
+    /// The error from the latest reload of the policy file, if it failed. The previous policy stays active.
     pub trouble: Option<String>,
 }
 
-/// Who may do what.
+/// Access control.
 impl Node {
-    /// The policy in force.
+    /// Returns the active policy and its status.
     pub fn policy(&self) -> PolicyStatus {
         self.inner.authorization.status()
     }
 
-    /// Holds this node and others to another policy, at once; `None` allows everything. A file that `security.policy_file`
-    /// names is not followed any more.
+    /// Replaces the policy that this node applies to itself and its peers, with immediate effect. `None`
+    /// allows everything. The file in `security.policy_file` is no longer watched.
     ///
     /// ```
     /// use macula::authorization::Policy;
@@ -47,7 +47,8 @@ impl Node {
         self.inner.authorization.set(policy);
     }
 
-    /// Whether somebody has a right to a name, or to all names that a pattern matches: for programs that let users in and ask often.
+    /// Returns whether `who` has `right` to a name, or to every name that a pattern matches. Intended for
+    /// applications that authorize their own users on every request.
     ///
     /// ```
     /// use macula::authorization::{Policy, Right};
@@ -67,12 +68,14 @@ impl Node {
         self.inner.authorization.gate.allows(who, realm, right, names)
     }
 
-    /// Grows whenever another policy comes into force: whoever remembers what one [allows](Self::allows) asks again then.
+    /// Returns a counter that grows whenever the policy is replaced. Use it to invalidate cached results of
+    /// [`allows`](Self::allows).
     pub fn policy_generation(&self) -> u64 {
         self.inner.authorization.gate.policy_generation()
     }
 
-    /// Whether somebody may do something here, and which rule decides it. The roles in a node's certificate count.
+    /// Decides whether `who` has a permission on this node, and reports the rules responsible. Roles in a
+    /// node's certificate are taken into account.
     pub fn explain(&self, who: &Principal, realm: &Realm, permission: &Permission) -> Explanation {
         self.inner.authorization.gate.explain(who, realm, permission)
     }

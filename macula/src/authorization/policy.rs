@@ -1,4 +1,4 @@
-//! [`Policy`]: what each principal may do.
+//! The compiled form of a policy, and its evaluation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -12,78 +12,58 @@ use super::rights::ADMIN;
 use super::{AdminLevel, DecidingRule, Explanation, Permission, Principal, Right};
 use crate::config::{self, ConfigError, ConfigErrors, Origin};
 
-/// Says who may do what. What it does not allow is forbidden; docs/POLICY.md shows how to write one.
-///
-/// ```
-/// use macula::Realm;
-/// use macula::authorization::{Permission, Policy};
-///
-/// let text = "[everybody]\nsubscribe = [\"weather.#\"]\n[role.sensor]\npublish = [\"home.*.temperature\"]\n";
-/// let policy = Policy::parse("policy.toml", text)?;
-/// let may = |who: &str, right, object| {
-///     let permission = Permission::new(right, object).unwrap();
-///     policy.explain(&who.parse().unwrap(), &[], &Realm::default(), &permission)
-/// };
-/// assert!(may("role:sensor", "publish", "home.hall.temperature").is_allowed);
-/// assert!(may("role:sensor", "subscribe", "weather.*.wind").is_allowed);
-/// assert!(!may("role:sensor", "subscribe", "#").is_allowed, "not all that it matches is allowed");
-/// # Ok::<(), macula::ConfigErrors>(())
-/// ```
+/// A set of rules that grant rights to principals. Anything not granted is denied.
 #[derive(Clone, Debug)]
 pub struct Policy {
     path: Arc<PathBuf>,
     grants: Vec<Grant>,
     everybody: Vec<GrantNumber>,
     roles: BTreeMap<String, Vec<GrantNumber>>,
-    /// Nodes and users, with what their roles are granted.
+    /// Grants of nodes and users, including those of their roles.
     holders: BTreeMap<Principal, Vec<GrantNumber>>,
     digest: Digest,
     warnings: Vec<String>,
 }
 
-/// The beginning of a hash of all that a policy says.
+/// A truncated hash of a policy's rules.
 type Digest = [u8; 8];
 
-/// A place in [`Policy::grants`].
+/// An index into [`Policy::grants`].
 type GrantNumber = usize;
 
-/// What one section of the file allows.
+/// The rights granted by one section of the file.
 #[derive(Clone, Debug)]
 pub(super) struct Grant {
-    /// As it stands in the file: `[role.sensor]`.
+    /// The section header, such as `[role.sensor]`.
     pub(super) section: String,
-    /// Whether nodes may have it, and not only users.
+    /// Whether the section can apply to nodes, and not only to users.
     pub(super) is_for_nodes: bool,
-    /// `None`: in all.
+    /// The realms in which the section applies, or `None` for all.
     pub(super) realms: Option<Vec<Realm>>,
-    /// By [`Right`].
+    /// Indexed by [`Right`].
     pub(super) rules: [Vec<Rule>; Right::ALL.len()],
-    /// Whether they allow every name, by [`Right`].
+    /// Whether the rules cover every name, indexed by [`Right`].
     are_all: [bool; Right::ALL.len()],
-    /// The level, and its line.
+    /// The admin level and its line number.
     pub(super) admin: Option<(AdminLevel, usize)>,
 }
 
-/// Whom a section is about.
+/// The principals that a section applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Holder {
     Everybody,
     One(Principal),
 }
 
-/// A section as it was read.
+/// A parsed section.
 pub(super) struct Section {
     pub(super) holder: Holder,
     pub(super) grant: Grant,
-    /// Names of roles that exist.
+    /// Roles assigned to the section's principal. Each has a section of its own.
     pub(super) roles: Vec<String>,
 }
 
 impl Policy {
-    /// Reads a file: UTF-8, or UTF-16 with a byte-order mark.
-    ///
-    /// # Errors
-    /// Everything that is wrong with it, each with its line and what to write instead.
     pub fn read(path: impl AsRef<Path>) -> Result<Self, ConfigErrors> {
         let path = path.as_ref();
         let text = config::read_text(path)
@@ -91,10 +71,10 @@ impl Policy {
         Self::parse(path, &text)
     }
 
-    /// Reads a policy that is already in memory; `path` is what messages call it.
+    /// Parses a policy with the default [`PolicyLoader`]. `path` is used only in messages.
     ///
     /// # Errors
-    /// As [`read`](Self::read).
+    /// Returns every mistake found, each with its line number.
     pub fn parse(path: impl Into<PathBuf>, text: &str) -> Result<Self, ConfigErrors> {
         let path = Arc::new(path.into());
         let (sections, warnings) = Reading::of(path.clone(), text)?;
@@ -131,12 +111,12 @@ impl Policy {
         Ok(policy)
     }
 
-    /// The file that it comes from.
+    /// Returns the path of the policy file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The number of its rules.
+    /// Returns the number of rules.
     pub fn len(&self) -> usize {
         let rules = |grant: &Grant| {
             grant.rules.iter().map(Vec::len).sum::<usize>() + usize::from(grant.admin.is_some())
@@ -144,29 +124,29 @@ impl Policy {
         self.grants.iter().map(rules).sum()
     }
 
-    /// Whether it allows nothing to anybody. No policy does that: a file without rules is an error.
+    /// Returns whether there are no rules. Always false, because parsing rejects a policy without rules.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Tells policies apart: those that say the same have the same digest, in whatever order and with whatever comments.
+    /// Returns a hash of the rules that ignores their order and any comments.
     pub const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// What may be a mistake, and is none for certain.
+    /// Returns likely mistakes that did not prevent parsing.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
-    /// The nodes and users that it names.
+    /// Returns the nodes and users that have a section.
     pub fn principals(&self) -> impl Iterator<Item = &Principal> {
         self.holders.keys()
     }
 
-    /// Whether somebody has a right to a name, or to all names that a pattern matches.
+    /// Returns whether `who` has `right` to a name, or to every name that a pattern matches.
     ///
-    /// `roles` are those that `who` has beside the ones in the file, as from its certificate.
+    /// `roles` are added to those that the file assigns, and usually come from a certificate.
     pub fn allows(&self, who: &Principal, roles: &[String], realm: &Realm, right: Right, name: &str) -> bool {
         let mut rules = self.rules(who, roles, realm, right);
         if name.contains(['*', '#']) {
@@ -175,7 +155,7 @@ impl Policy {
         Name::of(name).is_some_and(|name| rules.any(|rule| rule.matches(&name)))
     }
 
-    /// Whether somebody has any of these rights to anything.
+    /// Returns whether `who` has any of `rights` to at least one name.
     pub(super) fn allows_some(
         &self,
         who: &Principal,
@@ -186,8 +166,11 @@ impl Policy {
         self.granted(who, roles).any(|grant| grant.is_for(realm) && grant.has_some(rights))
     }
 
-    /// Whether a node may keep in a realm what others store under these rights. Keepers see all of it, so they need `all` to every name.
-    /// If the policy gives that to no node, those may that have any of the rights; if it gives none of them, every node may: somebody has to.
+    /// Returns whether a node may replicate the data that `rights` protect in a realm.
+    ///
+    /// Replicas see all of the data, so they need the right `all` to every name. If the policy grants that to
+    /// no node, any of `rights` suffices. If it grants none of those either, every node qualifies, since the
+    /// data needs replicas.
     pub(super) fn may_keep(
         &self,
         who: &Principal,
@@ -203,7 +186,7 @@ impl Policy {
         !of_nodes().any(|grant| grant.has_some(rights)) || self.allows_some(who, roles, realm, rights)
     }
 
-    /// Whether somebody may do something, and which rules decide it. `roles` are as for [`allows`](Self::allows).
+    /// Decides a request and reports the rules responsible. `roles` is as for [`allows`](Self::allows).
     pub fn explain(
         &self,
         who: &Principal,
@@ -218,7 +201,7 @@ impl Policy {
         Explanation::of(self.path(), permission, rules, missing, &self.sections(who, roles))
     }
 
-    /// The sections that apply to somebody, as in `[role.sensor]`.
+    /// Returns the headers of the sections that apply to `who`.
     pub(super) fn sections(&self, who: &Principal, roles: &[String]) -> Vec<String> {
         let mut sections = Vec::new();
         for grant in self.granted(who, roles) {
@@ -229,7 +212,7 @@ impl Policy {
         sections
     }
 
-    /// The rules that allow something; if none does, a shape of names that is not allowed.
+    /// Returns the rules that allow `names`, or else a pattern for names that are not allowed.
     fn deciding(
         &self,
         who: &Principal,
@@ -279,7 +262,7 @@ impl Policy {
         granted.flat_map(move |grant| &grant.rules[right as usize])
     }
 
-    /// What applies to somebody, in any realm.
+    /// Returns the grants that apply to `who` in any realm.
     fn granted<'s>(&'s self, who: &'s Principal, roles: &'s [String]) -> impl Iterator<Item = &'s Grant> {
         let own = match who {
             Principal::Role(role) => self.roles.get(role),
@@ -314,7 +297,7 @@ fn digest(sections: &[Section]) -> Digest {
 }
 
 impl Grant {
-    /// One that allows nothing.
+    /// Creates an empty grant.
     pub(super) fn new(section: String, is_for_nodes: bool) -> Self {
         let (rules, are_all) = Default::default();
         Self { section, is_for_nodes, realms: None, rules, are_all, admin: None }

@@ -112,7 +112,7 @@ fn keepers_may_see_all_unless_no_node_may() {
     assert_eq!([may_keep(all, &[]), may_keep(all, &["some"]), may_keep(all, &["all"])], [false, false, true]);
     let of_a_user = &format!("{some}[user.y]\nstate = [\"#\"]\n");
     assert_eq!([may_keep(of_a_user, &[]), may_keep(of_a_user, &["some"])], [false, true]);
-    assert!(may_keep("[role.other]\npublish = [\"a\"]\n", &[]), "somebody has to");
+    assert!(may_keep("[role.other]\npublish = [\"a\"]\n", &[]), "the data needs replicas");
 }
 
 #[test]

@@ -1,17 +1,17 @@
-//! Whom a policy is about: [`Principal`].
+//! The nodes, users and roles that a policy applies to.
 
 use std::fmt;
 use std::str::FromStr;
 
 use macula_proto::NodeId;
 
-/// Longest name of a role, in bytes: certificates hold no longer ones.
+/// Maximum length of a role name, which is the limit in certificates.
 const ROLE_BYTES_MAX: usize = 63;
 
-/// Longest name of a user, in bytes.
+/// Maximum length of a user name.
 const USER_BYTES_MAX: usize = 255;
 
-/// Somebody who may do things, written as `node:ID`, `user:NAME` or `role:NAME`.
+/// A subject of access control, written as `node:ID`, `user:NAME` or `role:NAME`.
 ///
 /// ```
 /// use macula::authorization::Principal;
@@ -25,30 +25,30 @@ const USER_BYTES_MAX: usize = 255;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Principal {
-    /// A node, which proves its id with its key.
+    /// A node, authenticated by its key.
     Node(NodeId),
-    /// A client of a gateway, or the owner of a token. The node that let it in vouches for its name.
+    /// A gateway client or token owner, authenticated by the node that it connects to.
     User(String),
-    /// Anybody who has this role.
+    /// Any principal with this role.
     Role(String),
 }
 
-/// Why a text names no principal.
+/// An error from parsing a [`Principal`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PrincipalError {
-    /// It has none of the three beginnings.
-    #[error("`{0}` names nobody: write node:ID, user:NAME or role:NAME")]
+    /// The text does not start with `node:`, `user:` or `role:`.
+    #[error("`{0}` is not a principal: write node:ID, user:NAME or role:NAME")]
     Kind(String),
-    /// A node is named by its id alone.
+    /// The node id is invalid. Node names are not accepted.
     #[error(
-        "`{0}` is not the id of a node: an id has 52 characters, as `macula_ctl members -o json` prints it. Names of nodes prove nothing"
+        "`{0}` is not the id of a node: an id has 52 characters, as printed by `macula_ctl members -o json`. Node names are not authenticated"
     )]
     Node(String),
-    /// A character or length that no user's name has.
+    /// The user name is empty, too long or contains a control character.
     #[error("`{}` is not a user: a name has 1 to {USER_BYTES_MAX} bytes and no control characters", .0.escape_debug())]
     User(String),
-    /// A character or length that no role's name has.
+    /// The role name is empty, too long or contains an invalid character.
     #[error(
         "`{}` is not a role: a name has 1 to {ROLE_BYTES_MAX} characters of A-Z, a-z, 0-9, `.`, `_` and `-`",
         .0.escape_debug()

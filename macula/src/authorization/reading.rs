@@ -1,19 +1,19 @@
-//! Reads the file of a policy. Each mistake is reported with its line, the rule that it breaks and what to write instead.
+//! Parser for policy files. Each error includes its line number and a suggested fix.
 //!
 //! ```toml
 //! [everybody]                  # all nodes and users
 //! subscribe = ["weather.#"]
 //!
-//! [role.sensor]                # whoever has this role
+//! [role.sensor]                # principals with this role
 //! publish = ["home.*.temperature"]
 //!
 //! [user.anna]                  # or [node.ID]
 //! roles = ["sensor"]
-//! realms = ["home"]            # where these rules count; by default in all
+//! realms = ["home"]            # where these rules apply; all realms by default
 //! call = ["lights.*"]
 //! ```
 //!
-//! `[ID]`, without `node.`, is a node as well.
+//! `[ID]` is short for `[node.ID]`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -34,29 +34,28 @@ use crate::config::{self, ConfigError, ConfigErrors, Origin, nearest};
 const ROLES: &str = "roles";
 const REALMS: &str = "realms";
 
-/// What each kind of section is about.
-const HOLDERS: &str = "write `[role.NAME]` for those who have a role, `[node.ID]` for a node, `[user.NAME]` for a user, and \
+/// Hint that lists the kinds of section.
+const HOLDERS: &str = "write `[role.NAME]` for a role, `[node.ID]` for a node, `[user.NAME]` for a user, and \
                        `[everybody]` for all";
 
-/// A file that is being read.
 pub(super) struct Reading {
     path: Arc<PathBuf>,
-    /// Where each line ends.
+    /// Byte offsets of the line breaks.
     line_ends: Vec<usize>,
-    /// With their lines.
+    /// Errors with their line numbers, for sorting.
     errors: Vec<(usize, ConfigError)>,
     warnings: Vec<(usize, String)>,
     sections: Vec<Section>,
-    /// Roles that have a section, with its line and whether anybody in the file has them.
+    /// Roles that have a section, with its line number and whether the file assigns the role.
     roles: BTreeMap<String, (usize, bool)>,
-    /// Roles that nodes and users are said to have, with the lines.
+    /// Role assignments of nodes and users, with their line numbers.
     given: Vec<(usize, String)>,
 }
 
 type Name<'t> = Spanned<Cow<'t, str>>;
 
 impl Reading {
-    /// The sections of a file, and warnings.
+    /// Parses `text` into its sections and warnings.
     pub(super) fn of(path: Arc<PathBuf>, text: &str) -> Result<(Vec<Section>, Vec<String>), ConfigErrors> {
         let (table, unreadable) = config::parse_toml(text);
         let mut reading = Self {
@@ -87,7 +86,7 @@ impl Reading {
         Ok((reading.sections, reading.warnings.into_iter().map(|(_, warning)| warning).collect()))
     }
 
-    /// Something at the top of the file: a section, or several of one kind.
+    /// Parses a top-level entry, which is one section or a table of sections of one kind.
     fn top(&mut self, name: &Name<'_>, content: &Spanned<DeValue<'_>>) {
         let line = self.line(name.span().start);
         let name = &**name.get_ref();
@@ -96,14 +95,14 @@ impl Reading {
             "role" | "roles" => Principal::role,
             "node" | "nodes" => Principal::node,
             "user" | "users" => Principal::user,
-            // As it stands in the specification, and as commands write it.
+            // A bare node id, or a principal in its command-line form.
             _ => match name.parse::<NodeId>().map(Principal::Node).or_else(|_| name.parse()) {
                 Ok(one) => return self.sections_of(&Holder::One(one), line, content),
                 Err(error) => return self.unknown_section(name, line, content, &error),
             },
         };
         let DeValue::Table(named) = content.get_ref() else {
-            return self.error(line, format!("`{name}` is no section: {HOLDERS}"));
+            return self.error(line, format!("`{name}` is not a section: {HOLDERS}"));
         };
         for (name, content) in named {
             let line = self.line(name.span().start);
@@ -123,14 +122,14 @@ impl Reading {
     ) {
         if !matches!(content.get_ref(), DeValue::Table(_) | DeValue::Array(_)) || is_key(name) {
             return self
-                .error(line, format!("`{name}` belongs into a section, which begins above it: {HOLDERS}"));
+                .error(line, format!("`{name}` must be inside a section: {HOLDERS}"));
         }
         match error {
             PrincipalError::Kind(_) if Principal::role(name).is_ok() => {
                 self.error(
                     line,
                     format!(
-                        "unknown section `[{name}]`: if it is a role, write `[role.{name}]`; else {HOLDERS}"
+                        "unknown section `[{name}]`: if it is a role, write `[role.{name}]`; otherwise {HOLDERS}"
                     ),
                 );
             }
@@ -139,7 +138,7 @@ impl Reading {
         }
     }
 
-    /// One section, or several with the same name: `[[role.sensor]]`.
+    /// Parses one section, or an array of sections such as `[[role.sensor]]`.
     fn sections_of(&mut self, holder: &Holder, line: usize, content: &Spanned<DeValue<'_>>) {
         if let Holder::One(Principal::Role(role)) = holder {
             self.roles.entry(role.clone()).or_insert((line, false));
@@ -163,7 +162,7 @@ impl Reading {
 
     fn no_section(&mut self, holder: &Holder, line: usize) {
         let name = shown(holder);
-        self.error(line, format!("expected a section: write `{name}`, and below it what is allowed, as in `publish = [\"home.*\"]`"));
+        self.error(line, format!("expected a section: write `{name}`, followed by rules such as `publish = [\"home.*\"]`"));
     }
 
     fn section(&mut self, holder: &Holder, line: usize, keys: &DeTable<'_>) {
@@ -198,7 +197,7 @@ impl Reading {
             }
         }
         if grant.admin.is_some() && grant.realms.is_some() {
-            self.error(line, "`admin` counts in all realms: write it into a section without `realms`");
+            self.error(line, "`admin` applies to all realms: put it in a section without `realms`");
         }
         let is_empty = grant.rules.iter().all(Vec::is_empty) && grant.admin.is_none();
         if is_empty && roles.is_empty() {
@@ -213,16 +212,16 @@ impl Reading {
             let one = one.to_string();
             let (kind, name) = one.split_once(':').unwrap_or_default();
             let advice = format!("a name with a dot needs quotes, as in `[{kind}.\"{name}.{key}\"]`");
-            return self.error(line, format!("`{key}` is no key of `{section}`: {advice}"));
+            return self.error(line, format!("`{key}` is not a key of `{section}`: {advice}"));
         }
         let advice = match nearest(key, keys()) {
             Some(near) => format!("did you mean `{near}`?"),
-            None => format!("it may have {}", keys().collect::<Vec<_>>().join(", ")),
+            None => format!("valid keys are {}", keys().collect::<Vec<_>>().join(", ")),
         };
         self.error(line, format!("unknown key `{key}` in `{section}`: {advice}"));
     }
 
-    /// The texts of a list, or a single one, as `read` understands them.
+    /// Parses a string or a list of strings with `read`, recording any errors.
     fn all<T>(
         &mut self,
         key: &str,
@@ -238,7 +237,7 @@ impl Reading {
             let line = self.line(item.span().start);
             let one = match item.get_ref() {
                 DeValue::String(text) => read(text, line),
-                _ => Err(format!("expected a list of texts, as in `{key} = [{}]`", example(key))),
+                _ => Err(format!("expected a list of strings, as in `{key} = [{}]`", example(key))),
             };
             match one {
                 Ok(one) => all.push(one),
@@ -253,13 +252,13 @@ impl Reading {
         if level.is_none() {
             self.error(
                 line,
-                "`admin` is `\"viewer\"`, who sees everything, or `\"operator\"`, who also changes it",
+                "`admin` must be `\"viewer\"` (read-only) or `\"operator\"` (full access)",
             );
         }
         level.map(|level| (level, line))
     }
 
-    /// Every role that somebody has needs a section, and somebody should have each of them.
+    /// Reports assigned roles that have no section, and warns about roles that are never assigned.
     fn compare_roles(&mut self) {
         for (line, role) in std::mem::take(&mut self.given) {
             if let Some((_, is_given)) = self.roles.get_mut(&role) {
@@ -268,7 +267,7 @@ impl Reading {
             }
             let near = nearest(&role, self.roles.keys().map(String::as_str));
             let advice = near.map_or_else(
-                || format!("write `[role.{role}]`, and below it what is allowed"),
+                || format!("write `[role.{role}]`, followed by its rules"),
                 |near| format!("did you mean `{near}`?"),
             );
             self.error(line, format!("there is no role `{role}`: {advice}"));
@@ -279,17 +278,17 @@ impl Reading {
             let names = names.join(", ");
             self.warn(
                 line,
-                format!("only certificates can give these roles, as nobody in this file has them: {names}"),
+                format!("only certificates can grant these roles, as no node or user in this file has them: {names}"),
             );
         }
     }
 
-    /// An empty file is rather one that was not written to its end than one that forbids everything.
+    /// Rejects a file without rules, which is more likely to be half-written than meant to deny everything.
     fn look_for_rules(&mut self) {
         let is_empty =
             |Section { grant, .. }: &Section| grant.rules.iter().all(Vec::is_empty) && grant.admin.is_none();
         if self.errors.is_empty() && self.sections.iter().all(is_empty) {
-            self.error(1, format!("it allows nothing to anybody: {HOLDERS}, and below it what is allowed"));
+            self.error(1, format!("the policy has no rules: {HOLDERS}, followed by the rules"));
         }
     }
 
@@ -312,7 +311,7 @@ impl Reading {
     }
 }
 
-/// A section as it is written; an id by its beginning.
+/// Formats a section header, abbreviating node ids.
 fn shown(holder: &Holder) -> String {
     match holder {
         Holder::Everybody => "[everybody]".into(),

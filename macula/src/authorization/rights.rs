@@ -1,4 +1,4 @@
-//! What a policy can allow: [`Right`]s to names, and a level of administration.
+//! The rights and admin levels that a policy can grant.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,30 +7,30 @@ use macula_pubsub::{Pattern, PatternError};
 
 use crate::config::nearest;
 
-/// What a policy allows by patterns of names.
+/// A right that a policy grants for patterns of names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Right {
-    /// To publish to topics, and to clear their retained values.
+    /// Publish to topics and clear their retained values.
     Publish,
-    /// To subscribe to topics, and to read their retained values.
+    /// Subscribe to topics and read their retained values.
     Subscribe,
-    /// To call procedures.
+    /// Call procedures.
     Call,
-    /// To offer procedures.
+    /// Register procedures.
     Register,
-    /// To stand in elections.
+    /// Campaign in elections.
     Elect,
-    /// To take locks.
+    /// Acquire locks.
     Lock,
-    /// To append to logs, and to read and delete them.
+    /// Append to, read and delete logs.
     Log,
-    /// To read and change shared state.
+    /// Read and change shared state.
     State,
 }
 
 impl Right {
-    /// All of them.
+    /// Every right, in declaration order.
     pub const ALL: [Self; 8] = [
         Self::Publish,
         Self::Subscribe,
@@ -42,7 +42,7 @@ impl Right {
         Self::State,
     ];
 
-    /// The key that allows it in a policy.
+    /// Returns the key that grants this right in a policy file.
     pub const fn key(self) -> &'static str {
         match self {
             Self::Publish => "publish",
@@ -61,18 +61,18 @@ impl Right {
     }
 }
 
-/// What somebody may do to a node through its admin API.
+/// A level of access to a node's admin API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum AdminLevel {
-    /// See everything and change nothing.
+    /// Read-only access.
     Viewer,
-    /// See and change everything.
+    /// Full access.
     Operator,
 }
 
 impl AdminLevel {
-    /// Its name in a policy.
+    /// Returns the level's name in a policy file.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -85,10 +85,10 @@ impl AdminLevel {
     }
 }
 
-/// The key of an [`AdminLevel`] in a policy.
+/// The key that grants an [`AdminLevel`] in a policy file.
 pub(super) const ADMIN: &str = "admin";
 
-/// Something that may be allowed or not.
+/// An action to check against a policy.
 ///
 /// ```
 /// use macula::authorization::Permission;
@@ -102,27 +102,27 @@ pub(super) const ADMIN: &str = "admin";
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Permission {
-    /// A right to a name, or to all names that a pattern matches.
+    /// A right to a name, or to every name that a pattern matches.
     To(Right, Pattern),
-    /// To administrate nodes.
+    /// Access to the admin API.
     Admin(AdminLevel),
 }
 
-/// Why words name no permission.
+/// An error from [`Permission::new`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PermissionError {
-    /// There is no such right.
+    /// The right is unknown.
     #[error("there is no right to `{word}`{}", meant(word))]
     Right {
-        /// As given.
+        /// The text that was given.
         word: String,
     },
-    /// The name or pattern breaks a rule.
+    /// The name or pattern is invalid.
     #[error("{0}")]
     Pattern(#[from] PatternError),
-    /// There is no such level.
-    #[error("`{0}` is no level of administration: it is `viewer` or `operator`")]
+    /// The admin level is unknown.
+    #[error("`{0}` is not an admin level: use `viewer` or `operator`")]
     Level(String),
 }
 
@@ -135,10 +135,11 @@ fn meant(word: &str) -> String {
 }
 
 impl Permission {
-    /// The permission to do something, named as in a policy, to an object: a name, a pattern, or for `admin` a level.
+    /// Parses a permission. `right` is a key of the policy file, and `object` is a name, a pattern or, for
+    /// `admin`, a level.
     ///
     /// # Errors
-    /// [`PermissionError`] with what to write instead.
+    /// Returns a [`PermissionError`] that suggests a correction.
     pub fn new(right: &str, object: &str) -> Result<Self, PermissionError> {
         if right == ADMIN {
             let level = AdminLevel::of_word(object).map(Self::Admin);

@@ -1,4 +1,4 @@
-//! Where a node's policy comes from: a file, which is read again when it changes, or the program.
+//! Supplies a gate with its policy, either set directly or from a file that is reloaded when it changes.
 
 use std::path::{Path, PathBuf, absolute};
 use std::sync::{Arc, OnceLock};
@@ -16,40 +16,40 @@ use crate::followed::Followed;
 use crate::thread::Extras;
 use crate::{StartError, check};
 
-/// The policy of a node.
+/// Manages the policy of a [`NodeGate`].
 pub(crate) struct Authorization {
     pub(crate) gate: Arc<NodeGate>,
     source: Mutex<Source>,
     has_changed: Notify,
     clock: Arc<dyn Clock>,
     events: Events,
-    /// Who is told of each policy that comes into force.
+    /// Notified of every policy change.
     listener: OnceLock<Listener>,
 }
 
-/// Gets the digest of a policy, or `None` if there is none any more.
+/// Receives the new policy's digest, or `None` if the policy was removed.
 type Listener = Box<dyn Fn(Option<[u8; 8]>) + Send + Sync>;
 
 #[derive(Default)]
 struct Source {
     file: Option<PolicyFile>,
-    /// When the policy in force came into force.
+    /// When the active policy took effect.
     since: Option<Timestamp>,
 }
 
 struct PolicyFile {
     path: PathBuf,
-    /// What was in it when it was last judged.
+    /// The contents at the last load attempt.
     text: Text,
-    /// Why that is not in force.
+    /// The error from that attempt, if it failed.
     trouble: Option<String>,
 }
 
-/// What is in a file, or why it cannot be read.
+/// A file's contents, or the reason that it is unreadable.
 type Text = Result<String, String>;
 
 impl Authorization {
-    /// Without a policy.
+    /// Creates a source for `gate`, initially without a policy.
     pub(crate) fn new(
         standings: Arc<dyn Standings>,
         program: Arc<dyn Gate>,
@@ -62,7 +62,6 @@ impl Authorization {
         Self { gate, source, has_changed, clock, events, listener: OnceLock::new() }
     }
 
-    /// Takes the policy that the program brings, or else the configured one, and puts its gate in front of the program's.
     pub(crate) fn open(
         config: &Config,
         extras: &mut Extras,
@@ -87,7 +86,8 @@ impl Authorization {
         Ok(Arc::new(authorization))
     }
 
-    /// Tells this listener of the policy in force, and of each later one. There is one listener: the first.
+    /// Calls `listener` with the digest of the active policy, now and after every change. Only the first
+    /// listener is registered.
     pub(crate) fn tell(&self, listener: impl Fn(Option<[u8; 8]>) + Send + Sync + 'static) {
         let source = self.source.lock();
         let listener = self.listener.get_or_init(|| Box::new(listener));
@@ -95,21 +95,21 @@ impl Authorization {
         drop(source);
     }
 
-    /// Takes a policy from the program, or none, and follows no file any more.
+    /// Replaces or removes the policy, and stops watching any file.
     pub(crate) fn set(&self, policy: Option<Policy>) {
         self.enforce(&mut self.source.lock(), policy, None);
     }
 
-    /// Takes the policy from a file from now on; without one, everything is allowed.
+    /// Loads the policy from `path` and watches that file from now on. `None` removes the policy.
     ///
     /// # Errors
-    /// What is wrong with the file. Then nothing has changed.
+    /// Fails if the file is unreadable or invalid, leaving the active policy unchanged.
     pub(crate) fn use_file(&self, path: Option<&Path>) -> Result<(), ConfigErrors> {
         let Some(path) = path else {
             self.set(None);
             return Ok(());
         };
-        // Whatever directory the process goes to, and for people in other ones.
+        // An absolute path survives a change of working directory, and is unambiguous in messages.
         let path = absolute(path).unwrap_or_else(|_| path.into());
         let text = text_of(&path);
         let policy = read(&path, &text)?;
@@ -142,7 +142,8 @@ impl Authorization {
         self.has_changed.notify_one();
     }
 
-    /// Reads the file again when it changes, until `stop`. One that cannot be used changes nothing.
+    /// Reloads the file whenever it changes, until `stop` is cancelled. An invalid file leaves the active
+    /// policy in place.
     pub(crate) async fn follow(self: Arc<Self>, stop: CancellationToken) {
         let mut followed = Followed::new();
         loop {
@@ -158,7 +159,7 @@ impl Authorization {
                 () = next => {}
             }
             let Some(path) = path else { continue };
-            // The disk may be slow, and this thread carries the node's traffic.
+            // Keep disk access off the thread that handles the node's traffic.
             let looked = path.clone();
             let Ok(text) = tokio::task::spawn_blocking(move || text_of(&looked)).await else { continue };
             let now = (path, text);
@@ -168,7 +169,7 @@ impl Authorization {
         }
     }
 
-    /// Puts in force what is in the file, if it is another text than before.
+    /// Parses and applies `text` if it differs from the previous contents.
     async fn judge(&self, path: &Path, text: &Text) {
         let is_changed = |file: &PolicyFile| file.path == path && file.text != *text;
         if !self.source.lock().file.as_ref().is_some_and(is_changed) {
@@ -178,7 +179,7 @@ impl Authorization {
         let content = text.clone();
         let Ok(policy) = tokio::task::spawn_blocking(move || read(&at, &content)).await else { return };
         let mut source = self.source.lock();
-        // It may have been told of another one meanwhile.
+        // The source may have been replaced in the meantime.
         let Some(file) = source.file.as_mut().filter(|file| is_changed(file)) else { return };
         match policy {
             Ok(policy) => {
@@ -209,7 +210,7 @@ impl Authorization {
     }
 }
 
-/// A pipe can be read once, and whoever opens it again may wait for ever.
+/// Reads a regular file. Pipes are rejected, because reopening one could block forever.
 fn text_of(path: &Path) -> Text {
     match path.metadata() {
         Ok(found) if !found.is_file() => Err("it is not a regular file".into()),
@@ -274,22 +275,22 @@ mod tests {
                 tokio::time::advance(LOOK_INTERVAL).await;
                 tokio::task::spawn_blocking(|| ()).await.unwrap();
             }
-            panic!("never: {what}");
+            panic!("timed out waiting until {what}");
         };
         write("b");
         until("the new policy is in force", &|| may_publish(&authorization, "b")).await;
         fs::write(&path, "[everybody]\npublsh = []\n").unwrap();
-        until("the mistake is noted", &|| authorization.status().trouble.is_some()).await;
+        until("the error is reported", &|| authorization.status().trouble.is_some()).await;
         let trouble = authorization.status().trouble.unwrap();
         assert!(trouble.contains("policy.toml:2: unknown key `publsh`"), "{trouble}");
         assert!(may_publish(&authorization, "b"), "the old policy stays in force");
         fs::remove_file(&path).unwrap();
-        until("its loss is noted", &|| {
+        until("the missing file is reported", &|| {
             authorization.status().trouble.is_some_and(|why| why.contains("No such file"))
         })
         .await;
         write("a");
-        until("it is back", &|| may_publish(&authorization, "a")).await;
+        until("the file is loaded again", &|| may_publish(&authorization, "a")).await;
         assert_eq!(authorization.status().trouble, None);
         stop.cancel();
         follower.await.unwrap();

@@ -31,7 +31,7 @@ pub(super) struct CatchUpPlan {
     started: Timestamp,
     last_request: Option<Timestamp>,
     hint_interval: Duration,
-    /// Whether a handshake has failed since the last request.
+    /// Whether a handshake has failed since the last request, which hints at an outdated certificate.
     has_hint: bool,
 }
 
@@ -95,14 +95,15 @@ impl Keeper {
             outcome = self.catch_up_with(moved.collect()).await;
         }
         if let Err(error) = &outcome {
-            tracing::debug!(%error, "could not ask whether this node's certificate is out of date");
+            tracing::debug!(%error, "could not check whether this node's certificate is out of date");
         }
         let has_changed = matches!(outcome, Ok(true));
         plan.on_request(self.clock.now(), !has_changed && !is_unanswered(&outcome));
         has_changed
     }
 
-    /// Asks all of `issuers` at once, and keeps the first certificate that this node needs. Returns whether there was one.
+    /// Asks all `issuers` concurrently, and installs the first certificate that this node needs. Returns
+    /// whether there was one.
     pub(super) async fn catch_up_with(&self, issuers: Vec<Contact>) -> Result<bool, MeshError> {
         let mut requests = JoinSet::new();
         for issuer in issuers {
@@ -120,7 +121,7 @@ impl Keeper {
                         tracing::warn!(%error, "this node's certificate is out of date, and the new one cannot be used");
                     })?;
                     drop(one_at_a_time);
-                    tracing::info!(issuer = %issuer.short(), "this node's certificate was out of date: it has a new one");
+                    tracing::info!(issuer = %issuer.short(), "replaced this node's outdated certificate");
                     self.presence.join_peer(issuer).await;
                     return Ok(true);
                 }
@@ -135,7 +136,7 @@ impl Keeper {
     fn needs(&self, enrolled: &Enrolled) -> bool {
         let Some(theirs) = enrolled.authorities.last() else { return false };
         if Some(theirs) != self.current_authority().as_ref() {
-            // If this node knows that authority, it is the holder that is behind.
+            // If this node already knows that authority, the holder is the one that is out of date.
             return !self.notices.authorities().contains(theirs);
         }
         self.is_outdated()
@@ -154,7 +155,7 @@ mod tests {
     #[test]
     fn hints_are_acted_on_at_once_but_cannot_cause_a_flood() {
         let mut plan = CatchUpPlan::new(at(0));
-        assert!(!plan.is_due(at(9_000), None), "a healthy mesh asks nothing");
+        assert!(!plan.is_due(at(9_000), None), "a healthy mesh needs no requests");
         assert!(plan.is_due(at(3), Some(ALONE_INTERVAL)));
         let mut requests = Vec::new();
         for second in 100..300 {

@@ -1,4 +1,4 @@
-//! What operators do with the mesh of a running node.
+//! Operator actions: creating, joining and closing a mesh, and managing its tickets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +17,15 @@ use super::{AUTHORITY_ROLE, Invite, MeshError, Refused, Standing, Ticket, USES_M
 use crate::realm_keys::HandedKeys;
 
 impl Keeper {
-    /// Makes an authority, with this node as its first member. Returns the members that have no certificate; if there are none, the mesh
-    /// is closed at once.
+    /// Creates an authority with this node as its first member, and returns the members without a
+    /// certificate. If there are none, the mesh is closed immediately.
     pub(super) async fn create(&self, name: &str, realms: Vec<Realm>) -> Result<Vec<NodeId>, MeshError> {
         check_name(name)?;
         self.found(Authority::generate(name), realms).await
     }
 
-    /// Takes an authority from a backup: the node then certifies others, too.
+    /// Imports an authority from a backup, so that this node can issue certificates. Returns the members
+    /// without a certificate.
     pub(super) async fn import(&self, pem: &str) -> Result<Vec<NodeId>, MeshError> {
         let authority = Authority::from_pem(pem.as_bytes(), pem.as_bytes())?;
         if !self.files.is_member() {
@@ -60,7 +61,7 @@ impl Keeper {
         Ok(self.strangers())
     }
 
-    /// Gets a certificate with a ticket, unless the node has used that one already.
+    /// Obtains a certificate with `ticket`, unless the node has already used that ticket.
     pub(super) async fn join(&self, ticket: &Ticket) -> Result<(), MeshError> {
         let one_at_a_time = self.changing.lock().await;
         if self.files.is_member() && self.files.used_ticket() == Some(ticket.id()) {
@@ -78,7 +79,7 @@ impl Keeper {
         if !is_revoked && !self.presence.is_alone() {
             return Ok(());
         }
-        // A node that was switched off has not heard of its revocation, or that it was lifted.
+        // A node that was offline may have missed its revocation, or the lifting of it.
         let mut issuers = self.issuers();
         issuers.retain(|known| known.id != issuer.id);
         let mut addrs = self.core.book.addrs(&issuer.id);
@@ -94,7 +95,8 @@ impl Keeper {
         }
     }
 
-    /// Has all nodes let in only those that have a certificate, or everybody again.
+    /// Closes or reopens the mesh on all nodes. Unless `force` is set, closing fails while any member has no
+    /// certificate.
     pub(super) fn close(
         &self,
         is_closed: bool,
@@ -108,7 +110,7 @@ impl Keeper {
         self.tell(&authority, &Statement::Closed { is_lifted: !is_closed }, UnixMillis(0))
     }
 
-    /// Makes a ticket.
+    /// Creates a ticket.
     pub(super) async fn invite(self: Arc<Self>, invite: Invite) -> Result<Ticket, MeshError> {
         self.authority()?;
         if !(1..=USES_MAX).contains(&invite.count) {
@@ -139,11 +141,11 @@ impl Keeper {
         if has_room { Ok(ticket) } else { Err(MeshError::Full) }
     }
 
-    /// Withdraws a ticket, given by its text or the beginning of its id.
+    /// Withdraws a ticket, identified by its text or by a prefix of its id.
     pub(super) async fn withdraw(self: Arc<Self>, which: String) -> Result<Invitation, MeshError> {
         let id = match which.parse::<Ticket>() {
             Ok(ticket) => ticket.id().to_string(),
-            // No error may repeat a ticket: it is a secret.
+            // Tickets are secret, so the error must not include the text.
             Err(error) if Ticket::is_meant(&which) => return Err(error.into()),
             Err(_) => which.to_ascii_lowercase(),
         };
@@ -161,13 +163,13 @@ impl Keeper {
         changed.map_err(|error| MeshError::content(&path, &error))?.map_err(MeshError::file(&path))
     }
 
-    /// The authority's certificate, and its key if that is wanted, as a backup.
+    /// Returns the authority's certificate as PEM, optionally with its private key.
     pub(super) fn export(&self, with_key: bool) -> Result<String, MeshError> {
         let authority = self.authority()?;
         Ok(if with_key { authority_pem(&authority) } else { authority.certificate_pem() })
     }
 
-    /// The authority, if its key is here.
+    /// Returns the authority if this node holds its key and the key is unlocked.
     pub(crate) fn authority(&self) -> Result<Arc<Authority>, MeshError> {
         if !self.files.is_member() {
             return Err(MeshError::NoMember);
@@ -176,12 +178,12 @@ impl Keeper {
         self.desk.authority().ok_or_else(missing)
     }
 
-    /// Whether the authority's key is here, and needs its passphrase.
+    /// Returns whether this node has the authority's key but needs its passphrase.
     pub(super) fn is_locked(&self) -> bool {
         self.desk.authority().is_none() && self.files.has_key()
     }
 
-    /// Members that have no certificate.
+    /// Returns the members without a certificate.
     pub(super) fn strangers(&self) -> Vec<NodeId> {
         let own = self.core.transport.local().id;
         let members = self.core.swim.members();
@@ -189,7 +191,7 @@ impl Keeper {
         others.filter(|id| !matches!(self.notices.standing(id), Standing::Member(_))).collect()
     }
 
-    /// The tickets that were made here.
+    /// Returns the tickets created on this node that are valid or expired recently.
     pub(super) fn invitations(&self) -> Vec<Invitation> {
         self.desk.invitations().current().listed(self.clock.unix())
     }
@@ -199,7 +201,7 @@ impl Keeper {
     }
 }
 
-/// The certificate of a mesh's first node, which holds the key.
+/// Issues the certificate of a mesh's first node, which holds the authority's key.
 pub(super) fn first_member(
     own: &Identity,
     authority: &Authority,
@@ -214,7 +216,7 @@ pub(super) fn first_member(
     let certificate = authority.certify(&own.secret().public_key(), &claims, from, until)?;
     let own = Identity::with_chain(own.secret().clone(), vec![certificate]);
     Ok(Enrolled {
-        own: own.expect("it was issued for this key"),
+        own: own.expect("the certificate was issued for this key"),
         authorities: vec![authority.certificate().clone()],
         is_closed,
         authority: Some(authority.clone()),
@@ -222,7 +224,7 @@ pub(super) fn first_member(
     })
 }
 
-/// A mesh's name stands in certificates.
+/// Checks that `name` is a valid mesh name, which becomes part of certificates.
 pub(super) fn check_name(name: &str) -> Result<(), MeshError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     let is_name = (1..=63).contains(&name.len()) && name.chars().all(allowed);

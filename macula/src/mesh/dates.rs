@@ -1,4 +1,4 @@
-//! Dates that were written while a clock was wrong.
+//! Handling of dates that were written while a clock was wrong.
 //!
 //! Certificates and revocations are ordered by their dates, and a clock that was ahead leaves dates in the future. These rules keep
 //! them from doing harm once the clock is right:
@@ -6,7 +6,7 @@
 //! - A postdated certificate is replaced at once, and ranks below every other certificate of its node.
 //! - A revocation is dated after every certificate and ticket that its node has issued, so none of them can outlive it.
 //! - If that makes the revocation postdated, a new ticket lifts it instead of outdating it.
-//! - The end of an authority is dated after all statements that count, so that it undoes none of them.
+//! - An authority's retirement is dated after all valid statements, so that it invalidates none of them.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +27,7 @@ pub(super) const fn is_postdated(date: UnixMillis, now: UnixMillis) -> bool {
     date.0 > now.0.saturating_add(SKEW_MS)
 }
 
-/// The latest start date of any certificate that this node has handed out, persisted across restarts.
+/// The latest start date of any certificate that this node has issued, persisted across restarts.
 #[derive(Debug)]
 pub(super) struct LatestIssue {
     path: PathBuf,

@@ -1,4 +1,5 @@
-//! Certifies other nodes, where the authority's key is: newcomers with a ticket, and members whose certificate ends.
+//! Issues certificates to new nodes that present a ticket, and to members that renew. Runs on nodes that hold
+//! the authority's key.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,11 +22,10 @@ use super::succession::holds_key;
 use super::{AUTHORITY_ROLE, MeshError, Refused, Standing};
 use crate::realm_keys::{HandedKeys, KEYS_CHANGE_MS};
 
-/// Certificates are valid from so long before they are issued, for nodes whose clock is behind. If they last for less, from as long
-/// before as they last.
+/// How far certificates are backdated, to tolerate slow clocks. Capped at the certificate's lifetime.
 const BACKDATED: Duration = Duration::from_secs(24 * 3_600);
 
-/// Longest name of a node that is remembered.
+/// Maximum length of a recorded node name.
 const NAME_CHARS_MAX: usize = 32;
 
 /// Issues certificates. Cheap to clone.
@@ -37,12 +37,12 @@ pub(super) struct Desk {
 struct Shared {
     id: NodeId,
     authority: ArcSwapOption<Authority>,
-    /// The one before, until it is retired.
+    /// The previous authority, until it is retired.
     former: ArcSwapOption<Authority>,
     invitations: InvitationBook,
     notices: Notices,
     clock: Arc<dyn Clock>,
-    /// How long certificates last.
+    /// Lifetime of issued certificates.
     life: Duration,
     /// How long after its expiry a certificate is still renewed; `None` for no limit.
     grace: Option<Duration>,
@@ -105,7 +105,7 @@ impl Desk {
         self.forget_former_authority();
     }
 
-    /// The keys that come with a certificate which says this.
+    /// Returns the realm keys to deliver with a certificate that has `claims`.
     pub(super) fn realm_keys(&self, claims: &Claims) -> HandedKeys {
         let (Some(authority), former) = (self.authority(), self.shared.former.load_full()) else {
             return HandedKeys::default();
@@ -124,7 +124,7 @@ impl Desk {
         &self.shared.invitations
     }
 
-    /// Returns the latest date of any certificate or ticket that this node has handed out.
+    /// Returns the latest date of any certificate or ticket that this node has issued.
     pub(super) fn latest_date(&self) -> UnixMillis {
         self.invitations()
             .current()
@@ -134,7 +134,7 @@ impl Desk {
             .fold(self.shared.latest_issue.get(), Ord::max)
     }
 
-    /// Certifies a key. The certificate counts although older ones of that node are revoked.
+    /// Issues a certificate for `key`, dated so that it supersedes any revocation of the node.
     pub(super) fn issue(
         &self,
         key: &PublicKey,
@@ -153,16 +153,16 @@ impl Desk {
         let previous = shared.notices.issued(&id).filter(|issued| !is_postdated(*issued, now));
         let (from, until) = dates(now, shared.life, previous.max(shared.notices.revoked_until(&id)));
         let certificate = authority.certify(key, claims, from, until)?;
-        // Others know it before they meet the node.
+        // Announce the certificate, so that other nodes have it before the node connects to them.
         let notice = Notice::certificate(std::slice::from_ref(&certificate));
         if let Err(refused) = notice.and_then(|notice| shared.notices.announce(&notice)) {
-            tracing::debug!(node = %id.short(), %refused, "could not announce a new certificate; its node will");
+            tracing::debug!(node = %id.short(), %refused, "could not announce a new certificate; its owner will announce it");
         }
         shared.metrics.issued.inc();
         Ok(certificate)
     }
 
-    /// Answers a request for a certificate.
+    /// Handles a certificate request.
     async fn certify(&self, applicant: Applicant, request: Frame) -> Result<wire::Certified, Refused> {
         let (key, name) = self.asked(&applicant, &request)?;
         self.check_key()?;
@@ -171,7 +171,7 @@ impl Desk {
         let claims = match applicant.certified {
             Some(certified) if certified.id == id => self.renewed(id, Some(certified))?,
             Some(_) => return Err(Refused::Other("the request is for another node's key".into())),
-            // Its authority was replaced while it was away.
+            // The node's certificate is from an authority that was replaced while it was offline.
             None if applicant.key == id => self.renewed(id, None)?,
             None => self.redeem(applicant.key, id, name.clone()).await?,
         };
@@ -186,7 +186,7 @@ impl Desk {
             self.shared.events,
             Info,
             "node_certified",
-            "certified a node",
+            "issued a certificate to a node",
             node = id,
             name = name,
             from = applicant.from,
@@ -208,7 +208,8 @@ impl Desk {
         })
     }
 
-    /// Whether certificates count that are signed here. While the authority is being replaced, its next key comes within moments.
+    /// Fails if the local key belongs to a retired or compromised authority. During a rotation the new key
+    /// arrives shortly.
     fn check_key(&self) -> Result<(), Refused> {
         let is_over = self.authority().is_some_and(|authority| self.shared.notices.is_over(&authority.id()));
         if is_over { Err(Refused::KeyPending) } else { Ok(()) }
@@ -221,8 +222,10 @@ impl Desk {
         UnixMillis(self.shared.clock.unix().0.saturating_sub(grace))
     }
 
-    /// What the ticket said with which this node let in another one. If that got a certificate of the former authority just
-    /// before it was retired, nobody else knows it. The new key is not for it: others may have had the former one.
+    /// Returns the claims of the ticket with which this node admitted `id`.
+    ///
+    /// If the former authority issued that certificate just before its retirement, no other node has a record
+    /// of it. The authority role is removed, because the former key may have leaked.
     fn let_in(&self, id: &NodeId) -> Option<Claims> {
         let since = UnixMillis(self.renewable_since().0.saturating_sub(self.shared.life.as_secs() * 1_000));
         let mut claims = self.invitations().current().claims_of(id, since)?.clone();
@@ -230,20 +233,22 @@ impl Desk {
         Some(claims)
     }
 
-    /// What a member's next certificate says: the same as its last one, which need not be the one that it shows. Else it would get back roles
-    /// and realms that it has lost.
+    /// Returns the claims for a member's next certificate.
+    ///
+    /// They come from its newest known certificate rather than the one it presents, so that an old
+    /// certificate cannot restore lost roles or realms.
     pub(super) fn renewed(&self, id: NodeId, shown: Option<Certified>) -> Result<Claims, Refused> {
         let notices = &self.shared.notices;
         let now = self.shared.clock.unix();
         if notices.standing(&id) == Standing::Revoked {
             return Err(Refused::Revoked);
         }
-        // Anybody may have signed it with the key of a compromised authority.
+        // The presented certificate could have been forged with a compromised key.
         let shown = shown.filter(|_| notices.compromised_since().is_none());
         let rank = |certified: &Certified| (!is_postdated(certified.issued, now), certified.issued);
         let last = shown.into_iter().chain(notices.renewable(&id)).max_by_key(rank);
         let Some(last) = last else {
-            let unknown = "the authority was replaced, and this node is not known: a ticket is needed";
+            let unknown = "the authority was replaced and has no record of this node: a ticket is needed";
             return self.let_in(&id).ok_or_else(|| Refused::Other(unknown.into()));
         };
         if last.expires < self.renewable_since() {
@@ -254,9 +259,9 @@ impl Desk {
         Ok(last.claims)
     }
 
-    /// Whom to certify, and what it calls itself.
+    /// Verifies a request, and returns the key to certify and the node's self-reported name.
     fn asked(&self, applicant: &Applicant, request: &Frame) -> Result<(PublicKey, String), Refused> {
-        let garbled = || Refused::Other("the request is none for a certificate from this node".into());
+        let garbled = || Refused::Other("not a certificate request for this node".into());
         if request.kind() != FrameKind::CERTIFY {
             return Err(garbled());
         }
@@ -266,7 +271,7 @@ impl Desk {
         let body: wire::CertifyBody = decode(body).map_err(|_| garbled())?;
         let key =
             signed.and_then(|signed| PublicKey::from_bytes(&signed.public_key).ok()).ok_or_else(garbled)?;
-        // Else another issuer could pass on what was said to it.
+        // Prevents another issuer from replaying a request that it received.
         if body.issuer != self.shared.id.as_bytes()[..] || body.binding != applicant.binding[..] {
             return Err(garbled());
         }
@@ -274,7 +279,7 @@ impl Desk {
         Ok((key, name))
     }
 
-    /// Lets a node in by a ticket. That is on disk before the node hears of it.
+    /// Redeems a ticket. The use is persisted before the node gets its answer.
     async fn redeem(&self, ticket: NodeId, node: NodeId, name: String) -> Result<Claims, Refused> {
         let desk = self.clone();
         let now = self.shared.clock.unix();
@@ -285,7 +290,7 @@ impl Desk {
             desk.invitations().change(|all| all.redeem(now, &ticket, newcomer))
         });
         let unsaved =
-            |cause: String| Refused::Other(format!("the issuer cannot save who used the ticket: {cause}"));
+            |cause: String| Refused::Other(format!("the issuer cannot record the use of the ticket: {cause}"));
         match redeemed.await {
             Ok(Ok(claims)) => claims,
             Ok(Err(error)) => Err(unsaved(error.to_string())),
@@ -294,11 +299,11 @@ impl Desk {
     }
 }
 
-/// From when to when a new certificate is valid. It begins after `later`.
+/// Returns the start and end dates of a new certificate. The start is after `later`, if given.
 pub(super) fn dates(now: UnixMillis, life: Duration, later: Option<UnixMillis>) -> (UnixMillis, UnixMillis) {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let usual = now.0.saturating_sub(millis(life.min(BACKDATED)));
-    // Certificates count in seconds.
+    // Certificate dates have a resolution of one second.
     let from = later.map_or(usual, |later| usual.max(later.0.saturating_add(1_000)));
     (UnixMillis(from), UnixMillis(now.0.saturating_add(millis(life)).max(from + 1_000)))
 }
@@ -336,7 +341,7 @@ impl Issuer for Desk {
                     desk.shared.events,
                     Warn,
                     "node_not_certified",
-                    "did not certify a node",
+                    "refused to issue a certificate",
                     from = from,
                     refused = refused
                 );
@@ -344,7 +349,7 @@ impl Issuer for Desk {
                 refused.to_wire()
             });
             Frame::new(FrameKind::CERTIFIED, &answer, Bytes::new())
-                .expect("a few certificates are far below the limit of a frame")
+                .expect("a few certificates fit in a frame")
         })
     }
 }
@@ -443,9 +448,9 @@ mod tests {
         desk.issue(&key, &roles(&["sensor"])).unwrap();
         let says = |by: &Authority, after, statement: &Statement| say(&desk, by, now.0 + after, statement);
         says(&old, 0, &Statement::Authority(new.certificate().clone()));
-        assert_eq!(desk.check_key(), Ok(()), "it is believed for a while");
+        assert_eq!(desk.check_key(), Ok(()), "the old authority is still trusted");
         says(&new, 1, &Statement::Retired(fingerprint(old.certificate())));
-        assert_eq!(desk.check_key(), Err(Refused::KeyPending), "what it signs is worth nothing");
+        assert_eq!(desk.check_key(), Err(Refused::KeyPending), "the old authority is retired");
         desk.set_authority(new);
         assert_eq!(desk.check_key(), Ok(()));
         assert!(desk.admits(node).is_ok() && desk.admits(NodeId::from_bytes([8; 32])).is_err());

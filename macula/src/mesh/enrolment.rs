@@ -1,4 +1,4 @@
-//! Getting a certificate: with a ticket, or with the certificate that the node has.
+//! The client side of certificate requests, for enrolment with a ticket and for renewal.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,16 +22,17 @@ use crate::credentials::CredentialFiles;
 use crate::data_dir::DataDir;
 use crate::realm_keys::HandedKeys;
 
-/// How long one request may take.
+/// Timeout for one request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A node that starts with a ticket tries for this long to reach the issuer, whose machine may be starting as well.
+/// How long a starting node retries the issuer, whose machine may also be starting.
 const START_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Pause between two tries.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Asks the holder of an authority's key to certify `own`. `shown` is the key of a ticket, or the node with the certificate that it has.
+/// Requests a certificate for `own` from `issuer`. `presented` authenticates the request, and is either a
+/// ticket's key or the node's current identity.
 pub(super) async fn ask(
     own: &Identity,
     shown: &Identity,
@@ -41,7 +42,8 @@ pub(super) async fn ask(
     ask_if(own, shown, issuer, name, |_| true).await
 }
 
-/// The same if the issuer's mesh is the one that is meant. Else nothing is asked for, and a ticket stays good.
+/// Like [`request_certificate`], but sends no request unless `accepts_mesh` accepts the name of the issuer's
+/// mesh, so that a ticket is not used up.
 async fn ask_if(
     own: &Identity,
     shown: &Identity,
@@ -60,7 +62,7 @@ async fn ask_if(
         };
         let signed = Some(seal(own.secret(), Domain::CERTIFY, body.encode_to_vec().into()));
         let frame = Frame::new(FrameKind::CERTIFY, &wire::Certify { signed }, Bytes::new());
-        Some(frame.expect("a request has a few hundred bytes"))
+        Some(frame.expect("a request fits in a frame"))
     };
     let is_ticket = shown.id() != own.id();
     let answer = ask_issuer(shown, issuer.id, &issuer.addrs, request, PATIENCE).await;
@@ -82,19 +84,20 @@ fn unusable(issuer: &Contact, cause: &impl ToString) -> MeshError {
     MeshError::Answer { issuer: issuer.id, cause: cause.to_string() }
 }
 
-/// What the issuer means by refusing the handshake.
+/// Translates the issuer's handshake refusal into its meaning for a certificate request.
 fn refused(refusal: &Refusal, is_ticket: bool) -> Option<Refused> {
     Some(match refusal {
         Refusal::UnknownAuthority if is_ticket => Refused::Unknown,
         Refusal::Expired if is_ticket => Refused::Expired,
         Refusal::Revoked if is_ticket => Refused::Withdrawn,
         Refusal::Revoked => Refused::Revoked,
-        Refusal::Version => Refused::Other("the node that was asked issues no certificates".into()),
+        Refusal::Version => Refused::Other("the contacted node does not issue certificates".into()),
         _ => return None,
     })
 }
 
-/// Checks an answer: the certificate must be for the node's key, and of an authority that comes with it.
+/// Verifies that the returned certificate is for the node's key, and was signed by one of the returned
+/// authorities.
 fn enrolled(own: &Identity, answer: &wire::Certified) -> Result<Enrolled, String> {
     let certificates = |all: &[Bytes]| -> Vec<CertificateDer<'static>> {
         all.iter().map(|der| CertificateDer::from(der.to_vec())).collect()
@@ -117,7 +120,7 @@ fn enrolled(own: &Identity, answer: &wire::Certified) -> Result<Enrolled, String
     Ok(Enrolled { own, authorities, is_closed: answer.is_closed, authority, realm_keys })
 }
 
-/// Makes a node a member with a ticket, if it has not used that one before.
+/// Redeems a ticket and saves the resulting certificate.
 pub(super) async fn enrol(
     files: &MeshFiles,
     own: &Identity,
@@ -126,7 +129,7 @@ pub(super) async fn enrol(
 ) -> Result<Enrolled, MeshError> {
     let shown = Identity::from_secret(ticket.key());
     let known = if files.is_member() { files.known_authorities()? } else { Vec::new() };
-    // Another authority of the same name may have replaced those that this node knows.
+    // Compare by name, because the authorities that this node knows may have been rotated since.
     let ours = known.last().map(name_of);
     let mut other = None;
     let is_ours = |theirs: String| {
@@ -145,7 +148,7 @@ pub(super) async fn enrol(
     saved.inspect(|enrolled| {
         let mesh = enrolled.authorities.last().map(name_of).unwrap_or_default();
         let roles = roles(&enrolled.own);
-        tracing::info!(%mesh, %roles, "this node was taken into a mesh");
+        tracing::info!(%mesh, %roles, "this node enrolled in a mesh");
     })
 }
 
@@ -206,7 +209,8 @@ pub(crate) fn note_if_open(notices: &Notices, listen: SocketAddr) {
     );
 }
 
-/// Whether the issuer may certify the node a little later. If somebody else answers at its address, that stays so.
+/// Returns whether a retry may succeed. A different node answering at the issuer's address is a permanent
+/// failure.
 fn may_pass(error: &MeshError) -> bool {
     match error {
         MeshError::Refused(refused) => *refused == Refused::KeyPending,
@@ -217,6 +221,10 @@ fn may_pass(error: &MeshError) -> bool {
     }
 }
 
+/// Obtains a certificate with `ticket` for a node that is not running yet, and saves it in `files`.
+///
+/// Temporary failures are retried for 30 seconds. If the issuer does not answer at the ticket's addresses,
+/// those from `fallback_addrs` are tried.
 async fn enrol_patiently(
     files: &MeshFiles,
     own: &Identity,
@@ -227,7 +235,7 @@ async fn enrol_patiently(
     loop {
         match enrol_anywhere(files, own, ticket, config).await {
             Err(error) if may_pass(&error) && Instant::now() < deadline => {
-                tracing::warn!(%error, "cannot get a certificate yet; trying again");
+                tracing::warn!(%error, "cannot get a certificate yet; retrying");
                 sleep(PAUSE).await;
             }
             outcome => return outcome,
@@ -235,7 +243,8 @@ async fn enrol_patiently(
     }
 }
 
-/// Asks the issuer at the ticket's addresses, and else at those of the seeds: it may have moved, as a pod does at each restart.
+/// Tries the ticket's addresses, then the fallback addresses. The issuer may have moved, as a pod does on
+/// every restart.
 async fn enrol_anywhere(
     files: &MeshFiles,
     own: &Identity,
@@ -258,7 +267,7 @@ async fn enrol_anywhere(
     }
 }
 
-/// Whether the issuer did not answer, or a node that issues no certificates did in its place.
+/// Returns whether the issuer did not answer, or a node that issues no certificates answered instead.
 const fn may_be_elsewhere(error: &MeshError) -> bool {
     matches!(error, MeshError::Unreachable { .. } | MeshError::Refused(Refused::Other(_)))
 }

@@ -1,4 +1,4 @@
-//! What can go wrong with a node's place in a closed mesh.
+//! Errors from enrolment and mesh administration.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,99 +9,99 @@ use macula_transport::{AuthorityError, ClaimsError, TransportError};
 
 use super::{Refused, TicketTextError, USES_MAX};
 
-/// Nodes that one message names.
+/// Maximum number of nodes listed in one message.
 const NAMED_MAX: usize = 5;
 
-/// Why a node did not get into a mesh, or did not do something for others there.
+/// An error from enrolling in a closed mesh or administering it.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum MeshError {
-    // The caller's doing.
-    /// The text is no ticket.
+    // Caller errors.
+    /// The ticket cannot be parsed.
     #[error("{0}")]
     Ticket(#[from] TicketTextError),
-    /// A name that no mesh can have.
-    #[error("`{}` is no name for a mesh: it has 1 to 63 letters, digits, `_`, `-` and dots", .0.escape_debug())]
+    /// The mesh name is invalid.
+    #[error("`{}` is not a valid mesh name: use 1 to 63 letters, digits, `_`, `-` and dots", .0.escape_debug())]
     Name(String),
-    /// Roles or realms that cannot be certified.
+    /// The roles or realms cannot be put in a certificate.
     #[error("{0}")]
     Claims(#[from] ClaimsError),
-    /// A ticket for too many or no nodes.
-    #[error("a ticket lets in 1 to {USES_MAX} nodes, not {0}")]
+    /// The ticket's number of uses is out of range.
+    #[error("a ticket admits 1 to {USES_MAX} nodes, not {0}")]
     Uses(u32),
-    /// The certificate would not name a realm that the node is in.
+    /// The certificate would omit a realm that the node is in.
     #[error(
-        "this node is in realm `{0}`, and its certificate would not name it: name that realm as well, or start the node without it"
+        "this node is in realm `{0}`, which its certificate would omit: add that realm, or start the node without it"
     )]
     Realm(Realm),
-    /// No ticket, or several, begin like this.
+    /// The id prefix matches no ticket, or more than one.
     #[error("no ticket, or more than one, has an id that begins with `{}`", .0.escape_debug())]
     NoTicket(String),
-    /// The node has an authority of its own already.
-    #[error("this node is in mesh `{0}` already")]
+    /// The node already belongs to a mesh with an authority.
+    #[error("this node is already in mesh `{0}`")]
     Member(String),
-    /// The node has none.
-    #[error("this node is in no mesh that has an authority")]
+    /// The node does not belong to a mesh with an authority.
+    #[error("this node is not in a mesh with an authority")]
     NoMember,
-    /// A ticket or a key of another mesh.
+    /// The ticket or key belongs to another mesh.
     #[error(
-        "that is for mesh `{theirs}`, and this node is in mesh `{ours}`. To move it there, stop it, remove {}, and start it again",
+        "the ticket or key is for mesh `{theirs}`, and this node is in mesh `{ours}`. To move the node, stop it, remove {}, and start it again",
         directory.display()
     )]
     OtherMesh {
-        /// The other one.
+        /// Name of the other mesh.
         theirs: String,
-        /// This node's.
+        /// Name of this node's mesh.
         ours: String,
-        /// What makes this node a member.
+        /// The directory that holds this node's mesh certificates.
         directory: PathBuf,
     },
-    /// Only holders of the authority's key can do this.
+    /// The operation needs the authority's key. Lists the nodes that hold it.
     #[error("this node does not hold the authority's key: {}", elsewhere(.0))]
     NoKey(Vec<NodeId>),
-    /// There are members that would be shut out.
+    /// Closing the mesh would exclude these members, which have no certificate.
     #[error("{} in the mesh without a certificate, and would be shut out: {}", are(.0.len()), list(.0))]
     Strangers(Vec<NodeId>),
-    /// The node keeps nothing.
+    /// The node has no data directory.
     #[error(
-        "a node needs a data directory to keep its certificate: without one, it would be another node after each start"
+        "a node needs a data directory to store its certificate: without one, it gets a new id at every start"
     )]
     NoDirectory,
-    /// Two sources say who is let in.
+    /// Both the configuration and the mesh directory supply a certificate.
     #[error(
-        "`{key}` and {} both say which certificate this node shows: remove the key from the configuration, or the directory",
+        "`{key}` and {} both supply this node's certificate: remove either the configuration key or the directory",
         directory.display()
     )]
     Configured {
-        /// The key of the configuration.
+        /// The conflicting configuration key.
         key: &'static str,
         /// The directory with the mesh's own certificates.
         directory: PathBuf,
     },
     /// A node cannot revoke its own certificate.
-    #[error("a node cannot revoke itself: do it at another one that holds the authority's key")]
+    #[error("a node cannot revoke itself: do it on another node that holds the authority's key")]
     Itself,
-    /// Nothing to take back.
+    /// The node to readmit is not revoked.
     #[error("node {} is not revoked", .0.short())]
     NotRevoked(NodeId),
-    /// The authority's key is there, and nobody has said its passphrase since the node was started.
+    /// The authority's key is encrypted, and has not been unlocked since the node started.
     #[error("the authority's key at this node is locked: `macula_ctl cert unlock` asks for its passphrase")]
     Locked,
-    /// An empty one.
-    #[error("a passphrase has at least one character")]
+    /// The passphrase is empty.
+    #[error("the passphrase must not be empty")]
     Passphrase,
-    /// The last replacement of the authority goes on.
+    /// The previous rotation of the authority is still in progress.
     #[error(
-        "the authority was replaced less than 30 days ago, and the one before is still believed. If somebody else may have a key: \
+        "the authority was replaced less than 30 days ago, and the previous one is still trusted. If a key may have leaked, run \
          `macula_ctl cert rotate --at-once`"
     )]
     Rotating,
 
-    // Others' doing.
-    /// The node that was asked for a certificate said no.
+    // Errors caused by other nodes.
+    /// The issuer refused the certificate request.
     #[error("{0}")]
     Refused(#[from] Refused),
-    /// The node that issues certificates could not be asked.
+    /// The issuer could not be reached.
     #[error("cannot ask node {} for a certificate: {cause}", issuer.short())]
     Unreachable {
         /// The node that was to issue the certificate.
@@ -109,33 +109,33 @@ pub enum MeshError {
         /// Why it could not be reached.
         cause: Box<TransportError>,
     },
-    /// Nobody is known who could be asked.
-    #[error("no node is known that holds the authority's key")]
+    /// No issuer is known.
+    #[error("no known node holds the authority's key")]
     NoIssuer,
-    /// The answer cannot be used.
+    /// The issuer's response is unusable.
     #[error("the certificate that node {} issued cannot be used: {cause}", issuer.short())]
     Answer {
-        /// Who answered.
+        /// The node that responded.
         issuer: NodeId,
-        /// What is wrong.
+        /// The problem with the response.
         cause: String,
     },
 
-    // The environment.
+    // Environment errors.
     /// A file cannot be read or written.
     #[error("{}: {cause}", path.display())]
     File {
         /// The file's path.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         cause: Arc<io::Error>,
     },
-    /// A file holds something else than it should.
+    /// A file has invalid contents.
     #[error("{}: {cause}", path.display())]
     Content {
         /// The file's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the contents.
         cause: String,
     },
     /// An authority's certificate and key cannot be used.
@@ -143,11 +143,11 @@ pub enum MeshError {
     Authority(#[from] AuthorityError),
 
     // Overload.
-    /// The other nodes could not be told.
-    #[error("the mesh cannot be told: {0}")]
+    /// A statement could not be announced to the mesh.
+    #[error("cannot announce the change to the mesh: {0}")]
     Unsaid(String),
-    /// Too many tickets are good.
-    #[error("this node remembers no more tickets: withdraw one that nobody needs")]
+    /// The node has reached its limit of valid tickets.
+    #[error("this node has too many valid tickets: withdraw one that is no longer needed")]
     Full,
 }
 

@@ -1,16 +1,16 @@
-//! What makes a node a member of a closed mesh: the directory `mesh` in its data directory.
+//! The `mesh` directory inside a node's data directory, which holds its membership of a closed mesh.
 //!
 //! ```text
 //!  mesh/
-//!  ├── node.pem            the node's certificate. It is written after the rest, which counts for nothing without it
-//!  ├── authorities.pem     the certificates of the mesh's authorities, former ones included
-//!  ├── closed              there is nothing in it: it says that only certified nodes are let in
-//!  ├── realm.keys          the keys of the realms that the certificate names
-//!  ├── ticket              the id of the ticket that let the node in
-//!  ├── authority.key       where other nodes are certified: the authority's certificate and private key
-//!  ├── authority.old.key   the one before, until that is retired
-//!  ├── issued              the latest start date of the certificates that were issued here
-//!  └── tickets.json        the tickets that were made here
+//!  ├── node.pem            the node's certificate; without it, the other files are ignored
+//!  ├── authorities.pem     certificates of the mesh's current and former authorities
+//!  ├── closed              empty marker: only certified nodes are admitted
+//!  ├── realm.keys          keys of the realms in the certificate
+//!  ├── ticket              id of the ticket that the node enrolled with
+//!  ├── authority.key       on issuers: the authority's certificate and private key
+//!  ├── authority.old.key   the previous authority, until it is retired
+//!  ├── issued              latest start date of any certificate issued here
+//!  └── tickets.json        tickets created here
 //! ```
 
 use std::fs;
@@ -29,44 +29,44 @@ use crate::data_dir::create_adopted;
 use crate::realm_keys::{HandedKeys, KeyRing};
 use macula_transport::file::{load_or_quarantine, replace_own};
 
-/// Larger files with realm keys are not ours, in bytes.
+/// Maximum size of the realm key file.
 const REALM_KEYS_BYTES_MAX: u64 = 1 << 20;
 
-/// The files. Each is replaced as a whole, and readable by its owner alone.
+/// The files in a node's `mesh` directory. Each is replaced atomically and is readable only by its owner.
 #[derive(Clone, Debug)]
 pub(crate) struct MeshFiles {
     directory: PathBuf,
-    /// That of the authority's key.
+    /// Passphrase of the authority's key.
     pub(super) passphrase: Passphrase,
 }
 
-/// The authorities whose keys are here.
+/// The authorities whose keys this node holds.
 #[derive(Debug)]
 pub(super) struct Keys {
     pub(super) current: Authority,
-    /// The one before, if it was replaced here and others may still have its certificates.
+    /// The previous authority, whose certificates other nodes may still use.
     pub(super) former: Option<Authority>,
 }
 
-/// What a node gets when it is taken in.
+/// The result of an enrolment or renewal.
 #[derive(Debug)]
 pub(super) struct Enrolled {
-    /// Its key, with the new certificate.
+    /// The node's key with its new certificate.
     pub(super) own: Identity,
     pub(super) authorities: Vec<CertificateDer<'static>>,
     pub(super) is_closed: bool,
-    /// If it is to certify others.
+    /// Present if the node is to become an issuer.
     pub(super) authority: Option<Authority>,
-    /// Of the realms that the certificate names.
     pub(super) realm_keys: HandedKeys,
 }
 
 impl MeshFiles {
-    /// Those in a node's data directory. None need be there.
+    /// Locates the files in the data directory `data`. They need not exist.
     pub(crate) fn of(data: &Path) -> Self {
         Self { directory: data.join("mesh"), passphrase: Passphrase::default() }
     }
 
+    /// Returns the path of the `mesh` directory.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
@@ -107,18 +107,21 @@ impl MeshFiles {
         self.directory.join("authority.old.key")
     }
 
-    /// Whether the node has a certificate of its mesh. If it may not look, as after `sudo macula_ctl mesh create`, it has one: it then fails to
-    /// read that, and does not start as a node of an open mesh.
+    /// Returns whether the node has a certificate from its mesh.
+    ///
+    /// An inaccessible directory, as after `sudo macula_ctl mesh create`, counts as membership. The node then
+    /// fails to load its certificate instead of starting in an open mesh.
     pub(crate) fn is_member(&self) -> bool {
         self.certificate().try_exists().unwrap_or(true)
     }
 
-    /// Whether only certified nodes are let in, as far as this node knew last.
+    /// Returns whether the mesh was closed when this node last saved its state.
     pub(crate) fn is_closed(&self) -> bool {
         self.closed().try_exists().unwrap_or(true)
     }
 
-    /// Makes the node a member. After a crash it is one, or is not.
+    /// Saves an enrolment. The certificate is written after the files it depends on, so a crash cannot leave
+    /// a partial membership.
     pub(super) fn enrol(&self, enrolled: &Enrolled, ticket: Option<NodeId>) -> Result<(), MeshError> {
         create_adopted(&self.directory).map_err(MeshError::file(&self.directory))?;
         if let Some(authority) = &enrolled.authority {
@@ -132,14 +135,14 @@ impl MeshFiles {
             write(&self.realm_key_file(), keys.to_text().as_bytes())?;
         }
         self.keep_certificate(&enrolled.own)?;
-        // Last: a ticket whose certificate was lost is to be used again.
+        // Written last, so that the ticket is used again if the certificate was not saved.
         ticket.map_or(Ok(()), |ticket| write(&self.ticket(), format!("{ticket}\n").as_bytes()))
     }
 
-    /// The keys of the realms that the node is in. If they are damaged, it gets them anew.
+    /// Loads the realm keys. A damaged file yields an empty ring, which triggers a renewal.
     pub(super) fn realm_keys(&self) -> KeyRing {
         let read = |text: &[u8]| {
-            std::str::from_utf8(text).ok().and_then(KeyRing::from_text).ok_or("it holds no keys")
+            std::str::from_utf8(text).ok().and_then(KeyRing::from_text).ok_or("not a realm key file")
         };
         load_or_quarantine(&self.realm_key_file(), "realm keys", REALM_KEYS_BYTES_MAX, read)
             .unwrap_or_default()
@@ -149,12 +152,12 @@ impl MeshFiles {
         write(&self.certificate(), own.chain_pem().as_bytes())
     }
 
-    /// The id of the ticket that let the node in, if it was one.
+    /// Returns the id of the ticket that the node enrolled with, if any.
     pub(super) fn used_ticket(&self) -> Option<NodeId> {
         fs::read_to_string(self.ticket()).ok()?.trim().parse().ok()
     }
 
-    /// Keeps these authorities beside those that are there. Their order tells which is the newest.
+    /// Appends the authorities that are not saved yet. The last one in the file is the newest.
     pub(super) fn add_authorities(&self, authorities: &[CertificateDer<'static>]) -> Result<(), MeshError> {
         let mut all = if self.is_member() { self.known_authorities()? } else { Vec::new() };
         let known = all.len();
@@ -184,10 +187,10 @@ impl MeshFiles {
         }
     }
 
-    /// Reads the authority's key, if it is here. One without a passphrase gets that which is known by now.
+    /// Loads the authority's keys, if present. An unencrypted key is encrypted if a passphrase is now set.
     ///
     /// # Errors
-    /// [`MeshError::Locked`] if the key needs a passphrase, and none is known.
+    /// [`MeshError::Locked`] if the key is encrypted and no passphrase is set.
     pub(super) fn keys(&self) -> Result<Option<Keys>, MeshError> {
         let Some((current, is_encrypted)) = self.read_authority(&self.key())? else { return Ok(None) };
         let former = self.read_authority(&self.old_key())?.map(|(former, _)| former);
@@ -197,19 +200,19 @@ impl MeshFiles {
         Ok(Some(Keys { current, former }))
     }
 
-    /// Encrypts keys that are written from now on with the passphrase in `file`, if there is one.
+    /// Sets the passphrase for authority keys that are written from now on.
     pub(super) fn use_passphrase_file(&self, file: Option<&Path>) -> Result<(), MeshError> {
         self.passphrase.set(file.map(in_file).transpose()?.as_deref());
         Ok(())
     }
 
-    /// Like [`keys`](Self::keys) with a passphrase, which is the known one if it is right.
+    /// Like [`keys`](Self::keys), but tries `passphrase` and remembers it if it is correct.
     pub(super) fn unlock(&self, passphrase: &str) -> Result<Option<Keys>, MeshError> {
         self.passphrase.set(Some(passphrase));
         self.keys().inspect_err(|_| self.passphrase.set(None))
     }
 
-    /// Keeps the authority's key under another passphrase, or without any.
+    /// Rewrites the authority's keys with another passphrase, or unencrypted.
     pub(super) fn protect(&self, authority: &Authority, passphrase: Option<&str>) -> Result<(), MeshError> {
         let former = self.read_authority(&self.old_key())?;
         self.passphrase.set(passphrase);
@@ -219,7 +222,7 @@ impl MeshFiles {
         self.keep_authority(authority)
     }
 
-    /// Whether there is a key of an authority, readable or not.
+    /// Returns whether an authority key exists, even if it is locked.
     pub(super) fn has_key(&self) -> bool {
         self.key().exists()
     }
@@ -246,8 +249,8 @@ impl MeshFiles {
         write(&self.key(), self.passphrase.text_of(authority).as_bytes())
     }
 
-    /// Keeps the key that came with a certificate. If the authority was replaced elsewhere, the one before stays beside it: newcomers need the
-    /// realm keys of both.
+    /// Saves an authority key that came with a certificate. After a rotation on another node, the previous
+    /// key is retained, because new members need the realm keys of both.
     fn renew_authority(&self, authority: &Authority) -> Result<(), MeshError> {
         let path = self.key();
         match fs::read(&path) {
@@ -261,7 +264,8 @@ impl MeshFiles {
         self.keep_authority(authority)
     }
 
-    /// Under another passphrase. Its date stays: it says when the authority was replaced.
+    /// Rewrites the previous key with the current passphrase. Preserves its modification time, which records
+    /// the date of the rotation.
     fn rewrite_former(&self, former: &Authority) -> Result<(), MeshError> {
         let path = self.old_key();
         let replaced_at = self.replaced_at();
@@ -277,7 +281,8 @@ impl MeshFiles {
         dated.map_err(MeshError::file(&path))
     }
 
-    /// Puts another authority into the place of the one that is here. Until the old one is forgotten, it can vouch for the new one.
+    /// Installs `new` as the authority, and retains `old` so that it can endorse its successor until it is
+    /// retired.
     pub(super) fn replace_authority(&self, old: &Authority, new: &Authority) -> Result<(), MeshError> {
         write(&self.old_key(), self.passphrase.text_of(old).as_bytes())?;
         self.keep_authority(new)
@@ -287,19 +292,19 @@ impl MeshFiles {
         remove(&self.old_key())
     }
 
-    /// Removes all keys of authorities.
+    /// Removes all authority keys.
     pub(super) fn forget_authorities(&self) -> Result<(), MeshError> {
         self.forget_old_authority()?;
         remove(&self.key())
     }
 
-    /// When the authority was last replaced.
+    /// Returns when the authority was last replaced, if the previous key still exists.
     pub(super) fn replaced_at(&self) -> Option<SystemTime> {
         fs::metadata(self.old_key()).ok()?.modified().ok()
     }
 }
 
-/// Certificate and key in one file, which is also what a backup is.
+/// Encodes the certificate and the key as one PEM document, which is also the backup format.
 pub(super) fn authority_pem(authority: &Authority) -> String {
     format!("{}{}", authority.certificate_pem(), authority.key_pem())
 }
@@ -397,7 +402,7 @@ mod tests {
         let restarted = MeshFiles::of(place.path());
         assert!(matches!(restarted.keys(), Err(MeshError::Locked)) && restarted.has_key());
         assert!(restarted.unlock("guess").is_err());
-        assert!(matches!(restarted.keys(), Err(MeshError::Locked)), "a wrong one is not remembered");
+        assert!(matches!(restarted.keys(), Err(MeshError::Locked)), "a wrong passphrase is not remembered");
         let keys = restarted.unlock("secret").unwrap().unwrap();
         assert_eq!((keys.current.id(), keys.former.map(|it| it.id())), (authority.id(), Some(former.id())));
         restarted.protect(&authority, None).unwrap();

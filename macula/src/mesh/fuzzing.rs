@@ -1,18 +1,18 @@
-//! The decoders of enrolment, as fuzzing calls them.
+//! Fuzzing entry points for the enrolment decoders.
 
 use macula_proto::Frame;
 
 use super::Refused;
 use super::invitations::{read, written};
 
-/// The file of an issuer's tickets is the same after it is written and read again.
+/// Checks that a ticket file survives a round trip.
 pub fn tickets_file(input: &[u8]) -> bool {
     let Ok(tickets) = read(input) else { return false };
-    assert_eq!(read(&written(&tickets).expect("it is in memory")), Ok(tickets));
+    assert_eq!(read(&written(&tickets).expect("encoding in memory cannot fail")), Ok(tickets));
     true
 }
 
-/// An issuer's refusal is shown without control characters.
+/// Checks that a decoded refusal contains no control characters.
 pub fn certified(frame: &Frame) -> bool {
     let Some(refused) = frame.header().ok().as_ref().and_then(Refused::from_wire) else { return false };
     assert!(!refused.to_string().contains(char::is_control), "{refused:?}");

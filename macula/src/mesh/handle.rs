@@ -1,4 +1,4 @@
-//! [`Mesh`]: the closed mesh of a running node, as a program sees it.
+//! The API for administering a running node's closed mesh.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use super::notices::{Notices, fingerprint};
 use super::{Invitation, Keeper, MeshError, Ticket, name_of};
 use crate::{Answer, Error, Node};
 
-/// The mesh of a node: who is let in, and by which authority. [`Node::mesh`] gives it.
+/// A handle for managing the certificates, tickets and authority of a node's mesh. Returned by
+/// [`Node::mesh`].
 ///
 /// ```
 /// use macula::Node;
@@ -39,47 +40,48 @@ pub struct Mesh {
     node: Node,
 }
 
-/// What is known of a mesh that has an authority.
+/// Information about a mesh that has an authority.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MeshInfo {
-    /// Its name: that of its authority.
+    /// The name of the mesh and of its authority.
     pub name: String,
-    /// The SHA-256 of the authority's certificate, in hexadecimal, as `openssl x509 -fingerprint -sha256` has it without colons.
+    /// The SHA-256 of the authority's certificate in hexadecimal, as printed by
+    /// `openssl x509 -fingerprint -sha256` but without colons.
     pub fingerprint: String,
-    /// Whether nodes let in only those that have a certificate.
+    /// Whether only certified nodes are admitted.
     pub is_closed: bool,
-    /// Whether this node holds the authority's key, and certifies others.
+    /// Whether this node holds the authority's key and issues certificates.
     pub holds_key: bool,
-    /// Whether the key is here, but nobody has said its passphrase since the node was started: see [`Mesh::unlock`].
+    /// Whether this node has the key but still needs its passphrase. See [`Mesh::unlock`].
     pub is_locked: bool,
-    /// Other nodes that do.
+    /// Other nodes that hold the authority's key.
     pub holders: Vec<NodeId>,
     /// Members that have no certificate.
     pub strangers: Vec<NodeId>,
-    /// Whether certificates of other authorities count as well, as they do for a time after the authority was replaced.
+    /// Whether a former authority is still trusted, as it is for a while after a rotation.
     pub believes_former: bool,
 }
 
-/// The certificate of a node.
+/// Information about a node's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateInfo {
-    /// The name of the authority that issued it.
+    /// The name of the issuing authority.
     pub issuer: String,
-    /// The realms that it lets the node into; `None`: all.
+    /// The realms that the node may join, or `None` for all.
     pub realms: Option<Vec<Realm>>,
-    /// The roles that policies know the node by.
+    /// The node's roles, for use in policies.
     pub roles: Vec<String>,
-    /// When it ends, as in `2027-01-31 12:00 UTC`.
+    /// The expiry date as text, such as `2027-01-31 12:00 UTC`.
     pub until: String,
-    /// The same, to count with.
+    /// The expiry date as a timestamp.
     pub expires: UnixMillis,
 }
 
-/// Whom a ticket lets in, and for what: [`Mesh::invite`]. One node within an hour, if nothing else is said.
+/// Options for a new ticket. By default it admits one node within an hour.
 #[derive(Clone, Debug)]
-#[must_use = "it is a question to `Mesh::invite`"]
+#[must_use = "an `Invite` does nothing until it is passed to `invite`"]
 pub struct Invite {
     pub(super) realms: Vec<Realm>,
     pub(super) roles: Vec<String>,
@@ -95,37 +97,37 @@ impl Default for Invite {
 }
 
 impl Invite {
-    /// One node, within an hour, into the realms of the node that makes the ticket.
+    /// Creates options for a ticket that admits one node, within an hour, to the issuing node's realms.
     pub const fn new() -> Self {
         let expires = Duration::from_secs(3_600);
         Self { realms: Vec::new(), roles: Vec::new(), expires, count: 1, is_authority: false }
     }
 
-    /// Lets the nodes into this realm; may be called several times.
+    /// Adds a realm that the admitted nodes may join. Can be called repeatedly.
     pub fn realm(mut self, realm: Realm) -> Self {
         self.realms.push(realm);
         self
     }
 
-    /// Gives them this role; may be called several times.
+    /// Adds a role for the admitted nodes. Can be called repeatedly.
     pub fn role(mut self, role: &str) -> Self {
         self.roles.push(role.into());
         self
     }
 
-    /// Has the ticket be good for this time.
+    /// Sets how long the ticket is valid.
     pub const fn expires(mut self, within: Duration) -> Self {
         self.expires = within;
         self
     }
 
-    /// Lets in this many nodes, at most [`USES_MAX`](super::USES_MAX).
+    /// Sets the number of nodes that the ticket admits, at most [`USES_MAX`](crate::USES_MAX).
     pub const fn count(mut self, nodes: u32) -> Self {
         self.count = nodes;
         self
     }
 
-    /// Gives them the authority's key as well: they certify others then.
+    /// Also gives the admitted nodes the authority's key, so that they can issue certificates.
     pub const fn authority(mut self) -> Self {
         self.is_authority = true;
         self
@@ -133,7 +135,7 @@ impl Invite {
 }
 
 impl Node {
-    /// Who is let into this node's mesh, and by which authority.
+    /// Returns a handle for managing this node's mesh.
     pub fn mesh(&self) -> Mesh {
         Mesh { node: self.clone() }
     }
@@ -144,7 +146,8 @@ impl Node {
 }
 
 impl Mesh {
-    /// What is known of it; `None` if it has no authority: then any node that reaches one of its nodes may join.
+    /// Returns information about the mesh, or `None` if it has no authority and is open to any node that can
+    /// reach it.
     pub fn info(&self) -> Option<MeshInfo> {
         let notices = &self.node.inner.notices;
         let core = &self.node.inner.core;
@@ -165,7 +168,7 @@ impl Mesh {
         })
     }
 
-    /// The certificate that this node shows, if an authority issued it.
+    /// Returns this node's certificate, if an authority issued it.
     pub fn certificate(&self) -> Option<CertificateInfo> {
         let own = self.node.inner.core.transport.identity();
         let summary = own.certificate().filter(|summary| summary.issuer != own.id().to_string())?;
@@ -179,21 +182,24 @@ impl Mesh {
         })
     }
 
-    /// Makes an authority with this name, and this node its first member, in these realms; without any, in those that it is in. Returns the
-    /// members that have no certificate. If there are none, the mesh is closed from then on; else each of them needs a ticket
-    /// ([`join`](Self::join)) before it can be [closed](Self::close).
+    /// Creates an authority called `name`, with this node as its first member in `realms`, or in its current
+    /// realms if that is empty.
+    ///
+    /// Returns the members without a certificate. If there are none, the mesh is closed immediately.
+    /// Otherwise each must [`join`](Self::join) with a ticket before the mesh can be [closed](Self::close).
     ///
     /// # Errors
-    /// [`Error::Mesh`]: the node has an authority, or no data directory.
+    /// [`Error::Mesh`] if the node already has an authority, or has no data directory.
     pub fn create(&self, name: &str, realms: Vec<Realm>) -> Answer<Vec<NodeId>> {
         let name = name.to_owned();
         self.ask(|keeper| async move { keeper.create(&name, realms).await })
     }
 
-    /// Gets this node a certificate with a ticket, while it runs, and has it join the mesh if it is alone.
+    /// Obtains a certificate for the running node with a ticket, and connects to the issuer if the node is
+    /// alone.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: what is wrong with the ticket.
+    /// [`Error::Mesh`] if the ticket is invalid or refused.
     pub fn join(&self, ticket: &str) -> Answer<()> {
         let ticket = ticket.parse::<Ticket>().map_err(MeshError::from);
         let node = self.node.clone();
@@ -202,7 +208,7 @@ impl Mesh {
             keeper.join(&ticket).await?;
             if node.members().len() < 2 {
                 for addr in &ticket.issuer().addrs {
-                    // Its other nodes are tried by themselves, too.
+                    // One address suffices, since the other members are contacted automatically.
                     if node.inner.presence.join(&addr.to_string()).await.is_ok() {
                         break;
                     }
@@ -212,109 +218,115 @@ impl Mesh {
         })
     }
 
-    /// Has all nodes let in only those that have a certificate. Members without one are shut out, so that this fails while there are any,
-    /// unless it is `forced`. Connections between certified nodes go on, and no message is lost.
+    /// Closes the mesh, so that all nodes admit only certified peers. Certified nodes stay connected, and no
+    /// message is lost.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: there are such members, or this node does not hold the authority's key.
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or if members without a certificate
+    /// would be excluded and `forced` is not set.
     pub fn close(&self, forced: bool) -> Answer<()> {
         self.ask(move |keeper| async move { keeper.close(true, forced) })
     }
 
-    /// Has all nodes let in everybody again.
+    /// Reopens the mesh to nodes without a certificate.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: this node does not hold the authority's key.
+    /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn open(&self) -> Answer<()> {
         self.ask(|keeper| async move { keeper.close(false, true) })
     }
 
-    /// Makes a ticket, with which other nodes get into the mesh: [`NodeBuilder::ticket`](crate::NodeBuilder::ticket).
+    /// Creates a ticket, which other nodes pass to [`NodeBuilder::ticket`](crate::NodeBuilder::ticket) to
+    /// enrol.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: this node does not hold the authority's key, or what was asked for cannot be certified.
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or `invite` is invalid.
     pub fn invite(&self, invite: Invite) -> Answer<Ticket> {
         self.ask(|keeper| keeper.invite(invite))
     }
 
-    /// The tickets that this node has made, until 30 days after their end.
+    /// Returns the tickets created on this node, until 30 days after their expiry.
     pub fn invitations(&self) -> Vec<Invitation> {
         self.node.keeper().map(|keeper| keeper.invitations()).unwrap_or_default()
     }
 
-    /// Withdraws a ticket, given as a whole or by the beginning of its id. Nodes that it has let in stay.
+    /// Withdraws a ticket, identified by its text or a prefix of its id. Nodes that it already admitted
+    /// remain members.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: this node has made no such ticket, or several.
+    /// [`Error::Mesh`] unless exactly one of this node's tickets matches.
     pub fn withdraw(&self, ticket: &str) -> Answer<Invitation> {
         let ticket = ticket.to_owned();
         self.ask(|keeper| keeper.withdraw(ticket))
     }
 
-    /// Renews this node's certificate now. It does so by itself when two thirds of its time are over.
+    /// Renews this node's certificate now. Renewal is otherwise automatic after two thirds of its validity.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: no node that holds the authority's key can be reached, or it refuses.
+    /// [`Error::Mesh`] if no holder of the authority's key is reachable, or the request is refused.
     pub fn renew(&self) -> Answer<()> {
         self.ask(|keeper| async move { keeper.renew().await })
     }
 
-    /// Replaces the authority by a new one. All nodes that are there renew their certificates within a minute or so; the former authority
-    /// is believed for 30 more days, or until [`retire_former`](Self::retire_former).
+    /// Replaces the authority with a new one. Live nodes renew their certificates within about a minute. The
+    /// former authority stays trusted for 30 days, or until [`retire_former`](Self::retire_former).
     ///
     /// # Errors
-    /// [`Error::Mesh`]: this node does not hold the authority's key, or the last replacement is not over.
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or the previous rotation is still in
+    /// progress.
     pub fn rotate(&self) -> Answer<()> {
         self.ask(|keeper| async move { keeper.rotate(false).await })
     }
 
-    /// Replaces an authority whose key somebody else may have. Nothing new that is signed with that key counts from then on, as soon as nodes
-    /// hear of it, and after a minute at most the former authority is not believed any more. No other node gets the new key: whoever is to hold
-    /// it needs a ticket of [`Invite::authority`].
+    /// Replaces an authority whose key may have leaked.
     ///
-    /// Members that are switched off get their certificates when they return.
+    /// Nodes reject anything new signed with the old key as soon as they learn of the rotation, and the old
+    /// authority is retired within a minute. No other node receives the new key, so other holders need a new
+    /// ticket with [`Invite::authority`]. Offline members get their certificates when they return.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: this node does not hold the authority's key.
+    /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn rotate_at_once(&self) -> Answer<()> {
         self.ask(|keeper| async move { keeper.rotate(true).await })
     }
 
-    /// Replaces the keys with which members of a realm seal what they leave with nodes of other realms. All members get them within a minute or
-    /// so, and use them ten minutes later. [`rotate`](Self::rotate) replaces them as well.
+    /// Replaces the realm keys, which encrypt records stored on nodes of other realms. Members fetch the new
+    /// keys within about a minute, and start using them after ten minutes. [`rotate`](Self::rotate) also
+    /// replaces them.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: this node does not hold the authority's key, or the authority is being replaced.
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or a rotation is in progress.
     pub fn replace_realm_keys(&self) -> Answer<()> {
         self.ask(|keeper| async move { keeper.replace_realm_keys() })
     }
 
-    /// Members whose certificate is of a former authority.
+    /// Returns the members whose certificate is from a former authority.
     pub fn outdated(&self) -> Vec<NodeId> {
         self.node.keeper().map(|keeper| keeper.outdated(usize::MAX)).unwrap_or_default()
     }
 
-    /// Has all nodes believe the current authority alone. Members that have no certificate of it get one when they ask.
+    /// Retires all former authorities. Members without a certificate from the current one get it on request.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: this node does not hold the authority's key.
+    /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn retire_former(&self) -> Answer<()> {
         self.ask(|keeper| async move { keeper.retire_all_former().await })
     }
 
-    /// The authority's certificate as PEM, and its key if that is wanted: whoever has it can certify nodes.
+    /// Returns the authority's certificate as PEM, optionally with its private key. Anyone with the key can
+    /// certify nodes.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: this node does not hold the key.
+    /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn export(&self, with_key: bool) -> Answer<String> {
         self.ask(move |keeper| async move { keeper.export(with_key) })
     }
 
-    /// Has this node hold an authority's key, from what [`export`](Self::export) gave, and certify others. Returns the members that have
-    /// no certificate.
+    /// Imports an authority and its key from the output of [`export`](Self::export), so that this node issues
+    /// certificates. Returns the members without a certificate.
     ///
     /// # Errors
-    /// [`Error::Mesh`]: it is no authority with its key, or that of another mesh.
+    /// [`Error::Mesh`] if `pem` is not an authority with its key, or belongs to another mesh.
     pub fn import(&self, pem: &str) -> Answer<Vec<NodeId>> {
         let pem = pem.to_owned();
         self.ask(|keeper| async move { keeper.import(&pem).await })

@@ -1,4 +1,4 @@
-//! The tickets that a node has made: what they are good for, and who has used them. Of a ticket, only the id of its key is kept.
+//! The issuer's record of its tickets and their uses. Only a ticket's id is stored, never its secret.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::refused::Refused;
 use macula_transport::file::{load_or_quarantine, replace_own};
 
-/// Most tickets that a node remembers. Where there are more, those go first that are good for nobody any more.
+/// Maximum number of recorded tickets. At the limit, tickets that are no longer valid are evicted.
 const INVITATIONS_MAX: usize = 256;
 
-/// Larger files are not ours, in bytes: all tickets with all that have used them stay below.
+/// Maximum size of the file, which is enough for the maximum number of tickets and uses.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Most nodes that one ticket lets in.
+/// Maximum number of nodes that one ticket admits.
 pub const USES_MAX: u32 = 1_000;
 
 /// How long a ticket is listed after it has expired: 30 days.
@@ -28,42 +28,42 @@ const LISTED_MS: u64 = 30 * 24 * 3_600 * 1_000;
 /// A ticket dated further in the future than this is refused, because it would be valid for too long: one day.
 const POSTDATED_MS: u64 = 24 * 3_600 * 1_000;
 
-/// A ticket, as its issuer knows it.
+/// The issuer's record of a ticket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Invitation {
-    /// The id of its key.
+    /// The ticket's id.
     pub id: NodeId,
-    /// The realms and roles of those whom it lets in.
+    /// The realms and roles that the ticket grants.
     pub claims: Claims,
-    /// When it was made.
+    /// When the ticket was created.
     pub made: UnixMillis,
-    /// Until when it is good.
+    /// When the ticket expires.
     pub expires: UnixMillis,
-    /// The number of nodes that it lets in.
+    /// Maximum number of nodes that the ticket admits.
     pub uses_max: u32,
-    /// Whom it has let in.
+    /// The nodes admitted so far.
     pub used: Vec<Use>,
-    /// Whether it was withdrawn.
+    /// Whether the ticket was withdrawn.
     pub is_withdrawn: bool,
     /// Revocations that preceded the ticket although their dates are later: the node and the date of each.
     pub(super) supersedes: Vec<(NodeId, UnixMillis)>,
 }
 
-/// A node that got its certificate with a ticket.
+/// A record of a node that enrolled with a ticket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Use {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
-    /// What it called itself.
+    /// The name that the node reported.
     pub name: String,
-    /// When it used the ticket.
+    /// When the node used the ticket.
     pub at: UnixMillis,
 }
 
 impl Invitation {
-    /// Why the ticket lets in nobody new any more, if that is so.
+    /// Returns why the ticket no longer admits new nodes, or `None` if it is still valid.
     pub fn end(&self, now: UnixMillis) -> Option<Refused> {
         if self.is_withdrawn {
             Some(Refused::Withdrawn)
@@ -75,17 +75,17 @@ impl Invitation {
     }
 }
 
-/// A node that asks for a certificate with a ticket.
+/// A node that requests a certificate with a ticket.
 pub(super) struct Newcomer {
     pub(super) node: NodeId,
     pub(super) name: String,
-    /// Up to when its certificates were revoked, if they were.
+    /// Date of the node's revocation, if any.
     pub(super) revoked_until: Option<UnixMillis>,
-    /// Whether it has no certificate from after that.
+    /// Whether the node has no certificate issued after that date.
     pub(super) is_revoked: bool,
 }
 
-/// All tickets of a node. Pure.
+/// The in-memory list of a node's tickets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Invitations(Vec<Invitation>);
 
@@ -109,8 +109,8 @@ impl Invitations {
         true
     }
 
-    /// Whether the holder of a ticket's key may ask for a certificate. One that is used up may ask, too: whom it has let in may have been
-    /// killed before it saved the answer.
+    /// Checks whether a ticket's holder may request a certificate. A used-up ticket passes, because a node
+    /// that it admitted may have crashed before saving its certificate.
     pub(super) fn admits(&self, now: UnixMillis, id: &NodeId) -> Result<(), Refused> {
         match self.find(id).ok_or(Refused::Unknown)?.end(now) {
             None | Some(Refused::Used) => Ok(()),
@@ -118,7 +118,8 @@ impl Invitations {
         }
     }
 
-    /// Lets a node in, and says what it is to be certified for. The same node again costs no further use.
+    /// Admits a node and returns the claims for its certificate. Repeated requests from one node count as one
+    /// use.
     pub(super) fn redeem(
         &mut self,
         now: UnixMillis,
@@ -142,14 +143,14 @@ impl Invitations {
         Ok(invitation.claims.clone())
     }
 
-    /// What the last ticket says that has let in a node, if that was not before `since`.
+    /// Returns the claims of the last ticket that admitted `node` at or after `since`.
     pub(super) fn claims_of(&self, node: &NodeId, since: UnixMillis) -> Option<&Claims> {
         let uses = self.0.iter().flat_map(|it| it.used.iter().map(move |used| (used, &it.claims)));
         let by_node = uses.filter(|(used, _)| used.node == *node && used.at >= since);
         by_node.max_by_key(|(used, _)| used.at).map(|(_, claims)| claims)
     }
 
-    /// Withdraws the ticket whose id begins like this. `None` if there is none, or if there are several.
+    /// Withdraws the ticket whose id starts with `id`. Returns `None` unless exactly one matches.
     pub(super) fn withdraw(&mut self, id: &str) -> Option<Invitation> {
         let mut found = self.0.iter_mut().filter(|it| !id.is_empty() && it.id.to_string().starts_with(id));
         let (invitation, None) = (found.next()?, found.next()) else { return None };
@@ -162,17 +163,17 @@ impl Invitations {
     }
 }
 
-/// The tickets of a node and their file. A change is on disk before anybody hears of it.
+/// The persistent list of a node's tickets. Changes reach the disk before they become visible.
 #[derive(Debug)]
 pub(super) struct InvitationBook {
     path: PathBuf,
-    /// For readers that must not wait for the disk.
+    /// Lets readers proceed during a write.
     current: ArcSwap<Invitations>,
     writing: Mutex<()>,
 }
 
 impl InvitationBook {
-    /// Reads the file, if there is one. The tickets of a damaged one let in nobody any more.
+    /// Loads the file if it exists. If it is damaged, its tickets become invalid.
     pub(super) fn open(path: PathBuf) -> Self {
         let invitations = load_or_quarantine(&path, "the tickets", FILE_BYTES_MAX, read).unwrap_or_default();
         Self { path, current: ArcSwap::from_pointee(invitations), writing: Mutex::new(()) }
@@ -182,7 +183,7 @@ impl InvitationBook {
         self.current.load_full()
     }
 
-    /// Changes the tickets, all or nothing. Blocks for as long as the disk takes.
+    /// Applies a change atomically. Blocks while the file is written.
     pub(super) fn change<R>(&self, act: impl FnOnce(&mut Invitations) -> R) -> io::Result<R> {
         let _one_at_a_time = self.writing.lock();
         let before = self.current();
@@ -196,7 +197,7 @@ impl InvitationBook {
     }
 }
 
-/// The file: ids, realms and times as text and numbers.
+/// The JSON format of the file.
 #[derive(Serialize, Deserialize)]
 struct File {
     version: u32,
@@ -248,7 +249,7 @@ pub(super) fn written(invitations: &Invitations) -> io::Result<Vec<u8>> {
 pub(super) fn read(content: &[u8]) -> Result<Invitations, String> {
     let file: File = serde_json::from_slice(content).map_err(|error| error.to_string())?;
     if file.version != VERSION {
-        return Err(format!("its version is {}, and this release reads {VERSION}", file.version));
+        return Err(format!("unsupported version {}: this release reads version {VERSION}", file.version));
     }
     file.tickets.into_iter().map(invitation).collect::<Result<_, _>>().map(Invitations)
 }
@@ -315,7 +316,7 @@ mod tests {
             assert!(all.redeem(NOW, &id(1), newcomer(8)).is_ok());
         }
         assert_eq!(all.redeem(NOW, &id(1), newcomer(9)), Err(Refused::Used));
-        assert_eq!(all.admits(NOW, &id(1)), Ok(()), "those two may ask again");
+        assert_eq!(all.admits(NOW, &id(1)), Ok(()), "admitted nodes may ask again");
         assert_eq!(all.all()[0].used.len(), 2);
     }
 
@@ -326,7 +327,7 @@ mod tests {
         let revoked = Newcomer { revoked_until: Some(NOW), ..newcomer(7) };
         assert_eq!(all.redeem(NOW, &id(1), revoked), Err(Refused::Revoked));
         let revoked_before = Newcomer { revoked_until: Some(UnixMillis(NOW.0 - 1)), ..newcomer(7) };
-        assert!(all.redeem(NOW, &id(1), revoked_before).is_ok(), "it was invited since then");
+        assert!(all.redeem(NOW, &id(1), revoked_before).is_ok(), "the ticket is newer than the revocation");
         assert_eq!(all.withdraw(""), None);
         assert!(all.withdraw(&id(2).to_string()[..8]).is_some());
         assert_eq!(all.admits(NOW, &id(2)), Err(Refused::Withdrawn));
@@ -336,8 +337,8 @@ mod tests {
     #[test]
     fn room_is_made_by_tickets_that_are_over() {
         let mut all = all_of(&vec![invitation(1, 1); INVITATIONS_MAX]);
-        assert!(!all.add(NOW, invitation(2, 1)), "all are good");
-        assert!(all.withdraw(&id(1).to_string()).is_none(), "several are called so");
+        assert!(!all.add(NOW, invitation(2, 1)), "all tickets are still valid");
+        assert!(all.withdraw(&id(1).to_string()).is_none(), "the id is ambiguous");
         all.0[5].is_withdrawn = true;
         assert!(all.add(NOW, invitation(2, 1)) && all.all().len() == INVITATIONS_MAX);
         assert!(all.listed(UnixMillis(NOW.0 + 1_000 + LISTED_MS)).is_empty());

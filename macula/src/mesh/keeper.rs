@@ -1,5 +1,5 @@
-//! Keeps a running node in its mesh: renews its certificate, keeps its files in step with what all nodes know, and certifies others if
-//! the authority's key is here.
+//! Maintains a running node's membership: renews its certificate, persists what it learns by gossip, and runs
+//! the issuer if the node holds the authority's key.
 
 use std::path::Path;
 use std::slice;
@@ -33,13 +33,15 @@ use crate::events::Layer;
 use crate::join::Presence;
 use crate::realm_keys::{KEYS_CHANGE_MS, KeyRing, Sealing};
 
-/// A node that is in no mesh waits for somebody to take it in.
+/// Sleep time of a node that has not enrolled. Enrolment wakes it early.
 const UNTIL_TOLD: Duration = Duration::from_secs(24 * 3_600);
 
-/// How often a node looks that is alone, or while an authority is compromised.
+/// Check interval while the node is alone or an authority is compromised.
 const LOOK_SOON: Duration = Duration::from_secs(2);
 
-/// A node's place in a mesh with an authority of its own, or the place where it would have one.
+/// Manages a node's certificate and, if the node holds its key, the mesh's authority.
+///
+/// It also exists on nodes that have not enrolled yet, so that they can create or join a mesh while running.
 pub(crate) struct Keeper {
     pub(super) files: MeshFiles,
     pub(super) core: Core<QuicTransport>,
@@ -47,16 +49,16 @@ pub(crate) struct Keeper {
     pub(super) desk: Desk,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) presence: Arc<Presence<QuicTransport>>,
-    /// How long certificates last that are issued here.
+    /// Lifetime of the certificates issued here.
     pub(super) life: Duration,
-    /// One change at a time.
+    /// Serializes changes to the certificate and the authority.
     pub(super) changing: Mutex<()>,
     pub(super) name: String,
-    /// Those that the node is in.
+    /// The realms that the node is in.
     pub(super) realms: Vec<Realm>,
     credentials: CredentialFiles,
     gate: Arc<NodeGate>,
-    /// Who let this node in, if the configuration says so.
+    /// The issuer of the configured ticket, if any.
     issuer: Option<Contact>,
     pub(super) wake: Notify,
     metrics: MeshMetrics,
@@ -70,7 +72,6 @@ struct Saved {
 }
 
 impl Keeper {
-    /// The keeper of a node; or why it can be in no mesh with an authority of its own.
     pub(crate) fn of_node(
         config: &Config,
         data: Option<&DataDir>,
@@ -129,22 +130,22 @@ impl Keeper {
         match keeper.read_keys(config.security.passphrase_file.as_deref()) {
             Ok(Some(keys)) => keeper.take_up(keys),
             Ok(None) => {}
-            // It may work as a member.
+            // The node can still run as an ordinary member.
             Err(MeshError::Locked) => {
-                tracing::warn!("{}. Until then, this node certifies nobody", MeshError::Locked);
+                tracing::warn!("{}. Until then, this node issues no certificates", MeshError::Locked);
             }
             Err(error) => return Err(error),
         }
         Ok(keeper)
     }
 
-    /// Reads the authority's key, if it is here. `file` may hold its passphrase.
+    /// Loads the authority's keys, if present, using the configured passphrase.
     fn read_keys(&self, file: Option<&Path>) -> Result<Option<Keys>, MeshError> {
         let Some(file) = file else { return self.files.keys() };
         let unlocked = passphrase::in_file(file).and_then(|passphrase| self.files.unlock(&passphrase));
         unlocked.map_err(|error| match self.files.keys() {
             Err(MeshError::Locked) => {
-                tracing::warn!(%error, "the configured passphrase does not help to read the authority's key");
+                tracing::warn!(%error, "cannot unlock the authority's key with the configured passphrase");
                 MeshError::Locked
             }
             // Starting anyway would leave the key, or one that arrives later, on the disk unencrypted.
@@ -152,7 +153,7 @@ impl Keeper {
         })
     }
 
-    /// Certifies others from now on.
+    /// Starts issuing certificates with these keys.
     pub(super) fn take_up(&self, Keys { current, former }: Keys) {
         if let Some(former) = &former {
             self.desk.set_authority(former.clone());
@@ -163,11 +164,12 @@ impl Keeper {
         self.open_desk();
     }
 
+    /// Registers the `mesh_*` metrics.
     pub(crate) fn register_metrics(&self, registry: &mut Registry) {
         self.metrics.register(registry);
     }
 
-    /// Does its work until `stop`.
+    /// Renews the certificate and completes rotations, until `stop` is cancelled.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut changes = self.notices.subscribe();
         let mut mismatches = self.core.transport.trust_mismatches();
@@ -190,7 +192,7 @@ impl Keeper {
         }
     }
 
-    /// Does what is due, and says how long there is nothing more to do.
+    /// Performs the work that is due, and returns the time until the next check.
     async fn look(&self, plan: &mut RenewalPlan, catch_up: &mut CatchUpPlan, saved: &mut Saved) -> Duration {
         if !self.files.is_member() {
             *catch_up = CatchUpPlan::new(self.clock.now());
@@ -212,7 +214,7 @@ impl Keeper {
                 return if is_urgent { pause.min(LOOK_SOON) } else { pause };
             }
             let renewed = self.renew().await;
-            // The node that was asked may hold the key of the former authority only, or have a wrong clock.
+            // The issuer may hold only the former authority's key, or have a wrong clock.
             let is_better = |after: Term| {
                 let is_later = after.until > term.until || term.is_outdated || is_postdated(term.from, now);
                 is_later && !after.is_outdated && !is_postdated(after.from, self.clock.unix())
@@ -235,7 +237,7 @@ impl Keeper {
         }
     }
 
-    /// The certificate that the node shows.
+    /// Returns the validity of the node's current certificate.
     fn term(&self) -> Option<Term> {
         let own = self.core.transport.identity();
         let certified = self.checker(&self.notices.authorities())?.check(own.chain()).ok();
@@ -247,17 +249,17 @@ impl Keeper {
             || self.gate.seals.ring().lacks(self.notices.realm_keys().0, &self.claims());
         match certified {
             Some(certified) => Some(Term { from: certified.issued, until: certified.expires, is_outdated }),
-            // Its authority is not believed any more.
+            // The certificate's authority is no longer trusted.
             None => Some(Term { from: UnixMillis(0), until: UnixMillis(0), is_outdated: true }),
         }
     }
 
-    /// What the node's certificate says.
+    /// Returns the claims in the node's certificate.
     fn claims(&self) -> Claims {
         self.core.transport.identity().chain().first().and_then(Claims::of).unwrap_or_default()
     }
 
-    /// Whether the authority was replaced since this node was certified.
+    /// Returns whether the authority was replaced since this node's certificate was issued.
     pub(super) fn is_outdated(&self) -> bool {
         self.is_of_former_authority(self.core.transport.identity().chain())
     }
@@ -271,12 +273,12 @@ impl Keeper {
         ChainChecker::new(&Trust::Authority { roots: authorities.to_vec(), crls: Vec::new() }).ok()
     }
 
-    /// The one that issues certificates: the last one that was named.
+    /// Returns the newest authority, which is the one that issues certificates.
     pub(super) fn current_authority(&self) -> Option<CertificateDer<'static>> {
         self.notices.authorities().pop()
     }
 
-    /// Gets a new certificate and shows it.
+    /// Obtains and installs a new certificate.
     pub(super) async fn renew(&self) -> Result<(), MeshError> {
         if !self.files.is_member() {
             return Err(MeshError::NoMember);
@@ -310,7 +312,7 @@ impl Keeper {
         Ok(Enrolled { own, authorities, is_closed, authority: None, realm_keys })
     }
 
-    /// Asks the holders of the authority's key, one after the other.
+    /// Requests a certificate from each holder of the authority's key in turn.
     pub(super) async fn ask_others(&self, own: &Identity) -> Result<Enrolled, MeshError> {
         let mut failure = if self.is_revoked() { Refused::Revoked.into() } else { MeshError::NoIssuer };
         let mut second_best = None;
@@ -322,7 +324,7 @@ impl Keeper {
                     if current.is_some_and(|current| current.check(enrolled.own.chain()).is_ok()) {
                         return Ok(enrolled);
                     }
-                    // It has not heard of the new authority's key yet.
+                    // This holder does not have the new authority's key yet.
                     if self.notices.compromised_since().is_none() {
                         second_best = Some(enrolled);
                     }
@@ -340,7 +342,7 @@ impl Keeper {
         answer: Result<Enrolled, MeshError>,
     ) -> Result<Enrolled, MeshError> {
         if let Err(MeshError::Refused(Refused::Revoked)) = answer {
-            // After a rotation no ordinary handshake gets far enough to say so.
+            // After a rotation, ordinary handshakes fail before they can report the revocation.
             self.core.transport.record_refusal(issuer, Refusal::Revoked);
         }
         let mut enrolled = answer?;
@@ -358,7 +360,7 @@ impl Keeper {
             let cause = "it is not valid at this node's time: check the clocks of both nodes".into();
             return Err(MeshError::Answer { issuer, cause });
         }
-        // The owner of a compromised key may answer, too.
+        // The answer could come from an attacker who has the compromised key.
         if self.notices.compromised_since().is_some() {
             let known = self.notices.authorities();
             enrolled.authority =
@@ -373,34 +375,34 @@ impl Keeper {
         self.notices.certified(self.core.transport.identity().chain()).is_some()
     }
 
-    /// Who can be asked: those that are there first, and otherwise in any order.
+    /// Returns the issuers with known addresses: live members first, otherwise in random order.
     pub(super) fn issuers(&self) -> Vec<Contact> {
         let holders = self.holders().into_iter();
         let mut issuers: Vec<Contact> =
             holders.map(|id| Contact { id, addrs: self.core.book.addrs(&id) }).collect();
         if let Some(issuer) = &self.issuer {
-            // The address book may have forgotten it.
+            // The address book may have evicted it.
             match issuers.iter_mut().find(|known| known.id == issuer.id) {
                 Some(known) if known.addrs.is_empty() => known.addrs.clone_from(&issuer.addrs),
                 Some(_) => {}
                 None => issuers.push(issuer.clone()),
             }
         }
-        // Whoever stole the key of a revoked one would name authorities of its own.
+        // An attacker with a revoked holder's key could introduce other authorities.
         let is_revoked = |issuer: &Contact| self.notices.standing(&issuer.id) == Standing::Revoked;
         issuers.retain(|issuer| !issuer.addrs.is_empty() && !is_revoked(issuer));
         issuers.sort_by_cached_key(|issuer| (!self.core.swim.is_member(&issuer.id), rand::random::<u32>()));
         issuers
     }
 
-    /// Saves what the node was given, and has it take effect.
+    /// Saves an enrolment and applies it to the running node.
     pub(super) async fn keep(&self, enrolled: Enrolled) -> Result<(), MeshError> {
         let authority =
             self.on_disk(move |files| files.enrol(&enrolled, None).map(|()| enrolled.authority)).await?;
         self.take_effect(authority).await
     }
 
-    /// Works with the files elsewhere: this thread carries the node's traffic.
+    /// Runs file operations off the thread that handles the node's traffic.
     pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&MeshFiles) -> Result<T, MeshError> + Send + 'static,
@@ -410,7 +412,7 @@ impl Keeper {
         working.await.map_err(|error| MeshError::content(self.files.directory(), &error))?
     }
 
-    /// Has the running node use what is in its files.
+    /// Applies the saved files to the running node.
     pub(super) async fn take_effect(&self, authority: Option<Authority>) -> Result<(), MeshError> {
         let taken = self.credentials.take_in(&self.core.transport, &self.notices).await;
         taken.map_err(|cause| MeshError::content(self.files.directory(), &cause))?;
@@ -420,15 +422,15 @@ impl Keeper {
         self.open_desk();
         match self.on_disk(|files| Ok(files.realm_keys())).await {
             Ok(keys) => self.seal_with(Some(keys)),
-            Err(error) => tracing::warn!(%error, "cannot read what other members seal"),
+            Err(error) => tracing::warn!(%error, "cannot load the realm keys"),
         }
         self.wake.notify_one();
-        // Who was refused before may be let in.
+        // Peers that refused this node may accept it now.
         self.presence.changed.notify_one();
         Ok(())
     }
 
-    /// Seals with these keys what the node leaves with others; with the same ones, if there are no new ones.
+    /// Updates the sealing mode, and replaces the realm keys if `ring` is given.
     fn seal_with(&self, ring: Option<KeyRing>) {
         let ring = ring.unwrap_or_else(|| self.gate.seals.ring());
         let (number, since) = self.notices.realm_keys();
@@ -446,25 +448,25 @@ impl Keeper {
         }
     }
 
-    /// Lets others ask for certificates, if the authority's key is here.
+    /// Starts accepting certificate requests if this node holds the authority's key.
     fn open_desk(&self) {
         if self.desk.authority().is_none() {
             return;
         }
         if let Err(error) = self.core.transport.set_issuer(Some(Arc::new(self.desk.clone()))) {
-            tracing::warn!(%error, "cannot certify other nodes");
+            tracing::warn!(%error, "cannot start issuing certificates");
         }
     }
 
-    /// Lets nobody ask any more.
+    /// Stops accepting certificate requests.
     pub(super) fn close_desk(&self) {
         self.desk.forget_authorities();
         if let Err(error) = self.core.transport.set_issuer(None) {
-            tracing::warn!(%error, "cannot stop certifying other nodes");
+            tracing::warn!(%error, "cannot stop issuing certificates");
         }
     }
 
-    /// Writes down what all nodes know, in case that the node starts without any other.
+    /// Saves the trusted authorities and the closed state, in case the node restarts without peers.
     async fn keep_in_step(&self, saved: &mut Saved) {
         self.seal_with(None);
         let current =
@@ -487,11 +489,11 @@ impl Keeper {
                 self.credentials.note_read().await;
                 *saved = now;
             }
-            Err(error) => tracing::warn!(%error, "could not save whom this node lets in"),
+            Err(error) => tracing::warn!(%error, "could not save the mesh's authorities and closed state"),
         }
     }
 
-    /// Of a mesh that was made before its first node ran, only that node's files say that it is closed. So it tells all nodes.
+    /// Announces that the mesh is closed if only the local files record that, as for a mesh created offline.
     fn say_closed(&self) {
         let is_unsaid = self.notices.is_closed() && !self.notices.is_closed_by_word();
         if let Some(authority) = self.desk.authority().filter(|_| is_unsaid) {
@@ -499,14 +501,14 @@ impl Keeper {
         }
     }
 
-    /// Says something to all nodes with an authority's key.
+    /// Signs and announces a statement, logging any failure.
     pub(super) fn say(&self, authority: &Authority, statement: &Statement) {
         if let Err(error) = self.tell(authority, statement, UnixMillis(0)) {
-            tracing::warn!(?statement, %error, "could not say something to all nodes");
+            tracing::warn!(?statement, %error, "could not announce a statement to the mesh");
         }
     }
 
-    /// The same for who wants to know whether that worked. The statement's date is not before the given one.
+    /// Signs and announces a statement, dated no earlier than `not_before`.
     pub(super) fn tell(
         &self,
         authority: &Authority,

@@ -1,10 +1,10 @@
-//! What a node counts about its certificate and those that it issues.
+//! Metrics for the node's own certificate and those that it issues.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Counters and gauges. All clones are the same.
+/// Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MeshMetrics {
     pub(super) expires: Gauge,
@@ -17,7 +17,7 @@ impl MeshMetrics {
         let registry = registry.sub_registry_with_prefix("mesh");
         registry.register(
             "certificate_expires_seconds",
-            "When this node's certificate ends, in seconds since 1970; 0 without one of the mesh's authority",
+            "Expiry of this node's certificate as a Unix timestamp; 0 if it has none from the mesh's authority",
             self.expires.clone(),
         );
         registry.register("certificates_issued", "Certificates that this node issued", self.issued.clone());

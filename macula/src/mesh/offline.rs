@@ -1,4 +1,4 @@
-//! Making a mesh in the data directory of a node that does not run.
+//! Creates a mesh in the data directory of a stopped node.
 
 use std::path::PathBuf;
 
@@ -13,8 +13,8 @@ use crate::config::{Config, Origin};
 use crate::credentials::CredentialFiles;
 use crate::data_dir::{DataDir, Places};
 
-/// Makes an authority, and the node that would start with this configuration the first member of its mesh. Nobody else gets in from then
-/// on without a ticket of it. Returns the node's data directory.
+/// Creates an authority and a closed mesh whose first member is the node that `config` describes. Other nodes
+/// need a ticket to join. Returns the node's data directory.
 ///
 /// ```
 /// use macula::{Config, Node};
@@ -33,16 +33,16 @@ use crate::data_dir::{DataDir, Places};
 /// ```
 ///
 /// # Errors
-/// [`StartError`]: the node runs, or is in a mesh already.
+/// Fails if the node is running or already belongs to a mesh.
 pub fn create(config: &Config, name: &str, realms: &[Realm]) -> Result<PathBuf, StartError> {
     check_name(name)?;
     found(config, &Authority::generate(name), realms)
 }
 
-/// The same with an authority from a backup, as [`Mesh::export`](super::Mesh::export) wrote it with its key.
+/// Like [`create`], but uses an authority that [`Mesh::export`](super::Mesh::export) backed up with its key.
 ///
 /// # Errors
-/// [`StartError`], also if it is no authority with its key.
+/// As for [`create`], and also if `pem` does not contain an authority and its key.
 pub fn import(config: &Config, pem: &str) -> Result<PathBuf, StartError> {
     let authority = Authority::from_pem(pem.as_bytes(), pem.as_bytes()).map_err(MeshError::from)?;
     found(config, &authority, &[])

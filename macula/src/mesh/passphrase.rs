@@ -1,4 +1,4 @@
-//! The authority's key under a passphrase: in a backup, and on the disk of a node that holds it.
+//! Passphrase protection of the authority's key, in backups and on disk.
 
 use std::fmt;
 use std::fs;
@@ -13,42 +13,37 @@ use super::{Keeper, Mesh, MeshError};
 use crate::Answer;
 use crate::config::first_line;
 
-/// Puts the key in a backup of an authority, as [`Mesh::export`] wrote it, under a passphrase, as openssl reads it. That takes some
-/// tenths of a second, and so does each guess.
+/// Encrypts the private key in an authority backup, in a format that OpenSSL can read.
+///
+/// Key derivation takes a few tenths of a second, which also slows down guessing.
 ///
 /// ```
-/// use macula::mesh;
+/// use macula_trust::{decrypt_backup, encrypt_backup, is_encrypted};
 ///
-/// # #[tokio::main]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let place = tempfile::tempdir()?;
-/// # let node = macula::Node::builder().listen("127.0.0.1:0").data_dir(place.path()).start().await?;
-/// # node.mesh().create("home", Vec::new()).await?;
-/// let backup = node.mesh().export(true).await?;
-/// let locked = mesh::encrypt_backup(&backup, "correct horse")?;
-/// assert!(mesh::is_encrypted(&locked) && mesh::decrypt_backup(&locked, "battery").is_err());
-/// assert_eq!(mesh::decrypt_backup(&locked, "correct horse")?, backup);
-/// # node.shutdown().await;
-/// # Ok(())
-/// # }
+/// let authority = macula_transport::Authority::generate("home");
+/// let backup = format!("{}{}", authority.certificate_pem(), authority.key_pem());
+/// let locked = encrypt_backup(&backup, "correct horse")?;
+/// assert!(is_encrypted(&locked) && decrypt_backup(&locked, "battery").is_err());
+/// assert_eq!(decrypt_backup(&locked, "correct horse")?, backup);
+/// # Ok::<(), macula_trust::MeshError>(())
 /// ```
 ///
 /// # Errors
-/// [`MeshError::Authority`]: it holds something else.
+/// [`MeshError::Authority`] if `pem` is not an authority backup.
 pub fn encrypt_backup(pem: &str, passphrase: &str) -> Result<String, MeshError> {
     let authority = Authority::from_pem(pem.as_bytes(), pem.as_bytes())?;
     Ok(encrypted(&authority, passphrase))
 }
 
-/// Takes the passphrase off again.
+/// Decrypts the private key in an authority backup.
 ///
 /// # Errors
-/// [`MeshError::Authority`]: it is another one, or the text holds something else.
+/// [`MeshError::Authority`] if the passphrase is wrong or `pem` is not an authority backup.
 pub fn decrypt_backup(pem: &str, passphrase: &str) -> Result<String, MeshError> {
     Ok(authority_pem(&Authority::from_pem_with(pem.as_bytes(), pem.as_bytes(), passphrase)?))
 }
 
-/// Whether the key in a backup is under a passphrase.
+/// Returns whether the key in a backup is encrypted.
 pub fn is_encrypted(pem: &str) -> bool {
     pem.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----")
 }
@@ -57,7 +52,7 @@ fn encrypted(authority: &Authority, passphrase: &str) -> String {
     format!("{}{}", authority.certificate_pem(), authority.encrypted_key_pem(passphrase))
 }
 
-/// Under which passphrase a node keeps its authority's key. All clones share it.
+/// The passphrase of the authority's key on disk. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct Passphrase(Arc<Mutex<Option<Arc<str>>>>);
 
@@ -70,20 +65,19 @@ impl Passphrase {
         self.0.lock().clone()
     }
 
-    /// What is written to the disk.
+    /// Encodes `authority` for storage, encrypted if a passphrase is set.
     pub(super) fn text_of(&self, authority: &Authority) -> String {
         self.get().map_or_else(|| authority_pem(authority), |passphrase| encrypted(authority, &passphrase))
     }
 }
 
-/// Not the secret.
+/// Omits the secret.
 impl fmt::Debug for Passphrase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Passphrase({})", if self.0.lock().is_some() { "known" } else { "none" })
     }
 }
 
-/// Reads the passphrase in the first line of a file.
 pub(crate) fn in_file(path: &Path) -> Result<String, MeshError> {
     let bytes = fs::read(path).map_err(MeshError::file(path))?;
     let passphrase = first_line(&bytes).map_err(|error| MeshError::content(path, &error))?;
@@ -94,7 +88,7 @@ pub(crate) fn in_file(path: &Path) -> Result<String, MeshError> {
 }
 
 impl Keeper {
-    /// Keeps the authority's key under another passphrase, or without any.
+    /// Rewrites the authority's key with another passphrase, or unencrypted.
     async fn protect(&self, passphrase: Option<String>) -> Result<(), MeshError> {
         let authority = self.authority()?;
         if passphrase.as_ref().is_some_and(String::is_empty) {
@@ -104,7 +98,7 @@ impl Keeper {
         self.on_disk(move |files| files.protect(&authority, passphrase.as_deref())).await
     }
 
-    /// Reads the authority's key with its passphrase, and certifies others from then on.
+    /// Decrypts the authority's key and starts issuing certificates.
     async fn unlock(&self, passphrase: String) -> Result<(), MeshError> {
         if self.authority().is_ok() {
             return Ok(());
@@ -119,20 +113,21 @@ impl Keeper {
 
 /// The passphrase of the authority's key.
 impl Mesh {
-    /// Keeps the authority's key on this node's disk under a passphrase; with `None`, without any again. Once the node is restarted it certifies
-    /// nobody until the key is [unlocked](Self::unlock), unless `security.passphrase_file` names a file with the passphrase.
+    /// Encrypts the authority's key on this node's disk, or decrypts it if `passphrase` is `None`. After a
+    /// restart the node issues no certificates until the key is [unlocked](Self::unlock), unless
+    /// `security.passphrase_file` supplies the passphrase.
     ///
     /// # Errors
-    /// [`Error::Mesh`](crate::Error::Mesh): this node does not hold the authority's key, or the passphrase is empty.
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or the passphrase is empty.
     pub fn protect(&self, passphrase: Option<&str>) -> Answer<()> {
         let passphrase = passphrase.map(str::to_owned);
         self.ask(|keeper| async move { keeper.protect(passphrase).await })
     }
 
-    /// Has this node certify others again after a restart, if the authority's key is under a passphrase.
+    /// Unlocks an encrypted authority key after a restart, so that this node issues certificates again.
     ///
     /// # Errors
-    /// [`Error::Mesh`](crate::Error::Mesh): the passphrase is wrong, or there is no key.
+    /// [`Error::Mesh`] if the passphrase is wrong, or this node has no key.
     pub fn unlock(&self, passphrase: &str) -> Answer<()> {
         let passphrase = passphrase.to_owned();
         self.ask(|keeper| async move { keeper.unlock(passphrase).await })

@@ -1,44 +1,43 @@
-//! Why a node that asks for a certificate gets none.
+//! Reasons for refusing a certificate request.
 
 use macula_proto::wire;
 use macula_transport::Refusal;
 
-/// Longest reason that is sent.
+/// Maximum length of a reason on the wire.
 const REASON_BYTES_MAX: usize = 256;
 
-/// What the holder of the authority's key says to a node that it does not certify.
+/// The reason that an issuer refused a certificate request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refused {
-    /// All of a ticket's uses are gone.
-    #[error("the ticket was used up by others")]
+    /// The ticket has no uses left.
+    #[error("the ticket was used up by other nodes")]
     Used,
-    /// The ticket was good until a moment that is past.
+    /// The ticket has expired.
     #[error("the ticket has expired")]
     Expired,
-    /// Somebody withdrew the ticket.
+    /// The ticket was withdrawn.
     #[error("the ticket was withdrawn")]
     Withdrawn,
-    /// The node that issued the ticket does not know it.
-    #[error("the node that made the ticket does not know it any more")]
+    /// The issuer has no record of the ticket.
+    #[error("the node that issued the ticket no longer has a record of it")]
     Unknown,
-    /// The node's own key was revoked.
+    /// The requesting node was revoked.
     #[error(
-        "this node was revoked and needs a new ticket: `macula_ctl invite` makes one, at a node that holds the authority's key"
+        "this node was revoked and needs a new ticket: run `macula_ctl invite` on a node that holds the authority's key"
     )]
     Revoked,
-    /// The node that was asked is about to get the key of the next authority.
+    /// The issuer has not received the new authority's key yet.
     #[error(
-        "the authority was replaced, and the node that was asked does not hold its key yet: try again in a minute"
+        "the authority was replaced, and the contacted node does not hold its key yet: try again in a minute"
     )]
     KeyPending,
-    /// Something else, in the words of the node that was asked.
+    /// Another reason, as worded by the issuer.
     #[error("{0}")]
     Other(String),
 }
 
 impl Refused {
-    /// As it goes on the wire.
     pub(super) fn to_wire(&self) -> wire::Certified {
         let refusal = match self {
             Self::Used => 1,
@@ -53,7 +52,7 @@ impl Refused {
         wire::Certified { refusal, reason, ..Default::default() }
     }
 
-    /// Reads an answer. `None` if it is no refusal.
+    /// Decodes the refusal in a response, or returns `None` if the request succeeded.
     pub(super) fn from_wire(answer: &wire::Certified) -> Option<Self> {
         Some(match answer.refusal {
             0 => return None,
@@ -66,7 +65,7 @@ impl Refused {
         })
     }
 
-    /// What the holder of a ticket is told in the TLS handshake already.
+    /// Returns the refusal to report during the TLS handshake.
     pub(super) const fn in_handshake(&self) -> Refusal {
         match self {
             Self::Expired => Refusal::Expired,

@@ -1,12 +1,8 @@
-//! When a node asks for its next certificate: a pure plan.
+//! Schedules certificate renewals. Performs no I/O.
 //!
-//! ```text
-//!   issued                                  two thirds            expires
-//!     │ ─────────────── nothing ───────────────▶ │ ── renews ──────▶ │ ── still renews ──▶
-//! ```
-//!
-//! It also does so when the authority was replaced. Then all nodes want a new certificate at once, and take turns. A postdated
-//! certificate is renewed at once.
+//! A node renews after two thirds of its certificate's validity, and keeps trying after expiry. It also
+//! renews when the authority is replaced, with jitter because all nodes do so at the same time. A postdated
+//! certificate is renewed immediately.
 
 use std::time::Duration;
 
@@ -14,33 +10,34 @@ use macula_proto::UnixMillis;
 
 use super::dates::is_postdated;
 
-/// The plan is looked at least this often: while a machine sleeps, timers stand still and dates do not.
+/// Maximum time between checks. Timers stop while a machine is suspended, but certificates keep ageing.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// Pause after the first failure, if the certificate lasts for a month. It doubles with each further one.
+/// Upper limit of the first retry delay, reached for lifetimes of about a month. The delay doubles with each
+/// failure.
 const RETRY_MIN: Duration = Duration::from_secs(5 * 60);
 
-/// Longest such pause.
+/// Maximum retry delay.
 const RETRY_MAX: Duration = Duration::from_secs(3_600);
 
-/// When the authority was replaced, the nodes of a mesh take turns over this time for each of them.
+/// Jitter window per member after the authority is replaced.
 const TURN_MS: u64 = 20;
 
-/// A node's certificate, as the plan sees it.
+/// The validity period of the node's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Term {
     pub(super) from: UnixMillis,
     pub(super) until: UnixMillis,
-    /// The authority that issued it was replaced by another one.
+    /// Whether the issuing authority has been replaced.
     pub(super) is_outdated: bool,
 }
 
 /// Decides when to renew.
 #[derive(Debug)]
 pub(super) struct RenewalPlan {
-    /// From 0 to 1: this node's turn among all.
+    /// This node's position in the jitter window, from 0 to 1.
     turn: f64,
-    /// Since when the certificate is outdated.
+    /// When the certificate was first seen to be outdated.
     outdated_since: Option<UnixMillis>,
     failures: u32,
     last_failure: UnixMillis,
@@ -51,7 +48,7 @@ impl RenewalPlan {
         Self { turn, outdated_since: None, failures: 0, last_failure: UnixMillis(0) }
     }
 
-    /// How long to wait before the next look; `None`: renew now.
+    /// Returns the time until the next check, or `None` if renewal is due now.
     pub(super) fn next(&mut self, now: UnixMillis, term: Term, members: usize) -> Option<Duration> {
         let life = term.until.0.saturating_sub(term.from.0);
         // The machine's clock may have been set back.
@@ -78,12 +75,13 @@ impl RenewalPlan {
         (self.failures, self.outdated_since) = (0, None);
     }
 
-    /// Whether the last try failed.
+    /// Returns whether the last attempt failed.
     pub(super) const fn has_failed(&self) -> bool {
         self.failures > 0
     }
 
-    /// In milliseconds. Certificates that last for seconds are renewed within seconds.
+    /// Returns the retry delay in milliseconds. It scales with the lifetime, so short-lived certificates are
+    /// retried within seconds.
     fn pause(&self, life: u64, is_outdated: bool) -> u64 {
         let millis = |time: Duration| time.as_secs() * 1_000;
         // Right after a rotation, holders may be seconds away from having the new key.
@@ -103,7 +101,7 @@ mod tests {
 
     const DAY: u64 = 24 * 3_600 * 1_000;
 
-    /// As it is issued for 30 days.
+    /// A 30-day certificate, backdated by one day.
     const MONTH: Term = Term { from: UnixMillis(0), until: UnixMillis(31 * DAY), is_outdated: false };
 
     fn is_due(plan: &mut RenewalPlan, at: u64, term: Term) -> bool {
@@ -118,7 +116,7 @@ mod tests {
             assert!(is_due(&mut plan, 60 * DAY, MONTH));
         }
         let mut plan = RenewalPlan::new(0.0);
-        assert_eq!(plan.next(UnixMillis(0), MONTH, 1), Some(LOOK_EVERY), "the machine may sleep meanwhile");
+        assert_eq!(plan.next(UnixMillis(0), MONTH, 1), Some(LOOK_EVERY), "the machine may be suspended");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Revoking a node, and who is revoked.
+//! Revoking and readmitting nodes.
 
 use macula_proto::{NodeId, UnixMillis, report};
 use macula_transport::{CertificateWarning, Refusal, Transport as _};
@@ -19,19 +19,20 @@ impl Keeper {
             || is_refused && transport.peers().is_empty()
     }
 
-    /// Says that a node's certificates are worth nothing, or that they count again. Returns whether the node holds the authority's key.
+    /// Revokes a node, or lifts its revocation. Returns whether that node holds the authority's key.
     fn revoke(&self, node: NodeId, is_lifted: bool) -> Result<bool, MeshError> {
         let authority = self.authority()?;
         if node == self.core.transport.local().id {
             return Err(MeshError::Itself);
         }
         let holds_key = self.holders().contains(&node);
-        // Later than every certificate and ticket that the node may have, whatever clocks said then or say now.
+        // Date the statement after every certificate and ticket that the node may have, regardless of clock
+        // errors.
         let later = self.desk.latest_date().max(self.notices.issued(&node).unwrap_or(UnixMillis(0))).0 + 1;
         self.tell(&authority, &Statement::Revoked { node, is_lifted }, UnixMillis(later))?;
         let events = &self.core.events;
         if is_lifted {
-            report!(events, Info, "node_readmitted", "let a revoked node back in", node = node);
+            report!(events, Info, "node_readmitted", "readmitted a revoked node", node = node);
         } else {
             report!(events, Info, "node_revoked", "revoked a node", node = node);
         }
@@ -41,22 +42,23 @@ impl Keeper {
 
 /// Revocations.
 impl Mesh {
-    /// Shuts a node out, everywhere and within seconds: its certificates count no more, its connections close, and nobody keeps what it
-    /// announced. [`readmit`](Self::readmit) takes that back; a ticket that is made later lets it in as well.
+    /// Revokes a node on all members within seconds. Its certificates become invalid, its connections are
+    /// closed and its announcements are dropped. [`readmit`](Self::readmit) or a newly created ticket admits
+    /// it again.
     ///
-    /// Returns whether the node holds the authority's key. It could then certify itself, or take back that it is revoked:
-    /// [replace the authority](Self::rotate_at_once), and revoke the node again.
+    /// Returns whether the node holds the authority's key. If so, it could certify itself or lift its own
+    /// revocation, so [replace the authority](Self::rotate_at_once) and revoke it again.
     ///
     /// # Errors
-    /// [`Error::Mesh`](crate::Error::Mesh): this node does not hold the authority's key, or was told to revoke itself.
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or `node` is this node.
     pub fn revoke(&self, node: NodeId) -> Answer<bool> {
         self.ask(move |keeper| async move { keeper.revoke(node, false) })
     }
 
-    /// Has the certificates of a revoked node count again.
+    /// Lifts a node's revocation, making its certificates valid again.
     ///
     /// # Errors
-    /// [`Error::Mesh`](crate::Error::Mesh): this node does not hold the authority's key, or the other one is not revoked.
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or `node` is not revoked.
     pub fn readmit(&self, node: NodeId) -> Answer<()> {
         let is_revoked = self.is_revoked(&node);
         self.ask(move |keeper| async move {
@@ -67,21 +69,22 @@ impl Mesh {
         })
     }
 
-    /// The nodes that are revoked, and have no newer certificate.
+    /// Returns the revoked nodes that have no newer certificate.
     pub fn revoked(&self) -> Vec<NodeId> {
         self.notices().revoked().into_iter().collect()
     }
 
-    /// Whether a node is one of them.
+    /// Returns whether a node is revoked and has no newer certificate.
     pub fn is_revoked(&self, node: &NodeId) -> bool {
         matches!(self.notices().standing(node), Standing::Revoked)
     }
 
-    /// Whether the mesh has an authority, and no certificate of this node is known.
+    /// Returns whether the mesh has an authority but no certificate is known for `node`.
     pub fn lacks_certificate(&self, node: &NodeId) -> bool {
         match self.notices().standing(node) {
             Standing::Unknown => true,
-            // Where an authority from elsewhere closes the mesh, nodes of the first release do not tell theirs.
+            // In a mesh closed by an external authority, nodes of the first release do not gossip their
+            // certificates.
             Standing::Open => !self.notices().is_blind() && !self.notices().is_closed(),
             Standing::Member(_) | Standing::Revoked => false,
         }

@@ -5,27 +5,30 @@ use macula_transport::CertificateDer;
 
 use super::Mesh;
 
-/// What an authority of the mesh says of a node today.
+/// A node whose certificate the mesh currently accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertifiedNode {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// The roles that policies know it by.
+    /// The node's roles, for use in policies.
     pub roles: Vec<String>,
 }
 
 impl Mesh {
-    /// Whose certificate this is: for programs that let the nodes of the mesh in elsewhere, too. `chain` is in DER, the node's own
-    /// certificate first, and whoever asks has checked that the other end has its key. `None` if no authority of the mesh vouches for the
-    /// node, its certificate is over, or it was revoked.
+    /// Verifies a certificate chain, for applications that authenticate mesh nodes elsewhere, such as on a
+    /// web server.
+    ///
+    /// `chain` is in DER, with the node's own certificate first. The caller must have checked that the peer
+    /// holds the matching private key. Returns `None` if the certificate is expired, revoked or not from an
+    /// authority of this mesh.
     pub fn certified(&self, chain: &[&[u8]]) -> Option<CertifiedNode> {
         let chain: Vec<CertificateDer<'_>> = chain.iter().map(|certificate| (*certificate).into()).collect();
         let certified = self.notices().certified(&chain)?;
         Some(CertifiedNode { id: certified.id, roles: certified.claims.roles })
     }
 
-    /// The certificates of the authorities that are believed, in DER; none if the mesh has no authority.
+    /// Returns the DER certificates of the trusted authorities. Empty if the mesh has no authority.
     pub fn authorities(&self) -> Vec<Vec<u8>> {
         self.notices().authorities().iter().map(|authority| authority.to_vec()).collect()
     }

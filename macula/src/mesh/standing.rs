@@ -1,18 +1,18 @@
-//! What another node is to this one.
+//! The certification status of nodes.
 
 use std::sync::Arc;
 
 use macula_transport::Claims;
 
-/// What a node is to this one, by its certificate and by what the mesh's authorities say.
+/// A node's status, according to its certificate and the statements of the mesh's authorities.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// This node lets in whoever proves a key, and knows no certificate of that one.
+    /// No certificate is known, and no authority has closed the mesh.
     Open,
-    /// An authority has certified it. If its certificate names no realm, it is in those that it says.
+    /// The node is certified. If its certificate lists no realms, it may join any realm.
     Member(Arc<Claims>),
-    /// An authority has revoked it.
+    /// The node is revoked.
     Revoked,
-    /// The mesh is closed, and no certificate of this node is known.
+    /// No certificate is known, and the mesh is closed.
     Unknown,
 }

@@ -1,12 +1,14 @@
-//! One authority after another: an operator replaces it, all nodes renew their certificates, and the former one is retired.
+//! Rotation of the authority.
 //!
-//! ```text
-//!   rotate           names the next one ── all nodes renew ───────────────── 30 days ──▶ retired
-//!   rotate at once   names the next one, which calls it compromised ── a minute at most ──▶ retired
-//!                      │                                                                   members that have not renewed are certified
-//!                      └ others may have its key: nothing new that it signs counts,        all the same, and get that when they ask
-//!                        and nobody gets the next one's key with an old certificate
-//! ```
+//! The current authority endorses its successor, all nodes renew their certificates, and the former authority
+//! is retired after 30 days.
+//!
+//! In an emergency rotation the successor also declares the former authority compromised. Nothing new signed
+//! by the former key is accepted, an old certificate does not entitle a node to the new key, and retirement
+//! follows within a minute.
+//!
+//! Members that have not renewed by then are certified in their absence, and fetch the certificate when they
+//! return.
 
 use std::slice;
 use std::time::{Duration, SystemTime};
@@ -19,21 +21,21 @@ use super::files::Enrolled;
 use super::notices::{Statement, fingerprint};
 use super::{AUTHORITY_ROLE, Keeper, MeshError, name_of};
 
-/// A replaced authority is believed at least this long, for nodes that are switched off.
+/// Minimum time for which a replaced authority stays trusted, for the benefit of offline nodes.
 const FORMER_FOR: Duration = Duration::from_secs(30 * 24 * 3_600);
 
-/// One whose key others may have is believed this long at most, in milliseconds: members renew their certificates meanwhile.
+/// Maximum time for which a compromised authority stays trusted while members renew.
 const COMPROMISED_FOR_MS: u64 = 60_000;
 
 impl Keeper {
-    /// Replaces the authority by a new one, for which it vouches. All nodes then renew their certificates. If the old one is compromised,
-    /// nothing new that it signs counts from then on.
+    /// Replaces the authority with a new one, after which all nodes renew their certificates. If
+    /// `is_compromised` is set, nothing new signed by the old key is accepted.
     pub(super) async fn rotate(&self, is_compromised: bool) -> Result<(), MeshError> {
         let former = self.authority()?;
         if self.notices.is_over(&former.id()) {
             return Err(MeshError::NoKey(self.holders()));
         }
-        // A node without live peers has not retired it by itself.
+        // A node without live peers does not retire the former authority automatically.
         if !is_compromised && self.has_former_expired() {
             self.retire_all_former().await?;
         }
@@ -58,7 +60,7 @@ impl Keeper {
         self.renew().await
     }
 
-    /// Tells the others again that the authority before this one named it: the node may have been killed before anybody heard of it.
+    /// Announces the former authority's endorsement again, in case the node crashed before it spread.
     pub(super) fn vouch(&self, former: &Authority) {
         let Some(authority) = self.desk.authority().filter(|authority| authority.id() != former.id()) else {
             return;
@@ -68,7 +70,8 @@ impl Keeper {
         }
     }
 
-    /// Ends the belief in an authority that was replaced long ago, or that is compromised and not needed any more.
+    /// Retires a former authority whose transition period is over, or that is compromised and no longer
+    /// needed.
     pub(super) async fn retire_former(&self) {
         self.forget_former().await;
         self.correct_replacement_date();
@@ -83,7 +86,7 @@ impl Keeper {
             && is_due()
             && let Err(error) = self.retire_all_former().await
         {
-            tracing::warn!(%error, "could not end the belief in the former authority; will try again");
+            tracing::warn!(%error, "could not retire the former authority; will retry");
         }
     }
 
@@ -101,7 +104,7 @@ impl Keeper {
         self.core.swim.members().iter().any(|member| member.contact.id != own && is_valid(member.contact.id))
     }
 
-    /// Restarts the former authority's time if it was replaced while the clock was ahead.
+    /// Restarts the transition period if the authority was replaced while the clock was ahead.
     fn correct_replacement_date(&self) {
         let now = SystemTime::now();
         let is_future = |at: SystemTime| at.duration_since(now).is_ok_and(|ahead| ahead > FORMER_FOR / 30);
@@ -113,14 +116,14 @@ impl Keeper {
         }
     }
 
-    /// Removes the key of the authority before this one, once some holder has retired that.
+    /// Deletes the former authority's key once any holder has retired it.
     async fn forget_former(&self) {
         let is_over = || self.files.replaced_at().is_some() && self.notices.authorities().len() < 2;
         if !is_over() {
             return;
         }
         let _one_at_a_time = self.changing.lock().await;
-        // It may be replaced just now.
+        // Another rotation may have started while waiting for the lock.
         if !is_over() {
             return;
         }
@@ -130,7 +133,8 @@ impl Keeper {
         }
     }
 
-    /// Has all nodes believe the current authority alone. What others said before, it says again: newcomers do not know them.
+    /// Retires all authorities except the current one, which first reissues their statements because new
+    /// members will not trust them.
     pub(super) async fn retire_all_former(&self) -> Result<(), MeshError> {
         let authority = self.authority()?;
         if !self.holds_current_key() {
@@ -145,8 +149,8 @@ impl Keeper {
         self.files.forget_old_authority()
     }
 
-    /// Whether somebody has certified this node with the key of an authority that is retired or compromised, as a holder does that was away
-    /// when it was replaced.
+    /// Returns whether the certificate was signed by a retired or compromised authority, as happens when the
+    /// issuer missed a rotation.
     pub(super) fn is_behind(&self, enrolled: &Enrolled) -> bool {
         let is_over = |authority: &&CertificateDer<'static>| {
             certificate_key(authority).is_some_and(|key| self.notices.is_over(&key.node_id()))
@@ -156,8 +160,8 @@ impl Keeper {
         checker.is_some_and(|checker| checker.check(enrolled.own.chain()).is_ok())
     }
 
-    /// Removes the authority's key if this node's certificate does not give it the role any more. A key that still counts stays, unless another
-    /// member holds it as well: else nobody could be certified.
+    /// Deletes the authority's key if this node's certificate no longer has the authority role. A key that is
+    /// still valid is deleted only if another live member holds it, so that the mesh retains an issuer.
     pub(super) async fn give_up_key(&self) {
         let is_to_go = |authority: &Authority| {
             let own = self.core.transport.identity();
@@ -169,22 +173,22 @@ impl Keeper {
             return;
         }
         let _one_at_a_time = self.changing.lock().await;
-        // A ticket may have given it another one meanwhile.
+        // A ticket may have delivered another key while waiting for the lock.
         if !self.desk.authority().is_some_and(|authority| is_to_go(&authority)) {
             return;
         }
         match self.files.forget_authorities() {
             Ok(()) => {
                 self.close_desk();
-                tracing::info!("this node certifies no others any more: it gave up the authority's key");
+                tracing::info!("deleted the authority's key; this node no longer issues certificates");
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot remove the authority's key, which this node is not to have");
+                tracing::warn!(%error, "cannot delete the authority's key, which this node should no longer hold");
             }
         }
     }
 
-    /// Whether the authority that issues certificates can do so here.
+    /// Returns whether this node holds the key of the current authority.
     fn holds_current_key(&self) -> bool {
         let current = self.current_authority();
         self.desk.authority().is_some_and(|authority| current.as_ref() == Some(authority.certificate()))
@@ -196,7 +200,7 @@ impl Keeper {
         others
     }
 
-    /// Says again what holds of the mesh and its nodes, whoever said it first.
+    /// Signs the closed state, all revocations and the realm key number again with `authority`.
     fn repeat(&self, authority: &Authority) {
         if self.notices.is_closed() {
             self.say(authority, &Statement::Closed { is_lifted: false });
@@ -210,7 +214,7 @@ impl Keeper {
         }
     }
 
-    /// Has members of each realm seal with new keys, which they get with a new certificate.
+    /// Increments the realm key number. Members fetch the new keys by renewing their certificates.
     pub(super) fn replace_realm_keys(&self) -> Result<(), MeshError> {
         let authority = self.authority()?;
         if self.notices.authorities().len() > 1 {
@@ -220,29 +224,29 @@ impl Keeper {
         self.tell(&authority, &Statement::RealmKeys { number, since: self.clock.unix() }, UnixMillis(0))
     }
 
-    /// Certifies members that have no certificate of this authority yet, as those that are switched off. When they return they prove their
-    /// keys, and get it.
+    /// Issues certificates to members that have none from `authority` yet, such as offline nodes. They fetch
+    /// them on their return by proving their keys.
     async fn certify_absent(&self, authority: &Authority) {
         let Some(current) = self.checker(slice::from_ref(authority.certificate())) else { return };
         for (id, _) in self.notices.members() {
-            // Checking and signing take a while, and this thread carries the node's traffic.
+            // Verifying and signing are slow, and this thread also handles the node's traffic.
             tokio::task::yield_now().await;
             let outdated = self.notices.chain(&id).filter(|chain| current.check(chain).is_err());
             let key = outdated.and_then(|chain| certificate_key(chain.first()?));
             let (Some(key), Ok(claims)) = (key, self.desk.renewed(id, None)) else { continue };
             if let Err(error) = self.desk.issue(&key, &claims) {
-                tracing::warn!(node = %id.short(), %error, "could not certify a node anew: it will need a ticket");
+                tracing::warn!(node = %id.short(), %error, "could not reissue a node's certificate; it will need a ticket");
             }
         }
     }
 
-    /// Other nodes that hold the authority's key.
+    /// Returns the other nodes that hold the authority's key.
     pub(super) fn holders(&self) -> Vec<NodeId> {
         let own = self.core.transport.local().id;
         self.notices.key_holders().into_iter().filter(|id| *id != own).collect()
     }
 
-    /// Members whose certificate is of a former authority; so many at most.
+    /// Returns up to `max` members whose certificate is from a former authority.
     pub(super) fn outdated(&self, max: usize) -> Vec<NodeId> {
         let Some(current) = self.current_authority().and_then(|current| self.checker(&[current])) else {
             return Vec::new();
@@ -254,7 +258,7 @@ impl Keeper {
     }
 }
 
-/// Whether a certificate makes its node a holder of the authority's key.
+/// Returns whether `claims` include the authority role.
 pub(super) fn holds_key(claims: &Claims) -> bool {
     claims.roles.iter().any(|role| role == AUTHORITY_ROLE)
 }

@@ -1,4 +1,4 @@
-//! Closed meshes, as programs have them: one that is closed while it works, and certificates that renew themselves.
+//! Closed meshes through the public API: enrolment, renewal, rotation and revocation.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use macula::{Call, Config, Decode, Health, Node, NodeBuilder, Subscription};
 use macula_proto::{Clock as _, Signer as _, SystemClock, UnixMillis};
 use macula_transport::{Authority, Claims, Identity, certificates_pem};
 
-/// How long anything may take before it counts as hung.
+/// Timeout for any single wait.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Waits until something is so. A node runs in real time, and tells nobody about most of what it does.
+/// Polls until a condition holds. Nodes run in real time, and most of these changes emit no event.
 async fn until(what: &str, is: impl Fn() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !is() {
-        assert!(Instant::now() < deadline, "still not so: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(10)).await; // tidy: allow(sleep): polling, see above
     }
 }
@@ -26,7 +26,7 @@ fn builder(place: &Path, name: &str) -> NodeBuilder {
     Node::builder().name(name).listen("127.0.0.1:0").data_dir(place.join(name))
 }
 
-/// A node whose certificates, and those that it issues, last for this time.
+/// Starts the first node of a mesh, which issues certificates with the given lifetime.
 async fn issuer(place: &Path, life: &str) -> Node {
     let node = builder(place, "issuer").set("security.certificate_life", life).start().await.unwrap();
     node.mesh().create("home", Vec::new()).await.unwrap();
@@ -41,15 +41,16 @@ async fn invited(place: &Path, name: &str, by: &Node, invite: Invite, life: &str
     node
 }
 
-/// Receives numbers until the last one, and says which are missing; and how many this test was too slow to take.
+/// Receives numbers until the end marker. Returns the missing ones, and how many were dropped because the
+/// test lagged.
 async fn missing(mut messages: Subscription, last: Arc<AtomicBool>) -> (Vec<u64>, u64) {
     let mut next = 0;
     let mut missing = Vec::new();
     loop {
         let received = tokio::time::timeout(PATIENCE, messages.recv()).await;
-        let message = received.expect("the last one comes").expect("the node runs");
+        let message = received.expect("the end marker arrives").expect("the node is running");
         if message.text().unwrap() == "end" {
-            assert!(last.load(Relaxed), "nobody has said so yet");
+            assert!(last.load(Relaxed), "the end marker arrived before it was sent");
             return (missing, messages.lagged());
         }
         let number: u64 = message.text().unwrap().parse().unwrap();
@@ -58,7 +59,7 @@ async fn missing(mut messages: Subscription, last: Arc<AtomicBool>) -> (Vec<u64>
     }
 }
 
-/// `MESH_NODES=50 cargo nextest run -p macula a_mesh_is_closed` tries it with fifty.
+/// For 50 nodes, run `MESH_NODES=50 cargo nextest run -p macula a_mesh_is_closed`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mesh_is_closed_while_it_works_and_no_message_is_lost() {
     let count = std::env::var("MESH_NODES").map_or(6, |nodes| nodes.parse().unwrap());
@@ -74,7 +75,7 @@ async fn a_mesh_is_closed_while_it_works_and_no_message_is_lost() {
         receivers.push(tokio::spawn(missing(node.subscribe("numbers").await.unwrap(), is_over.clone())));
         others.push(node);
     }
-    until("all are there", || first.members().len() == count).await;
+    until("all nodes have joined", || first.members().len() == count).await;
 
     let publisher = first.clone();
     let stop = Arc::new(AtomicBool::new(false));
@@ -93,13 +94,13 @@ async fn a_mesh_is_closed_while_it_works_and_no_message_is_lost() {
     assert_eq!(strangers.len(), count - 1);
     let ticket = first.mesh().invite(Invite::new().count(count as u32)).await.unwrap().to_string();
     for node in &others {
-        assert!(first.mesh().close(false).await.is_err(), "somebody would be shut out");
+        assert!(first.mesh().close(false).await.is_err(), "a member has no certificate yet");
         node.mesh().join(&ticket).await.unwrap();
     }
     until("all are certified", || first.mesh().info().unwrap().strangers.is_empty()).await;
     first.mesh().close(false).await.unwrap();
-    until("all have heard", || others.iter().all(|node| node.mesh().info().unwrap().is_closed)).await;
-    // Connections from before are replaced within seconds.
+    until("all nodes see the mesh as closed", || others.iter().all(|node| node.mesh().info().unwrap().is_closed)).await;
+    // Connections made before the mesh was closed are replaced within seconds.
     tokio::time::sleep(Duration::from_secs(1)).await; // tidy: allow(sleep): more messages on the new connections
     stop.store(true, Relaxed);
     let sent = publishing.await.unwrap();
@@ -113,7 +114,7 @@ async fn a_mesh_is_closed_while_it_works_and_no_message_is_lost() {
     eprintln!("{count} nodes, {sent} messages to each");
 }
 
-/// `MESH_NODES=100 cargo nextest run -p macula nodes_that_come_all_at_once` tries it with a hundred.
+/// For 100 nodes, run `MESH_NODES=100 cargo nextest run -p macula nodes_that_come_all_at_once`.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_come_all_at_once_are_all_let_in() {
     let count: u32 = std::env::var("MESH_NODES").map_or(12, |nodes| nodes.parse().unwrap());
@@ -126,7 +127,7 @@ async fn nodes_that_come_all_at_once_are_all_let_in() {
         starting.spawn(async move { builder.start().await.unwrap() });
     }
     let _nodes = starting.join_all().await;
-    until("all are there", || first.members().len() == 1 + count as usize).await;
+    until("all nodes have joined", || first.members().len() == 1 + count as usize).await;
     assert_eq!(first.mesh().invitations()[0].used.len(), count as usize, "no use was counted twice");
 }
 
@@ -164,8 +165,8 @@ async fn a_node_that_slept_past_its_end_gets_back_in() {
     let ends = Instant::now() + Duration::from_secs(3);
     member.shutdown().await;
     drop(member);
-    until("its certificate has ended", || Instant::now() > ends).await;
-    // Without its ticket: it finds the issuer by what it kept.
+    until("the certificate has expired", || Instant::now() > ends).await;
+    // Restart without the ticket. The node finds the issuer from its saved state.
     let member = builder(place.path(), "member").start().await.unwrap();
     member.joined().await.unwrap();
     until("both see each other", || first.members().len() == 2).await;
@@ -218,7 +219,7 @@ async fn whoever_was_let_in_unheard_gets_in_after_the_authority_is_replaced() {
     let _second = second.start().await.unwrap();
     until("the other holder is back", || first.members().len() == 2).await;
     let late = builder(place.path(), "late").ticket(&for_late).start().await.unwrap();
-    until("so is whom it alone knows", || first.members().len() == 3).await;
+    until("the node that only it admitted is back", || first.members().len() == 3).await;
     assert_eq!(late.mesh().certificate().unwrap().roles, ["sensor"]);
 }
 
@@ -244,7 +245,7 @@ async fn a_key_that_others_have_is_worth_nothing_once_the_authority_is_replaced_
     let config = config.unwrap();
     macula::mesh::import(&config, &copy).unwrap();
     let with_copy = Node::start(config).await.unwrap();
-    assert!(with_copy.join(&door).await.is_err(), "the old key certifies nobody");
+    assert!(with_copy.join(&door).await.is_err(), "certificates from the old key are refused");
 
     let _asleep = builder(place.path(), "asleep").start().await.unwrap();
     until("it is back without a ticket", || first.members().len() == 3).await;
@@ -275,17 +276,17 @@ async fn what_a_revoked_node_announced_goes_with_it_and_a_new_ticket_brings_it_b
     let first = issuer(place.path(), "1d").await;
     let second = invited(place.path(), "second", &first, Invite::new(), "1d").await;
     let third = invited(place.path(), "third", &first, Invite::new(), "1d").await;
-    until("all are there", || [&first, &second].iter().all(|node| node.members().len() == 3)).await;
+    until("all nodes have joined", || [&first, &second].iter().all(|node| node.members().len() == 3)).await;
     let _rooms = third.subscribe("home.*").await.unwrap();
     let _offer = third.register("who", |_: Call| async { macula::reply("third") }).await.unwrap();
     assert_eq!(second.publish("home.kitchen", "1").await.unwrap().peers, 1);
     assert_eq!(second.providers("who").await.unwrap().len(), 1);
 
     assert!(!first.mesh().revoke(third.node_id()).await.unwrap(), "it does not hold the key");
-    until("all have heard", || [&first, &second].iter().all(|node| node.members().len() == 2)).await;
+    until("the revoked node is removed", || [&first, &second].iter().all(|node| node.members().len() == 2)).await;
     assert_eq!(second.publish("home.kitchen", "2").await.unwrap().peers, 0);
     assert_eq!(second.providers("who").await.unwrap().len(), 0);
-    until("it knows why", || matches!(third.health(), Health::Unhealthy(why) if why.contains("revoked")))
+    until("the node reports its revocation", || matches!(third.health(), Health::Unhealthy(why) if why.contains("revoked")))
         .await;
 
     let ticket = first.mesh().invite(Invite::new()).await.unwrap().to_string();
@@ -301,7 +302,7 @@ async fn stop(node: Node) -> String {
     addr
 }
 
-/// Gives a stopped node the certificate that it would have got from a clock that is wrong by `days`.
+/// Gives a stopped node a certificate issued by a clock that is off by `days`.
 fn misdate(place: &Path, name: &str, backup: &str, days: i64) {
     let authority = Authority::from_pem(backup.as_bytes(), backup.as_bytes()).unwrap();
     let path = place.join(name).join("mesh/node.pem");
@@ -348,7 +349,7 @@ async fn a_new_ticket_readmits_a_node_whose_revocation_is_postdated() {
     member.joined().await.unwrap();
     member.mesh().join(&old).await.unwrap();
     first.mesh().revoke(member.node_id()).await.unwrap();
-    until("it knows", || matches!(member.health(), Health::Unhealthy(why) if why.contains("revoked"))).await;
+    until("the node reports its revocation", || matches!(member.health(), Health::Unhealthy(why) if why.contains("revoked"))).await;
     for ticket in [&old, &unused] {
         let refusal = member.mesh().join(ticket).await.unwrap_err().to_string();
         assert!(refusal.contains("revoked and needs a new ticket"), "{refusal}");
@@ -366,7 +367,7 @@ async fn a_half_with_its_own_holder_catches_up_with_a_rotation_that_it_missed() 
     let first = issuer(place, "30d").await;
     let second = invited(place, "second", &first, Invite::new().authority(), "30d").await;
     let member = invited(place, "member", &first, Invite::new(), "30d").await;
-    until("all are there", || [&second, &member].iter().all(|node| node.members().len() == 3)).await;
+    until("all nodes have joined", || [&second, &member].iter().all(|node| node.members().len() == 3)).await;
     stop(member).await;
     let second_addr = stop(second).await;
     first.mesh().rotate().await.unwrap();

@@ -1,4 +1,4 @@
-//! A policy holds its node to it, and others too, whatever they think themselves.
+//! A node enforces its policy on itself and on its peers, regardless of their own policies.
 
 use std::fs;
 
@@ -18,9 +18,9 @@ async fn a_receiver_drops_what_a_sender_may_not_publish_until_it_may() {
     free.join(&strict.listen_addrs()[0].to_string()).await.unwrap();
     let mut heard = strict.subscribe("#").await.unwrap();
     for (topic, text) in [("secret", "1"), ("open", "2")] {
-        assert_eq!(free.publish(topic, text).await.unwrap().peers, 1, "it has no policy");
+        assert_eq!(free.publish(topic, text).await.unwrap().peers, 1, "the sender has no policy");
     }
-    // Both were sent in this order on one connection.
+    // Both messages used one connection, so the first would have arrived by now.
     assert_eq!(heard.recv().await.unwrap().text().unwrap(), "2");
 
     strict.set_policy(Some(parsed("\"open\", \"secret\"")));
@@ -70,7 +70,7 @@ async fn a_certificate_brings_the_roles_that_a_policy_knows() {
         let ticket = door.mesh().invite(Invite::new().role(role)).await.unwrap().to_string();
         let node = builder(role).ticket(&ticket).start().await.unwrap();
         node.joined().await.unwrap();
-        assert_eq!(node.publish("a", role).await.unwrap().peers, 1, "it has no policy");
+        assert_eq!(node.publish("a", role).await.unwrap().peers, 1, "the sender has no policy");
         let explained = door.explain(&Principal::Node(node.node_id()), &door.realm(), &wanted);
         assert_eq!(explained.is_allowed, role == "sensor", "{explained:?}");
         nodes.push(node);

@@ -1,22 +1,23 @@
-//! Which authorities are believed, and since when: those that the node was set up with, and those that they name.
+//! Tracks which authorities are trusted: the configured roots and those that they endorse.
 //!
 //! ```text
-//!   named ──▶ believed ──────────────────▶ retired        its certificates count no more
-//!                 └──▶ compromised ──────────┘            those that were known still do
+//!   endorsed ──▶ trusted ──────────────────▶ retired     its certificates are invalid
+//!                   └──▶ compromised ──────────┘         those already known stay valid
 //! ```
 //!
-//! Of a retired or compromised authority nothing new counts, whatever date it bears: others may have its key.
+//! Nothing new from a retired or compromised authority is accepted, whatever its date, because the key may
+//! have leaked.
 
 use macula_proto::{NodeId, UnixMillis};
 use macula_transport::{CertificateDer, certificate_key};
 
 use super::statement::{Fingerprint, Said, Statement, fingerprint};
 
-/// Most authorities of a mesh, retired ones included.
+/// Maximum number of authorities, including retired ones.
 const AUTHORITIES_MAX: usize = 32;
 
-/// The authorities of a mesh, with the time for which each was believed. What one said within its time counts for ever, if it was known
-/// before that time was over.
+/// A mesh's authorities and the period in which each was trusted. A statement dated within that period stays
+/// valid, provided that it arrived before the period ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Authorities {
     terms: Vec<Term>,
@@ -26,28 +27,28 @@ pub(super) struct Authorities {
 struct Term {
     certificate: CertificateDer<'static>,
     fingerprint: Fingerprint,
-    /// The id of its key. `None` if it is no Ed25519 key: then it makes no statements.
+    /// The id of the authority's key. `None` for keys other than Ed25519, which cannot sign statements.
     key: Option<NodeId>,
     from: UnixMillis,
     until: Option<UnixMillis>,
-    /// Since when others may have its key.
+    /// When the authority was declared compromised.
     compromised: Option<UnixMillis>,
 }
 
 impl Term {
-    /// Whether what it signs from now on counts.
+    /// Returns whether the authority is neither retired nor compromised.
     const fn is_sound(&self) -> bool {
         self.until.is_none() && self.compromised.is_none()
     }
 
-    /// Whether it was believed at this time.
+    /// Returns whether the authority was trusted at `at`.
     fn covers(&self, at: UnixMillis) -> bool {
         self.from <= at && [self.until, self.compromised].into_iter().flatten().all(|end| at <= end)
     }
 }
 
 impl Authorities {
-    /// Replays what was said about authorities, in the order of its time. `roots` are believed from the beginning.
+    /// Replays the statements about authorities in date order. `roots` are trusted from the start.
     pub(super) fn new<'a>(
         roots: &[CertificateDer<'static>],
         said: impl IntoIterator<Item = &'a Said>,
@@ -70,38 +71,38 @@ impl Authorities {
         authorities
     }
 
-    /// Whether its signer was believed when it was said.
+    /// Returns whether the signer was trusted at the statement's date.
     pub(super) fn believes(&self, said: &Said) -> bool {
         self.terms.iter().any(|term| term.key == Some(said.by) && term.covers(said.at))
     }
 
-    /// Since when a key is an authority's.
+    /// Returns when `key` became an authority.
     pub(super) fn since(&self, key: &NodeId) -> Option<UnixMillis> {
         self.terms.iter().find(|term| term.key == Some(*key)).map(|term| term.from)
     }
 
-    /// Whether a key belongs to an authority, believed or retired.
+    /// Returns whether `key` belongs to a current or former authority.
     pub(super) fn know(&self, key: &NodeId) -> bool {
         self.terms.iter().any(|term| term.key == Some(*key))
     }
 
-    /// Whether nothing new counts that this key signs.
+    /// Returns whether `key` belongs to a retired or compromised authority.
     pub(super) fn is_over(&self, key: &NodeId) -> bool {
         let mut terms = self.terms.iter().filter(|term| term.key == Some(*key)).peekable();
         terms.peek().is_some() && terms.all(|term| !term.is_sound())
     }
 
-    /// Since when others may have the key of one that is believed.
+    /// Returns the earliest compromise date among the authorities that are not retired yet.
     pub(super) fn compromised_since(&self) -> Option<UnixMillis> {
         self.terms.iter().filter(|term| term.until.is_none()).filter_map(|term| term.compromised).min()
     }
 
-    /// The certificates of those that are believed now.
+    /// Returns the certificates of the authorities that are not retired.
     pub(super) fn believed(&self) -> Vec<CertificateDer<'static>> {
         self.terms.iter().filter(|term| term.until.is_none()).map(|term| term.certificate.clone()).collect()
     }
 
-    /// Those of them whose keys nobody else has.
+    /// Returns the certificates of the authorities that are neither retired nor compromised.
     pub(super) fn sound(&self) -> Vec<CertificateDer<'static>> {
         self.terms.iter().filter(|term| term.is_sound()).map(|term| term.certificate.clone()).collect()
     }
@@ -117,7 +118,7 @@ impl Authorities {
         }
     }
 
-    /// The last one stays: without any, no node would let in another.
+    /// Retires an authority, unless it is the last one, without which no node would be admitted.
     fn retire(&mut self, fingerprint: &Fingerprint, at: UnixMillis) {
         let is_believed = |term: &&mut Term| term.until.is_none();
         if self.terms.iter_mut().filter(is_believed).count() < 2 {
@@ -130,7 +131,7 @@ impl Authorities {
         }
     }
 
-    /// Nor can the last one be compromised whose word counts.
+    /// Marks an authority as compromised, unless it is the last active one.
     fn compromise(&mut self, fingerprint: &Fingerprint, at: UnixMillis) {
         if self.terms.iter().filter(|term| term.is_sound()).count() < 2 {
             return;

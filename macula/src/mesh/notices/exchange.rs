@@ -1,11 +1,11 @@
-//! Telling other nodes, and hearing from them: streams of [`Service::Mesh`](macula_proto::Service::Mesh).
+//! The gossip protocol, on streams of [`Service::Mesh`](macula_proto::Service::Mesh).
 //!
 //! ```text
-//!   asker                            answerer
-//!     NOTICE_DIGEST ──────────────▶    the sum of all its hashes
-//!                   ◀────────────── NOTICE_DIGEST …    all hashes; none if the sums are equal
-//!     NOTICE …      ──────────────▶    what the answerer lacks
-//!     NOTICE_DIGEST … ────────────▶    the hashes of what the asker lacks
+//!   initiator                        responder
+//!     NOTICE_DIGEST ──────────────▶                     XOR of all its hashes
+//!                   ◀────────────── NOTICE_DIGEST …     all hashes, or none if the XORs match
+//!     NOTICE …      ──────────────▶                     notices that the responder lacks
+//!     NOTICE_DIGEST … ────────────▶                     hashes that the initiator lacks
 //!                   ◀────────────── NOTICE …
 //! ```
 
@@ -26,34 +26,34 @@ use tokio_util::sync::CancellationToken;
 use super::peers::{Errand, Outcome};
 use super::{Notice, NoticeHash, Notices, Refused, Rules};
 
-/// Hashes in one frame: 8 bytes each.
+/// Maximum number of 8-byte hashes per frame.
 const HASHES_A_FRAME: usize = 4_096;
 
-/// Most hashes that a peer may name; more than a table holds.
+/// Maximum number of hashes accepted from a peer, which is more than a table holds.
 const HASHES_MAX: usize = 65_536;
 
-/// How long one exchange may take.
+/// Timeout for one exchange.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How soon something new is on disk.
+/// Delay between a change and saving it.
 const SAVE_SOON: Duration = Duration::from_millis(250);
 
-/// How often a node looks whether it shows a new certificate, if nothing else happens.
+/// Interval at which an idle node checks whether its own certificate has changed.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// What a transport knows of certificates, and whom it lets in.
+/// Connects gossip to the layers that see certificates and admit nodes.
 pub(crate) trait Admission {
-    /// The chain that this node shows.
+    /// Returns the certificate chain that this node presents.
     fn own_chain(&self) -> Vec<CertificateDer<'static>>;
 
-    /// The chain that a connected peer has shown.
+    /// Returns the certificate chain that a connected peer presented.
     fn chain_of(&self, id: &NodeId) -> Vec<CertificateDer<'static>>;
 
-    /// Lets in others from now on, and closes connections to those who are out.
+    /// Applies `rules` to new connections, and closes existing ones that violate them.
     fn enforce(&self, rules: &Rules);
 }
 
-/// Exchanges notices over a transport. Cheap to clone.
+/// Synchronizes a [`TrustStore`] with all connected peers. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct NoticeExchange<T: Transport> {
     transport: T,
@@ -61,7 +61,7 @@ pub(crate) struct NoticeExchange<T: Transport> {
     notices: Notices,
 }
 
-/// An exchange that a peer has begun.
+/// Releases a peer's inbound exchange slot when dropped.
 struct Turn<'a> {
     notices: &'a Notices,
     peer: NodeId,
@@ -73,7 +73,6 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// What a peer said in one go.
 #[derive(Debug, Default)]
 struct Heard {
     sum: u64,
@@ -85,7 +84,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         let exchange = Self { transport, swim, notices };
         let voucher = exchange.notices.clone();
         exchange.swim.set_voucher(Arc::new(move |id: &NodeId| voucher.vouches_for(id)));
-        // Before anything is asked about this node itself.
+        // Must precede any access check on the local node.
         exchange.announce_own_chain();
         exchange.enforce();
         exchange
@@ -95,7 +94,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         &self.notices
     }
 
-    /// A connection came up or went down. Does not block.
+    /// Handles a connection event. Does not block.
     pub(crate) fn on_peer(&self, event: &PeerEvent) {
         let shared = &self.notices.shared;
         match event {
@@ -103,7 +102,8 @@ impl<T: Transport + Admission> NoticeExchange<T> {
                 if peer.capabilities.contains(Capabilities::NOTICES) {
                     shared.peers.lock().connected(shared.clock.now(), peer.id, peer.dialled);
                 }
-                // Before any frame of the peer, so that nothing of it is refused for want of its certificate.
+                // Runs before the peer's first frame, so that no frame is refused for lack of its
+                // certificate.
                 self.learn_chain(peer.id);
                 shared.wake.notify_one();
             }
@@ -112,7 +112,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         }
     }
 
-    /// A peer opened a stream whose first frame is of this layer. Returns when the stream is done.
+    /// Serves a stream that a peer opened for this service, until the stream ends.
     pub(crate) async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
         let shared = &self.notices.shared;
         let refusal = if self.notices.is_blind() {
@@ -126,7 +126,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
             rx.stop(code);
             return;
         }
-        // Also when this future is dropped, with its connection.
+        // Also releases the slot if this future is dropped with its connection.
         let _turn = Turn { notices: &self.notices, peer: from };
         let served = timeout(PATIENCE, self.serve(from, first, &mut tx, &mut rx)).await;
         if !matches!(served, Ok(Ok(()))) {
@@ -136,7 +136,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         }
     }
 
-    /// Passes on what is new, keeps it on disk, and has the transport and membership follow, until `stop`.
+    /// Forwards, persists and enforces changes to the store, until `stop` is cancelled.
     pub(crate) async fn run(self, stop: CancellationToken) {
         let shared = &self.notices.shared;
         let mut changes = self.notices.subscribe();
@@ -144,7 +144,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         let mut saved = *changes.borrow_and_update();
         let mut save_at: Option<Timestamp> = None;
         let mut errands = JoinSet::new();
-        // Those of a task that failed ended with it.
+        // If this task was restarted, its earlier exchanges were aborted.
         shared.peers.lock().begin_again(shared.clock.now());
         loop {
             self.announce_own_chain();
@@ -187,7 +187,8 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         self.learn(None, || self.transport.own_chain());
     }
 
-    /// A handshake shows a certificate just as a notice does. So released nodes get known, which send none.
+    /// Records the certificate from a peer's handshake. This covers nodes of the first release, which send no
+    /// notices.
     fn learn_chain(&self, id: NodeId) {
         self.learn(Some(id), || self.transport.chain_of(&id));
     }
@@ -196,11 +197,11 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         if self.notices.is_blind() {
             return;
         }
-        // Nodes without a certificate of the mesh's authority show one of their own, which proves nothing.
+        // Nodes without a mesh certificate present a self-signed one, which the store rejects.
         let chain = self.notices.shared.table.read().needed_of(&chain());
         let taken = Notice::certificate(&chain).and_then(|notice| self.notices.take(from, &notice));
         if let Err(refused) = taken {
-            tracing::trace!(peer = ?from, %refused, "a certificate that was shown is not the mesh's");
+            tracing::trace!(peer = ?from, %refused, "the presented certificate is not from this mesh");
         }
     }
 
@@ -211,7 +212,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         let path = file.path().display().to_string();
         let saved = tokio::task::spawn_blocking(move || file.save(&notices)).await;
         if let Ok(Err(error)) = saved {
-            tracing::warn!(%path, %error, "could not save certificates and revocations; trying again with the next change");
+            tracing::warn!(%path, %error, "could not save certificates and revocations; will retry after the next change");
         }
     }
 
@@ -241,7 +242,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
                 Outcome::Deaf
             }
             failed => {
-                tracing::debug!(peer = %id.short(), ?failed, "could not exchange notices; trying again");
+                tracing::debug!(peer = %id.short(), ?failed, "could not exchange notices; will retry");
                 Outcome::Failed
             }
         };
@@ -256,7 +257,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         self.notices.shared.metrics.passed_on.inc();
         self.send(&mut tx, rest).await?;
         tx.finish()?;
-        // The answer is the end of the stream: they were taken in.
+        // The peer acknowledges by finishing the stream.
         while rx.recv().await?.is_some() {}
         Ok(())
     }
@@ -267,7 +268,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         let (mut tx, mut rx) = self.transport.stream(id, digest(sum, &[], true)?).await?;
         let theirs = self.receive(id, &mut rx).await?;
         if theirs.sum == sum {
-            // The peer reads no further.
+            // The peer has stopped reading.
             let _ = tx.finish();
             return Ok(());
         }
@@ -324,7 +325,7 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         Ok(())
     }
 
-    /// Takes in notices until a digest ends them.
+    /// Receives notices and digest pages until the last page.
     async fn receive(&self, from: NodeId, rx: &mut T::Rx) -> Result<Heard, Failure> {
         let mut heard = Heard::default();
         while let Some(frame) = rx.recv().await? {
@@ -345,19 +346,19 @@ impl<T: Transport + Admission> NoticeExchange<T> {
         Err(Failure::Protocol)
     }
 
-    /// Takes in what a peer says, as long as that is of use.
+    /// Stores a notice from a peer. Fails once the peer has sent too many invalid ones.
     async fn take(&self, from: NodeId, frame: &Frame) -> Result<(), Failure> {
         let shared = &self.notices.shared;
         let taken = Notice::from_frame(frame).and_then(|notice| self.notices.take(Some(from), &notice));
         if let Err(refused) = &taken {
             shared.metrics.refuse(*refused);
-            // A node that was away for long has many old certificates.
+            // Outdated notices are not a fault, since a node that was offline for long has many.
             if *refused != Refused::Outdated && !shared.peers.lock().fault(&from) {
                 return Err(Failure::Protocol);
             }
         }
         if !matches!(taken, Ok(false)) {
-            // Checking takes a while, and this thread carries the node's traffic.
+            // Verification is slow, and this thread also handles the node's traffic.
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -372,14 +373,14 @@ impl<T: Transport + Admission> NoticeExchange<T> {
     }
 }
 
-/// Why an exchange broke off.
+/// The reason that an exchange was aborted.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
     Transport(#[from] TransportError),
     #[error(transparent)]
     Stream(#[from] StreamError),
-    #[error("the peer sent something else than it should")]
+    #[error("the peer violated the gossip protocol")]
     Protocol,
 }
 

@@ -1,4 +1,4 @@
-//! The notices of the last run, kept in a file: a node knows who is revoked before it meets anybody.
+//! Persists notices, so that a restarted node enforces revocations before it contacts any peer.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,22 +10,23 @@ use sha2::{Digest as _, Sha256};
 use super::notice::Notice;
 use macula_transport::file::{load_or_quarantine, replace_own};
 
-/// Larger files are not ours, in bytes.
+/// Maximum size of the file.
 const FILE_BYTES_MAX: u64 = 512 << 20;
 
-/// What a file begins with: a name and the format's version.
+/// File header, with the format's name and version.
 const HEADING: &[u8] = b"macula notices 1\n";
 
-/// What it ends with: the SHA-256 of all before.
+/// Size of the trailing SHA-256 checksum.
 const DIGEST_BYTES: usize = 32;
 
-/// A file with notices, each as the frame in which it travels. Both methods block for as long as the disk takes.
+/// A file of notices, stored as wire frames. Loading and saving block.
 #[derive(Clone, Debug)]
 pub(crate) struct NoticesFile {
     path: PathBuf,
 }
 
 impl NoticesFile {
+    /// Refers to the file at `path`, which need not exist.
     pub(crate) fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
@@ -34,13 +35,13 @@ impl NoticesFile {
         &self.path
     }
 
-    /// What is in the file. A damaged one is moved aside with a warning: the mesh's other nodes tell this one all again.
+    /// Loads the notices. A damaged file is moved aside with a warning, and gossip restores its contents.
     pub(crate) fn load(&self) -> Vec<Notice> {
         load_or_quarantine(&self.path, "certificates and revocations", FILE_BYTES_MAX, notices_in)
             .unwrap_or_default()
     }
 
-    /// Replaces the file in one step: after a crash it holds the old notices or the new ones.
+    /// Replaces the file atomically.
     pub(crate) fn save(&self, notices: &[Notice]) -> io::Result<()> {
         let mut content = HEADING.to_vec();
         notices.iter().for_each(|notice| notice.frame().write_to(&mut content));
@@ -51,16 +52,16 @@ impl NoticesFile {
 }
 
 pub(super) fn notices_in(content: &[u8]) -> Result<Vec<Notice>, &'static str> {
-    let (content, digest) = content.split_last_chunk::<DIGEST_BYTES>().ok_or("it is too short")?;
+    let (content, digest) = content.split_last_chunk::<DIGEST_BYTES>().ok_or("the file is too short")?;
     if Sha256::digest(content).as_slice() != digest {
-        return Err("its checksum is wrong");
+        return Err("checksum mismatch");
     }
-    let frames = content.strip_prefix(HEADING).ok_or("its heading is wrong")?;
+    let frames = content.strip_prefix(HEADING).ok_or("invalid header")?;
     let mut decoder = FrameDecoder::default();
     decoder.feed(Bytes::copy_from_slice(frames));
     let mut notices = Vec::new();
-    while let Some(frame) = decoder.next_frame().map_err(|_| "it holds something else than frames")? {
-        notices.push(Notice::from_frame(&frame).map_err(|_| "it holds something else than notices")?);
+    while let Some(frame) = decoder.next_frame().map_err(|_| "invalid frame")? {
+        notices.push(Notice::from_frame(&frame).map_err(|_| "invalid notice")?);
     }
     Ok(notices)
 }

@@ -1,4 +1,4 @@
-//! The decoders of notices, as fuzzing calls them.
+//! Fuzzing entry points for the gossip decoders.
 
 use macula_proto::{SecretKey, wire};
 use sha2::{Digest as _, Sha256};
@@ -8,7 +8,8 @@ use super::file::notices_in;
 use super::notice::Content;
 use super::statement::Said;
 
-/// The file of notices, which gets a checksum that matches. Each notice has one encoding.
+/// Decodes a notice file after appending a valid checksum, and checks that each notice has a canonical
+/// encoding.
 pub fn notices_file(input: &[u8]) -> bool {
     let Ok(notices) = notices_in(&[input, &Sha256::digest(input)].concat()) else { return false };
     for notice in notices {
@@ -18,13 +19,13 @@ pub fn notices_file(input: &[u8]) -> bool {
     true
 }
 
-/// An authority's statement is the same after `key` has signed it again.
+/// Checks that a statement is unchanged after it is signed again with `key`.
 pub fn statement(signed: &wire::Signed, key: &SecretKey) -> bool {
     let Ok(said) = Said::open(signed) else { return false };
     if let Ok(Content::Statement(signed)) =
         Notice::statement(key, said.at, &said.statement).and_then(|notice| notice.content())
     {
-        let again = Said::open(&signed).expect("it was read before");
+        let again = Said::open(&signed).expect("the statement was just signed");
         assert_eq!(again.statement.to_wire(again.at), said.statement.to_wire(said.at));
     }
     true

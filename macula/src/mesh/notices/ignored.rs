@@ -1,13 +1,13 @@
-//! Notices that are of no use here, so that nobody has to check them again.
+//! A cache of rejected notices, which avoids verifying them again.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use super::notice::NoticeHash;
 
-/// Most that are remembered; beyond it, the oldest are forgotten.
+/// Maximum number of entries. The oldest are evicted first.
 const IGNORED_MAX: usize = 8_192;
 
-/// The hashes of notices that were refused, or that newer ones have replaced.
+/// Hashes of notices that were invalid or outdated.
 #[derive(Debug, Default)]
 pub(super) struct Ignored {
     hashes: BTreeSet<NoticeHash>,

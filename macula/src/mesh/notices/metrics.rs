@@ -1,4 +1,4 @@
-//! What is counted about notices.
+//! Gossip metrics, and the rejection reasons that label them.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
@@ -6,36 +6,35 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Why a notice is not believed.
+/// The reason that a notice was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, EncodeLabelValue, thiserror::Error)]
 pub(crate) enum Refused {
-    /// It cannot be read, or says something that this version does not know.
-    #[error("it cannot be read")]
+    /// The notice is malformed, or of a kind that this version does not support.
+    #[error("the notice is malformed")]
     Garbage,
-    /// A signature is wrong, or the certificate is no node's.
-    #[error("its signature or its form is wrong")]
+    /// A signature is invalid, or the certificate is not a node certificate.
+    #[error("the signature or certificate is invalid")]
     Forged,
-    /// No authority that this node believes has signed it.
-    #[error("no authority of this mesh has signed it")]
+    /// The signer is not a trusted authority.
+    #[error("not signed by an authority of this mesh")]
     UnknownAuthority,
     /// The certificate is on a revocation list.
     #[error("the certificate is revoked")]
     Revoked,
-    /// There is a newer one, it expired long ago, or its authority was retired or compromised before it came.
-    #[error("it came too late")]
+    /// A newer notice exists, or the signer was retired or compromised before this one arrived.
+    #[error("the notice is outdated")]
     Outdated,
-    /// There is no room for more.
-    #[error("there is no room for more")]
+    /// The table is full.
+    #[error("the table of notices is full")]
     Full,
 }
 
-/// The label for the reason of a refusal.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 pub(crate) struct RefusedLabel {
     reason: Refused,
 }
 
-/// Counters and gauges of a node's notices.
+/// Gossip metrics.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NoticeMetrics {
     pub(crate) taken: Counter,
@@ -45,18 +44,19 @@ pub(crate) struct NoticeMetrics {
 }
 
 impl NoticeMetrics {
+    /// Registers the `notices_*` metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("notices");
         let taken = self.taken.clone();
         let refused = self.refused.clone();
-        registry.register("taken", "Certificates and statements of authorities that were new here", taken);
+        registry.register("taken", "New certificates and authority statements accepted", taken);
         registry.register(
             "refused",
-            "Certificates and statements that were not believed, by reason",
+            "Certificates and authority statements rejected, by reason",
             refused,
         );
-        registry.register("passed_on", "Those sent to other nodes", self.passed_on.clone());
-        registry.register("known", "Those that this node knows", self.known.clone());
+        registry.register("passed_on", "Certificates and authority statements sent to peers", self.passed_on.clone());
+        registry.register("known", "Certificates and authority statements stored", self.known.clone());
     }
 
     pub(crate) fn refuse(&self, reason: Refused) {

@@ -1,14 +1,14 @@
-//! What every node of a mesh should know, whatever its realms: each node's certificate, and what authorities say. It reaches all
-//! nodes within seconds, and is on their disks.
+//! Certificate gossip, which replicates every node's certificate and the authorities' statements to all
+//! nodes, regardless of realm.
 //!
 //! ```text
-//!   peers ── streams, handshakes ──▶ NoticeExchange ──▶ Notices ──▶ standing(), rules()
-//!     ▲                                  │               Table (pure)
-//!     └────── what is new to them ───────┘               └──▶ NoticesFile
+//!   peers ◀── streams, handshakes ──▶ CertificateGossip ──▶ TrustStore ──▶ status(), admission rules
+//!                                                               └──▶ NoticesFile
 //! ```
 //!
-//! Notices prove themselves, so it does not matter who passes them on. Nodes compare what they have when they connect, and pass on
-//! what is new at once. docs/PROTOCOL.md has the exchange, section 16.
+//! Each item is a signed [`Notice`], so it does not matter which peer forwards it. Nodes synchronize when
+//! they connect and forward new notices immediately, so a change reaches all nodes within seconds. Section 16
+//! of docs/PROTOCOL.md specifies the exchange.
 
 mod authorities;
 mod exchange;
@@ -43,7 +43,7 @@ use super::succession::holds_key;
 use peers::Peers;
 use table::Table;
 
-/// What this node knows of certificates and revocations. Cheap to clone; all clones are the same.
+/// The certificates and authority statements known to this node. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Notices {
     shared: Arc<Shared>,
@@ -52,10 +52,10 @@ pub(crate) struct Notices {
 struct Shared {
     table: RwLock<Table>,
     peers: Mutex<Peers>,
-    /// As in the table, for readers on the way of each message; from 1 on.
+    /// The table's status counter plus one, readable without the lock on the message path.
     generation: AtomicU64,
     changes: watch::Sender<Changes>,
-    /// There is something to tell or to compare.
+    /// Wakes the gossip task when there is work.
     wake: Notify,
     metrics: NoticeMetrics,
     clock: Arc<dyn Clock>,
@@ -63,7 +63,7 @@ struct Shared {
 }
 
 impl Notices {
-    /// Starts with what the last run knew.
+    /// Creates a store that trusts `anchors`, and loads the notices saved in `file`.
     pub(crate) fn new(
         base: Base,
         clock: Arc<dyn Clock>,
@@ -72,7 +72,7 @@ impl Notices {
         let mut table = Table::new(base)?;
         let now = clock.unix();
         for notice in file.iter().flat_map(NoticesFile::load) {
-            // The authority of some may no longer be trusted.
+            // Notices from authorities that are no longer trusted are dropped.
             let _ = table.take(now, &notice);
         }
         let changes = table.changes();
@@ -89,13 +89,12 @@ impl Notices {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// What a node is to this one.
+    /// Returns a node's certification status.
     pub(crate) fn standing(&self, id: &NodeId) -> Standing {
         self.shared.table.read().standing(id)
     }
 
-    /// Whether a node may be in a realm, as far as its certificate goes.
-    #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination asks for it"))]
+    /// Returns whether a node's status and certificate permit it to be in `realm`.
     pub(crate) fn may_be_in(&self, id: &NodeId, realm: &Realm) -> bool {
         match self.standing(id) {
             Standing::Member(claims) => claims.is_in(realm),
@@ -104,23 +103,23 @@ impl Notices {
         }
     }
 
-    /// Changes whenever some [`standing`](Self::standing) may have changed.
+    /// Returns a counter that changes whenever any [`status`](Self::status) may have changed.
     pub(crate) fn generation(&self) -> u64 {
         self.shared.generation.load(Ordering::Acquire)
     }
 
-    /// Tells of changes.
+    /// Subscribes to changes.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Changes> {
         self.shared.changes.subscribe()
     }
 
-    /// Believes these authorities from now on, and those that they name. The transport follows.
+    /// Replaces the trust anchors and verifies all notices again.
     pub(crate) fn believe(&self, base: Base) -> Result<(), TrustError> {
         let now = self.shared.clock.unix();
         self.change(|table| table.set_base(now, base))
     }
 
-    /// Tells all nodes something new: this node's certificate, or what its authority says.
+    /// Stores a local notice and queues it for all peers.
     pub(crate) fn announce(&self, notice: &Notice) -> Result<(), Refused> {
         self.take(None, notice).map(drop)
     }
@@ -136,68 +135,69 @@ impl Notices {
         self.announce(&Notice::statement(authority.secret(), at, statement)?)
     }
 
-    /// Whether a node may be a member as far as its certificate goes. Where an authority has closed the mesh, all nodes have one, and tell
-    /// each other.
+    /// Returns whether a node's certificate permits membership. Once an authority has closed the mesh, every
+    /// member's certificate must be known.
     pub(crate) fn vouches_for(&self, id: &NodeId) -> bool {
         self.shared.table.read().vouches_for(id)
     }
 
-    /// The authorities that are believed.
+    /// Returns the certificates of the trusted authorities, oldest first.
     pub(crate) fn authorities(&self) -> Vec<CertificateDer<'static>> {
         self.shared.table.read().authorities()
     }
 
-    /// What an authority says with a certificate that is good today.
+    /// Verifies a chain, and returns its contents if it is currently valid and not revoked.
     pub(crate) fn certified(&self, chain: &[CertificateDer<'_>]) -> Option<Certified> {
         self.shared.table.read().certified(chain)
     }
 
-    /// Whether this node lets in only those that have a certificate.
+    /// Returns whether this node admits only certified nodes.
     pub(crate) fn is_closed(&self) -> bool {
         self.shared.table.read().is_closed()
     }
 
-    /// Whether an authority has said so, and not this node's files alone.
+    /// Returns whether an authority has announced that the mesh is closed, as opposed to only the local
+    /// files.
     pub(crate) fn is_closed_by_word(&self) -> bool {
         self.shared.table.read().is_closed_by_word()
     }
 
-    /// The time up to which a node's certificates are worth nothing: a new one has to be younger.
+    /// Returns the date of a node's revocation. Only certificates issued later are valid.
     pub(crate) fn revoked_until(&self, id: &NodeId) -> Option<UnixMillis> {
         self.shared.table.read().revoked_until(id)
     }
 
-    /// When the newest known certificate of a node was issued.
+    /// Returns the start date of a node's newest known certificate.
     pub(crate) fn issued(&self, id: &NodeId) -> Option<UnixMillis> {
         self.shared.table.read().issued(id)
     }
 
-    /// A node's newest known certificate, as it may be renewed.
+    /// Returns a node's newest known certificate, with the claims that a renewal may carry over.
     pub(crate) fn renewable(&self, id: &NodeId) -> Option<Certified> {
         self.shared.table.read().renewable(id)
     }
 
-    /// The number of the keys with which members of a realm seal, and since when.
+    /// Returns the current realm key number and when it was introduced.
     pub(crate) fn realm_keys(&self) -> (u64, UnixMillis) {
         self.shared.table.read().realm_keys()
     }
 
-    /// Whether nothing new counts that an authority's key signs.
+    /// Returns whether a key belongs to a retired or compromised authority.
     pub(crate) fn is_over(&self, authority: &NodeId) -> bool {
         self.shared.table.read().is_over(authority)
     }
 
-    /// Since when others may have the key of an authority that is believed.
+    /// Returns the earliest compromise date among the authorities that are not retired yet.
     pub(crate) fn compromised_since(&self) -> Option<UnixMillis> {
         self.shared.table.read().compromised_since()
     }
 
-    /// Nodes that are revoked, and have no newer certificate.
+    /// Returns the revoked nodes that have no newer certificate.
     pub(crate) fn revoked(&self) -> BTreeSet<NodeId> {
         self.shared.table.read().rules().barred
     }
 
-    /// The nodes that have a certificate which counts, and what it says of them.
+    /// Returns the certified nodes and their claims.
     pub(crate) fn members(&self) -> Vec<(NodeId, Arc<Claims>)> {
         self.shared.table.read().members()
     }
@@ -207,16 +207,17 @@ impl Notices {
         self.members().into_iter().filter(|(_, claims)| holds_key(claims)).map(|(id, _)| id).collect()
     }
 
-    /// The newest known certificate of a node, with those between it and its authority.
+    /// Returns a node's newest known certificate, with any intermediates.
     pub(crate) fn chain(&self, id: &NodeId) -> Option<Vec<CertificateDer<'static>>> {
         self.shared.table.read().chain(id)
     }
 
+    /// Returns the gossip metrics.
     pub(crate) fn metrics(&self) -> &NoticeMetrics {
         &self.shared.metrics
     }
 
-    /// Takes a notice in, and passes it on if it is news. Returns whether it had to be checked, or was known.
+    /// Stores a notice and, if it is new, queues it for the other peers. Returns whether it was new.
     fn take(&self, from: Option<NodeId>, notice: &Notice) -> Result<bool, Refused> {
         let shared = &self.shared;
         let now = self.shared.clock.now();
@@ -233,12 +234,12 @@ impl Notices {
         taken
     }
 
-    /// Without any authority it cannot judge notices, and takes none.
+    /// Returns whether there is no trusted authority, in which case all notices are rejected.
     pub(crate) fn is_blind(&self) -> bool {
         self.shared.table.read().is_blind()
     }
 
-    /// Changes the table, and tells who wants to know.
+    /// Modifies the table and notifies subscribers.
     fn change<R>(&self, act: impl FnOnce(&mut Table) -> R) -> R {
         let shared = &self.shared;
         let mut table = shared.table.write();

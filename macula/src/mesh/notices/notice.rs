@@ -1,4 +1,4 @@
-//! One notice: the frame in which it travels, and the hash by which nodes name it.
+//! The unit of gossip, with its wire frame and its hash.
 
 use std::fmt;
 
@@ -11,26 +11,26 @@ use sha2::{Digest as _, Sha256};
 use super::Refused;
 use super::statement::Statement;
 
-/// Longest notice that is believed, in bytes. A certificate takes about 500.
+/// Maximum size of a notice. A certificate takes about 500 bytes.
 const NOTICE_BYTES_MAX: usize = 8 * 1024;
 
-/// Most certificates in a chain.
+/// Maximum number of certificates in a chain.
 const CHAIN_MAX: usize = 4;
 
 /// The first 8 bytes of a notice's SHA-256.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub(crate) struct NoticeHash(pub(crate) u64);
 
-/// Something that every node should know: a certificate, or a statement of an authority. Cheap to clone.
+/// A gossiped certificate or authority statement. Cheap to clone.
 ///
-/// It has one encoding, with fields in order and without unknown ones, so that equal notices have equal hashes.
+/// The encoding is canonical, with fields in order and no unknown fields, so equal notices have equal hashes.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Notice {
     hash: NoticeHash,
     frame: Frame,
 }
 
-/// What a notice says, not yet checked.
+/// The unverified contents of a notice.
 #[derive(Debug)]
 pub(super) enum Content {
     Chain(Vec<CertificateDer<'static>>),
@@ -38,13 +38,13 @@ pub(super) enum Content {
 }
 
 impl Notice {
-    /// A node's certificate, with those between it and its authority.
+    /// Creates a notice from a node's certificate and any intermediates.
     pub(crate) fn certificate(chain: &[CertificateDer<'_>]) -> Result<Self, Refused> {
         let chain = chain.iter().map(|certificate| Bytes::copy_from_slice(certificate)).collect();
         Self::new(&wire::Notice { chain, statement: None })
     }
 
-    /// What an authority says at this time, signed with its key.
+    /// Creates a notice by signing `statement`, dated `at`, with the authority's key.
     pub(crate) fn statement(
         authority: &dyn Signer,
         at: UnixMillis,
@@ -55,7 +55,7 @@ impl Notice {
         Self::new(&wire::Notice { chain: Vec::new(), statement: Some(signed) })
     }
 
-    /// Takes what a peer or a file says.
+    /// Decodes a notice received from a peer or read from a file.
     pub(crate) fn from_frame(frame: &Frame) -> Result<Self, Refused> {
         if frame.kind() != FrameKind::NOTICE {
             return Err(Refused::Garbage);

@@ -1,4 +1,5 @@
-//! Whom to tell what: a pure plan. A notice goes to each connected node at most once, and never back to whom it came from.
+//! Schedules exchanges with peers, without I/O. A notice goes to each peer at most once, and never back to
+//! its sender.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,23 +8,23 @@ use macula_proto::{NodeId, Timestamp};
 
 use super::Notice;
 
-/// Most notices that wait for one peer. If there are more, the two nodes compare what they have instead.
+/// Maximum number of notices queued per peer. On overflow the two nodes synchronize instead.
 const NEWS_MAX: usize = 256;
 
-/// Most exchanges that this node has under way.
+/// Maximum number of concurrent outbound exchanges.
 const ERRANDS_MAX: usize = 16;
 
-/// Most exchanges of one peer that are served at a time.
+/// Maximum number of concurrent inbound exchanges per peer.
 const SERVED_MAX: u32 = 2;
 
-/// After a failed exchange the two nodes compare what they have this much later.
+/// Delay before synchronizing after a failed exchange.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Connected nodes compare this often, in case something got lost.
+/// Interval between synchronizations with a connected peer, in case a notice was lost.
 const COMPARE_EVERY: Duration = Duration::from_secs(600);
 
-/// Notices that were checked in vain, for each peer and [`FAULTS_WINDOW`]. From one that sends more, nothing is taken until the next
-/// window. Each takes about 0.2 ms.
+/// Maximum number of invalid notices per peer in each [`FAULTS_WINDOW`]. A peer that exceeds it is refused
+/// until the next window. Each verification takes about 0.2 ms.
 const FAULTS_MAX: u32 = 256;
 
 const FAULTS_WINDOW: Duration = Duration::from_secs(60);
@@ -38,36 +39,36 @@ pub(super) struct Peers {
 #[derive(Debug, Default)]
 struct Peer {
     news: Vec<Notice>,
-    /// When to compare with it.
+    /// When the next synchronization is due.
     compare_at: Option<Timestamp>,
-    /// This node has yet to hear what the peer knows. News wait until then: that the mesh is closed, say, shuts out all whose certificates
-    /// are still to come.
+    /// Whether the first synchronization is outstanding. Pushed notices are deferred until it completes,
+    /// since closing the mesh, for example, would exclude nodes whose certificates have not arrived yet.
     is_unheard: bool,
-    /// This node is the one that compares again and again: it dialled.
+    /// Whether this node dialled, which makes it responsible for periodic synchronization.
     is_mine: bool,
     is_busy: bool,
-    /// It has no authority, and asks for notices once it has one.
+    /// Whether the peer has no authority. It initiates an exchange once it has one.
     is_deaf: bool,
     served: u32,
     faults: u32,
     faults_since: Timestamp,
 }
 
-/// What to do with a peer.
+/// An exchange to run with a peer.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Errand {
-    /// Compare all that both have.
+    /// Synchronize the complete tables.
     Compare,
-    /// Tell it these.
+    /// Send these notices.
     Tell(Vec<Notice>),
 }
 
-/// How that went.
+/// The result of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Done,
     Failed,
-    /// The peer serves no such streams.
+    /// The peer does not serve gossip streams.
     Deaf,
 }
 
@@ -82,7 +83,7 @@ impl Peers {
         self.peers.remove(id);
     }
 
-    /// Everybody else is to hear of this. Returns how many.
+    /// Queues a notice for all peers except `from`. Returns the number of peers that it was queued for.
     pub(super) fn tell(&mut self, now: Timestamp, notice: &Notice, from: Option<NodeId>) -> usize {
         let others = self.peers.iter_mut().filter(|(id, peer)| Some(**id) != from && !peer.is_deaf);
         let mut told = 0;
@@ -98,14 +99,15 @@ impl Peers {
         told
     }
 
-    /// The peer knows this one: it has just sent it.
+    /// Removes a notice from the queue of the peer that just sent it.
     pub(super) fn knows(&mut self, id: &NodeId, notice: &Notice) {
         if let Some(peer) = self.peers.get_mut(id) {
             peer.news.retain(|waiting| waiting.hash() != notice.hash());
         }
     }
 
-    /// This node may know more now, or judge differently. `is_new`: it could judge nothing before.
+    /// Schedules synchronization with all peers after the authorities changed. `is_new` means that this node
+    /// had no authority before.
     pub(super) fn compare_with_all(&mut self, now: Timestamp, is_new: bool) {
         for peer in self.peers.values_mut().filter(|peer| !peer.is_deaf) {
             peer.compare_at = Some(now);
@@ -113,15 +115,16 @@ impl Peers {
         }
     }
 
-    /// Whether to leave a peer's news aside, because this node has yet to hear what it knew before. Another comparison then brings them.
+    /// Returns whether to ignore a peer's pushed notices because the first synchronization is outstanding. If
+    /// so, schedules another one to fetch them.
     pub(super) fn postpones(&mut self, now: Timestamp, id: &NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(id).filter(|peer| peer.is_unheard) else { return false };
-        // Not before the next try, if the last one failed.
+        // Preserve the retry delay if the last attempt failed.
         peer.compare_at.get_or_insert(now);
         true
     }
 
-    /// None of this node's exchanges is under way any more.
+    /// Reschedules all outbound exchanges that were in progress.
     pub(super) fn begin_again(&mut self, now: Timestamp) {
         self.under_way = 0;
         for peer in self.peers.values_mut().filter(|peer| peer.is_busy) {
@@ -129,7 +132,8 @@ impl Peers {
         }
     }
 
-    /// What to do next, if anything is due and not too much is under way. [`done`](Self::done) has to follow.
+    /// Returns the next due exchange, if the concurrency limit allows. The caller must report its outcome to
+    /// [`done`](Self::done).
     pub(super) fn next(&mut self, now: Timestamp) -> Option<(NodeId, Errand)> {
         if self.under_way >= ERRANDS_MAX {
             return None;
@@ -152,7 +156,7 @@ impl Peers {
         self.under_way = self.under_way.saturating_sub(1);
         let Some(peer) = self.peers.get_mut(id) else { return };
         peer.is_busy = false;
-        // Else there is more to hear.
+        // Keep deferring if the exchange failed or another one is scheduled.
         peer.is_unheard &= outcome == Outcome::Failed || peer.compare_at.is_some();
         match outcome {
             Outcome::Done if peer.is_mine && peer.compare_at.is_none() => {
@@ -167,13 +171,14 @@ impl Peers {
         }
     }
 
-    /// When something is due next.
+    /// Returns when the next synchronization is due.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
         let idle = self.peers.values().filter(|peer| !peer.is_busy && !peer.is_deaf);
         idle.filter_map(|peer| peer.compare_at).min()
     }
 
-    /// A peer wants to exchange notices. If this returns whether it may, [`served`](Self::served) has to follow.
+    /// Returns whether a peer may start an exchange. If so, the caller must call [`served`](Self::served)
+    /// afterwards.
     pub(super) fn serve(&mut self, now: Timestamp, id: &NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(id) else { return false };
         peer.is_deaf = false;
@@ -191,7 +196,7 @@ impl Peers {
         }
     }
 
-    /// A notice of this peer was checked in vain. Returns whether to listen to it any longer.
+    /// Counts an invalid notice, and returns whether the peer is still within its limit.
     pub(super) fn fault(&mut self, id: &NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(id) else { return false };
         peer.faults += 1;

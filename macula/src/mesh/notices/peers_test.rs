@@ -16,11 +16,11 @@ fn notice(n: u64) -> Notice {
     Notice::statement(&SecretKey::from_seed([1; 32]), UnixMillis(n), &statement).unwrap()
 }
 
-/// Connected with nodes 1 to 3, which all have what this node has.
+/// Returns a scheduler that is connected to and synchronized with nodes 1 to 3.
 fn settled() -> Peers {
     let mut peers = Peers::default();
     (1..=3).for_each(|n| peers.connected(at(0), id(n), n == 1));
-    assert_eq!(peers.next(at(0)), Some((id(1), Errand::Compare)), "who dialled asks");
+    assert_eq!(peers.next(at(0)), Some((id(1), Errand::Compare)), "the dialling side initiates");
     peers.done(at(0), &id(1), Outcome::Done);
     assert_eq!(peers.next(at(0)), None);
     peers
@@ -30,12 +30,12 @@ fn settled() -> Peers {
 fn news_go_once_to_everybody_but_whoever_told_it() {
     let mut peers = settled();
     peers.tell(at(1), &notice(1), Some(id(2)));
-    // The third one is faster.
+    // Node 3 sends the notice before this node forwards it.
     peers.knows(&id(3), &notice(1));
     assert_eq!(peers.next(at(1)), Some((id(1), Errand::Tell(vec![notice(1)]))));
     peers.tell(at(1), &notice(2), Some(id(2)));
     assert_eq!(peers.next(at(1)), Some((id(3), Errand::Tell(vec![notice(2)]))));
-    assert_eq!(peers.next(at(1)), None, "one exchange at a time with each");
+    assert_eq!(peers.next(at(1)), None, "one exchange at a time per peer");
     peers.done(at(1), &id(1), Outcome::Done);
     assert_eq!(peers.next(at(1)), Some((id(1), Errand::Tell(vec![notice(2)]))));
 }
@@ -63,10 +63,10 @@ fn news_are_left_aside_until_it_is_known_what_was_before() {
     peers.compare_with_all(at(1), true);
     let comparisons = |peers: &mut Peers| std::iter::from_fn(|| peers.next(at(1))).count();
     assert_eq!(comparisons(&mut peers), 3);
-    assert!(peers.postpones(at(1), &id(2)), "it is about to say what it knows");
+    assert!(peers.postpones(at(1), &id(2)), "the first synchronization is in progress");
     (1..=3).for_each(|n| peers.done(at(1), &id(n), Outcome::Done));
     assert!(!peers.postpones(at(1), &id(1)) && !peers.postpones(at(1), &id(9)));
-    assert_eq!(comparisons(&mut peers), 1, "with the one whose news were left aside");
+    assert_eq!(comparisons(&mut peers), 1, "only with the peer whose push was deferred");
     peers.done(at(1), &id(2), Outcome::Failed);
     assert!(peers.postpones(at(6), &id(2)));
     assert_eq!(peers.next(at(6)), Some((id(2), Errand::Compare)));
@@ -100,7 +100,7 @@ fn one_peer_cannot_make_this_node_check_for_ever() {
     assert!(checked < FAULTS_MAX as usize, "{checked}");
     assert!(!peers.serve(at(101), &id(1)) && peers.serve(at(101), &id(2)));
     assert!(peers.serve(at(160), &id(1)), "a minute later");
-    assert!(!peers.serve(at(160), &id(9)), "it is not connected");
+    assert!(!peers.serve(at(160), &id(9)), "the peer is not connected");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What an authority can say, and the check of its signature.
+//! Statements signed by an authority, and their verification.
 
 use bytes::Bytes;
 use macula_proto::{Domain, Ed25519Verifier, NodeId, UnixMillis, decode, open, wire};
@@ -10,24 +10,37 @@ use super::Refused;
 /// The SHA-256 of a certificate.
 pub(crate) type Fingerprint = [u8; 32];
 
-/// What an authority says to the nodes of its mesh.
+/// A decision that an authority announces to its mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Statement {
-    /// Certificates of this node that were issued so far are worth nothing; or, if that is lifted, they count again.
-    Revoked { node: NodeId, is_lifted: bool },
-    /// This authority is to be believed as well.
+    /// Revokes all certificates issued to a node so far.
+    Revoked {
+       /// The affected node.
+       node: NodeId,
+       /// Whether the statement lifts an earlier revocation instead.
+       is_lifted: bool,
+    },
+    /// Endorses an additional authority.
     Authority(CertificateDer<'static>),
-    /// The authority with this certificate is not to be believed any more.
+    /// Retires the authority with this fingerprint.
     Retired(Fingerprint),
-    /// Others may have the key of the authority with this certificate: of what it signs, only that counts which was known before.
+    /// Declares that an authority's key may have leaked. Only notices already known from it remain valid.
     Compromised(Fingerprint),
-    /// Members of a realm seal with its key of this number. That was said first at this time.
-    RealmKeys { number: u64, since: UnixMillis },
-    /// Nodes let in only those that have a certificate; or, if that is lifted, everybody.
-    Closed { is_lifted: bool },
+    /// Sets the number from which realm keys are derived.
+    RealmKeys {
+       /// The key number.
+       number: u64,
+       /// When the number was first announced.
+       since: UnixMillis,
+    },
+    /// Closes the mesh to nodes without a certificate.
+    Closed {
+       /// Whether the statement reopens the mesh instead.
+       is_lifted: bool,
+    },
 }
 
-/// What a statement is about. Of an authority's statements about one thing, the last one counts.
+/// The subject of a statement. An authority's latest statement on a subject supersedes its earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
     Authority(Fingerprint),
@@ -38,15 +51,16 @@ pub(super) enum Subject {
     Node(NodeId),
 }
 
-/// A statement whose signature was checked. Whether its signer is believed is another question.
+/// A statement with a valid signature, from a signer that is not necessarily trusted.
 #[derive(Clone, Debug)]
 pub(super) struct Said {
-    /// Whose key signed it.
+    /// The id of the signing key.
     pub(super) by: NodeId,
     pub(super) at: UnixMillis,
     pub(super) statement: Statement,
 }
 
+/// Returns the SHA-256 of a certificate.
 pub(crate) fn fingerprint(certificate: &CertificateDer<'_>) -> Fingerprint {
     Sha256::digest(certificate).into()
 }
@@ -71,7 +85,7 @@ impl Statement {
         body
     }
 
-    /// `None` for what this version does not know.
+    /// Returns `None` for statements that this version does not support.
     fn from_wire(body: &wire::StatementBody) -> Option<Self> {
         let is_lifted = body.is_lifted;
         if body.realm_keys > 0 {
@@ -109,7 +123,7 @@ impl Statement {
 }
 
 impl Said {
-    /// Checks the signature.
+    /// Verifies the signature and decodes the statement.
     pub(super) fn open(signed: &wire::Signed) -> Result<Self, Refused> {
         let (by, body) =
             open(&Ed25519Verifier, Domain::STATEMENT, Some(signed)).map_err(|_| Refused::Forged)?;

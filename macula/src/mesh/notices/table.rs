@@ -1,6 +1,8 @@
-//! What a node knows of its mesh: the newest certificate of each node, and what authorities say. Two tables that have got the
-//! same notices are equal, in whatever order and however often these came: but what an authority signed counts only if it came before
-//! the word that this authority is retired or compromised. Nothing is dropped because of its age: the clock may be wrong.
+//! The table of notices: each node's newest certificate, and the authorities' statements.
+//!
+//! Tables that receive the same notices converge, regardless of order and duplicates. The exception is that a
+//! notice is rejected if it arrives after its signer was retired or declared compromised. Nothing is dropped
+//! because of its age, since the clock may be wrong.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,60 +20,61 @@ use super::statement::{Said, Statement, Subject};
 use crate::mesh::dates::is_postdated;
 use crate::mesh::{AUTHORITY_ROLE, Standing};
 
-/// Most nodes whose certificates are known. Beyond it, those go that expire first.
+/// Maximum number of certificates. Those that expire first are evicted.
 const CERTIFICATES_MAX: usize = 16_384;
 
-/// Most statements of authorities; further ones are refused. They never expire, so neither does a revocation.
+/// Maximum number of statements; further ones are rejected. Statements, including revocations, never expire.
 const STATEMENTS_MAX: usize = 16_384;
 
 /// The year 4096. No wrong clock explains a later date, and a stolen key must not be able to exhaust the dates.
 const DATE_MAX: UnixMillis = UnixMillis(67_090_118_400_000);
 
-/// Whom a node believes by itself.
+/// The trust that a node starts from, before any gossip.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Base {
-    /// The authorities of its mesh; none if it is open.
+    /// The root authorities, or [`Trust::Open`] if there are none.
     pub(crate) trust: Trust,
-    /// Whether it lets in only those that have a certificate.
+    /// Whether only certified nodes are admitted.
     pub(crate) is_closed: bool,
 }
 
 impl Base {
-    /// What the node's files say: with authorities, only those are let in whom they have certified.
+    /// Creates anchors that are closed if `trust` has authorities.
     pub(crate) fn of(trust: Trust) -> Self {
         Self { is_closed: matches!(trust, Trust::Authority { .. }), trust }
     }
 }
 
-/// Whom to let in.
+/// The rules for admitting nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
+    /// The authorities that a peer's certificate must chain to, or [`Trust::Open`] if the mesh is open.
     pub(crate) trust: Trust,
-    /// Certificates that were issued up to then are worth nothing.
+    /// Revocation dates. Certificates issued up to that date are invalid.
     pub(crate) revoked: HashMap<NodeId, UnixMillis>,
-    /// Those of them that have no newer one.
+    /// Revoked nodes that have no newer certificate.
     pub(crate) barred: BTreeSet<NodeId>,
 }
 
-/// A pure table of notices.
+/// A table of notices. Performs no I/O.
 #[derive(Debug)]
 pub(crate) struct Table {
     base: Base,
     authorities: Authorities,
-    /// `None` without any authority.
+    /// Verifies chains against all trusted authorities. `None` if there are none.
     checker: Option<ChainChecker>,
-    /// Knows only authorities whose keys nobody else has; `None` if those are all.
+    /// Verifies chains against the uncompromised authorities. `None` if none is compromised.
     sound: Option<ChainChecker>,
     notices: BTreeMap<NoticeHash, Notice>,
     /// All hashes, combined with XOR.
     sum: u64,
     certificates: BTreeMap<NodeId, Known>,
-    /// The last statement of each authority about each thing.
+    /// Each authority's latest statement on each subject.
     statements: BTreeMap<(Subject, NodeId), Heard>,
-    /// What follows from the statements.
+    /// Revocation dates, derived from the statements.
     revoked: BTreeMap<NodeId, UnixMillis>,
     is_closed: bool,
-    /// An authority says so: then all nodes tell each other their certificates.
+    /// Whether an authority closed the mesh, in which case all members gossip their certificates.
     is_closed_by_word: bool,
     /// Nodes whose certificate is on a revocation list.
     listed: BTreeSet<NodeId>,
@@ -79,16 +82,16 @@ pub(crate) struct Table {
     changes: Changes,
 }
 
-/// Count what changed, for those who act on it.
+/// Change counters of a [`TrustStore`](super::TrustStore).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Changes {
-    /// The notices.
+    /// Changes to the set of notices.
     pub(crate) notices: u64,
-    /// What some node is to this one.
+    /// Changes to any node's status.
     pub(crate) standings: u64,
-    /// Who is let in.
+    /// Changes to the admission rules.
     pub(crate) rules: u64,
-    /// Which authorities are believed: notices that were refused before may be good.
+    /// Changes to the trusted authorities, after which rejected notices may be valid.
     pub(crate) authorities: u64,
 }
 
@@ -107,14 +110,13 @@ struct Heard {
 }
 
 impl Known {
-    /// The greater one counts.
+    /// Returns the key by which a node's certificates are ordered. The greatest wins.
     const fn rank(&self, now: UnixMillis) -> (bool, UnixMillis, UnixMillis, NoticeHash) {
         (!is_postdated(self.issued, now), self.issued, self.expires, self.hash)
     }
 }
 
 impl Table {
-    /// An empty table.
     pub(crate) fn new(base: Base) -> Result<Self, TrustError> {
         let mut table = Self {
             is_closed: base.is_closed,
@@ -137,7 +139,7 @@ impl Table {
         Ok(table)
     }
 
-    /// Believes others from now on, and judges all notices anew.
+    /// Replaces the trust anchors and verifies all notices again.
     pub(crate) fn set_base(&mut self, now: UnixMillis, base: Base) -> Result<(), TrustError> {
         let fresh = Self::new(base)?;
         let old = std::mem::replace(self, fresh);
@@ -149,13 +151,14 @@ impl Table {
             authorities: authorities + 1,
         };
         for notice in old.in_order() {
-            // What is not believed any more goes.
+            // Notices that are no longer trusted are dropped.
             let _ = self.take(now, notice);
         }
         Ok(())
     }
 
-    /// Takes a notice in. Returns whether it is news; one that is known, or was refused before, costs no check.
+    /// Inserts a notice and returns whether it was new. Known and previously rejected notices are not
+    /// verified again.
     pub(crate) fn take(&mut self, now: UnixMillis, notice: &Notice) -> Result<bool, Refused> {
         if self.is_blind() {
             return Err(Refused::UnknownAuthority);
@@ -174,7 +177,6 @@ impl Table {
         taken
     }
 
-    /// What a node is to this one.
     pub(crate) fn standing(&self, id: &NodeId) -> Standing {
         let revoked = self.revoked.get(id);
         if let Some(known) = self.certificates.get(id)
@@ -190,30 +192,26 @@ impl Table {
         }
     }
 
-    /// Whether a certificate of the node is known, or may well be missing: nodes of the first release, and those of an authority that says
-    /// nothing, do not tell theirs.
+    /// Returns whether a node's certificate is known or not required. Nodes of the first release, and meshes
+    /// whose authority makes no statements, do not gossip certificates.
     pub(crate) fn vouches_for(&self, id: &NodeId) -> bool {
         !self.is_closed_by_word || self.certificates.contains_key(id)
     }
 
-    /// The time up to which a node's certificates are worth nothing.
     pub(crate) fn revoked_until(&self, id: &NodeId) -> Option<UnixMillis> {
         self.revoked.get(id).copied()
     }
 
-    /// What an authority says with a certificate that is good today.
     pub(crate) fn certified(&self, chain: &[CertificateDer<'_>]) -> Option<Certified> {
         let certified = self.checker.as_ref()?.check(chain).ok()?;
         let is_revoked = self.revoked.get(&certified.id).is_some_and(|until| certified.issued <= *until);
         (!certified.is_expired && !is_revoked).then_some(certified)
     }
 
-    /// When the newest known certificate of a node was issued.
     pub(crate) fn issued(&self, id: &NodeId) -> Option<UnixMillis> {
         self.certificates.get(id).map(|known| known.issued)
     }
 
-    /// The nodes that have a certificate which counts.
     pub(crate) fn members(&self) -> Vec<(NodeId, Arc<Claims>)> {
         let claims = |id: &NodeId| match self.standing(id) {
             Standing::Member(claims) => Some((*id, claims)),
@@ -222,7 +220,6 @@ impl Table {
         self.certificates.keys().filter_map(claims).collect()
     }
 
-    /// The newest known certificate of a node, with those between it and its authority.
     pub(crate) fn chain(&self, id: &NodeId) -> Option<Vec<CertificateDer<'static>>> {
         let notice = self.notices.get(&self.certificates.get(id)?.hash)?;
         match notice.content() {
@@ -231,8 +228,8 @@ impl Table {
         }
     }
 
-    /// A node's newest known certificate, as it may be renewed. One of a compromised authority does not give its holder the next one's key:
-    /// anybody may have signed it.
+    /// Returns a node's newest certificate for renewal. One from a compromised authority may be forged, so it
+    /// loses the authority role.
     pub(crate) fn renewable(&self, id: &NodeId) -> Option<Certified> {
         let chain = self.chain(id)?;
         let mut certified = self.checker.as_ref()?.check(&chain).ok()?;
@@ -242,7 +239,6 @@ impl Table {
         Some(certified)
     }
 
-    /// The number of the keys with which members of a realm seal, and since when.
     pub(crate) fn realm_keys(&self) -> (u64, UnixMillis) {
         match self.last_word(Subject::RealmKeys).map(|said| &said.statement) {
             Some(Statement::RealmKeys { number, since }) => (*number, *since),
@@ -250,21 +246,20 @@ impl Table {
         }
     }
 
-    /// Whether nothing new counts that this key signs, which is an authority's.
     pub(crate) fn is_over(&self, key: &NodeId) -> bool {
         self.authorities.is_over(key)
     }
 
-    /// Since when others may have the key of an authority that is believed.
     pub(crate) fn compromised_since(&self) -> Option<UnixMillis> {
         self.authorities.compromised_since()
     }
 
-    /// The date with which an authority's statement counts, however the clocks of its holders differ: after the last word about the same
-    /// thing, and after that authority was named.
+    /// Returns the date at which a new statement takes effect despite clock skew between holders: after the
+    /// latest statement on its subject, and after its signer was endorsed.
     pub(crate) fn date(&self, now: UnixMillis, by: &NodeId, statement: &Statement) -> UnixMillis {
         let last = match statement {
-            // An authority's statements stop counting at this date. That must not undo those that were made while a clock was ahead.
+            // An authority's statements become invalid after this date, which must not undo any made while a
+            // clock was ahead.
             Statement::Retired(_) | Statement::Compromised(_) => {
                 let all = self.statements.values().map(|heard| &heard.said);
                 all.filter(|said| said.at < DATE_MAX && self.authorities.believes(said))
@@ -277,7 +272,6 @@ impl Table {
         before.map_or(now, |before| now.max(UnixMillis(before.0.saturating_add(1))))
     }
 
-    /// Whether it has no authority, and so cannot judge any notice.
     pub(crate) const fn is_blind(&self) -> bool {
         self.checker.is_none()
     }
@@ -290,7 +284,6 @@ impl Table {
         self.is_closed_by_word
     }
 
-    /// The authorities that are believed.
     pub(crate) fn authorities(&self) -> Vec<CertificateDer<'static>> {
         self.authorities.believed()
     }
@@ -306,7 +299,7 @@ impl Table {
         self.changes
     }
 
-    /// The hashes of all notices, combined with XOR: equal tables have equal ones.
+    /// Returns the XOR of all notice hashes, which is the same for equal tables.
     pub(crate) const fn sum(&self) -> u64 {
         self.sum
     }
@@ -315,19 +308,19 @@ impl Table {
         self.notices.keys().copied().collect()
     }
 
-    /// The number of notices.
     pub(crate) fn len(&self) -> usize {
         self.notices.len()
     }
 
-    /// Of the hashes that another node has, those that would be new here.
+    /// Returns the hashes in `theirs` that are neither stored nor known to be rejected.
     pub(crate) fn lacks(&self, theirs: &BTreeSet<NoticeHash>) -> Vec<NoticeHash> {
         let is_new = |hash: &&NoticeHash| !self.notices.contains_key(hash) && !self.ignored.contains(hash);
         theirs.iter().filter(is_new).copied().collect()
     }
 
-    /// All notices, in the order in which another table can judge them: authorities, revocations, certificates. Then that the mesh is closed:
-    /// before, its members must be known. At last, of which authorities nothing new counts.
+    /// Returns all notices in an order that another table accepts in one pass: authorities, revocations,
+    /// certificates, the closing of the mesh (which needs the members to be known), and finally retirements
+    /// and compromises.
     pub(crate) fn in_order(&self) -> impl Iterator<Item = &Notice> {
         let mut statements: Vec<&Heard> = self.statements.values().collect();
         let place = |heard: &Heard| match heard.said.statement {
@@ -346,7 +339,8 @@ impl Table {
         hashes.into_iter().filter_map(|hash| self.notices.get(&hash))
     }
 
-    /// The beginning of a chain that suffices to judge it. Nodes may show more, such as the authority's own certificate.
+    /// Returns the shortest prefix of `chain` that verifies. Nodes may present more, such as the authority's
+    /// own certificate.
     pub(crate) fn needed_of(&self, chain: &[CertificateDer<'static>]) -> Vec<CertificateDer<'static>> {
         let suffices =
             |length: &usize| self.checker.as_ref().is_some_and(|it| it.check(&chain[..*length]).is_ok());
@@ -365,7 +359,7 @@ impl Table {
             Ok(certified) => certified,
             Err(refusal) => return Err(self.refuse_chain(chain, &refusal)),
         };
-        // Or there would be any number of notices with one certificate.
+        // Otherwise one certificate could yield any number of distinct notices.
         if self.needed_of(chain).len() < chain.len() {
             return Err(Refused::Garbage);
         }
@@ -374,7 +368,8 @@ impl Table {
         }
         let new = Known { hash: notice.hash(), claims: Arc::new(claims), issued, expires };
         if let Some(known) = self.certificates.get(&id).filter(|known| known.rank(now) >= new.rank(now)) {
-            // This node's clock may be the wrong one, so the certificate is judged again when it is next offered.
+            // This node's clock may be the wrong one, so the certificate is evaluated again when it is next
+            // offered.
             let is_newer = new.issued > known.issued;
             return if is_newer { Ok(false) } else { Err(Refused::Outdated) };
         }
@@ -411,7 +406,7 @@ impl Table {
         if !self.authorities.know(&said.by) {
             return Err(Refused::UnknownAuthority);
         }
-        // Whoever has its key can give it any date.
+        // The date is irrelevant, because anyone with the key can backdate a statement.
         if self.authorities.is_over(&said.by) {
             return Err(Refused::Outdated);
         }
@@ -437,7 +432,7 @@ impl Table {
         Ok(true)
     }
 
-    /// The last word about something, of those who were believed when they said it.
+    /// Returns the latest statement on `subject` whose signer was trusted at its date.
     fn last_word(&self, subject: Subject) -> Option<&Said> {
         let places = (subject, NodeId::from_bytes([0; 32]))..=(subject, NodeId::from_bytes([0xff; 32]));
         let heard = self.statements.range(places).map(|(_, heard)| heard);
@@ -445,7 +440,7 @@ impl Table {
         counts.max_by_key(|heard| (heard.said.at, heard.hash)).map(|heard| &heard.said)
     }
 
-    /// Whether a node is revoked.
+    /// Recomputes whether a node is revoked.
     fn judge(&mut self, id: &NodeId) {
         let word = self.last_word(Subject::Node(*id));
         let is_revoked = |said: &&Said| matches!(said.statement, Statement::Revoked { is_lifted: false, .. });
@@ -459,7 +454,7 @@ impl Table {
         self.note_standing(id, &before);
     }
 
-    /// Whether the mesh is closed.
+    /// Recomputes whether the mesh is closed.
     fn judge_mesh(&mut self) {
         let word = self.last_word(Subject::Mesh).map(|said| &said.statement);
         let by_word = word.map(|word| matches!(word, Statement::Closed { is_lifted: false }));
@@ -472,7 +467,7 @@ impl Table {
         }
     }
 
-    /// Another authority is believed, or one less: everything may be different.
+    /// Recomputes the trusted authorities and everything that depends on them.
     fn judge_all(&mut self) {
         let said = self.statements.values().map(|heard| &heard.said);
         let authorities = Authorities::new(self.roots(), said);
@@ -483,9 +478,9 @@ impl Table {
         let after = self.authorities.believed();
         match self.new_checkers() {
             Ok(checkers) => (self.checker, self.sound) = checkers,
-            Err(error) => tracing::warn!(%error, "cannot use a further authority of the mesh"),
+            Err(error) => tracing::warn!(%error, "cannot use an additional authority of the mesh"),
         }
-        // What was refused before may be good.
+        // Previously rejected notices may be valid now.
         self.ignored.clear();
         self.changes.authorities += 1;
         if before.iter().any(|authority| !after.contains(authority)) {
@@ -502,7 +497,7 @@ impl Table {
         self.changes.standings += 1;
     }
 
-    /// Drops certificates of authorities that are not believed any more.
+    /// Drops the certificates of authorities that are no longer trusted.
     fn judge_certificates(&mut self) {
         let is_believed = |id: &NodeId| {
             self.chain(id)
@@ -517,12 +512,13 @@ impl Table {
         }
     }
 
-    /// Whether an authority has signed it whose key nobody else has.
+    /// Returns whether `chain` does not depend on a compromised authority.
     fn is_sound(&self, chain: &[CertificateDer<'_>]) -> bool {
         self.sound.as_ref().is_none_or(|sound| sound.check(chain).is_ok())
     }
 
-    /// Makes room for one more certificate, if another one goes before it.
+    /// Makes room for `new` if necessary, by evicting a certificate that expires earlier. Returns whether
+    /// there is room.
     fn make_room(&mut self, new: &Known) -> bool {
         if self.certificates.len() < CERTIFICATES_MAX {
             return true;
@@ -564,7 +560,7 @@ impl Table {
         }
     }
 
-    /// These authorities, with the revocation lists that the node was given.
+    /// Combines `roots` with the node's configured revocation lists.
     fn trust_in(&self, roots: Vec<CertificateDer<'static>>) -> Trust {
         match &self.base.trust {
             Trust::Authority { crls, .. } => Trust::Authority { roots, crls: crls.clone() },
@@ -579,7 +575,7 @@ impl Table {
         }
     }
 
-    /// That for all authorities, and that for sound ones.
+    /// Builds the checkers for all trusted authorities and for the uncompromised ones.
     fn new_checkers(&self) -> Result<(Option<ChainChecker>, Option<ChainChecker>), TrustError> {
         let all = self.new_checker(self.authorities.believed())?;
         let is_sound = self.authorities.compromised_since().is_none();

@@ -7,7 +7,7 @@ use crate::mesh::notices::fingerprint;
 
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
-/// So many seconds later.
+/// Returns the time `seconds` after [`NOW`].
 fn at(seconds: u64) -> UnixMillis {
     UnixMillis(NOW.0 + seconds * 1_000)
 }
@@ -24,7 +24,7 @@ fn realm(name: &str) -> Claims {
     Claims { realms: Some(vec![name.parse::<Realm>().unwrap()]), ..Claims::default() }
 }
 
-/// A node's certificate that was issued then and is good for a month.
+/// Returns a 30-day certificate that starts `issued` seconds after [`NOW`].
 fn certificate(authority: &Authority, node: u8, issued: u64, claims: &Claims) -> Notice {
     let until = at(issued + 30 * 24 * 3_600);
     let certificate = authority.certify(&key(node), claims, at(issued), until).unwrap();
@@ -60,7 +60,7 @@ fn a_revoked_node_is_out_until_it_has_a_newer_certificate_or_the_word_is_taken_b
     assert_eq!(table.standing(&id(1)), Standing::Revoked);
     assert_eq!(table.rules().barred, [id(1)].into());
     assert_eq!(table.take(NOW, &certificate(&authority, 1, 4, &realm("b"))), Ok(true));
-    assert_eq!(table.standing(&id(1)), Standing::Revoked, "it was issued before");
+    assert_eq!(table.standing(&id(1)), Standing::Revoked, "the certificate predates the revocation");
     assert_eq!(table.take(NOW, &certificate(&authority, 1, 6, &realm("b"))), Ok(true));
     assert_eq!((table.standing(&id(1)), table.rules().barred), (member("b"), BTreeSet::new()));
 
@@ -80,7 +80,7 @@ fn what_no_authority_of_the_mesh_says_changes_nothing() {
     let before = (table.sum(), table.changes());
     for notice in [certificate(&foreign, 1, 0, &realm("a")), revoked(&foreign, 5, 1)] {
         assert_eq!(table.take(NOW, &notice), Err(Refused::UnknownAuthority));
-        assert_eq!(table.take(NOW, &notice), Ok(false), "it is not checked again");
+        assert_eq!(table.take(NOW, &notice), Ok(false), "the notice is not verified again");
     }
     assert_eq!((table.sum(), table.changes()), before);
     assert_eq!(table.standing(&id(1)), Standing::Open);
@@ -136,18 +136,18 @@ fn a_new_authority_takes_over_from_an_old_one() {
     let theirs = certificate(&new, 2, 5, &realm("b"));
     assert_eq!(table.take(NOW, &theirs), Err(Refused::UnknownAuthority));
     table.take(NOW, &said(&old, 1, Statement::Authority(new.certificate().clone()))).unwrap();
-    assert_eq!(table.take(NOW, &theirs), Ok(true), "now it can be judged");
+    assert_eq!(table.take(NOW, &theirs), Ok(true), "its authority is trusted now");
     table.take(NOW, &certificate(&old, 1, 5, &realm("a"))).unwrap();
     table.take(NOW, &revoked(&old, 6, 3)).unwrap();
 
     table.take(NOW, &said(&new, 7, Statement::Retired(fingerprint(old.certificate())))).unwrap();
     assert_eq!(table.authorities(), [new.certificate().clone()]);
     assert_eq!((table.standing(&id(1)), table.standing(&id(2))), (Standing::Open, member("b")));
-    assert_eq!(table.standing(&id(3)), Standing::Revoked, "what it said before still counts");
+    assert_eq!(table.standing(&id(3)), Standing::Revoked, "earlier statements stay valid");
     for date in [8, 6] {
         assert_eq!(table.take(NOW, &revoked(&old, date, 2)), Err(Refused::Outdated), "dated {date}");
     }
-    assert_eq!(table.standing(&id(2)), member("b"), "and what it says afterwards does not");
+    assert_eq!(table.standing(&id(2)), member("b"), "later statements are ignored");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn of_a_compromised_authority_only_that_counts_which_was_known() {
     let holder = Claims { roles: vec![AUTHORITY_ROLE.into(), "sensor".into()], ..realm("a") };
     let mut table = table(&old);
     table.take(NOW, &certificate(&old, 1, 0, &holder)).unwrap();
-    // What it says of tomorrow was signed before the new authority spoke.
+    // A postdated statement that arrives before the compromise is announced.
     let tomorrow = said(&old, 24 * 3_600, Statement::Authority(foreign.certificate().clone()));
     table.take(NOW, &tomorrow).unwrap();
     table.take(NOW, &said(&old, 1, Statement::Authority(new.certificate().clone()))).unwrap();
@@ -177,7 +177,7 @@ fn of_a_compromised_authority_only_that_counts_which_was_known() {
     assert_eq!(table.hashes(), before);
     assert_eq!(table.standing(&id(1)), Standing::Member(Arc::new(holder)));
     let renewable = table.renewable(&id(1)).unwrap();
-    assert_eq!(renewable.claims.roles, ["sensor"], "nobody gets the new key with an old certificate");
+    assert_eq!(renewable.claims.roles, ["sensor"], "an old certificate does not grant the new key");
     table.take(NOW, &said(&new, 3, Statement::Retired(fingerprint(old.certificate())))).unwrap();
     assert_eq!((table.authorities(), table.compromised_since()), (vec![new.certificate().clone()], None));
 }
@@ -235,7 +235,8 @@ fn a_certificate_makes_one_notice_whatever_is_shown_with_it() {
     assert_eq!(table.take(NOW, &Notice::certificate(&shown[..1]).unwrap()), Ok(true));
 }
 
-/// Two authorities, of which the first names the second, and all that can be said of three nodes.
+/// Returns certificates and statements about three nodes, from two authorities of which the first endorses
+/// the second.
 fn notices(first: &Authority, second: &Authority) -> Vec<Notice> {
     let mut notices = vec![
         said(first, 2, Statement::Authority(second.certificate().clone())),
@@ -255,7 +256,7 @@ fn notices(first: &Authority, second: &Authority) -> Vec<Notice> {
     notices
 }
 
-/// Tells a table these notices in this order, again and again until none is news.
+/// Inserts `notices` in order, repeating until none is new.
 fn tell(table: &mut Table, notices: &[Notice]) {
     let mut is_news = true;
     while is_news {
@@ -283,7 +284,7 @@ proptest! {
         let mut other = table(&first);
         tell(&mut one, &told);
         tell(&mut other, &sorted);
-        // These come last, from every node.
+        // Every node sends these last.
         let over = fingerprint(first.certificate());
         let over = [said(&second, 8, Statement::Compromised(over)), said(&second, 9, Statement::Retired(over))];
         tell(&mut one, &over[..endings]);
@@ -295,7 +296,7 @@ proptest! {
         for node in 1..=3 {
             prop_assert_eq!(one.standing(&id(node)), other.standing(&id(node)));
         }
-        // A table that is told in the order in which tables tell needs to hear it once.
+        // In gossip order, a single pass suffices.
         let mut third = table(&first);
         let passed_on: Vec<Notice> = one.in_order().cloned().collect();
         passed_on.iter().for_each(|notice| { let _ = third.take(NOW, notice); });
