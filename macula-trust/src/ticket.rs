@@ -76,8 +76,7 @@ pub enum TicketTextError {
 
 impl Ticket {
     /// Generates a random ticket for `issuer`, with as many of its addresses as fit.
-    #[doc(hidden)]
-    pub fn new(issuer: &Contact) -> Self {
+    pub(crate) fn new(issuer: &Contact) -> Self {
         let mut room = ADDRS_BYTES_MAX;
         let has_room = |addr: &&SocketAddr| {
             let rest = room.checked_sub(encode_addr(addr).len());
@@ -89,8 +88,7 @@ impl Ticket {
     }
 
     /// Returns a copy with other issuer addresses, which are not subject to the length limit.
-    #[doc(hidden)]
-    pub fn with_addrs(&self, addrs: Vec<SocketAddr>) -> Self {
+    pub(crate) fn with_addrs(&self, addrs: Vec<SocketAddr>) -> Self {
         Self { secret: self.secret, issuer: Contact { id: self.issuer.id, addrs } }
     }
 
@@ -131,8 +129,7 @@ impl Ticket {
     }
 
     /// Derives the key that authenticates the ticket's holder to the issuer.
-    #[doc(hidden)]
-    pub fn key(&self) -> SecretKey {
+    pub(crate) fn key(&self) -> SecretKey {
         let seed = Sha256::new().chain_update(b"macula/1 ticket").chain_update(self.secret);
         SecretKey::from_seed(seed.finalize().into())
     }

@@ -67,7 +67,8 @@ fn is_unprefixed(word: &[u8]) -> bool {
         && count(|byte| byte.to_ascii_lowercase() > b'f') >= word.len() / 4
 }
 
-/// Follows a wrapped ticket that has `chars` characters up to `end`. Returns its end and its number of characters.
+/// Follows a wrapped ticket that has `chars` characters up to `end`. Returns its end and its number of
+/// characters.
 fn continuation(text: &str, mut end: usize, mut chars: usize) -> (usize, usize) {
     loop {
         let mut rest = &text[end..];

@@ -1,29 +1,17 @@
-//! Who may do what: one policy for nodes, clients of gateways, and roles.
+//! Access control: one [`Policy`] for nodes, gateway users and roles.
 //!
-//! ```text
-//!   policy.toml ── source ──► Policy ──┬─ allows   a name, or all names of a pattern
-//!        (followed)                    └─ explain  which rule decided
-//!                                 ▲
-//!   layers ── Gate ──► NodeGate ─┴─ standing: revoked? in the realm? which roles?
-//! ```
-//!
-//! [`Policy`] is pure: `reading` understands the file, `cover` compares patterns.
+//! A node checks each request against the peer's certificate, then against its policy, and finally against
+//! the application's own gate. docs/POLICY.md is the manual, and the `macula-trust` crate is the
+//! implementation.
 
-mod cover;
-mod explanation;
-mod gate;
 mod node;
+mod permission;
 mod policy;
-mod principal;
-mod reading;
-mod rights;
-mod source;
-mod standings;
+mod wiring;
 
-pub use explanation::{DecidingRule, Explanation};
-pub(crate) use gate::NodeGate;
+pub use macula_trust::policy::{AdminLevel, Principal, PrincipalError, Right};
+
 pub use node::PolicyStatus;
-pub use policy::Policy;
-pub use principal::{Principal, PrincipalError};
-pub use rights::{AdminLevel, Permission, PermissionError, Right};
-pub(crate) use source::Authorization;
+pub use permission::{Permission, PermissionError};
+pub use policy::{DecidingRule, Explanation, Policy};
+pub(crate) use wiring::Authorization;

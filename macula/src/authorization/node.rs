@@ -24,7 +24,9 @@ pub struct PolicyStatus {
 impl Node {
     /// Returns the active policy and its status.
     pub fn policy(&self) -> PolicyStatus {
-        self.inner.authorization.status()
+        let status = self.inner.authorization.source.status();
+        let policy = status.policy.map(|policy| Arc::new(Policy::new(policy)));
+        PolicyStatus { policy, since: status.since, trouble: status.reload_error }
     }
 
     /// Replaces the policy that this node applies to itself and its peers, with immediate effect. `None`
@@ -44,7 +46,7 @@ impl Node {
     /// # }
     /// ```
     pub fn set_policy(&self, policy: Option<Policy>) {
-        self.inner.authorization.set(policy);
+        self.inner.authorization.source.set(policy.map(Policy::into_inner));
     }
 
     /// Returns whether `who` has `right` to a name, or to every name that a pattern matches. Intended for
@@ -77,6 +79,6 @@ impl Node {
     /// Decides whether `who` has a permission on this node, and reports the rules responsible. Roles in a
     /// node's certificate are taken into account.
     pub fn explain(&self, who: &Principal, realm: &Realm, permission: &Permission) -> Explanation {
-        self.inner.authorization.gate.explain(who, realm, permission)
+        Explanation::new(self.inner.authorization.gate.explain(who, realm, permission.as_request()))
     }
 }

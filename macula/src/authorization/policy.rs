@@ -1,69 +1,55 @@
-//! The compiled form of a policy, and its evaluation.
+//! Exposes the policy engine with the pattern and error types of the node's configuration.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use macula_proto::{Key, Realm};
+use macula_proto::Realm;
+use macula_pubsub::Pattern;
+use macula_trust::policy::{self as engine, Decision, MatchedRule, PolicyError, PolicyErrors, PolicyLoader};
 
-use super::cover::{Name, Rule, uncovered};
-use super::reading::Reading;
-use super::rights::ADMIN;
-use super::{AdminLevel, DecidingRule, Explanation, Permission, Principal, Right};
+use super::{Permission, Principal, Right};
 use crate::config::{self, ConfigError, ConfigErrors, Origin};
 
+/// Reads policy files with the same encodings and hints as configuration files.
+pub(super) const LOADER: PolicyLoader = PolicyLoader {
+    read_text: config::read_text,
+    check_pattern: |text| text.parse::<Pattern>().map(drop).map_err(|error| error.to_string()),
+    explain_syntax: config::explained,
+    suggest: |word, candidates| config::nearest(word, candidates.iter().copied()),
+};
+
 /// A set of rules that grant rights to principals. Anything not granted is denied.
+///
+/// docs/POLICY.md describes the file format.
+///
+/// ```
+/// use macula::Realm;
+/// use macula::authorization::{Permission, Policy};
+///
+/// let text = "[everybody]\nsubscribe = [\"weather.#\"]\n[role.sensor]\npublish = [\"home.*.temperature\"]\n";
+/// let policy = Policy::parse("policy.toml", text)?;
+/// let may = |who: &str, right, object| {
+///     let permission = Permission::new(right, object).unwrap();
+///     policy.explain(&who.parse().unwrap(), &[], &Realm::default(), &permission)
+/// };
+/// assert!(may("role:sensor", "publish", "home.hall.temperature").is_allowed);
+/// assert!(may("role:sensor", "subscribe", "weather.*.wind").is_allowed);
+/// assert!(!may("role:sensor", "subscribe", "#").is_allowed, "the rules cover only part of `#`");
+/// # Ok::<(), macula::ConfigErrors>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct Policy {
-    path: Arc<PathBuf>,
-    grants: Vec<Grant>,
-    everybody: Vec<GrantNumber>,
-    roles: BTreeMap<String, Vec<GrantNumber>>,
-    /// Grants of nodes and users, including those of their roles.
-    holders: BTreeMap<Principal, Vec<GrantNumber>>,
-    digest: Digest,
-    warnings: Vec<String>,
-}
-
-/// A truncated hash of a policy's rules.
-type Digest = [u8; 8];
-
-/// An index into [`Policy::grants`].
-type GrantNumber = usize;
-
-/// The rights granted by one section of the file.
-#[derive(Clone, Debug)]
-pub(super) struct Grant {
-    /// The section header, such as `[role.sensor]`.
-    pub(super) section: String,
-    /// Whether the section can apply to nodes, and not only to users.
-    pub(super) is_for_nodes: bool,
-    /// The realms in which the section applies, or `None` for all.
-    pub(super) realms: Option<Vec<Realm>>,
-    /// Indexed by [`Right`].
-    pub(super) rules: [Vec<Rule>; Right::ALL.len()],
-    /// Whether the rules cover every name, indexed by [`Right`].
-    are_all: [bool; Right::ALL.len()],
-    /// The admin level and its line number.
-    pub(super) admin: Option<(AdminLevel, usize)>,
-}
-
-/// The principals that a section applies to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Holder {
-    Everybody,
-    One(Principal),
-}
-
-/// A parsed section.
-pub(super) struct Section {
-    pub(super) holder: Holder,
-    pub(super) grant: Grant,
-    /// Roles assigned to the section's principal. Each has a section of its own.
-    pub(super) roles: Vec<String>,
+    inner: Arc<engine::Policy>,
+    /// Copied out of `inner`, because a `const fn` cannot dereference an `Arc`.
+    digest: [u8; 8],
 }
 
 impl Policy {
+    /// Reads a policy file in UTF-8, or in UTF-16 with a byte-order mark.
+    ///
+    /// # Errors
+    /// Returns every mistake found, each with its line number and a suggested fix.
     pub fn read(path: impl AsRef<Path>) -> Result<Self, ConfigErrors> {
         let path = path.as_ref();
         let text = config::read_text(path)
@@ -71,119 +57,50 @@ impl Policy {
         Self::parse(path, &text)
     }
 
-    /// Parses a policy with the default [`PolicyLoader`]. `path` is used only in messages.
+    /// Parses a policy from a string. `path` is used only in messages.
     ///
     /// # Errors
-    /// Returns every mistake found, each with its line number.
+    /// As for [`read`](Self::read).
     pub fn parse(path: impl Into<PathBuf>, text: &str) -> Result<Self, ConfigErrors> {
-        let path = Arc::new(path.into());
-        let (sections, warnings) = Reading::of(path.clone(), text)?;
-        let mut policy = Self {
-            path,
-            grants: Vec::new(),
-            everybody: Vec::new(),
-            roles: BTreeMap::new(),
-            holders: BTreeMap::new(),
-            digest: digest(&sections),
-            warnings,
-        };
-        let mut given = Vec::new();
-        for Section { holder, mut grant, roles } in sections {
-            grant.are_all = Right::ALL.map(|right| {
-                let rules: Vec<&Rule> = grant.rules[right as usize].iter().collect();
-                uncovered(&rules, "#").is_none()
-            });
-            let number = policy.grants.len();
-            policy.grants.push(grant);
-            match holder {
-                Holder::Everybody => policy.everybody.push(number),
-                Holder::One(Principal::Role(role)) => policy.roles.entry(role).or_default().push(number),
-                Holder::One(one) => {
-                    policy.holders.entry(one.clone()).or_default().push(number);
-                    given.push((one, roles));
-                }
-            }
-        }
-        for (one, roles) in given {
-            let granted = roles.iter().filter_map(|role| policy.roles.get(role)).flatten();
-            policy.holders.entry(one).or_default().extend(granted);
-        }
-        Ok(policy)
+        let policy = engine::Policy::parse_with(path, text, &LOADER).map_err(config_errors)?;
+        Ok(Self::new(Arc::new(policy)))
     }
 
     /// Returns the path of the policy file.
     pub fn path(&self) -> &Path {
-        &self.path
+        self.inner.path()
     }
 
     /// Returns the number of rules.
     pub fn len(&self) -> usize {
-        let rules = |grant: &Grant| {
-            grant.rules.iter().map(Vec::len).sum::<usize>() + usize::from(grant.admin.is_some())
-        };
-        self.grants.iter().map(rules).sum()
+        self.inner.len()
     }
 
     /// Returns whether there are no rules. Always false, because parsing rejects a policy without rules.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.inner.is_empty()
     }
 
     /// Returns a hash of the rules that ignores their order and any comments.
-    pub const fn digest(&self) -> Digest {
+    pub const fn digest(&self) -> [u8; 8] {
         self.digest
     }
 
     /// Returns likely mistakes that did not prevent parsing.
     pub fn warnings(&self) -> &[String] {
-        &self.warnings
+        self.inner.warnings()
     }
 
     /// Returns the nodes and users that have a section.
     pub fn principals(&self) -> impl Iterator<Item = &Principal> {
-        self.holders.keys()
+        self.inner.principals()
     }
 
     /// Returns whether `who` has `right` to a name, or to every name that a pattern matches.
     ///
     /// `roles` are added to those that the file assigns, and usually come from a certificate.
     pub fn allows(&self, who: &Principal, roles: &[String], realm: &Realm, right: Right, name: &str) -> bool {
-        let mut rules = self.rules(who, roles, realm, right);
-        if name.contains(['*', '#']) {
-            return uncovered(&rules.collect::<Vec<_>>(), name).is_none();
-        }
-        Name::of(name).is_some_and(|name| rules.any(|rule| rule.matches(&name)))
-    }
-
-    /// Returns whether `who` has any of `rights` to at least one name.
-    pub(super) fn allows_some(
-        &self,
-        who: &Principal,
-        roles: &[String],
-        realm: &Realm,
-        rights: &[Right],
-    ) -> bool {
-        self.granted(who, roles).any(|grant| grant.is_for(realm) && grant.has_some(rights))
-    }
-
-    /// Returns whether a node may replicate the data that `rights` protect in a realm.
-    ///
-    /// Replicas see all of the data, so they need the right `all` to every name. If the policy grants that to
-    /// no node, any of `rights` suffices. If it grants none of those either, every node qualifies, since the
-    /// data needs replicas.
-    pub(super) fn may_keep(
-        &self,
-        who: &Principal,
-        roles: &[String],
-        realm: &Realm,
-        all: Right,
-        rights: &[Right],
-    ) -> bool {
-        let of_nodes = || self.grants.iter().filter(|grant| grant.is_for_nodes && grant.is_for(realm));
-        if of_nodes().any(|grant| grant.are_all[all as usize]) {
-            return self.allows(who, roles, realm, all, "#");
-        }
-        !of_nodes().any(|grant| grant.has_some(rights)) || self.allows_some(who, roles, realm, rights)
+        self.inner.allows(who, roles, realm, right, name)
     }
 
     /// Decides a request and reports the rules responsible. `roles` is as for [`allows`](Self::allows).
@@ -194,122 +111,75 @@ impl Policy {
         realm: &Realm,
         permission: &Permission,
     ) -> Explanation {
-        let (rules, missing) = match permission {
-            Permission::To(right, names) => self.deciding(who, roles, realm, *right, names.as_str()),
-            Permission::Admin(level) => (self.admin(who, roles, *level), None),
-        };
-        Explanation::of(self.path(), permission, rules, missing, &self.sections(who, roles))
+        Explanation::new(self.inner.explain(who, roles, realm, permission.as_request()))
     }
 
-    /// Returns the headers of the sections that apply to `who`.
-    pub(super) fn sections(&self, who: &Principal, roles: &[String]) -> Vec<String> {
-        let mut sections = Vec::new();
-        for grant in self.granted(who, roles) {
-            if !sections.contains(&grant.section) {
-                sections.push(grant.section.clone());
-            }
-        }
-        sections
+    pub(super) fn new(inner: Arc<engine::Policy>) -> Self {
+        Self { digest: inner.digest(), inner }
     }
 
-    /// Returns the rules that allow `names`, or else a pattern for names that are not allowed.
-    fn deciding(
-        &self,
-        who: &Principal,
-        roles: &[String],
-        realm: &Realm,
-        right: Right,
-        names: &str,
-    ) -> (Vec<DecidingRule>, Option<String>) {
-        let rules: Vec<&Rule> = self.rules(who, roles, realm, right).collect();
-        if let Some(shape) = uncovered(&rules, names) {
-            return (Vec::new(), Some(shape));
-        }
-        let alone = rules.iter().copied().find(|rule| uncovered(&[*rule], names).is_none());
-        let mut deciding = Vec::new();
-        for grant in self.granted(who, roles).filter(|grant| grant.is_for(realm)) {
-            for rule in &grant.rules[right as usize] {
-                if alone.is_none_or(|alone| std::ptr::eq(alone, rule)) {
-                    deciding.push(self.named(grant, right.key(), rule.pattern.as_str(), rule.line));
-                }
-            }
-        }
-        (deciding, None)
-    }
-
-    fn admin(&self, who: &Principal, roles: &[String], wanted: AdminLevel) -> Vec<DecidingRule> {
-        let enough = |grant: &Grant| grant.admin.filter(|(level, _)| *level >= wanted);
-        let granted = self.granted(who, roles).filter_map(|grant| Some((grant, enough(grant)?)));
-        let named = |(grant, (level, line)): (&Grant, (AdminLevel, usize))| {
-            self.named(grant, ADMIN, level.word(), line)
-        };
-        granted.map(named).take(1).collect()
-    }
-
-    fn named(&self, grant: &Grant, key: &'static str, value: &str, line: usize) -> DecidingRule {
-        let origin = Origin::File { path: self.path.clone(), line };
-        DecidingRule { section: grant.section.clone(), key, value: value.into(), origin }
-    }
-
-    fn rules<'s>(
-        &'s self,
-        who: &'s Principal,
-        roles: &'s [String],
-        realm: &'s Realm,
-        right: Right,
-    ) -> impl Iterator<Item = &'s Rule> {
-        let granted = self.granted(who, roles).filter(move |grant| grant.is_for(realm));
-        granted.flat_map(move |grant| &grant.rules[right as usize])
-    }
-
-    /// Returns the grants that apply to `who` in any realm.
-    fn granted<'s>(&'s self, who: &'s Principal, roles: &'s [String]) -> impl Iterator<Item = &'s Grant> {
-        let own = match who {
-            Principal::Role(role) => self.roles.get(role),
-            one => self.holders.get(one),
-        };
-        let by_role = roles.iter().filter_map(move |role| self.roles.get(role)).flatten();
-        let numbers = self.everybody.iter().chain(own.into_iter().flatten()).chain(by_role);
-        numbers.map(move |number| &self.grants[*number])
+    pub(super) fn into_inner(self) -> Arc<engine::Policy> {
+        self.inner
     }
 }
 
-fn digest(sections: &[Section]) -> Digest {
-    let mut said = BTreeSet::new();
-    for Section { holder, grant, roles } in sections {
-        let holder = match holder {
-            Holder::Everybody => "everybody".into(),
-            Holder::One(one) => one.to_string(),
-        };
-        let mut realms: Vec<&str> = grant.realms.iter().flatten().map(Realm::as_str).collect();
-        realms.sort_unstable();
-        let realms = if grant.realms.is_some() { realms.join(",") } else { "*".into() };
-        for right in Right::ALL {
-            let rules = grant.rules[right as usize].iter();
-            said.extend(rules.map(|rule| format!("{holder} {realms} {} {}", right.key(), rule.pattern)));
-        }
-        said.extend(roles.iter().map(|role| format!("{holder} has {role}")));
-        said.extend(grant.admin.map(|(level, _)| format!("{holder} {ADMIN} {}", level.word())));
-    }
-    let said: Vec<String> = said.into_iter().collect();
-    let hash = Key::derive("policy", &Realm::default(), &said.join("\n"));
-    std::array::from_fn(|at| hash.as_bytes()[at])
+/// Whether a request is allowed, and why.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Explanation {
+    /// Whether the request is allowed.
+    pub is_allowed: bool,
+    /// A human-readable reason.
+    pub reason: String,
+    /// The rule that allows the request, or several if they only do so in combination.
+    pub rules: Vec<DecidingRule>,
 }
 
-impl Grant {
-    /// Creates an empty grant.
-    pub(super) fn new(section: String, is_for_nodes: bool) -> Self {
-        let (rules, are_all) = Default::default();
-        Self { section, is_for_nodes, realms: None, rules, are_all, admin: None }
+impl Explanation {
+    pub(super) fn new(decision: Decision) -> Self {
+        let rule = |MatchedRule { section, key, value, path, line }| DecidingRule {
+            section,
+            key,
+            value,
+            origin: Origin::File { path, line },
+        };
+        let Decision { is_allowed, reason, rules } = decision;
+        Self { is_allowed, reason, rules: rules.into_iter().map(rule).collect() }
     }
+}
 
-    fn is_for(&self, realm: &Realm) -> bool {
-        self.realms.as_ref().is_none_or(|realms| realms.contains(realm))
-    }
+/// A rule of a policy, with its location.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DecidingRule {
+    /// The section header, such as `[role.sensor]`.
+    pub section: String,
+    /// The key, such as `publish`.
+    pub key: &'static str,
+    /// The pattern or admin level.
+    pub value: String,
+    /// The file and line number.
+    pub origin: Origin,
+}
 
-    fn has_some(&self, rights: &[Right]) -> bool {
-        rights.iter().any(|right| !self.rules[*right as usize].is_empty())
+impl fmt::Display for DecidingRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { section, key, value, origin } = self;
+        write!(f, "{section} has {key} = \"{value}\" ({origin})")
     }
+}
+
+pub(super) fn config_errors(errors: PolicyErrors) -> ConfigErrors {
+    let convert = |error| match error {
+        PolicyError::Unreadable { path, cause } => ConfigError::Unreadable { path, cause },
+        PolicyError::Syntax { path, line, cause } => {
+            ConfigError::Syntax { origin: Origin::File { path, line }, cause }
+        }
+        PolicyError::Invalid { path, line, cause } => {
+            ConfigError::Policy { origin: Origin::File { path, line }, fault: cause }
+        }
+    };
+    ConfigErrors(errors.0.into_iter().map(convert).collect())
 }
 
 #[cfg(test)]

@@ -2,14 +2,13 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use macula_membership::Membership as _;
 use macula_proto::{NodeId, Realm, UnixMillis};
-use macula_transport::{Claims, Transport as _};
+use macula_transport::{CertificateDer, Claims, Transport as _, certificate_name};
+use macula_trust::gossip::{TrustStore, fingerprint};
+use macula_trust::{CertificateManager, Invitation, Invite, MeshError, NodeStatus, Ticket};
 
-use super::notices::{Notices, fingerprint};
-use super::{Invitation, Keeper, MeshError, Ticket, name_of};
 use crate::{Answer, Error, Node};
 
 /// A handle for managing the certificates, tickets and authority of a node's mesh. Returned by
@@ -21,12 +20,12 @@ use crate::{Answer, Error, Node};
 ///
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let place = tempfile::tempdir()?;
-/// let first = Node::builder().listen("127.0.0.1:0").data_dir(place.path().join("a")).start().await?;
+/// # let dir = tempfile::tempdir()?;
+/// let first = Node::builder().listen("127.0.0.1:0").data_dir(dir.path().join("a")).start().await?;
 /// first.mesh().create("home", Vec::new()).await?;
 /// let ticket = first.mesh().invite(Invite::new().role("sensor")).await?;
 ///
-/// let builder = Node::builder().listen("127.0.0.1:0").data_dir(place.path().join("b"));
+/// let builder = Node::builder().listen("127.0.0.1:0").data_dir(dir.path().join("b"));
 /// let second = builder.ticket(&ticket.to_string()).start().await?;
 /// second.joined().await?;
 /// assert_eq!(second.mesh().certificate().unwrap().roles, ["sensor"]);
@@ -79,59 +78,14 @@ pub struct CertificateInfo {
     pub expires: UnixMillis,
 }
 
-/// Options for a new ticket. By default it admits one node within an hour.
-#[derive(Clone, Debug)]
-#[must_use = "an `Invite` does nothing until it is passed to `invite`"]
-pub struct Invite {
-    pub(super) realms: Vec<Realm>,
-    pub(super) roles: Vec<String>,
-    pub(super) expires: Duration,
-    pub(super) count: u32,
-    pub(super) is_authority: bool,
-}
-
-impl Default for Invite {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl Invite {
-    /// Creates options for a ticket that admits one node, within an hour, to the issuing node's realms.
-    pub const fn new() -> Self {
-        let expires = Duration::from_secs(3_600);
-        Self { realms: Vec::new(), roles: Vec::new(), expires, count: 1, is_authority: false }
-    }
-
-    /// Adds a realm that the admitted nodes may join. Can be called repeatedly.
-    pub fn realm(mut self, realm: Realm) -> Self {
-        self.realms.push(realm);
-        self
-    }
-
-    /// Adds a role for the admitted nodes. Can be called repeatedly.
-    pub fn role(mut self, role: &str) -> Self {
-        self.roles.push(role.into());
-        self
-    }
-
-    /// Sets how long the ticket is valid.
-    pub const fn expires(mut self, within: Duration) -> Self {
-        self.expires = within;
-        self
-    }
-
-    /// Sets the number of nodes that the ticket admits, at most [`USES_MAX`](crate::USES_MAX).
-    pub const fn count(mut self, nodes: u32) -> Self {
-        self.count = nodes;
-        self
-    }
-
-    /// Also gives the admitted nodes the authority's key, so that they can issue certificates.
-    pub const fn authority(mut self) -> Self {
-        self.is_authority = true;
-        self
-    }
+/// A node whose certificate the mesh currently accepts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CertifiedNode {
+    /// The node's id.
+    pub id: NodeId,
+    /// The node's roles, for use in policies.
+    pub roles: Vec<String>,
 }
 
 impl Node {
@@ -140,8 +94,8 @@ impl Node {
         Mesh { node: self.clone() }
     }
 
-    pub(crate) fn keeper(&self) -> Result<Arc<Keeper>, MeshError> {
-        self.inner.keeper.clone()
+    fn manager(&self) -> Result<Arc<CertificateManager>, MeshError> {
+        self.inner.keeper.as_ref().map(|wiring| wiring.manager.clone()).map_err(MeshError::clone)
     }
 }
 
@@ -149,21 +103,21 @@ impl Mesh {
     /// Returns information about the mesh, or `None` if it has no authority and is open to any node that can
     /// reach it.
     pub fn info(&self) -> Option<MeshInfo> {
-        let notices = &self.node.inner.notices;
+        let store = &self.node.inner.notices;
         let core = &self.node.inner.core;
-        let authority = notices.authorities().pop()?;
+        let authority = store.authorities().pop()?;
         let own = core.transport.local().id;
         let is_stranger = |id: &NodeId| *id != own && self.lacks_certificate(id);
         let members = core.swim.members();
-        let keeper = self.node.keeper().ok();
+        let manager = self.node.manager().ok();
         Some(MeshInfo {
-            name: name_of(&authority),
+            name: certificate_name(&authority),
             fingerprint: fingerprint(&authority).iter().map(|byte| format!("{byte:02x}")).collect(),
-            is_closed: notices.is_closed(),
-            holds_key: keeper.as_ref().is_some_and(|keeper| keeper.authority().is_ok()),
-            is_locked: keeper.as_ref().is_some_and(|keeper| keeper.is_locked()),
-            holders: keeper.map(|keeper| keeper.holders()).unwrap_or_default(),
-            believes_former: notices.authorities().len() > 1,
+            is_closed: store.is_closed(),
+            holds_key: manager.as_ref().is_some_and(|manager| manager.holds_key()),
+            is_locked: manager.as_ref().is_some_and(|manager| manager.is_locked()),
+            holders: manager.map(|manager| manager.holders()).unwrap_or_default(),
+            believes_former: store.authorities().len() > 1,
             strangers: members.iter().map(|member| member.contact.id).filter(is_stranger).collect(),
         })
     }
@@ -192,7 +146,7 @@ impl Mesh {
     /// [`Error::Mesh`] if the node already has an authority, or has no data directory.
     pub fn create(&self, name: &str, realms: Vec<Realm>) -> Answer<Vec<NodeId>> {
         let name = name.to_owned();
-        self.ask(|keeper| async move { keeper.create(&name, realms).await })
+        self.run(|manager| async move { manager.create(&name, realms).await })
     }
 
     /// Obtains a certificate for the running node with a ticket, and connects to the issuer if the node is
@@ -203,9 +157,9 @@ impl Mesh {
     pub fn join(&self, ticket: &str) -> Answer<()> {
         let ticket = ticket.parse::<Ticket>().map_err(MeshError::from);
         let node = self.node.clone();
-        self.ask(|keeper| async move {
+        self.run(|manager| async move {
             let ticket = ticket?;
-            keeper.join(&ticket).await?;
+            manager.join(&ticket).await?;
             if node.members().len() < 2 {
                 for addr in &ticket.issuer().addrs {
                     // One address suffices, since the other members are contacted automatically.
@@ -225,7 +179,7 @@ impl Mesh {
     /// [`Error::Mesh`] if this node does not hold the authority's key, or if members without a certificate
     /// would be excluded and `forced` is not set.
     pub fn close(&self, forced: bool) -> Answer<()> {
-        self.ask(move |keeper| async move { keeper.close(true, forced) })
+        self.run(move |manager| async move { manager.close(true, forced) })
     }
 
     /// Reopens the mesh to nodes without a certificate.
@@ -233,7 +187,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn open(&self) -> Answer<()> {
-        self.ask(|keeper| async move { keeper.close(false, true) })
+        self.run(|manager| async move { manager.close(false, true) })
     }
 
     /// Creates a ticket, which other nodes pass to [`NodeBuilder::ticket`](crate::NodeBuilder::ticket) to
@@ -242,12 +196,12 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key, or `invite` is invalid.
     pub fn invite(&self, invite: Invite) -> Answer<Ticket> {
-        self.ask(|keeper| keeper.invite(invite))
+        self.run(|manager| manager.invite(invite))
     }
 
     /// Returns the tickets created on this node, until 30 days after their expiry.
     pub fn invitations(&self) -> Vec<Invitation> {
-        self.node.keeper().map(|keeper| keeper.invitations()).unwrap_or_default()
+        self.node.manager().map(|manager| manager.invitations()).unwrap_or_default()
     }
 
     /// Withdraws a ticket, identified by its text or a prefix of its id. Nodes that it already admitted
@@ -257,7 +211,7 @@ impl Mesh {
     /// [`Error::Mesh`] unless exactly one of this node's tickets matches.
     pub fn withdraw(&self, ticket: &str) -> Answer<Invitation> {
         let ticket = ticket.to_owned();
-        self.ask(|keeper| keeper.withdraw(ticket))
+        self.run(|manager| manager.withdraw(ticket))
     }
 
     /// Renews this node's certificate now. Renewal is otherwise automatic after two thirds of its validity.
@@ -265,7 +219,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if no holder of the authority's key is reachable, or the request is refused.
     pub fn renew(&self) -> Answer<()> {
-        self.ask(|keeper| async move { keeper.renew().await })
+        self.run(|manager| async move { manager.renew().await })
     }
 
     /// Replaces the authority with a new one. Live nodes renew their certificates within about a minute. The
@@ -275,7 +229,7 @@ impl Mesh {
     /// [`Error::Mesh`] if this node does not hold the authority's key, or the previous rotation is still in
     /// progress.
     pub fn rotate(&self) -> Answer<()> {
-        self.ask(|keeper| async move { keeper.rotate(false).await })
+        self.run(|manager| async move { manager.rotate(false).await })
     }
 
     /// Replaces an authority whose key may have leaked.
@@ -287,7 +241,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn rotate_at_once(&self) -> Answer<()> {
-        self.ask(|keeper| async move { keeper.rotate(true).await })
+        self.run(|manager| async move { manager.rotate(true).await })
     }
 
     /// Replaces the realm keys, which encrypt records stored on nodes of other realms. Members fetch the new
@@ -297,12 +251,12 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key, or a rotation is in progress.
     pub fn replace_realm_keys(&self) -> Answer<()> {
-        self.ask(|keeper| async move { keeper.replace_realm_keys() })
+        self.run(|manager| async move { manager.replace_realm_keys() })
     }
 
     /// Returns the members whose certificate is from a former authority.
     pub fn outdated(&self) -> Vec<NodeId> {
-        self.node.keeper().map(|keeper| keeper.outdated(usize::MAX)).unwrap_or_default()
+        self.node.manager().map(|manager| manager.outdated(usize::MAX)).unwrap_or_default()
     }
 
     /// Retires all former authorities. Members without a certificate from the current one get it on request.
@@ -310,7 +264,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn retire_former(&self) -> Answer<()> {
-        self.ask(|keeper| async move { keeper.retire_all_former().await })
+        self.run(|manager| async move { manager.retire_all_former().await })
     }
 
     /// Returns the authority's certificate as PEM, optionally with its private key. Anyone with the key can
@@ -319,7 +273,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn export(&self, with_key: bool) -> Answer<String> {
-        self.ask(move |keeper| async move { keeper.export(with_key) })
+        self.run(move |manager| async move { manager.export(with_key) })
     }
 
     /// Imports an authority and its key from the output of [`export`](Self::export), so that this node issues
@@ -329,20 +283,100 @@ impl Mesh {
     /// [`Error::Mesh`] if `pem` is not an authority with its key, or belongs to another mesh.
     pub fn import(&self, pem: &str) -> Answer<Vec<NodeId>> {
         let pem = pem.to_owned();
-        self.ask(|keeper| async move { keeper.import(&pem).await })
+        self.run(|manager| async move { manager.import(&pem).await })
     }
 
-    pub(super) fn notices(&self) -> &Notices {
+    /// Encrypts the authority's key on this node's disk, or decrypts it if `passphrase` is `None`. After a
+    /// restart the node issues no certificates until the key is [unlocked](Self::unlock), unless
+    /// `security.passphrase_file` supplies the passphrase.
+    ///
+    /// # Errors
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or the passphrase is empty.
+    pub fn protect(&self, passphrase: Option<&str>) -> Answer<()> {
+        let passphrase = passphrase.map(str::to_owned);
+        self.run(|manager| async move { manager.protect(passphrase).await })
+    }
+
+    /// Unlocks an encrypted authority key after a restart, so that this node issues certificates again.
+    ///
+    /// # Errors
+    /// [`Error::Mesh`] if the passphrase is wrong, or this node has no key.
+    pub fn unlock(&self, passphrase: &str) -> Answer<()> {
+        let passphrase = passphrase.to_owned();
+        self.run(|manager| async move { manager.unlock(passphrase).await })
+    }
+
+    /// Revokes a node on all members within seconds. Its certificates become invalid, its connections are
+    /// closed and its announcements are dropped. [`readmit`](Self::readmit) or a newly created ticket admits
+    /// it again.
+    ///
+    /// Returns whether the node holds the authority's key. If so, it could certify itself or lift its own
+    /// revocation, so [replace the authority](Self::rotate_at_once) and revoke it again.
+    ///
+    /// # Errors
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or `node` is this node.
+    pub fn revoke(&self, node: NodeId) -> Answer<bool> {
+        self.run(move |manager| async move { manager.revoke(node) })
+    }
+
+    /// Lifts a node's revocation, making its certificates valid again.
+    ///
+    /// # Errors
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or `node` is not revoked.
+    pub fn readmit(&self, node: NodeId) -> Answer<()> {
+        self.run(move |manager| async move { manager.readmit(node) })
+    }
+
+    /// Returns the revoked nodes that have no newer certificate.
+    pub fn revoked(&self) -> Vec<NodeId> {
+        self.store().revoked().into_iter().collect()
+    }
+
+    /// Returns whether a node is revoked and has no newer certificate.
+    pub fn is_revoked(&self, node: &NodeId) -> bool {
+        matches!(self.store().status(node), NodeStatus::Revoked)
+    }
+
+    /// Returns whether the mesh has an authority but no certificate is known for `node`.
+    pub fn lacks_certificate(&self, node: &NodeId) -> bool {
+        match self.store().status(node) {
+            NodeStatus::Unknown => true,
+            // In a mesh closed by an external authority, nodes of the first release do not gossip their
+            // certificates.
+            NodeStatus::Open => !self.store().has_no_authority() && !self.store().is_closed(),
+            NodeStatus::Member(_) | NodeStatus::Revoked => false,
+        }
+    }
+
+    /// Verifies a certificate chain, for applications that authenticate mesh nodes elsewhere, such as on a
+    /// web server.
+    ///
+    /// `chain` is in DER, with the node's own certificate first. The caller must have checked that the peer
+    /// holds the matching private key. Returns `None` if the certificate is expired, revoked or not from an
+    /// authority of this mesh.
+    pub fn certified(&self, chain: &[&[u8]]) -> Option<CertifiedNode> {
+        let chain: Vec<CertificateDer<'_>> = chain.iter().map(|certificate| (*certificate).into()).collect();
+        let certified = self.store().certified(&chain)?;
+        Some(CertifiedNode { id: certified.id, roles: certified.claims.roles })
+    }
+
+    /// Returns the DER certificates of the trusted authorities. Empty if the mesh has no authority.
+    pub fn authorities(&self) -> Vec<Vec<u8>> {
+        self.store().authorities().iter().map(|authority| authority.to_vec()).collect()
+    }
+
+    fn store(&self) -> &TrustStore {
         &self.node.inner.notices
     }
 
-    pub(super) fn ask<T, W>(&self, work: impl FnOnce(Arc<Keeper>) -> W) -> Answer<T>
+    /// Runs an operation of the certificate manager on the node's thread.
+    fn run<T, W>(&self, work: impl FnOnce(Arc<CertificateManager>) -> W) -> Answer<T>
     where
         T: Send + 'static,
         W: Future<Output = Result<T, MeshError>> + Send + 'static,
     {
-        self.node.on_node_with(self.node.keeper(), |keeper| {
-            let work = work(keeper);
+        self.node.on_node_with(self.node.manager(), |manager| {
+            let work = work(manager);
             async move { work.await.map_err(Error::from) }
         })
     }

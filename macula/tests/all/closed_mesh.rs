@@ -11,31 +11,31 @@ use macula_proto::{Clock as _, Signer as _, SystemClock, UnixMillis};
 use macula_transport::{Authority, Claims, Identity, certificates_pem};
 
 /// Timeout for any single wait.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until a condition holds. Nodes run in real time, and most of these changes emit no event.
 async fn until(what: &str, is: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !is() {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(10)).await; // tidy: allow(sleep): polling, see above
     }
 }
 
-fn builder(place: &Path, name: &str) -> NodeBuilder {
-    Node::builder().name(name).listen("127.0.0.1:0").data_dir(place.join(name))
+fn builder(dir: &Path, name: &str) -> NodeBuilder {
+    Node::builder().name(name).listen("127.0.0.1:0").data_dir(dir.join(name))
 }
 
 /// Starts the first node of a mesh, which issues certificates with the given lifetime.
-async fn issuer(place: &Path, life: &str) -> Node {
-    let node = builder(place, "issuer").set("security.certificate_life", life).start().await.unwrap();
+async fn issuer(dir: &Path, lifetime: &str) -> Node {
+    let node = builder(dir, "issuer").set("security.certificate_life", lifetime).start().await.unwrap();
     node.mesh().create("home", Vec::new()).await.unwrap();
     node
 }
 
-async fn invited(place: &Path, name: &str, by: &Node, invite: Invite, life: &str) -> Node {
+async fn invited(dir: &Path, name: &str, by: &Node, invite: Invite, lifetime: &str) -> Node {
     let ticket = by.mesh().invite(invite).await.unwrap().to_string();
-    let builder = builder(place, name).ticket(&ticket).set("security.certificate_life", life);
+    let builder = builder(dir, name).ticket(&ticket).set("security.certificate_life", lifetime);
     let node = builder.start().await.unwrap();
     node.joined().await.unwrap();
     node
@@ -47,7 +47,7 @@ async fn missing(mut messages: Subscription, last: Arc<AtomicBool>) -> (Vec<u64>
     let mut next = 0;
     let mut missing = Vec::new();
     loop {
-        let received = tokio::time::timeout(PATIENCE, messages.recv()).await;
+        let received = tokio::time::timeout(TIMEOUT, messages.recv()).await;
         let message = received.expect("the end marker arrives").expect("the node is running");
         if message.text().unwrap() == "end" {
             assert!(last.load(Relaxed), "the end marker arrived before it was sent");
@@ -59,20 +59,20 @@ async fn missing(mut messages: Subscription, last: Arc<AtomicBool>) -> (Vec<u64>
     }
 }
 
-/// For 50 nodes, run `MESH_NODES=50 cargo nextest run -p macula a_mesh_is_closed`.
+/// For 50 nodes, run `MESH_NODES=50 cargo nextest run -p macula closing_a_busy_mesh`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mesh_is_closed_while_it_works_and_no_message_is_lost() {
+async fn closing_a_busy_mesh_loses_no_message() {
     let count = std::env::var("MESH_NODES").map_or(6, |nodes| nodes.parse().unwrap());
-    let place = tempfile::tempdir().unwrap();
-    let first = builder(place.path(), "first").start().await.unwrap();
-    let door = first.listen_addrs()[0].to_string();
+    let dir = tempfile::tempdir().unwrap();
+    let first = builder(dir.path(), "first").start().await.unwrap();
+    let entry = first.listen_addrs()[0].to_string();
     let mut others = Vec::new();
     let mut receivers = Vec::new();
-    let is_over = Arc::new(AtomicBool::new(false));
+    let is_finished = Arc::new(AtomicBool::new(false));
     for at in 1..count {
-        let node = builder(place.path(), &format!("n{at}")).seed(&door).start().await.unwrap();
+        let node = builder(dir.path(), &format!("n{at}")).seed(&entry).start().await.unwrap();
         node.joined().await.unwrap();
-        receivers.push(tokio::spawn(missing(node.subscribe("numbers").await.unwrap(), is_over.clone())));
+        receivers.push(tokio::spawn(missing(node.subscribe("numbers").await.unwrap(), is_finished.clone())));
         others.push(node);
     }
     until("all nodes have joined", || first.members().len() == count).await;
@@ -99,31 +99,34 @@ async fn a_mesh_is_closed_while_it_works_and_no_message_is_lost() {
     }
     until("all are certified", || first.mesh().info().unwrap().strangers.is_empty()).await;
     first.mesh().close(false).await.unwrap();
-    until("all nodes see the mesh as closed", || others.iter().all(|node| node.mesh().info().unwrap().is_closed)).await;
+    until("all nodes see the mesh as closed", || {
+        others.iter().all(|node| node.mesh().info().unwrap().is_closed)
+    })
+    .await;
     // Connections made before the mesh was closed are replaced within seconds.
     tokio::time::sleep(Duration::from_secs(1)).await; // tidy: allow(sleep): more messages on the new connections
     stop.store(true, Relaxed);
     let sent = publishing.await.unwrap();
-    is_over.store(true, Relaxed);
+    is_finished.store(true, Relaxed);
     first.publish("numbers", "end").await.unwrap();
     for receiver in receivers {
         assert_eq!(receiver.await.unwrap(), (Vec::new(), 0), "of {sent}");
     }
     let stranger = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
-    assert!(stranger.join(&door).await.is_err());
+    assert!(stranger.join(&entry).await.is_err());
     eprintln!("{count} nodes, {sent} messages to each");
 }
 
-/// For 100 nodes, run `MESH_NODES=100 cargo nextest run -p macula nodes_that_come_all_at_once`.
+/// For 100 nodes, run `MESH_NODES=100 cargo nextest run -p macula concurrent_enrolments`.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_come_all_at_once_are_all_let_in() {
+async fn concurrent_enrolments_all_succeed() {
     let count: u32 = std::env::var("MESH_NODES").map_or(12, |nodes| nodes.parse().unwrap());
-    let place = tempfile::tempdir().unwrap();
-    let first = issuer(place.path(), "1d").await;
+    let dir = tempfile::tempdir().unwrap();
+    let first = issuer(dir.path(), "1d").await;
     let ticket = first.mesh().invite(Invite::new().count(count)).await.unwrap().to_string();
     let mut starting = tokio::task::JoinSet::new();
     for at in 0..count {
-        let builder = builder(place.path(), &format!("n{at}")).ticket(&ticket);
+        let builder = builder(dir.path(), &format!("n{at}")).ticket(&ticket);
         starting.spawn(async move { builder.start().await.unwrap() });
     }
     let _nodes = starting.join_all().await;
@@ -133,10 +136,10 @@ async fn nodes_that_come_all_at_once_are_all_let_in() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_renewed_when_the_issuer_is_gone() {
-    let place = tempfile::tempdir().unwrap();
-    let first = issuer(place.path(), "3s").await;
-    let second = invited(place.path(), "second", &first, Invite::new().authority(), "3s").await;
-    let member = invited(place.path(), "member", &first, Invite::new().role("sensor"), "3s").await;
+    let dir = tempfile::tempdir().unwrap();
+    let first = issuer(dir.path(), "3s").await;
+    let second = invited(dir.path(), "second", &first, Invite::new().authority(), "3s").await;
+    let member = invited(dir.path(), "member", &first, Invite::new().role("sensor"), "3s").await;
     let expires = || member.mesh().certificate().unwrap().expires;
     let before = expires();
     first.shutdown().await;
@@ -147,9 +150,9 @@ async fn certificates_are_renewed_when_the_issuer_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mesh_that_was_made_before_its_first_node_ran_tells_all_that_it_is_closed() {
-    let place = tempfile::tempdir().unwrap();
-    let data = place.path().join("first").display().to_string();
+async fn mesh_created_offline_announces_that_it_is_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("first").display().to_string();
     let config = Config::builder().set("node.data_dir", data).set("node.address", "127.0.0.1:0").build();
     let config = config.unwrap();
     macula::mesh::create(&config, "home", &[]).unwrap();
@@ -158,26 +161,26 @@ async fn a_mesh_that_was_made_before_its_first_node_ran_tells_all_that_it_is_clo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_slept_past_its_end_gets_back_in() {
-    let place = tempfile::tempdir().unwrap();
-    let first = issuer(place.path(), "2s").await;
-    let member = invited(place.path(), "member", &first, Invite::new(), "2s").await;
+async fn node_with_expired_certificate_rejoins() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = issuer(dir.path(), "2s").await;
+    let member = invited(dir.path(), "member", &first, Invite::new(), "2s").await;
     let ends = Instant::now() + Duration::from_secs(3);
     member.shutdown().await;
     drop(member);
     until("the certificate has expired", || Instant::now() > ends).await;
     // Restart without the ticket. The node finds the issuer from its saved state.
-    let member = builder(place.path(), "member").start().await.unwrap();
+    let member = builder(dir.path(), "member").start().await.unwrap();
     member.joined().await.unwrap();
     until("both see each other", || first.members().len() == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_authority_is_replaced_while_the_mesh_runs() {
-    let place = tempfile::tempdir().unwrap();
-    let first = issuer(place.path(), "1h").await;
-    let second = invited(place.path(), "second", &first, Invite::new().authority(), "1h").await;
-    let member = invited(place.path(), "member", &first, Invite::new(), "1h").await;
+    let dir = tempfile::tempdir().unwrap();
+    let first = issuer(dir.path(), "1h").await;
+    let second = invited(dir.path(), "second", &first, Invite::new().authority(), "1h").await;
+    let member = invited(dir.path(), "member", &first, Invite::new(), "1h").await;
     let before = first.mesh().info().unwrap().fingerprint;
     first.mesh().rotate().await.unwrap();
     assert!(first.mesh().rotate().await.is_err(), "one at a time");
@@ -189,7 +192,7 @@ async fn the_authority_is_replaced_while_the_mesh_runs() {
     })
     .await;
     // The other holder has the new key.
-    let late = invited(place.path(), "late", &second, Invite::new(), "1h").await;
+    let late = invited(dir.path(), "late", &second, Invite::new(), "1h").await;
     until("all see each other", || late.members().len() == 4 && first.members().len() == 4).await;
     let backup = first.mesh().export(true).await.unwrap();
     assert!(member.mesh().export(true).await.is_err());
@@ -198,39 +201,39 @@ async fn the_authority_is_replaced_while_the_mesh_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_was_let_in_unheard_gets_in_after_the_authority_is_replaced() {
-    let place = tempfile::tempdir().unwrap();
-    let first = issuer(place.path(), "1h").await;
+async fn node_admitted_by_isolated_issuer_rejoins_after_rotation() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = issuer(dir.path(), "1h").await;
     let for_second = first.mesh().invite(Invite::new().authority()).await.unwrap().to_string();
-    let second = builder(place.path(), "second").ticket(&for_second).start().await.unwrap();
+    let second = builder(dir.path(), "second").ticket(&for_second).start().await.unwrap();
     second.joined().await.unwrap();
     let [first_at, second_at] = [&first, &second].map(|node| node.listen_addrs()[0].to_string());
     first.shutdown().await;
     let for_late = second.mesh().invite(Invite::new().role("sensor")).await.unwrap().to_string();
-    let late = builder(place.path(), "late").ticket(&for_late).start().await.unwrap();
+    let late = builder(dir.path(), "late").ticket(&for_late).start().await.unwrap();
     late.joined().await.unwrap();
     late.shutdown().await;
     second.shutdown().await;
 
-    let first = builder(place.path(), "issuer").listen(&first_at).start().await.unwrap();
+    let first = builder(dir.path(), "issuer").listen(&first_at).start().await.unwrap();
     first.mesh().rotate().await.unwrap();
     first.mesh().retire_former().await.unwrap();
-    let second = builder(place.path(), "second").listen(&second_at).ticket(&for_second);
+    let second = builder(dir.path(), "second").listen(&second_at).ticket(&for_second);
     let _second = second.start().await.unwrap();
     until("the other holder is back", || first.members().len() == 2).await;
-    let late = builder(place.path(), "late").ticket(&for_late).start().await.unwrap();
+    let late = builder(dir.path(), "late").ticket(&for_late).start().await.unwrap();
     until("the node that only it admitted is back", || first.members().len() == 3).await;
     assert_eq!(late.mesh().certificate().unwrap().roles, ["sensor"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_others_have_is_worth_nothing_once_the_authority_is_replaced_at_once() {
-    let place = tempfile::tempdir().unwrap();
-    let first = issuer(place.path(), "1h").await;
+async fn leaked_key_is_useless_after_emergency_rotation() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = issuer(dir.path(), "1h").await;
     let holder = Invite::new().role("sensor").authority();
-    let second = invited(place.path(), "second", &first, holder, "1h").await;
-    let asleep = invited(place.path(), "asleep", &first, Invite::new(), "1h").await;
-    let door = first.listen_addrs()[0].to_string();
+    let second = invited(dir.path(), "second", &first, holder, "1h").await;
+    let asleep = invited(dir.path(), "asleep", &first, Invite::new(), "1h").await;
+    let entry = first.listen_addrs()[0].to_string();
     asleep.shutdown().await;
     drop(asleep);
     let copy = first.mesh().export(true).await.unwrap();
@@ -238,44 +241,44 @@ async fn a_key_that_others_have_is_worth_nothing_once_the_authority_is_replaced_
     until("the former authority is retired", || !first.mesh().info().unwrap().believes_former).await;
     until("the other holder has no key", || !second.mesh().info().unwrap().holds_key).await;
     assert_eq!(second.mesh().certificate().unwrap().roles, ["sensor"]);
-    assert!(!place.path().join("second/mesh/authority.key").exists());
+    assert!(!dir.path().join("second/mesh/authority.key").exists());
 
-    let data = place.path().join("copy").display().to_string();
+    let data = dir.path().join("copy").display().to_string();
     let config = Config::builder().set("node.data_dir", data).set("node.address", "127.0.0.1:0").build();
     let config = config.unwrap();
     macula::mesh::import(&config, &copy).unwrap();
     let with_copy = Node::start(config).await.unwrap();
-    assert!(with_copy.join(&door).await.is_err(), "certificates from the old key are refused");
+    assert!(with_copy.join(&entry).await.is_err(), "certificates from the old key are refused");
 
-    let _asleep = builder(place.path(), "asleep").start().await.unwrap();
+    let _asleep = builder(dir.path(), "asleep").start().await.unwrap();
     until("it is back without a ticket", || first.members().len() == 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_node_may_be_is_in_its_certificate() {
-    let place = tempfile::tempdir().unwrap();
-    let first = issuer(place.path(), "1h").await;
+async fn certificate_determines_realms() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = issuer(dir.path(), "1h").await;
     let realm = "factory".parse().unwrap();
     let invite = || Invite::new().realm("default".parse().unwrap()).realm("factory".parse().unwrap());
-    let member = invited(place.path(), "member", &first, invite(), "1h").await;
+    let member = invited(dir.path(), "member", &first, invite(), "1h").await;
     assert!(member.realms().contains(&realm) && member.realms().len() == 2);
     let ticket = first.mesh().invite(invite()).await.unwrap().to_string();
-    let other = builder(place.path(), "other").ticket(&ticket).realm("office").start().await;
+    let other = builder(dir.path(), "other").ticket(&ticket).realm("office").start().await;
     let refusal = other.unwrap_err().to_string();
     assert!(
         refusal.contains("this node's certificate is for these realms alone: default, factory"),
         "{refusal}"
     );
-    let homeless = Node::builder().listen("127.0.0.1:0").ticket(&ticket).start().await;
-    assert!(homeless.unwrap_err().to_string().contains("needs a data directory"));
+    let without_dir = Node::builder().listen("127.0.0.1:0").ticket(&ticket).start().await;
+    assert!(without_dir.unwrap_err().to_string().contains("needs a data directory"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_revoked_node_announced_goes_with_it_and_a_new_ticket_brings_it_back() {
-    let place = tempfile::tempdir().unwrap();
-    let first = issuer(place.path(), "1d").await;
-    let second = invited(place.path(), "second", &first, Invite::new(), "1d").await;
-    let third = invited(place.path(), "third", &first, Invite::new(), "1d").await;
+async fn revocation_drops_announcements_and_new_ticket_readmits() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = issuer(dir.path(), "1d").await;
+    let second = invited(dir.path(), "second", &first, Invite::new(), "1d").await;
+    let third = invited(dir.path(), "third", &first, Invite::new(), "1d").await;
     until("all nodes have joined", || [&first, &second].iter().all(|node| node.members().len() == 3)).await;
     let _rooms = third.subscribe("home.*").await.unwrap();
     let _offer = third.register("who", |_: Call| async { macula::reply("third") }).await.unwrap();
@@ -283,11 +286,15 @@ async fn what_a_revoked_node_announced_goes_with_it_and_a_new_ticket_brings_it_b
     assert_eq!(second.providers("who").await.unwrap().len(), 1);
 
     assert!(!first.mesh().revoke(third.node_id()).await.unwrap(), "it does not hold the key");
-    until("the revoked node is removed", || [&first, &second].iter().all(|node| node.members().len() == 2)).await;
+    until("the revoked node is removed", || [&first, &second].iter().all(|node| node.members().len() == 2))
+        .await;
     assert_eq!(second.publish("home.kitchen", "2").await.unwrap().peers, 0);
     assert_eq!(second.providers("who").await.unwrap().len(), 0);
-    until("the node reports its revocation", || matches!(third.health(), Health::Unhealthy(why) if why.contains("revoked")))
-        .await;
+    until(
+        "the node reports its revocation",
+        || matches!(third.health(), Health::Unhealthy(why) if why.contains("revoked")),
+    )
+    .await;
 
     let ticket = first.mesh().invite(Invite::new()).await.unwrap().to_string();
     third.mesh().join(&ticket).await.unwrap();
@@ -303,10 +310,10 @@ async fn stop(node: Node) -> String {
 }
 
 /// Gives a stopped node a certificate issued by a clock that is off by `days`.
-fn misdate(place: &Path, name: &str, backup: &str, days: i64) {
+fn misdate(dir: &Path, name: &str, backup: &str, days: i64) {
     let authority = Authority::from_pem(backup.as_bytes(), backup.as_bytes()).unwrap();
-    let path = place.join(name).join("mesh/node.pem");
-    let own = Identity::load(&path, place.join(name).join("node.key")).unwrap();
+    let path = dir.join(name).join("mesh/node.pem");
+    let own = Identity::load(&path, dir.join(name).join("node.key")).unwrap();
     let date =
         |days: i64| UnixMillis(SystemClock::default().unix().0.saturating_add_signed(days * 86_400_000));
     let claims = Claims::of(&own.chain()[0]).unwrap();
@@ -317,18 +324,18 @@ fn misdate(place: &Path, name: &str, backup: &str, days: i64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_from_a_wrong_clock_are_replaced() {
     for days in [365, -365] {
-        let place = tempfile::tempdir().unwrap();
-        let place = place.path();
-        let first = issuer(place, "30d").await;
-        let member = invited(place, "member", &first, Invite::new().role("sensor"), "30d").await;
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let first = issuer(dir, "30d").await;
+        let member = invited(dir, "member", &first, Invite::new().role("sensor"), "30d").await;
         let backup = first.mesh().export(true).await.unwrap();
         stop(member).await;
         let addr = stop(first).await;
         for name in ["issuer", "member"] {
-            misdate(place, name, &backup, days);
+            misdate(dir, name, &backup, days);
         }
-        let first = builder(place, "issuer").listen(&addr).start().await.unwrap();
-        let member = builder(place, "member").start().await.unwrap();
+        let first = builder(dir, "issuer").listen(&addr).start().await.unwrap();
+        let member = builder(dir, "member").start().await.unwrap();
         until("they are one mesh", || first.members().len() == 2).await;
         assert_eq!(member.mesh().certificate().unwrap().roles, ["sensor"]);
     }
@@ -336,20 +343,24 @@ async fn certificates_from_a_wrong_clock_are_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_ticket_readmits_a_node_whose_revocation_is_postdated() {
-    let place = tempfile::tempdir().unwrap();
-    let place = place.path();
-    let addr = stop(issuer(place, "30d").await).await;
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let addr = stop(issuer(dir, "30d").await).await;
     // The holder once issued a certificate while its clock was far ahead.
     let far_ahead = "4000000000000\n";
-    std::fs::write(place.join("issuer/mesh/issued"), far_ahead).unwrap();
-    let first = builder(place, "issuer").listen(&addr).start().await.unwrap();
+    std::fs::write(dir.join("issuer/mesh/issued"), far_ahead).unwrap();
+    let first = builder(dir, "issuer").listen(&addr).start().await.unwrap();
     let old = first.mesh().invite(Invite::new()).await.unwrap().to_string();
     let unused = first.mesh().invite(Invite::new()).await.unwrap().to_string();
-    let member = builder(place, "member").ticket(&format!("> “{old}”.")).start().await.unwrap();
+    let member = builder(dir, "member").ticket(&format!("> “{old}”.")).start().await.unwrap();
     member.joined().await.unwrap();
     member.mesh().join(&old).await.unwrap();
     first.mesh().revoke(member.node_id()).await.unwrap();
-    until("the node reports its revocation", || matches!(member.health(), Health::Unhealthy(why) if why.contains("revoked"))).await;
+    until(
+        "the node reports its revocation",
+        || matches!(member.health(), Health::Unhealthy(why) if why.contains("revoked")),
+    )
+    .await;
     for ticket in [&old, &unused] {
         let refusal = member.mesh().join(ticket).await.unwrap_err().to_string();
         assert!(refusal.contains("revoked and needs a new ticket"), "{refusal}");
@@ -361,12 +372,12 @@ async fn a_new_ticket_readmits_a_node_whose_revocation_is_postdated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_half_with_its_own_holder_catches_up_with_a_rotation_that_it_missed() {
-    let place = tempfile::tempdir().unwrap();
-    let place = place.path();
-    let first = issuer(place, "30d").await;
-    let second = invited(place, "second", &first, Invite::new().authority(), "30d").await;
-    let member = invited(place, "member", &first, Invite::new(), "30d").await;
+async fn partition_with_own_holder_catches_up_with_rotation() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let first = issuer(dir, "30d").await;
+    let second = invited(dir, "second", &first, Invite::new().authority(), "30d").await;
+    let member = invited(dir, "member", &first, Invite::new(), "30d").await;
     until("all nodes have joined", || [&second, &member].iter().all(|node| node.members().len() == 3)).await;
     stop(member).await;
     let second_addr = stop(second).await;
@@ -374,10 +385,10 @@ async fn a_half_with_its_own_holder_catches_up_with_a_rotation_that_it_missed() 
     let rotated = first.mesh().info().unwrap().fingerprint;
     let first_addr = stop(first).await;
 
-    let second = builder(place, "second").listen(&second_addr).seed(&first_addr).start().await.unwrap();
-    let member = builder(place, "member").seed(&second_addr).start().await.unwrap();
+    let second = builder(dir, "second").listen(&second_addr).seed(&first_addr).start().await.unwrap();
+    let member = builder(dir, "member").seed(&second_addr).start().await.unwrap();
     until("the other half is a mesh", || member.members().len() == 2).await;
-    let first = builder(place, "issuer").listen(&first_addr).seed(&second_addr).start().await.unwrap();
+    let first = builder(dir, "issuer").listen(&first_addr).seed(&second_addr).start().await.unwrap();
     let all = [&first, &second, &member];
     let is_merged =
         |node: &&Node| node.members().len() == 3 && node.mesh().info().unwrap().fingerprint == rotated;
@@ -386,7 +397,7 @@ async fn a_half_with_its_own_holder_catches_up_with_a_rotation_that_it_missed() 
 }
 
 #[tokio::test]
-async fn a_ticket_in_the_wrong_place_is_refused_without_being_repeated() {
+async fn misplaced_ticket_is_rejected_and_redacted() {
     let ticket = format!("macula1{}", "qx7hrw3nkd5zmvt2".repeat(6));
     let wrapped = format!("> {}\n> {}", &ticket[..50], &ticket[50..]);
     let as_host = format!("{}.example", &ticket[..50]);

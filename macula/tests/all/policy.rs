@@ -11,29 +11,29 @@ fn policy(publish: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_drops_what_a_sender_may_not_publish_until_it_may() {
+async fn receiver_drops_forbidden_messages_until_policy_allows_them() {
     let parsed = |publish| Policy::parse("test", &policy(publish)).unwrap();
     let strict = Node::builder().listen("127.0.0.1:0").policy(parsed("\"open\"")).start().await.unwrap();
     let free = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
     free.join(&strict.listen_addrs()[0].to_string()).await.unwrap();
-    let mut heard = strict.subscribe("#").await.unwrap();
+    let mut received = strict.subscribe("#").await.unwrap();
     for (topic, text) in [("secret", "1"), ("open", "2")] {
         assert_eq!(free.publish(topic, text).await.unwrap().peers, 1, "the sender has no policy");
     }
     // Both messages used one connection, so the first would have arrived by now.
-    assert_eq!(heard.recv().await.unwrap().text().unwrap(), "2");
+    assert_eq!(received.recv().await.unwrap().text().unwrap(), "2");
 
     strict.set_policy(Some(parsed("\"open\", \"secret\"")));
     free.publish("secret", "3").await.unwrap();
-    assert_eq!(heard.recv().await.unwrap().text().unwrap(), "3");
+    assert_eq!(received.recv().await.unwrap().text().unwrap(), "3");
     free.shutdown().await;
     strict.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_configured_policy_must_be_there_and_a_broken_one_changes_nothing() {
-    let place = tempfile::tempdir().unwrap();
-    let file = place.path().join("policy.toml");
+async fn missing_policy_fails_start_and_invalid_reload_is_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("policy.toml");
     let path = file.to_str().unwrap();
     let start = || Node::builder().listen("127.0.0.1:0").set("security.policy_file", path).start();
     let missing = start().await.unwrap_err().to_string();
@@ -55,29 +55,29 @@ async fn a_configured_policy_must_be_there_and_a_broken_one_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_brings_the_roles_that_a_policy_knows() {
-    let place = tempfile::tempdir().unwrap();
+async fn policy_uses_roles_from_certificates() {
+    let dir = tempfile::tempdir().unwrap();
     let builder =
-        |name: &str| Node::builder().name(name).listen("127.0.0.1:0").data_dir(place.path().join(name));
-    let door = builder("door").start().await.unwrap();
-    door.mesh().create("home", Vec::new()).await.unwrap();
+        |name: &str| Node::builder().name(name).listen("127.0.0.1:0").data_dir(dir.path().join(name));
+    let entry = builder("door").start().await.unwrap();
+    entry.mesh().create("home", Vec::new()).await.unwrap();
     let rules = "[everybody]\nsubscribe = [\"#\"]\n[role.sensor]\npublish = [\"#\"]\n";
-    door.set_policy(Some(Policy::parse("test", rules).unwrap()));
-    let mut heard = door.subscribe("#").await.unwrap();
+    entry.set_policy(Some(Policy::parse("test", rules).unwrap()));
+    let mut received = entry.subscribe("#").await.unwrap();
     let wanted = Permission::new("publish", "a").unwrap();
     let mut nodes = Vec::new();
     for role in ["display", "sensor"] {
-        let ticket = door.mesh().invite(Invite::new().role(role)).await.unwrap().to_string();
+        let ticket = entry.mesh().invite(Invite::new().role(role)).await.unwrap().to_string();
         let node = builder(role).ticket(&ticket).start().await.unwrap();
         node.joined().await.unwrap();
         assert_eq!(node.publish("a", role).await.unwrap().peers, 1, "the sender has no policy");
-        let explained = door.explain(&Principal::Node(node.node_id()), &door.realm(), &wanted);
+        let explained = entry.explain(&Principal::Node(node.node_id()), &entry.realm(), &wanted);
         assert_eq!(explained.is_allowed, role == "sensor", "{explained:?}");
         nodes.push(node);
     }
-    assert_eq!(heard.recv().await.unwrap().text().unwrap(), "sensor");
+    assert_eq!(received.recv().await.unwrap().text().unwrap(), "sensor");
     for node in nodes {
         node.shutdown().await;
     }
-    door.shutdown().await;
+    entry.shutdown().await;
 }

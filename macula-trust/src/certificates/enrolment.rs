@@ -1,0 +1,213 @@
+//! The client side of certificate requests, for enrolment with a ticket and for renewal.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula_proto::{Contact, Domain, Frame, FrameKind, seal, wire};
+use macula_transport::{
+    Authority, CertificateDer, ChainChecker, Claims, Identity, Refusal, TransportError, Trust, ask_issuer,
+    certificate_name, issuer_name,
+};
+use prost::Message as _;
+use tokio::time::{Instant, sleep};
+
+use super::Refused;
+use super::files::{Enrolled, MeshFiles};
+use crate::realm_keys::IssuedKeys;
+use crate::{MeshError, Ticket};
+
+/// Timeout for one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a starting node retries the issuer, whose machine may also be starting.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Delay between attempts.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Requests a certificate for `own` from `issuer`. `presented` authenticates the request, and is either a
+/// ticket's key or the node's current identity.
+pub(super) async fn request_certificate(
+    own: &Identity,
+    presented: &Identity,
+    issuer: &Contact,
+    name: &str,
+) -> Result<Enrolled, MeshError> {
+    request_certificate_if(own, presented, issuer, name, |_| true).await
+}
+
+/// Like [`request_certificate`], but sends no request unless `accepts_mesh` accepts the name of the issuer's
+/// mesh, so that a ticket is not used up.
+async fn request_certificate_if(
+    own: &Identity,
+    presented: &Identity,
+    issuer: &Contact,
+    name: &str,
+    accepts_mesh: impl FnOnce(String) -> bool,
+) -> Result<Enrolled, MeshError> {
+    let request = |binding: &[u8; 32], chain: &[CertificateDer<'_>]| {
+        if !accepts_mesh(chain.first().map(issuer_name).unwrap_or_default()) {
+            return None;
+        }
+        let body = wire::CertifyBody {
+            issuer: Bytes::copy_from_slice(issuer.id.as_bytes()),
+            binding: Bytes::copy_from_slice(binding),
+            name: name.into(),
+        };
+        let signed = Some(seal(own.secret(), Domain::CERTIFY, body.encode_to_vec().into()));
+        let frame = Frame::new(FrameKind::CERTIFY, &wire::Certify { signed }, Bytes::new());
+        Some(frame.expect("a request fits in a frame"))
+    };
+    let is_ticket = presented.id() != own.id();
+    let answer = ask_issuer(presented, issuer.id, &issuer.addrs, request, REQUEST_TIMEOUT).await;
+    let answer = answer.map_err(|cause| match &cause {
+        TransportError::Refused { refusal, .. } => match refused(refusal, is_ticket) {
+            Some(refused) => refused.into(),
+            None => MeshError::Unreachable { issuer: issuer.id, cause: Box::new(cause) },
+        },
+        _ => MeshError::Unreachable { issuer: issuer.id, cause: Box::new(cause) },
+    })?;
+    let answer: wire::Certified = answer.header().map_err(|error| unusable(issuer, &error))?;
+    match Refused::from_wire(&answer) {
+        Some(refused) => Err(refused.into()),
+        None => enrolled(own, &answer).map_err(|cause| unusable(issuer, &cause)),
+    }
+}
+
+fn unusable(issuer: &Contact, cause: &impl ToString) -> MeshError {
+    MeshError::Answer { issuer: issuer.id, cause: cause.to_string() }
+}
+
+/// Translates the issuer's handshake refusal into its meaning for a certificate request.
+fn refused(refusal: &Refusal, is_ticket: bool) -> Option<Refused> {
+    Some(match refusal {
+        Refusal::UnknownAuthority if is_ticket => Refused::Unknown,
+        Refusal::Expired if is_ticket => Refused::Expired,
+        Refusal::Revoked if is_ticket => Refused::Withdrawn,
+        Refusal::Revoked => Refused::Revoked,
+        Refusal::Version => Refused::Other("the contacted node does not issue certificates".into()),
+        _ => return None,
+    })
+}
+
+/// Verifies that the returned certificate is for the node's key, and was signed by one of the returned
+/// authorities.
+fn enrolled(own: &Identity, answer: &wire::Certified) -> Result<Enrolled, String> {
+    let certificates = |all: &[Bytes]| -> Vec<CertificateDer<'static>> {
+        all.iter().map(|der| CertificateDer::from(der.to_vec())).collect()
+    };
+    let own = Identity::with_chain(own.secret().clone(), certificates(&answer.chain));
+    let own = own.map_err(|error| error.to_string())?;
+    let authorities = certificates(&answer.authorities);
+    let trust = Trust::Authority { roots: authorities.clone(), crls: Vec::new() };
+    let checker = ChainChecker::new(&trust).map_err(|error| error.to_string())?;
+    checker.check(own.chain()).map_err(|refusal| refusal.to_string())?;
+    let authority = match &*answer.authority_key {
+        [] => None,
+        key => {
+            let certificates = answer.authorities.concat();
+            Some(Authority::from_pem(&certificates, key).map_err(|error| error.to_string())?)
+        }
+    };
+    let claims = own.chain().first().and_then(Claims::of).unwrap_or_default();
+    let realm_keys = IssuedKeys::from_wire(&claims, answer.key_number, &answer.realm_keys);
+    Ok(Enrolled { own, authorities, is_closed: answer.is_closed, authority, realm_keys })
+}
+
+/// Redeems a ticket and saves the resulting certificate.
+pub(super) async fn enrol(
+    files: &MeshFiles,
+    own: &Identity,
+    ticket: &Ticket,
+    name: &str,
+) -> Result<Enrolled, MeshError> {
+    let presented = Identity::from_secret(ticket.key());
+    let known = if files.is_member() { files.known_authorities()? } else { Vec::new() };
+    // Compare by name, because the authorities that this node knows may have been rotated since.
+    let ours = known.last().map(certificate_name);
+    let mut other = None;
+    let is_ours = |theirs: String| {
+        other = Some(theirs).filter(|theirs| ours.as_ref().is_some_and(|ours| ours != theirs));
+        other.is_none()
+    };
+    let enrolled = request_certificate_if(own, &presented, ticket.issuer(), name, is_ours).await;
+    if let (Some(theirs), Some(ours)) = (other, ours) {
+        return Err(MeshError::OtherMesh { theirs, ours, directory: files.directory().to_owned() });
+    }
+    let enrolled = enrolled?;
+    let saved = files.clone();
+    let id = ticket.id();
+    let saving = tokio::task::spawn_blocking(move || saved.enrol(&enrolled, Some(id)).map(|()| enrolled));
+    let saved = saving.await.map_err(|error| MeshError::content(files.directory(), &error))?;
+    saved.inspect(|enrolled| {
+        let mesh = enrolled.authorities.last().map(certificate_name).unwrap_or_default();
+        let roles = roles(&enrolled.own);
+        tracing::info!(%mesh, %roles, "this node enrolled in a mesh");
+    })
+}
+
+fn roles(own: &Identity) -> String {
+    let claims = own.chain().first().and_then(Claims::of);
+    claims.map(|claims| claims.roles.join(", ")).unwrap_or_default()
+}
+
+/// Returns whether a retry may succeed. A different node answering at the issuer's address is a permanent
+/// failure.
+fn is_transient(error: &MeshError) -> bool {
+    match error {
+        MeshError::Refused(refused) => *refused == Refused::KeyPending,
+        MeshError::Unreachable { cause, .. } => {
+            matches!(**cause, TransportError::Unreachable { .. } | TransportError::Connection { .. })
+        }
+        _ => false,
+    }
+}
+
+/// Obtains a certificate with `ticket` for a node that is not running yet, and saves it in `files`.
+///
+/// Temporary failures are retried for 30 seconds. If the issuer does not answer at the ticket's addresses,
+/// those from `fallback_addrs` are tried.
+pub async fn enrol_with_retries<F: Future<Output = Vec<SocketAddr>>>(
+    files: &MeshFiles,
+    own: &Identity,
+    ticket: &Ticket,
+    name: &str,
+    fallback_addrs: impl Fn() -> F,
+) -> Result<(), MeshError> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
+    loop {
+        match enrol_anywhere(files, own, ticket, name, &fallback_addrs).await {
+            Err(error) if is_transient(&error) && Instant::now() < deadline => {
+                tracing::warn!(%error, "cannot get a certificate yet; retrying");
+                sleep(RETRY_DELAY).await;
+            }
+            outcome => return outcome.map(drop),
+        }
+    }
+}
+
+/// Tries the ticket's addresses, then the fallback addresses. The issuer may have moved, as a pod does on
+/// every restart.
+async fn enrol_anywhere<F: Future<Output = Vec<SocketAddr>>>(
+    files: &MeshFiles,
+    own: &Identity,
+    ticket: &Ticket,
+    name: &str,
+    fallback_addrs: &impl Fn() -> F,
+) -> Result<Enrolled, MeshError> {
+    let missed = match enrol(files, own, ticket, name).await {
+        Err(error) if may_be_elsewhere(&error) => error,
+        outcome => return outcome,
+    };
+    let addrs = fallback_addrs().await;
+    match enrol(files, own, &ticket.with_addrs(addrs), name).await {
+        Err(error) if may_be_elsewhere(&error) => Err(missed),
+        outcome => outcome,
+    }
+}
+
+/// Returns whether the issuer did not answer, or a node that issues no certificates answered instead.
+const fn may_be_elsewhere(error: &MeshError) -> bool {
+    matches!(error, MeshError::Unreachable { .. } | MeshError::Refused(Refused::Other(_)))
+}

@@ -1,0 +1,387 @@
+//! The issuer's record of its tickets and their uses. Only a ticket's id is stored, never its secret.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use macula_proto::{NodeId, Realm, UnixMillis};
+use macula_transport::Claims;
+use macula_transport::file::{load_or_quarantine, replace_own};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::refused::Refused;
+
+/// Maximum number of recorded tickets. At the limit, tickets that are no longer valid are evicted.
+const INVITATIONS_MAX: usize = 256;
+
+/// Maximum size of the file, which is enough for the maximum number of tickets and uses.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Maximum number of nodes that one ticket admits.
+pub const USES_MAX: u32 = 1_000;
+
+/// How long a ticket is listed after it has expired: 30 days.
+const LISTED_MS: u64 = 30 * 24 * 3_600 * 1_000;
+
+/// A ticket dated further in the future than this is refused, because it would be valid for too long: one
+/// day.
+const POSTDATED_MS: u64 = 24 * 3_600 * 1_000;
+
+/// The issuer's record of a ticket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Invitation {
+    /// The ticket's id.
+    pub id: NodeId,
+    /// The realms and roles that the ticket grants.
+    pub claims: Claims,
+    /// When the ticket was created.
+    pub made: UnixMillis,
+    /// When the ticket expires.
+    pub expires: UnixMillis,
+    /// Maximum number of nodes that the ticket admits.
+    pub uses_max: u32,
+    /// The nodes admitted so far.
+    pub used: Vec<Use>,
+    /// Whether the ticket was withdrawn.
+    pub is_withdrawn: bool,
+    /// Revocations that preceded the ticket although their dates are later: the node and the date of each.
+    pub(super) supersedes: Vec<(NodeId, UnixMillis)>,
+}
+
+/// A record of a node that enrolled with a ticket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Use {
+    /// The node's id.
+    pub node: NodeId,
+    /// The name that the node reported.
+    pub name: String,
+    /// When the node used the ticket.
+    pub at: UnixMillis,
+}
+
+impl Invitation {
+    /// Returns why the ticket no longer admits new nodes, or `None` if it is still valid.
+    pub fn end(&self, now: UnixMillis) -> Option<Refused> {
+        if self.is_withdrawn {
+            Some(Refused::Withdrawn)
+        } else if now >= self.expires || self.made.0 > now.0.saturating_add(POSTDATED_MS) {
+            Some(Refused::Expired)
+        } else {
+            (self.used.len() >= self.uses_max as usize).then_some(Refused::Used)
+        }
+    }
+}
+
+/// A node that requests a certificate with a ticket.
+pub(super) struct Enrollee {
+    pub(super) node: NodeId,
+    pub(super) name: String,
+    /// Date of the node's revocation, if any.
+    pub(super) revoked_until: Option<UnixMillis>,
+    /// Whether the node has no certificate issued after that date.
+    pub(super) is_revoked: bool,
+}
+
+/// The in-memory list of a node's tickets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Invitations(Vec<Invitation>);
+
+impl Invitations {
+    pub(super) fn all(&self) -> &[Invitation] {
+        &self.0
+    }
+
+    /// Returns the tickets that are valid or expired recently.
+    pub(super) fn listed(&self, now: UnixMillis) -> Vec<Invitation> {
+        self.0.iter().filter(|it| now.0 < it.expires.0.saturating_add(LISTED_MS)).cloned().collect()
+    }
+
+    /// Adds a ticket. Returns whether there is room. Others are dropped only to make room, since the clock
+    /// may be wrong.
+    pub(super) fn add(&mut self, now: UnixMillis, invitation: Invitation) -> bool {
+        if self.0.len() >= INVITATIONS_MAX {
+            let Some(over) = self.0.iter().position(|old| old.end(now).is_some()) else { return false };
+            self.0.remove(over);
+        }
+        self.0.push(invitation);
+        true
+    }
+
+    /// Checks whether a ticket's holder may request a certificate. A used-up ticket passes, because a node
+    /// that it admitted may have crashed before saving its certificate.
+    pub(super) fn admits(&self, now: UnixMillis, id: &NodeId) -> Result<(), Refused> {
+        match self.find(id).ok_or(Refused::Unknown)?.end(now) {
+            None | Some(Refused::Used) => Ok(()),
+            Some(refused) => Err(refused),
+        }
+    }
+
+    /// Admits a node and returns the claims for its certificate. Repeated requests from one node count as one
+    /// use.
+    pub(super) fn redeem(
+        &mut self,
+        now: UnixMillis,
+        id: &NodeId,
+        enrollee: Enrollee,
+    ) -> Result<Claims, Refused> {
+        self.admits(now, id)?;
+        let invitation = self.0.iter_mut().find(|it| it.id == *id).ok_or(Refused::Unknown)?;
+        let is_older =
+            |until| invitation.made <= until && !invitation.supersedes.contains(&(enrollee.node, until));
+        let has_used_it = invitation.used.iter().any(|used| used.node == enrollee.node);
+        if enrollee.revoked_until.is_some_and(is_older) || enrollee.is_revoked && has_used_it {
+            return Err(Refused::Revoked);
+        }
+        if !has_used_it {
+            if let Some(refused) = invitation.end(now) {
+                return Err(refused);
+            }
+            invitation.used.push(Use { node: enrollee.node, name: enrollee.name, at: now });
+        }
+        Ok(invitation.claims.clone())
+    }
+
+    /// Returns the claims of the last ticket that admitted `node` at or after `since`.
+    pub(super) fn claims_of(&self, node: &NodeId, since: UnixMillis) -> Option<&Claims> {
+        let uses = self.0.iter().flat_map(|it| it.used.iter().map(move |used| (used, &it.claims)));
+        let by_node = uses.filter(|(used, _)| used.node == *node && used.at >= since);
+        by_node.max_by_key(|(used, _)| used.at).map(|(_, claims)| claims)
+    }
+
+    /// Withdraws the ticket whose id starts with `id`. Returns `None` unless exactly one matches.
+    pub(super) fn withdraw(&mut self, id: &str) -> Option<Invitation> {
+        let mut found = self.0.iter_mut().filter(|it| !id.is_empty() && it.id.to_string().starts_with(id));
+        let (invitation, None) = (found.next()?, found.next()) else { return None };
+        invitation.is_withdrawn = true;
+        Some(invitation.clone())
+    }
+
+    fn find(&self, id: &NodeId) -> Option<&Invitation> {
+        self.0.iter().find(|it| it.id == *id)
+    }
+}
+
+/// The persistent list of a node's tickets. Changes reach the disk before they become visible.
+#[derive(Debug)]
+pub(super) struct InvitationStore {
+    path: PathBuf,
+    /// Lets readers proceed during a write.
+    current: ArcSwap<Invitations>,
+    writing: Mutex<()>,
+}
+
+impl InvitationStore {
+    /// Loads the file if it exists. If it is damaged, its tickets become invalid.
+    pub(super) fn open(path: PathBuf) -> Self {
+        let invitations =
+            load_or_quarantine(&path, "the tickets", FILE_BYTES_MAX, decode).unwrap_or_default();
+        Self { path, current: ArcSwap::from_pointee(invitations), writing: Mutex::new(()) }
+    }
+
+    pub(super) fn current(&self) -> Arc<Invitations> {
+        self.current.load_full()
+    }
+
+    /// Applies a change atomically. Blocks while the file is written.
+    pub(super) fn change<R>(&self, act: impl FnOnce(&mut Invitations) -> R) -> io::Result<R> {
+        let _guard = self.writing.lock();
+        let before = self.current();
+        let mut changed = Invitations::clone(&before);
+        let result = act(&mut changed);
+        if changed != *before {
+            replace_own(&self.path, &encode(&changed)?)?;
+            self.current.store(Arc::new(changed));
+        }
+        Ok(result)
+    }
+}
+
+/// The JSON format of the file.
+#[derive(Serialize, Deserialize)]
+struct File {
+    version: u32,
+    tickets: Vec<Entry>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Entry {
+    id: String,
+    realms: Option<Vec<String>>,
+    roles: Vec<String>,
+    made_ms: u64,
+    expires_ms: u64,
+    uses_max: u32,
+    used: Vec<UseEntry>,
+    withdrawn: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    supersedes: Vec<(String, u64)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct UseEntry {
+    node: String,
+    name: String,
+    at_ms: u64,
+}
+
+const VERSION: u32 = 1;
+
+pub(super) fn encode(invitations: &Invitations) -> io::Result<Vec<u8>> {
+    let texts = |realms: &Vec<Realm>| realms.iter().map(ToString::to_string).collect();
+    let used =
+        |used: &Use| UseEntry { node: used.node.to_string(), name: used.name.clone(), at_ms: used.at.0 };
+    let entry = |it: &Invitation| Entry {
+        id: it.id.to_string(),
+        realms: it.claims.realms.as_ref().map(texts),
+        roles: it.claims.roles.clone(),
+        made_ms: it.made.0,
+        expires_ms: it.expires.0,
+        uses_max: it.uses_max,
+        used: it.used.iter().map(used).collect(),
+        withdrawn: it.is_withdrawn,
+        supersedes: it.supersedes.iter().map(|(node, at)| (node.to_string(), at.0)).collect(),
+    };
+    let file = File { version: VERSION, tickets: invitations.0.iter().map(entry).collect() };
+    Ok(serde_json::to_vec_pretty(&file)?)
+}
+
+pub(super) fn decode(content: &[u8]) -> Result<Invitations, String> {
+    let file: File = serde_json::from_slice(content).map_err(|error| error.to_string())?;
+    if file.version != VERSION {
+        return Err(format!("unsupported version {}: this release reads version {VERSION}", file.version));
+    }
+    file.tickets.into_iter().map(invitation).collect::<Result<_, _>>().map(Invitations)
+}
+
+fn invitation(entry: Entry) -> Result<Invitation, String> {
+    let id = |text: String| text.parse::<NodeId>().map_err(|error| error.to_string());
+    let realm = |name: String| name.parse::<Realm>().map_err(|error| error.to_string());
+    let realms = entry.realms.map(|names| names.into_iter().map(realm).collect::<Result<Vec<_>, _>>());
+    let used = |used: UseEntry| -> Result<Use, String> {
+        Ok(Use { node: id(used.node)?, name: used.name, at: UnixMillis(used.at_ms) })
+    };
+    let revocation = |(node, at_ms)| id(node).map(|node| (node, UnixMillis(at_ms)));
+    Ok(Invitation {
+        id: id(entry.id)?,
+        claims: Claims { realms: realms.transpose()?, roles: entry.roles },
+        made: UnixMillis(entry.made_ms),
+        expires: UnixMillis(entry.expires_ms),
+        uses_max: entry.uses_max,
+        used: entry.used.into_iter().map(used).collect::<Result<_, String>>()?,
+        is_withdrawn: entry.withdrawn,
+        supersedes: entry.supersedes.into_iter().map(revocation).collect::<Result<_, String>>()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: UnixMillis = UnixMillis(1_000_000);
+
+    fn id(n: u8) -> NodeId {
+        NodeId::from_bytes([n; 32])
+    }
+
+    fn invitation(n: u8, uses_max: u32) -> Invitation {
+        let realms = Some(vec!["home".parse().unwrap()]);
+        Invitation {
+            id: id(n),
+            claims: Claims { realms, roles: vec!["sensor".into()] },
+            made: NOW,
+            expires: UnixMillis(NOW.0 + 1_000),
+            uses_max,
+            used: Vec::new(),
+            is_withdrawn: false,
+            supersedes: vec![(id(6), UnixMillis(NOW.0 + 5))],
+        }
+    }
+
+    fn enrollee(n: u8) -> Enrollee {
+        Enrollee { node: id(n), name: format!("n{n}"), revoked_until: None, is_revoked: false }
+    }
+
+    fn all_of(invitations: &[Invitation]) -> Invitations {
+        let mut all = Invitations::default();
+        invitations.iter().for_each(|it| assert!(all.add(NOW, it.clone())));
+        all
+    }
+
+    #[test]
+    fn uses_are_counted_per_node() {
+        let mut all = all_of(&[invitation(1, 2)]);
+        for _ in 0..3 {
+            assert_eq!(all.redeem(NOW, &id(1), enrollee(7)).unwrap().roles, ["sensor"]);
+            assert!(all.redeem(NOW, &id(1), enrollee(8)).is_ok());
+        }
+        assert_eq!(all.redeem(NOW, &id(1), enrollee(9)), Err(Refused::Used));
+        assert_eq!(all.admits(NOW, &id(1)), Ok(()), "admitted nodes may ask again");
+        assert_eq!(all.all()[0].used.len(), 2);
+    }
+
+    #[test]
+    fn refusal_reasons_are_distinguished() {
+        let mut all = all_of(&[invitation(1, 1), invitation(2, 1)]);
+        assert_eq!(all.redeem(NOW, &id(3), enrollee(7)), Err(Refused::Unknown));
+        let revoked = Enrollee { revoked_until: Some(NOW), ..enrollee(7) };
+        assert_eq!(all.redeem(NOW, &id(1), revoked), Err(Refused::Revoked));
+        let revoked_before = Enrollee { revoked_until: Some(UnixMillis(NOW.0 - 1)), ..enrollee(7) };
+        assert!(all.redeem(NOW, &id(1), revoked_before).is_ok(), "the ticket is newer than the revocation");
+        assert_eq!(all.withdraw(""), None);
+        assert!(all.withdraw(&id(2).to_string()[..8]).is_some());
+        assert_eq!(all.admits(NOW, &id(2)), Err(Refused::Withdrawn));
+        assert_eq!(all.redeem(UnixMillis(NOW.0 + 1_000), &id(1), enrollee(7)), Err(Refused::Expired));
+    }
+
+    #[test]
+    fn only_invalid_tickets_are_evicted() {
+        let mut all = all_of(&vec![invitation(1, 1); INVITATIONS_MAX]);
+        assert!(!all.add(NOW, invitation(2, 1)), "all tickets are still valid");
+        assert!(all.withdraw(&id(1).to_string()).is_none(), "the id is ambiguous");
+        all.0[5].is_withdrawn = true;
+        assert!(all.add(NOW, invitation(2, 1)) && all.all().len() == INVITATIONS_MAX);
+        assert!(all.listed(UnixMillis(NOW.0 + 1_000 + LISTED_MS)).is_empty());
+    }
+
+    #[test]
+    fn a_wrong_clock_neither_drops_tickets_nor_extends_them() {
+        let mut all = all_of(&[invitation(1, 1)]);
+        let ahead = UnixMillis(NOW.0 + 12 * LISTED_MS);
+        assert!(
+            all.add(ahead, Invitation { made: ahead, expires: UnixMillis(ahead.0 + 1), ..invitation(2, 1) })
+        );
+        assert_eq!(all.admits(NOW, &id(1)), Ok(()));
+        assert_eq!(all.admits(NOW, &id(2)), Err(Refused::Expired));
+    }
+
+    #[test]
+    fn ticket_supersedes_only_earlier_revocations() {
+        let mut all = all_of(&[invitation(1, 5)]);
+        let revoked = |at| Enrollee { revoked_until: Some(UnixMillis(at)), is_revoked: true, ..enrollee(6) };
+        assert_eq!(all.redeem(NOW, &id(1), revoked(NOW.0 + 6)), Err(Refused::Revoked));
+        assert!(all.redeem(NOW, &id(1), revoked(NOW.0 + 5)).is_ok());
+        assert_eq!(all.redeem(NOW, &id(1), revoked(1)), Err(Refused::Revoked), "revoked by a slow clock");
+    }
+
+    #[test]
+    fn changes_are_atomic() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("tickets.json");
+        let book = InvitationStore::open(path.clone());
+        assert!(book.change(|all| all.add(NOW, invitation(1, 1))).unwrap());
+        book.change(|all| all.redeem(NOW, &id(1), enrollee(7)).unwrap()).unwrap();
+        assert_eq!(InvitationStore::open(path.clone()).current(), book.current());
+        let moved = dir.path().with_extension("moved");
+        std::fs::rename(dir.path(), &moved).unwrap();
+        assert!(book.change(|all| all.add(NOW, invitation(2, 1))).is_err());
+        std::fs::rename(&moved, dir.path()).unwrap();
+        assert_eq!(book.current().all().len(), 1);
+        std::fs::write(&path, "{}").unwrap();
+        assert!(InvitationStore::open(path).current().all().is_empty());
+        assert_eq!(std::fs::read(dir.path().join("tickets.json.broken")).unwrap(), b"{}");
+    }
+}

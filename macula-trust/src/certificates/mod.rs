@@ -1,0 +1,625 @@
+//! Maintains a running node's membership: renews its certificate, persists what it learns by gossip, and runs
+//! the issuer if the node holds the authority's key.
+
+mod catch_up;
+mod enrolment;
+mod files;
+#[cfg(feature = "testing")]
+pub(crate) mod fuzzing;
+mod invitations;
+mod invite;
+mod issuer;
+mod metrics;
+mod operations;
+mod passphrase;
+mod refused;
+mod renewal;
+mod revocation;
+mod rotation;
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::slice;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula_proto::{Clock, Contact, Events, NodeId, Realm, Signer as _, UnixMillis, report};
+use macula_transport::{
+    Authority, CertificateDer, ChainChecker, Claims, Identity, QuicTransport, Refusal, Transport as _, Trust,
+};
+use prometheus_client::registry::Registry;
+use tokio::sync::{Mutex, Notify};
+use tokio_util::sync::CancellationToken;
+
+use self::catch_up::CatchUpPlan;
+use self::enrolment::request_certificate;
+use self::files::{Enrolled, Keys};
+use self::issuer::CertificateIssuer;
+use self::metrics::MeshMetrics;
+use self::renewal::{RenewalPlan, Validity};
+use crate::clock_skew::is_postdated;
+use crate::gossip::{Statement, TrustStore};
+use crate::policy::NodeGate;
+use crate::realm_keys::{KEY_TRANSITION_MS, KeyRing, Sealing};
+use crate::{CredentialFiles, MeshError, NodeStatus};
+
+pub use self::enrolment::enrol_with_retries;
+pub use self::files::MeshFiles;
+pub use self::invitations::{Invitation, USES_MAX, Use};
+pub use self::invite::Invite;
+pub use self::operations::check_mesh_name;
+pub use self::passphrase::{decrypt_backup, encrypt_backup, is_encrypted};
+pub use self::refused::Refused;
+pub(crate) use self::rotation::holds_key;
+
+/// The role of nodes that hold the authority's key.
+pub(crate) const AUTHORITY_ROLE: &str = "authority";
+
+/// Sleep time of a node that has not enrolled. Enrolment wakes it early.
+const IDLE_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+
+/// Check interval while the node is alone or an authority is compromised.
+const URGENT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Connects a [`CertificateManager`] to the rest of its node: membership, discovery and the address book.
+///
+/// The default methods describe a node that has no peers.
+pub trait NodeHooks: Send + Sync + 'static {
+    /// Returns the live members. The list may include this node.
+    fn members(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
+    /// Returns the number of live members, including this node.
+    fn member_count(&self) -> usize {
+        self.members().len().max(1)
+    }
+
+    /// Returns whether `id` is a live member.
+    fn is_member(&self, id: &NodeId) -> bool {
+        self.members().contains(id)
+    }
+
+    /// Returns whether this node has no live peers.
+    fn is_alone(&self) -> bool {
+        self.member_count() < 2
+    }
+
+    /// Returns the known addresses of a node.
+    fn addrs(&self, _id: &NodeId) -> Vec<SocketAddr> {
+        Vec::new()
+    }
+
+    /// Returns the addresses that discovery currently finds, at which an issuer that has moved may answer.
+    fn discovered_addrs(&self) -> Pin<Box<dyn Future<Output = Vec<SocketAddr>> + Send + '_>> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Joins the mesh through the issuer that has just replaced this node's outdated certificate.
+    fn join_peer(&self, _id: NodeId) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(async {})
+    }
+
+    /// Called after a new certificate is installed. Peers that refused this node may now accept it.
+    fn certificate_changed(&self) {}
+
+    /// Called after the realm keys or the sealing mode change. Directory records must be sealed again.
+    fn realm_keys_changed(&self) {}
+}
+
+/// Settings of a [`CertificateManager`].
+pub struct CertificateSettings {
+    /// The node's name, which issuers record.
+    pub name: String,
+    /// The realms that the node is in, which are the default for new tickets.
+    pub realms: Vec<Realm>,
+    /// Lifetime of the certificates that this node issues.
+    pub lifetime: Duration,
+    /// How long after its expiry a certificate can still be renewed, or `None` for no limit.
+    pub renewal_grace: Option<Duration>,
+    /// The issuer of the node's ticket, which is also asked for renewals.
+    pub ticket_issuer: Option<Contact>,
+    /// The configured passphrase of the authority's key, or the error from reading it.
+    ///
+    /// An error is fatal unless the key is already encrypted, in which case the key stays locked.
+    pub passphrase: Option<Result<String, MeshError>>,
+}
+
+/// The parts of a node that a [`CertificateManager`] works with.
+pub struct NodeParts {
+    /// The transport that presents the node's certificate and receives certificate requests.
+    pub transport: QuicTransport,
+    /// The node's view of the mesh's certificates and statements.
+    pub store: TrustStore,
+    /// The files that the transport's credentials are reloaded from.
+    pub credentials: CredentialFiles,
+    /// The gate that seals records with the node's realm keys.
+    pub gate: Arc<NodeGate>,
+    /// Access to membership and discovery.
+    pub hooks: Arc<dyn NodeHooks>,
+    /// The source of dates for certificates. It should follow the system's date.
+    pub clock: Arc<dyn Clock>,
+    /// The destination of events such as `node_certified`.
+    pub events: Events,
+}
+
+/// Manages a node's certificate and, if the node holds its key, the mesh's authority.
+///
+/// It also exists on nodes that have not enrolled yet, so that they can create or join a mesh while running.
+pub struct CertificateManager {
+    files: MeshFiles,
+    transport: QuicTransport,
+    store: TrustStore,
+    issuer: CertificateIssuer,
+    clock: Arc<dyn Clock>,
+    hooks: Arc<dyn NodeHooks>,
+    events: Events,
+    /// Lifetime of the certificates issued here.
+    lifetime: Duration,
+    /// Serializes changes to the certificate and the authority.
+    change_lock: Mutex<()>,
+    name: String,
+    /// The realms that the node is in.
+    realms: Vec<Realm>,
+    credentials: CredentialFiles,
+    gate: Arc<NodeGate>,
+    /// The issuer of the configured ticket, if any.
+    ticket_issuer: Option<Contact>,
+    wake: Notify,
+    metrics: MeshMetrics,
+}
+
+/// Contents of the files, so that they are written only when something changes.
+#[derive(Default, PartialEq, Eq)]
+struct Saved {
+    authorities: Vec<CertificateDer<'static>>,
+    is_closed: bool,
+}
+
+impl CertificateManager {
+    /// Loads the node's state from `files`, and starts issuing certificates if it holds the authority's key.
+    ///
+    /// The caller must drive [`run`](Self::run).
+    ///
+    /// # Errors
+    /// Fails if the authority's key is damaged, or the configured passphrase cannot be applied to it.
+    pub fn open(
+        files: MeshFiles,
+        settings: CertificateSettings,
+        parts: NodeParts,
+    ) -> Result<Self, MeshError> {
+        let CertificateSettings { name, realms, lifetime, renewal_grace, ticket_issuer, passphrase } =
+            settings;
+        let NodeParts { transport, store, credentials, gate, hooks, clock, events } = parts;
+        let metrics = MeshMetrics::default();
+        let limits = issuer::Limits { lifetime, grace: renewal_grace };
+        let id = transport.local().id;
+        let issuer = CertificateIssuer::open(
+            &files,
+            id,
+            store.clone(),
+            clock.clone(),
+            limits,
+            metrics.clone(),
+            events.clone(),
+        );
+        let manager = Self {
+            files,
+            transport,
+            store,
+            issuer,
+            clock,
+            hooks,
+            events,
+            lifetime,
+            change_lock: Mutex::default(),
+            credentials,
+            gate,
+            name,
+            realms,
+            ticket_issuer,
+            wake: Notify::new(),
+            metrics,
+        };
+        if !manager.files.is_member() {
+            manager.files.set_passphrase(passphrase.transpose()?.as_deref());
+            return Ok(manager);
+        }
+        manager.update_sealing(Some(manager.files.realm_keys()));
+        match manager.read_keys(passphrase) {
+            Ok(Some(keys)) => manager.start_issuing(keys),
+            Ok(None) => {}
+            // The node can still run as an ordinary member.
+            Err(MeshError::Locked) => {
+                tracing::warn!("{}. Until then, this node issues no certificates", MeshError::Locked);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(manager)
+    }
+
+    /// Loads the authority's keys, if present, using the configured passphrase.
+    fn read_keys(&self, passphrase: Option<Result<String, MeshError>>) -> Result<Option<Keys>, MeshError> {
+        let Some(passphrase) = passphrase else { return self.files.keys() };
+        let unlocked = passphrase.and_then(|passphrase| self.files.unlock(&passphrase));
+        unlocked.map_err(|error| match self.files.keys() {
+            Err(MeshError::Locked) => {
+                tracing::warn!(%error, "cannot unlock the authority's key with the configured passphrase");
+                MeshError::Locked
+            }
+            // Starting anyway would leave the key, or one that arrives later, on the disk unencrypted.
+            _ => error,
+        })
+    }
+
+    /// Starts issuing certificates with these keys.
+    fn start_issuing(&self, Keys { current, former }: Keys) {
+        if let Some(former) = &former {
+            self.issuer.set_authority(former.clone());
+        }
+        self.issuer.set_authority(current);
+        former.iter().for_each(|former| self.repeat_endorsement(former));
+        self.announce_closed();
+        self.enable_issuer();
+    }
+
+    /// Registers the `mesh_*` metrics.
+    pub fn register_metrics(&self, registry: &mut Registry) {
+        self.metrics.register(registry);
+    }
+
+    /// Renews the certificate and completes rotations, until `stop` is cancelled.
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let mut changes = self.store.subscribe();
+        let mut mismatches = self.transport.trust_mismatches();
+        let mut plan = RenewalPlan::new(rand::random());
+        let mut catch_up = CatchUpPlan::new(self.clock.now());
+        let mut saved = Saved::default();
+        loop {
+            let pause = self.tick(&mut plan, &mut catch_up, &mut saved).await;
+            let pause = catch_up.pause(self.clock.now()).map_or(pause, |sooner| sooner.min(pause));
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = self.wake.notified() => {}
+                Ok(()) = changes.changed() => {}
+                Ok(()) = mismatches.changed(), if !catch_up.has_hint() && self.files.is_member() => {
+                    catch_up.on_hint();
+                }
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+
+    /// Performs the work that is due, and returns the time until the next check.
+    async fn tick(&self, plan: &mut RenewalPlan, catch_up: &mut CatchUpPlan, saved: &mut Saved) -> Duration {
+        if !self.files.is_member() {
+            *catch_up = CatchUpPlan::new(self.clock.now());
+            return IDLE_INTERVAL;
+        }
+        self.persist_state(saved).await;
+        if self.catch_up(catch_up).await {
+            plan.succeeded();
+        }
+        self.drop_unneeded_key().await;
+        self.retire_former().await;
+        loop {
+            let now = self.clock.unix();
+            let Some(validity) = self.validity() else { return IDLE_INTERVAL };
+            self.metrics.expires.set((validity.until.0 / 1_000) as i64);
+            if let Some(pause) = plan.next(now, validity, self.hooks.member_count()) {
+                let is_urgent = self.hooks.member_count() < 2 || self.store.compromised_since().is_some();
+                return if is_urgent { pause.min(URGENT_INTERVAL) } else { pause };
+            }
+            let renewed = self.renew().await;
+            // The issuer may hold only the former authority's key, or have a wrong clock.
+            let is_better = |after: Validity| {
+                let is_later =
+                    after.until > validity.until || validity.is_outdated || is_postdated(validity.from, now);
+                is_later && !after.is_outdated && !is_postdated(after.from, self.clock.unix())
+            };
+            if renewed.is_ok() && self.validity().is_some_and(is_better) {
+                report!(self.events, Info, "certificate_renewed", "renewed this node's certificate");
+                plan.succeeded();
+                continue;
+            }
+            if let (Err(error), false) = (renewed, plan.has_failed()) {
+                report!(
+                    self.events,
+                    Warn,
+                    "certificate_not_renewed",
+                    "could not renew this node's certificate; will keep retrying",
+                    error = error
+                );
+            }
+            plan.failed(now);
+        }
+    }
+
+    /// Returns the validity of the node's current certificate.
+    fn validity(&self) -> Option<Validity> {
+        let own = self.transport.identity();
+        let certified = self.checker(&self.store.authorities())?.check(own.chain()).ok();
+        // A holder that missed a rotation may have issued a later certificate, which other nodes treat as
+        // this node's current one.
+        let is_shadowed =
+            self.store.chain(&own.id()).is_some_and(|chain| self.is_of_former_authority(&chain));
+        let is_outdated = self.is_outdated()
+            || is_shadowed
+            || self.gate.sealer.ring().lacks(self.store.realm_keys().0, &self.claims());
+        match certified {
+            Some(certified) => {
+                Some(Validity { from: certified.issued, until: certified.expires, is_outdated })
+            }
+            // The certificate's authority is no longer trusted.
+            None => Some(Validity { from: UnixMillis(0), until: UnixMillis(0), is_outdated: true }),
+        }
+    }
+
+    /// Returns the claims in the node's certificate.
+    fn claims(&self) -> Claims {
+        self.transport.identity().chain().first().and_then(Claims::of).unwrap_or_default()
+    }
+
+    /// Returns whether the authority was replaced since this node's certificate was issued.
+    fn is_outdated(&self) -> bool {
+        self.is_of_former_authority(self.transport.identity().chain())
+    }
+
+    fn is_of_former_authority(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let current = self.current_authority().and_then(|current| self.checker(&[current]));
+        current.is_some_and(|current| current.check(chain).is_err())
+    }
+
+    fn checker(&self, authorities: &[CertificateDer<'static>]) -> Option<ChainChecker> {
+        ChainChecker::new(&Trust::Authority { roots: authorities.to_vec(), crls: Vec::new() }).ok()
+    }
+
+    /// Returns the newest authority, which is the one that issues certificates.
+    fn current_authority(&self) -> Option<CertificateDer<'static>> {
+        self.store.authorities().pop()
+    }
+
+    /// Obtains and installs a new certificate.
+    pub async fn renew(&self) -> Result<(), MeshError> {
+        if !self.files.is_member() {
+            return Err(MeshError::NoMember);
+        }
+        let _guard = self.change_lock.lock().await;
+        let own = self.transport.identity();
+        let is_current = |certificate| self.current_authority().as_ref() == Some(certificate);
+        let enrolled = match self.issuer.authority() {
+            Some(authority) if is_current(authority.certificate()) && !self.is_revoked() => {
+                self.certify_itself(&own)?
+            }
+            _ => {
+                let asked = self.request_from_holders(&own).await;
+                asked.map_err(|error| if self.is_locked() { MeshError::Locked } else { error })?
+            }
+        };
+        self.install(enrolled).await
+    }
+
+    fn certify_itself(&self, own: &Identity) -> Result<Enrolled, MeshError> {
+        let mut claims = own.chain().first().and_then(Claims::of).unwrap_or_default();
+        if !holds_key(&claims) {
+            claims.roles.push(AUTHORITY_ROLE.into());
+        }
+        let certificate = self.issuer.issue(&own.secret().public_key(), &claims)?;
+        let own = Identity::with_chain(own.secret().clone(), vec![certificate])
+            .map_err(|error| MeshError::content(&self.files.certificate(), &error))?;
+        let is_closed = self.store.is_closed();
+        let authorities = self.store.authorities();
+        let realm_keys = self.issuer.realm_keys(&claims);
+        Ok(Enrolled { own, authorities, is_closed, authority: None, realm_keys })
+    }
+
+    /// Requests a certificate from each holder of the authority's key in turn.
+    async fn request_from_holders(&self, own: &Identity) -> Result<Enrolled, MeshError> {
+        let mut failure = if self.is_revoked() { Refused::Revoked.into() } else { MeshError::NoIssuer };
+        let mut second_best = None;
+        for issuer in self.issuers() {
+            match self.validate_response(issuer.id, request_certificate(own, own, &issuer, &self.name).await)
+            {
+                Ok(enrolled) => {
+                    let current =
+                        enrolled.authorities.last().and_then(|last| self.checker(slice::from_ref(last)));
+                    if current.is_some_and(|current| current.check(enrolled.own.chain()).is_ok()) {
+                        return Ok(enrolled);
+                    }
+                    // This holder does not have the new authority's key yet.
+                    if self.store.compromised_since().is_none() {
+                        second_best = Some(enrolled);
+                    }
+                }
+                Err(error) => failure = failure.or_clearer(error),
+            }
+        }
+        second_best.ok_or(failure)
+    }
+
+    /// Checks a holder's answer to a renewal, and removes the parts that this node must not trust.
+    fn validate_response(
+        &self,
+        issuer: NodeId,
+        answer: Result<Enrolled, MeshError>,
+    ) -> Result<Enrolled, MeshError> {
+        if let Err(MeshError::Refused(Refused::Revoked)) = answer {
+            // After a rotation, ordinary handshakes fail before they can report the revocation.
+            self.transport.record_refusal(issuer, Refusal::Revoked);
+        }
+        let mut enrolled = answer?;
+        if self.is_behind(&enrolled) {
+            return Err(Refused::KeyPending.into());
+        }
+        // One of the two clocks is wrong. The certificate that this node has is the safer one, unless the new
+        // one extends it.
+        let now = self.clock.unix();
+        let offered =
+            self.checker(&enrolled.authorities).and_then(|all| all.check(enrolled.own.chain()).ok());
+        if let (Some(offered), Some(validity)) = (offered, self.validity())
+            && (offered.expires < now && offered.expires < validity.until
+                || is_postdated(offered.issued, now) && self.has_valid_certificate())
+        {
+            let cause = "it is not valid at this node's time: check the clocks of both nodes".into();
+            return Err(MeshError::Answer { issuer, cause });
+        }
+        // The answer could come from an attacker who has the compromised key.
+        if self.store.compromised_since().is_some() {
+            let known = self.store.authorities();
+            enrolled.authority =
+                enrolled.authority.filter(|authority| known.contains(authority.certificate()));
+            enrolled.authorities = known;
+        }
+        Ok(enrolled)
+    }
+
+    /// Returns whether this node's certificate is valid by its own clock.
+    fn has_valid_certificate(&self) -> bool {
+        self.store.certified(self.transport.identity().chain()).is_some()
+    }
+
+    /// Returns the issuers with known addresses: live members first, otherwise in random order.
+    fn issuers(&self) -> Vec<Contact> {
+        let holders = self.holders().into_iter();
+        let mut issuers: Vec<Contact> =
+            holders.map(|id| Contact { id, addrs: self.hooks.addrs(&id) }).collect();
+        if let Some(issuer) = &self.ticket_issuer {
+            // The address book may have evicted it.
+            match issuers.iter_mut().find(|known| known.id == issuer.id) {
+                Some(known) if known.addrs.is_empty() => known.addrs.clone_from(&issuer.addrs),
+                Some(_) => {}
+                None => issuers.push(issuer.clone()),
+            }
+        }
+        // An attacker with a revoked holder's key could introduce other authorities.
+        let is_revoked = |issuer: &Contact| self.store.status(&issuer.id) == NodeStatus::Revoked;
+        issuers.retain(|issuer| !issuer.addrs.is_empty() && !is_revoked(issuer));
+        issuers.sort_by_cached_key(|issuer| (!self.hooks.is_member(&issuer.id), rand::random::<u32>()));
+        issuers
+    }
+
+    /// Saves an enrolment and applies it to the running node.
+    async fn install(&self, enrolled: Enrolled) -> Result<(), MeshError> {
+        let authority =
+            self.on_disk(move |files| files.enrol(&enrolled, None).map(|()| enrolled.authority)).await?;
+        self.apply_files(authority).await
+    }
+
+    /// Runs file operations off the thread that handles the node's traffic.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&MeshFiles) -> Result<T, MeshError> + Send + 'static,
+    ) -> Result<T, MeshError> {
+        let files = self.files.clone();
+        let working = tokio::task::spawn_blocking(move || work(&files));
+        working.await.map_err(|error| MeshError::content(self.files.directory(), &error))?
+    }
+
+    /// Applies the saved files to the running node.
+    async fn apply_files(&self, authority: Option<Authority>) -> Result<(), MeshError> {
+        let taken = self.credentials.reload_and_record(&self.transport, &self.store).await;
+        taken.map_err(|cause| MeshError::content(self.files.directory(), &cause))?;
+        if let Some(authority) = authority {
+            self.issuer.set_authority(authority);
+        }
+        self.enable_issuer();
+        match self.on_disk(|files| Ok(files.realm_keys())).await {
+            Ok(keys) => self.update_sealing(Some(keys)),
+            Err(error) => tracing::warn!(%error, "cannot load the realm keys"),
+        }
+        self.wake.notify_one();
+
+        self.hooks.certificate_changed();
+        Ok(())
+    }
+
+    /// Updates the sealing mode, and replaces the realm keys if `ring` is given.
+    fn update_sealing(&self, ring: Option<KeyRing>) {
+        let ring = ring.unwrap_or_else(|| self.gate.sealer.ring());
+        let (number, since) = self.store.realm_keys();
+        let is_changing =
+            self.store.authorities().len() > 1 || self.clock.unix().0.abs_diff(since.0) < KEY_TRANSITION_MS;
+        let sealing = if !self.store.is_closed() {
+            Sealing::Off
+        } else if is_changing && !ring.lacks(number, &self.claims()) && !self.is_outdated() {
+            Sealing::Former
+        } else {
+            Sealing::Newest
+        };
+        if self.gate.sealer.use_keys(ring, sealing) {
+            self.hooks.realm_keys_changed();
+        }
+    }
+
+    /// Starts accepting certificate requests if this node holds the authority's key.
+    fn enable_issuer(&self) {
+        if self.issuer.authority().is_none() {
+            return;
+        }
+        if let Err(error) = self.transport.set_issuer(Some(Arc::new(self.issuer.clone()))) {
+            tracing::warn!(%error, "cannot start issuing certificates");
+        }
+    }
+
+    /// Stops accepting certificate requests.
+    fn disable_issuer(&self) {
+        self.issuer.forget_authorities();
+        if let Err(error) = self.transport.set_issuer(None) {
+            tracing::warn!(%error, "cannot stop issuing certificates");
+        }
+    }
+
+    /// Saves the trusted authorities and the closed state, in case the node restarts without peers.
+    async fn persist_state(&self, saved: &mut Saved) {
+        self.update_sealing(None);
+        let current = || Saved { authorities: self.store.authorities(), is_closed: self.store.is_closed() };
+        if current() == *saved {
+            return;
+        }
+        let _guard = self.change_lock.lock().await;
+        let now = current();
+        if now.authorities != saved.authorities {
+            self.enable_issuer();
+        }
+        let authorities = now.authorities.clone();
+        let is_closed = now.is_closed;
+        let encode = self.on_disk(move |files| {
+            files.add_authorities(&authorities).and_then(|()| files.set_closed(is_closed))
+        });
+        match encode.await {
+            Ok(()) => {
+                self.credentials.mark_loaded().await;
+                *saved = now;
+            }
+            Err(error) => tracing::warn!(%error, "could not save the mesh's authorities and closed state"),
+        }
+    }
+
+    /// Announces that the mesh is closed if only the local files record that, as for a mesh created offline.
+    fn announce_closed(&self) {
+        let is_unannounced = self.store.is_closed() && !self.store.is_closed_by_authority();
+        if let Some(authority) = self.issuer.authority().filter(|_| is_unannounced) {
+            self.announce(&authority, &Statement::Closed { is_lifted: false });
+        }
+    }
+
+    /// Signs and announces a statement, logging any failure.
+    fn announce(&self, authority: &Authority, statement: &Statement) {
+        if let Err(error) = self.try_announce(authority, statement, UnixMillis(0)) {
+            tracing::warn!(?statement, %error, "could not announce a statement to the mesh");
+        }
+    }
+
+    /// Signs and announces a statement, dated no earlier than `not_before`.
+    fn try_announce(
+        &self,
+        authority: &Authority,
+        statement: &Statement,
+        not_before: UnixMillis,
+    ) -> Result<(), MeshError> {
+        let announced =
+            self.store.announce_statement(authority, self.clock.unix().max(not_before), statement);
+        announced.map_err(|refused| MeshError::Unsaid(refused.to_string()))
+    }
+}

@@ -1,0 +1,101 @@
+//! Passphrase protection of the authority's key, in backups and on disk.
+
+use std::fmt;
+
+use std::sync::Arc;
+
+use macula_transport::Authority;
+use parking_lot::Mutex;
+
+use super::CertificateManager;
+use super::files::authority_pem;
+use crate::MeshError;
+
+/// Encrypts the private key in an authority backup, in a format that OpenSSL can read.
+///
+/// Key derivation takes a few tenths of a second, which also slows down guessing.
+///
+/// ```
+/// use macula_trust::{decrypt_backup, encrypt_backup, is_encrypted};
+///
+/// let authority = macula_transport::Authority::generate("home");
+/// let backup = format!("{}{}", authority.certificate_pem(), authority.key_pem());
+/// let locked = encrypt_backup(&backup, "correct horse")?;
+/// assert!(is_encrypted(&locked) && decrypt_backup(&locked, "battery").is_err());
+/// assert_eq!(decrypt_backup(&locked, "correct horse")?, backup);
+/// # Ok::<(), macula_trust::MeshError>(())
+/// ```
+///
+/// # Errors
+/// [`MeshError::Authority`] if `pem` is not an authority backup.
+pub fn encrypt_backup(pem: &str, passphrase: &str) -> Result<String, MeshError> {
+    let authority = Authority::from_pem(pem.as_bytes(), pem.as_bytes())?;
+    Ok(encrypted(&authority, passphrase))
+}
+
+/// Decrypts the private key in an authority backup.
+///
+/// # Errors
+/// [`MeshError::Authority`] if the passphrase is wrong or `pem` is not an authority backup.
+pub fn decrypt_backup(pem: &str, passphrase: &str) -> Result<String, MeshError> {
+    Ok(authority_pem(&Authority::from_pem_with(pem.as_bytes(), pem.as_bytes(), passphrase)?))
+}
+
+/// Returns whether the key in a backup is encrypted.
+pub fn is_encrypted(pem: &str) -> bool {
+    pem.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----")
+}
+
+fn encrypted(authority: &Authority, passphrase: &str) -> String {
+    format!("{}{}", authority.certificate_pem(), authority.encrypted_key_pem(passphrase))
+}
+
+/// The passphrase of the authority's key on disk. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct Passphrase(Arc<Mutex<Option<Arc<str>>>>);
+
+impl Passphrase {
+    pub(super) fn set(&self, passphrase: Option<&str>) {
+        *self.0.lock() = passphrase.map(Arc::from);
+    }
+
+    pub(super) fn get(&self) -> Option<Arc<str>> {
+        self.0.lock().clone()
+    }
+
+    /// Encodes `authority` for storage, encrypted if a passphrase is set.
+    pub(super) fn encode(&self, authority: &Authority) -> String {
+        self.get().map_or_else(|| authority_pem(authority), |passphrase| encrypted(authority, &passphrase))
+    }
+}
+
+/// Omits the secret.
+impl fmt::Debug for Passphrase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Passphrase({})", if self.0.lock().is_some() { "known" } else { "none" })
+    }
+}
+
+impl CertificateManager {
+    /// Rewrites the authority's key with another passphrase, or unencrypted.
+    pub async fn protect(&self, passphrase: Option<String>) -> Result<(), MeshError> {
+        let authority = self.authority()?;
+        if passphrase.as_ref().is_some_and(String::is_empty) {
+            return Err(MeshError::Passphrase);
+        }
+        let _guard = self.change_lock.lock().await;
+        self.on_disk(move |files| files.protect(&authority, passphrase.as_deref())).await
+    }
+
+    /// Decrypts the authority's key and starts issuing certificates.
+    pub async fn unlock(&self, passphrase: String) -> Result<(), MeshError> {
+        if self.authority().is_ok() {
+            return Ok(());
+        }
+        let _guard = self.change_lock.lock().await;
+        let unlocked = self.on_disk(move |files| files.unlock(&passphrase)).await?;
+        self.start_issuing(unlocked.ok_or_else(|| MeshError::NoKey(self.holders()))?);
+        self.wake.notify_one();
+        Ok(())
+    }
+}

@@ -1,0 +1,98 @@
+//! Reasons for refusing a certificate request.
+
+use macula_proto::wire;
+use macula_transport::Refusal;
+
+/// Maximum length of a reason on the wire.
+const REASON_BYTES_MAX: usize = 256;
+
+/// The reason that an issuer refused a certificate request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Refused {
+    /// The ticket has no uses left.
+    #[error("the ticket was used up by other nodes")]
+    Used,
+    /// The ticket has expired.
+    #[error("the ticket has expired")]
+    Expired,
+    /// The ticket was withdrawn.
+    #[error("the ticket was withdrawn")]
+    Withdrawn,
+    /// The issuer has no record of the ticket.
+    #[error("the node that issued the ticket no longer has a record of it")]
+    Unknown,
+    /// The requesting node was revoked.
+    #[error(
+        "this node was revoked and needs a new ticket: run `macula_ctl invite` on a node that holds the authority's key"
+    )]
+    Revoked,
+    /// The issuer has not received the new authority's key yet.
+    #[error(
+        "the authority was replaced, and the contacted node does not hold its key yet: try again in a minute"
+    )]
+    KeyPending,
+    /// Another reason, as worded by the issuer.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Refused {
+    pub(super) fn to_wire(&self) -> wire::Certified {
+        let refusal = match self {
+            Self::Used => 1,
+            Self::Expired => 2,
+            Self::Withdrawn => 3,
+            Self::Revoked => 4,
+            Self::Unknown | Self::Other(_) => 5,
+            Self::KeyPending => 6,
+        };
+        let mut reason = self.to_string();
+        reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+        wire::Certified { refusal, reason, ..Default::default() }
+    }
+
+    /// Decodes the refusal in a response, or returns `None` if the request succeeded.
+    pub(super) fn from_wire(answer: &wire::Certified) -> Option<Self> {
+        Some(match answer.refusal {
+            0 => return None,
+            1 => Self::Used,
+            2 => Self::Expired,
+            3 => Self::Withdrawn,
+            4 => Self::Revoked,
+            6 => Self::KeyPending,
+            _ => Self::Other(answer.reason.chars().filter(|c| !c.is_control()).collect()),
+        })
+    }
+
+    /// Returns the refusal to report during the TLS handshake.
+    pub(super) const fn in_handshake(&self) -> Refusal {
+        match self {
+            Self::Expired => Refusal::Expired,
+            Self::Withdrawn | Self::Revoked => Refusal::Revoked,
+            Self::Used | Self::Unknown | Self::KeyPending | Self::Other(_) => Refusal::UnknownAuthority,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_round_trip() {
+        let other = Refused::Other("the disk is full".into());
+        let all = [
+            Refused::Used,
+            Refused::Expired,
+            Refused::Withdrawn,
+            Refused::Revoked,
+            Refused::KeyPending,
+            other,
+        ];
+        for refused in all {
+            assert_eq!(Refused::from_wire(&refused.to_wire()), Some(refused));
+        }
+        assert_eq!(Refused::from_wire(&wire::Certified::default()), None);
+    }
+}

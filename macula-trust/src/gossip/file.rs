@@ -1,0 +1,101 @@
+//! Persists notices, so that a restarted node enforces revocations before it contacts any peer.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use macula_proto::FrameDecoder;
+use macula_transport::file::{load_or_quarantine, replace_own};
+use sha2::{Digest as _, Sha256};
+
+use super::notice::Notice;
+
+/// Maximum size of the file.
+const FILE_BYTES_MAX: u64 = 512 << 20;
+
+/// File header, with the format's name and version.
+const HEADER: &[u8] = b"macula notices 1\n";
+
+/// Size of the trailing SHA-256 checksum.
+const DIGEST_BYTES: usize = 32;
+
+/// A file of notices, stored as wire frames. Loading and saving block.
+#[derive(Clone, Debug)]
+pub struct NoticesFile {
+    path: PathBuf,
+}
+
+impl NoticesFile {
+    /// Refers to the file at `path`, which need not exist.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self { path: path.into() }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Loads the notices. A damaged file is moved aside with a warning, and gossip restores its contents.
+    pub(crate) fn load(&self) -> Vec<Notice> {
+        load_or_quarantine(&self.path, "certificates and revocations", FILE_BYTES_MAX, decode)
+            .unwrap_or_default()
+    }
+
+    /// Replaces the file atomically.
+    pub(crate) fn save(&self, notices: &[Notice]) -> io::Result<()> {
+        let mut content = HEADER.to_vec();
+        notices.iter().for_each(|notice| notice.frame().write_to(&mut content));
+        let digest = Sha256::digest(&content);
+        content.extend_from_slice(&digest);
+        replace_own(&self.path, &content)
+    }
+}
+
+pub(super) fn decode(content: &[u8]) -> Result<Vec<Notice>, &'static str> {
+    let (content, digest) = content.split_last_chunk::<DIGEST_BYTES>().ok_or("the file is too short")?;
+    if Sha256::digest(content).as_slice() != digest {
+        return Err("checksum mismatch");
+    }
+    let frames = content.strip_prefix(HEADER).ok_or("invalid header")?;
+    let mut decoder = FrameDecoder::default();
+    decoder.feed(Bytes::copy_from_slice(frames));
+    let mut notices = Vec::new();
+    while let Some(frame) = decoder.next_frame().map_err(|_| "invalid frame")? {
+        notices.push(Notice::from_frame(&frame).map_err(|_| "invalid notice")?);
+    }
+    Ok(notices)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use macula_proto::{NodeId, SecretKey, UnixMillis};
+
+    use super::super::Statement;
+    use super::*;
+
+    fn notice(n: u8) -> Notice {
+        let statement = Statement::Revoked { node: NodeId::from_bytes([n; 32]), is_lifted: false };
+        Notice::statement(&SecretKey::from_seed([n; 32]), UnixMillis(n.into()), &statement).unwrap()
+    }
+
+    #[test]
+    fn notices_round_trip_and_damaged_file_is_quarantined() {
+        let place = tempfile::tempdir().unwrap();
+        let file = NoticesFile::new(place.path().join("notices"));
+        assert_eq!(file.load(), []);
+        let notices = [notice(1), notice(2)];
+        file.save(&notices).unwrap();
+        assert_eq!(file.load(), notices);
+        let good = fs::read(file.path()).unwrap();
+        let mut flipped = good.clone();
+        flipped[40] ^= 1;
+        for damage in [&good[..good.len() - 3], &good[..20], b"", b"another file", &flipped] {
+            fs::write(file.path(), damage).unwrap();
+            assert_eq!(file.load(), []);
+            assert_eq!(fs::read(place.path().join("notices.broken")).unwrap(), damage);
+            assert!(!file.path().exists());
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! Certificate gossip, which replicates every node's certificate and the authorities' statements to all
+//! nodes, regardless of realm.
+//!
+//! ```text
+//!   peers ◀── streams, handshakes ──▶ CertificateGossip ──▶ TrustStore ──▶ status(), admission rules
+//!                                                               └──▶ NoticesFile
+//! ```
+//!
+//! Each item is a signed [`Notice`], so it does not matter which peer forwards it. Nodes synchronize when
+//! they connect and forward new notices immediately, so a change reaches all nodes within seconds. Section 16
+//! of docs/PROTOCOL.md specifies the exchange.
+
+mod authorities;
+mod exchange;
+mod file;
+#[cfg(feature = "testing")]
+pub(crate) mod fuzzing;
+mod metrics;
+mod notice;
+mod rejection_cache;
+mod scheduler;
+mod statement;
+mod table;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use macula_proto::{Clock, NodeId, Realm, UnixMillis};
+use macula_transport::{Authority, CertificateDer, Certified, Claims, TrustError};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Notify, watch};
+
+pub use exchange::{Admission, CertificateGossip};
+pub use file::NoticesFile;
+pub use metrics::{NoticeError, NoticeMetrics};
+pub use notice::Notice;
+pub use statement::{Fingerprint, Statement, fingerprint};
+pub use table::{AdmissionRules, Changes, TrustAnchors};
+
+use crate::certificates::holds_key;
+use crate::{NodeStatus, StatusSource};
+use notice::NoticeHash;
+use scheduler::Scheduler;
+use table::Table;
+
+/// The certificates and authority statements known to this node. Clones share their state.
+#[derive(Clone)]
+pub struct TrustStore {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    table: RwLock<Table>,
+    scheduler: Mutex<Scheduler>,
+    /// The table's status counter plus one, readable without the lock on the message path.
+    generation: AtomicU64,
+    changes: watch::Sender<Changes>,
+    /// Wakes the gossip task when there is work.
+    wake: Notify,
+    metrics: NoticeMetrics,
+    clock: Arc<dyn Clock>,
+    file: Option<NoticesFile>,
+}
+
+impl TrustStore {
+    /// Creates a store that trusts `anchors`, and loads the notices saved in `file`.
+    pub fn new(
+        anchors: TrustAnchors,
+        clock: Arc<dyn Clock>,
+        file: Option<NoticesFile>,
+    ) -> Result<Self, TrustError> {
+        let mut table = Table::new(anchors)?;
+        let now = clock.unix();
+        for notice in file.iter().flat_map(NoticesFile::load) {
+            // Notices from authorities that are no longer trusted are dropped.
+            let _ = table.accept(now, &notice);
+        }
+        let changes = table.changes();
+        let shared = Shared {
+            table: RwLock::new(table),
+            scheduler: Mutex::default(),
+            generation: AtomicU64::new(changes.statuses + 1),
+            changes: watch::Sender::new(changes),
+            wake: Notify::new(),
+            metrics: NoticeMetrics::default(),
+            clock,
+            file,
+        };
+        Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Returns a node's certification status.
+    pub fn status(&self, id: &NodeId) -> NodeStatus {
+        self.shared.table.read().status(id)
+    }
+
+    /// Returns whether a node's status and certificate permit it to be in `realm`.
+    pub fn may_be_in(&self, id: &NodeId, realm: &Realm) -> bool {
+        match self.status(id) {
+            NodeStatus::Member(claims) => claims.is_in(realm),
+            NodeStatus::Revoked => false,
+            NodeStatus::Open | NodeStatus::Unknown => true,
+        }
+    }
+
+    /// Returns a counter that changes whenever any [`status`](Self::status) may have changed.
+    pub(crate) fn generation(&self) -> u64 {
+        self.shared.generation.load(Ordering::Acquire)
+    }
+
+    /// Subscribes to changes.
+    pub fn subscribe(&self) -> watch::Receiver<Changes> {
+        self.shared.changes.subscribe()
+    }
+
+    /// Replaces the trust anchors and verifies all notices again.
+    pub fn set_anchors(&self, anchors: TrustAnchors) -> Result<(), TrustError> {
+        let now = self.shared.clock.unix();
+        self.change(|table| table.set_anchors(now, anchors))
+    }
+
+    #[deprecated(since = "0.2.0", note = "renamed to `set_anchors`")]
+    #[doc(hidden)]
+    pub fn believe(&self, anchors: TrustAnchors) -> Result<(), TrustError> {
+        self.set_anchors(anchors)
+    }
+
+    #[deprecated(since = "0.2.0", note = "renamed to `is_closed_by_authority`")]
+    #[doc(hidden)]
+    pub fn is_closed_by_word(&self) -> bool {
+        self.is_closed_by_authority()
+    }
+
+    /// Stores a local notice and queues it for all peers.
+    pub fn announce(&self, notice: &Notice) -> Result<(), NoticeError> {
+        self.accept(None, notice).map(drop)
+    }
+
+    /// Signs a statement and announces it. Its date is `now`, or later if it has to supersede a statement
+    /// with a later date.
+    pub(crate) fn announce_statement(
+        &self,
+        authority: &Authority,
+        now: UnixMillis,
+        statement: &Statement,
+    ) -> Result<(), NoticeError> {
+        let at = self.shared.table.read().date(now, &authority.id(), statement);
+        self.announce(&Notice::statement(authority.secret(), at, statement)?)
+    }
+
+    /// Returns whether a node's certificate permits membership. Once an authority has closed the mesh, every
+    /// member's certificate must be known.
+    pub fn vouches_for(&self, id: &NodeId) -> bool {
+        self.shared.table.read().vouches_for(id)
+    }
+
+    /// Returns the certificates of the trusted authorities, oldest first.
+    pub fn authorities(&self) -> Vec<CertificateDer<'static>> {
+        self.shared.table.read().authorities()
+    }
+
+    /// Verifies a chain, and returns its contents if it is currently valid and not revoked.
+    pub fn certified(&self, chain: &[CertificateDer<'_>]) -> Option<Certified> {
+        self.shared.table.read().certified(chain)
+    }
+
+    /// Returns whether this node admits only certified nodes.
+    pub fn is_closed(&self) -> bool {
+        self.shared.table.read().is_closed()
+    }
+
+    /// Returns whether an authority has announced that the mesh is closed, as opposed to only the local
+    /// files.
+    pub fn is_closed_by_authority(&self) -> bool {
+        self.shared.table.read().is_closed_by_authority()
+    }
+
+    /// Returns the date of a node's revocation. Only certificates issued later are valid.
+    pub(crate) fn revoked_until(&self, id: &NodeId) -> Option<UnixMillis> {
+        self.shared.table.read().revoked_until(id)
+    }
+
+    /// Returns the start date of a node's newest known certificate.
+    pub(crate) fn issued(&self, id: &NodeId) -> Option<UnixMillis> {
+        self.shared.table.read().issued(id)
+    }
+
+    /// Returns a node's newest known certificate, with the claims that a renewal may carry over.
+    pub(crate) fn renewable(&self, id: &NodeId) -> Option<Certified> {
+        self.shared.table.read().renewable(id)
+    }
+
+    /// Returns the current realm key number and when it was introduced.
+    pub(crate) fn realm_keys(&self) -> (u64, UnixMillis) {
+        self.shared.table.read().realm_keys()
+    }
+
+    /// Returns whether a key belongs to a retired or compromised authority.
+    pub(crate) fn is_distrusted(&self, authority: &NodeId) -> bool {
+        self.shared.table.read().is_distrusted(authority)
+    }
+
+    /// Returns the earliest compromise date among the authorities that are not retired yet.
+    pub(crate) fn compromised_since(&self) -> Option<UnixMillis> {
+        self.shared.table.read().compromised_since()
+    }
+
+    /// Returns the revoked nodes that have no newer certificate.
+    pub fn revoked(&self) -> BTreeSet<NodeId> {
+        self.shared.table.read().rules().barred
+    }
+
+    /// Returns the certified nodes and their claims.
+    pub fn members(&self) -> Vec<(NodeId, Arc<Claims>)> {
+        self.shared.table.read().members()
+    }
+
+    /// Returns the members that hold the authority's key.
+    pub fn key_holders(&self) -> Vec<NodeId> {
+        self.members().into_iter().filter(|(_, claims)| holds_key(claims)).map(|(id, _)| id).collect()
+    }
+
+    /// Returns a node's newest known certificate, with any intermediates.
+    pub(crate) fn chain(&self, id: &NodeId) -> Option<Vec<CertificateDer<'static>>> {
+        self.shared.table.read().chain(id)
+    }
+
+    /// Returns the gossip metrics.
+    pub fn metrics(&self) -> &NoticeMetrics {
+        &self.shared.metrics
+    }
+
+    /// Stores a notice and, if it is new, queues it for the other peers. Returns whether it was new.
+    fn accept(&self, from: Option<NodeId>, notice: &Notice) -> Result<bool, NoticeError> {
+        let shared = &self.shared;
+        let now = self.shared.clock.now();
+        if let Some(from) = &from {
+            shared.scheduler.lock().knows(from, notice);
+        }
+        let unix = shared.clock.unix();
+        let taken = self.change(|table| table.accept(unix, notice));
+        if let Ok(true) = taken {
+            shared.metrics.taken.inc();
+            shared.scheduler.lock().push(now, notice, from);
+            shared.wake.notify_one();
+        }
+        taken
+    }
+
+    /// Returns whether there is no trusted authority, in which case all notices are rejected.
+    pub fn has_no_authority(&self) -> bool {
+        self.shared.table.read().has_no_authority()
+    }
+
+    /// Modifies the table and notifies subscribers.
+    fn change<R>(&self, act: impl FnOnce(&mut Table) -> R) -> R {
+        let shared = &self.shared;
+        let mut table = shared.table.write();
+        let before = table.changes();
+        let had_no_authority = table.has_no_authority();
+        let result = act(&mut table);
+        let after = table.changes();
+        shared.generation.store(after.statuses + 1, Ordering::Release);
+        shared.metrics.known.set(table.len() as i64);
+        if after.authorities != before.authorities {
+            shared.scheduler.lock().sync_with_all(shared.clock.now(), had_no_authority);
+        }
+        drop(table);
+        if after != before {
+            shared.changes.send_replace(after);
+            shared.wake.notify_one();
+        }
+        result
+    }
+}
+
+impl StatusSource for TrustStore {
+    fn status(&self, id: &NodeId) -> NodeStatus {
+        Self::status(self, id)
+    }
+
+    fn generation(&self) -> u64 {
+        Self::generation(self)
+    }
+}
+
+impl std::fmt::Debug for TrustStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "TrustStore({} notices)", self.shared.table.read().len())
+    }
+}

@@ -1,0 +1,108 @@
+//! Counts and logs denied requests, with a rate limit per node.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use macula_proto::{Events, Forbidden, NodeId, report};
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+
+/// Maximum number of log lines per node in each [`PERIOD`].
+const LINES_MAX: u32 = 5;
+
+const PERIOD: Duration = Duration::from_secs(60);
+
+/// Maximum number of nodes logged in each [`PERIOD`].
+const NODES_MAX: usize = 1_000;
+
+#[derive(Default)]
+pub(crate) struct DenialLog {
+    refused: Counter,
+    events: Events,
+    limits: Mutex<BTreeMap<NodeId, RateLimit>>,
+}
+
+/// The rate limit state of one node.
+struct RateLimit {
+    since: Instant,
+    lines: u32,
+    /// Number of denials suppressed since the last log line.
+    left_out: u64,
+}
+
+impl DenialLog {
+    pub(crate) fn of(events: Events) -> Self {
+        Self { events, ..Self::default() }
+    }
+
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "refusals",
+            "Requests of other nodes that access control denied",
+            self.refused.clone(),
+        );
+    }
+
+    /// Counts a denial, and logs it if the node's rate limit allows.
+    pub(crate) fn note(&self, forbidden: &Forbidden) {
+        self.refused.inc();
+        if let Some(left_out) = self.line(forbidden.peer, Instant::now()) {
+            report!(
+                self.events,
+                Warn,
+                "peer_forbidden",
+                "denied a request from a node",
+                peer = forbidden.peer,
+                what = forbidden,
+                left_out = left_out
+            );
+        }
+    }
+
+    /// Returns the number of suppressed denials if this one is to be logged, and `None` otherwise.
+    fn line(&self, peer: NodeId, now: Instant) -> Option<u64> {
+        let mut all = self.limits.lock();
+        if all.len() >= NODES_MAX && !all.contains_key(&peer) {
+            all.retain(|_, limit| now.duration_since(limit.since) < PERIOD);
+            if all.len() >= NODES_MAX {
+                return None;
+            }
+        }
+        let limit = all.entry(peer).or_insert(RateLimit { since: now, lines: 0, left_out: 0 });
+        if now.duration_since(limit.since) >= PERIOD {
+            (limit.since, limit.lines) = (now, 0);
+        }
+        if limit.lines == LINES_MAX {
+            limit.left_out += 1;
+            return None;
+        }
+        limit.lines += 1;
+        Some(std::mem::take(&mut limit.left_out))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_rate_limited_per_node() {
+        let denials = DenialLog::default();
+        let loud = NodeId::from_bytes([1; 32]);
+        let quiet = NodeId::from_bytes([2; 32]);
+        let now = Instant::now();
+        let lines = |peer, now, times: usize| (0..times).filter_map(|_| denials.line(peer, now)).count();
+        assert_eq!(lines(loud, now, 100), LINES_MAX as usize);
+        assert_eq!(denials.line(quiet, now), Some(0));
+        assert_eq!(denials.line(loud, now + PERIOD), Some(95), "suppressed denials are reported");
+        for n in 0..2 * NODES_MAX as u64 {
+            let id: Vec<u8> = n.to_be_bytes().into_iter().cycle().take(32).collect();
+            denials.line(NodeId::try_from(id.as_slice()).unwrap(), now + PERIOD);
+        }
+        assert_eq!(denials.limits.lock().len(), NODES_MAX);
+        let late = NodeId::from_bytes([3; 32]);
+        assert_eq!(denials.line(late, now + PERIOD), None, "the table is full");
+        assert_eq!(denials.line(late, now + 2 * PERIOD), Some(0), "old entries have expired");
+    }
+}

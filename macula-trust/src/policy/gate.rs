@@ -1,0 +1,375 @@
+//! The access check that every layer runs before acting for a peer or for the local node.
+//!
+//! ```text
+//!   certificate (revoked? missing? other realm?) ──► policy ──► application's gate
+//! ```
+//!
+//! Denials are counted and logged. The gate also seals directory records with the keys of their realm.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use macula_proto::{Access, Action, Events, Forbidden, Gate, Key, Name, NodeId, Object, Realm};
+use macula_transport::Claims;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::Registry;
+
+use super::denial_log::DenialLog;
+use super::{Decision, Policy, Principal, Request, Right};
+use crate::realm_keys::RealmSealer;
+use crate::{NodeStatus, StatusSource};
+
+/// Rights to the objects of a realm's consensus group.
+const GROUP_RIGHTS: [Right; 3] = [Right::Elect, Right::Lock, Right::Log];
+
+/// Suffix that identifies a denial by the policy.
+const BY_POLICY: &str = " allows it)";
+
+/// Rights to shared state and retained values.
+const STATE_RIGHTS: [Right; 3] = [Right::State, Right::Subscribe, Right::Publish];
+
+/// A [`Gate`] that checks a node's certificate, then the policy, then the application's own gate.
+pub struct NodeGate {
+    statuses: Arc<dyn StatusSource>,
+    /// `None` allows everything.
+    policy: ArcSwapOption<Policy>,
+    /// Incremented whenever the policy is replaced.
+    generation: AtomicU64,
+    /// The embedding application's gate.
+    application: Arc<dyn Gate>,
+    /// A procedure that every member of a realm may call and register, regardless of the policy.
+    exempt_procedure: Option<&'static str>,
+    pub(crate) sealer: RealmSealer,
+    denials: DenialLog,
+    /// Denials of other nodes, by the stage that denied them.
+    decided: Family<DenialLabel, Counter>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct DenialLabel {
+    by: &'static str,
+}
+
+/// The stage that denied a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DeniedBy {
+    /// The node's certificate was revoked.
+    Revocation,
+    /// The mesh is closed and the node has no certificate.
+    Authority,
+    /// The node's certificate does not include the realm.
+    Realm,
+    Policy,
+    Program,
+}
+
+/// A request, classified for the policy check.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Query<'a> {
+    Name(Right, &'a str),
+    /// Storing a directory record, whose key does not reveal its realm. Not subject to the policy.
+    Announce,
+    /// Entering the realm, or an action open to all of its members. Not subject to the policy.
+    Enter,
+    /// Using any election, lock or log. The specific object is checked separately.
+    Coordinate,
+    /// Voting, or changing the set of voters.
+    Govern,
+    /// Replicating shared state.
+    Keep,
+    /// An unknown action, which every policy denies.
+    Other,
+}
+
+/// The roles in a node's certificate.
+#[derive(Default)]
+struct Roles(Option<Arc<Claims>>);
+
+impl NodeGate {
+    /// Creates a gate without a policy, in front of the application's own gate.
+    pub fn new(statuses: Arc<dyn StatusSource>, application: Arc<dyn Gate>, events: Events) -> Self {
+        Self {
+            statuses,
+            policy: ArcSwapOption::empty(),
+            generation: AtomicU64::new(0),
+            application,
+            exempt_procedure: None,
+            sealer: RealmSealer::default(),
+            denials: DenialLog::of(events),
+            decided: Family::default(),
+        }
+    }
+
+    /// Exempts a procedure from the policy, so that every member of a realm may call and register it.
+    #[must_use]
+    pub const fn exempt_procedure(mut self, name: &'static str) -> Self {
+        self.exempt_procedure = Some(name);
+        self
+    }
+
+    /// Registers the metrics of denied requests.
+    pub fn register(&self, registry: &mut Registry) {
+        self.denials.register(registry);
+        registry.register(
+            "refusals_decided",
+            "Requests of other nodes that were denied, by stage: revocation, authority, realm, policy or program",
+            self.decided.clone(),
+        );
+    }
+
+    pub(super) fn policy(&self) -> Option<Arc<Policy>> {
+        self.policy.load_full()
+    }
+
+    /// Replaces or removes the policy.
+    pub(super) fn enforce(&self, policy: Option<Arc<Policy>>) {
+        self.policy.store(policy);
+        // Incremented after the store, so that a stale answer is always cached under the old generation.
+        self.generation.fetch_add(1, SeqCst);
+    }
+
+    /// Returns a counter that grows whenever the policy is replaced, for invalidating cached answers.
+    pub fn policy_generation(&self) -> u64 {
+        self.generation.load(SeqCst)
+    }
+
+    /// Returns whether `who` has `right` to a name, or to every name that a pattern matches.
+    pub fn allows(&self, who: &Principal, realm: &Realm, right: Right, names: &str) -> bool {
+        let (id, roles) = match who {
+            Principal::Node(id) => match self.roles(id, Some(realm)) {
+                Ok(roles) => (Some(*id), roles),
+                Err(_) => return false,
+            },
+            Principal::User(_) | Principal::Role(_) => (None, Roles::default()),
+        };
+        let policy = self.policy.load();
+        policy.as_ref().is_none_or(|policy| policy.allows(who, roles.as_slice(), realm, right, names))
+            && id.is_none_or(|id| self.application_allows(id, realm, right, names))
+    }
+
+    /// Decides a request and reports the rule or stage responsible.
+    pub fn explain(&self, who: &Principal, realm: &Realm, request: Request<'_>) -> Decision {
+        let roles = match who {
+            Principal::Node(id) => match self.roles(id, Some(realm)) {
+                Ok(roles) => roles,
+                Err(denied_by) => return Decision::without_rule(false, denied_by.reason()),
+            },
+            Principal::User(_) | Principal::Role(_) => Roles::default(),
+        };
+        let decision = match self.policy() {
+            Some(policy) => policy.explain(who, roles.as_slice(), realm, request),
+            None => Decision::without_rule(true, "there is no policy, so everything is allowed"),
+        };
+        match (who, request) {
+            (Principal::Node(id), Request::To(right, names))
+                if decision.is_allowed && !self.application_allows(*id, realm, right, names) =>
+            {
+                Decision::without_rule(false, DeniedBy::Program.reason())
+            }
+            _ => decision,
+        }
+    }
+
+    fn application_allows(&self, peer: NodeId, realm: &Realm, right: Right, names: &str) -> bool {
+        let check = |action| self.application.check(Access { peer, realm, action }).is_ok();
+        let name = names.parse::<Name>();
+        let object = match (right, &name) {
+            (Right::Subscribe, _) => return check(Action::Subscribe(names)),
+            // The application's gate takes only exact names for the other rights.
+            (_, Err(_)) => return true,
+            (Right::Publish, Ok(name)) => return check(Action::Publish(name)),
+            (Right::Call, Ok(name)) => return check(Action::Call(name)),
+            (Right::Register, Ok(name)) => return check(Action::Register(name)),
+            (Right::State, Ok(name)) => return check(Action::Share(name)),
+            (Right::Elect, _) => Object::Election(names),
+            (Right::Lock, _) => Object::Lock(names),
+            (Right::Log, _) => Object::Log(names),
+        };
+        check(Action::Coordinate) && self.application.check_object(peer, realm, object).is_ok()
+    }
+
+    /// Returns the roles in a node's certificate, or an error if the node may not be in `realm`.
+    fn roles(&self, id: &NodeId, realm: Option<&Realm>) -> Result<Roles, DeniedBy> {
+        match self.statuses.status(id) {
+            NodeStatus::Open => Ok(Roles::default()),
+            NodeStatus::Member(claims) if realm.is_none_or(|realm| claims.is_in(realm)) => {
+                Ok(Roles(Some(claims)))
+            }
+            NodeStatus::Member(_) => Err(DeniedBy::Realm),
+            NodeStatus::Revoked => Err(DeniedBy::Revocation),
+            NodeStatus::Unknown => Err(DeniedBy::Authority),
+        }
+    }
+
+    /// Checks the certificate and the policy, but not the application's gate.
+    fn evaluate(&self, peer: NodeId, realm: &Realm, query: Query<'_>) -> Result<(), DeniedBy> {
+        let roles = self.roles(&peer, Some(realm).filter(|_| query != Query::Announce))?;
+        let policy = self.policy.load();
+        let Some(policy) = &*policy else { return Ok(()) };
+        let who = Principal::Node(peer);
+        let roles = roles.as_slice();
+        let is_allowed = match query {
+            Query::Name(right, name) => policy.allows(&who, roles, realm, right, name),
+            Query::Announce | Query::Enter => true,
+            // Group members make these requests on their own behalf.
+            Query::Coordinate => {
+                policy.allows_some(&who, roles, realm, &GROUP_RIGHTS)
+                    || policy.may_replicate(&who, roles, realm, Right::Log, &GROUP_RIGHTS)
+            }
+            Query::Govern => policy.may_replicate(&who, roles, realm, Right::Log, &GROUP_RIGHTS),
+            Query::Keep => policy.may_replicate(&who, roles, realm, Right::State, &STATE_RIGHTS),
+            Query::Other => false,
+        };
+        if is_allowed { Ok(()) } else { Err(DeniedBy::Policy) }
+    }
+
+    /// Like [`evaluate`](Self::evaluate), but describes a denial in its error.
+    fn decide(
+        &self,
+        peer: NodeId,
+        realm: &Realm,
+        query: Query<'_>,
+        action: &dyn Display,
+    ) -> Result<(), Forbidden> {
+        self.evaluate(peer, realm, query).map_err(|denied_by| {
+            let action = match denied_by {
+                DeniedBy::Policy => format!("{action} (no rule{}{BY_POLICY}", self.sections(peer)),
+                denied_by => format!("{action} ({})", denied_by.reason()),
+            };
+            Forbidden { peer, realm: realm.clone(), action }
+        })
+    }
+
+    /// Formats the policy sections that apply to a node, for use in a denial.
+    fn sections(&self, peer: NodeId) -> String {
+        let roles = self.roles(&peer, None).unwrap_or_default();
+        let sections = self.policy().map(|policy| policy.sections(&Principal::Node(peer), roles.as_slice()));
+        let sections = sections.unwrap_or_default().join(", ");
+        if sections.is_empty() { sections } else { format!(" in {sections}") }
+    }
+}
+
+/// Denials append their reason to the description of the action.
+impl Gate for NodeGate {
+    fn check(&self, access: Access<'_>) -> Result<(), Forbidden> {
+        self.decide(
+            access.peer,
+            access.realm,
+            Query::of(access.action, self.exempt_procedure),
+            &access.action,
+        )?;
+        self.application.check(access)
+    }
+
+    fn check_object(&self, peer: NodeId, realm: &Realm, object: Object<'_>) -> Result<(), Forbidden> {
+        self.decide(peer, realm, Query::of_object(object), &object)?;
+        self.application.check_object(peer, realm, object)
+    }
+
+    fn check_further(&self, access: Access<'_>) -> Result<(), Forbidden> {
+        self.decide(
+            access.peer,
+            access.realm,
+            Query::of(access.action, self.exempt_procedure),
+            &access.action,
+        )?;
+        self.application.check_further(access)
+    }
+
+    /// Adds to the application's generation, so an uncounted gate stays uncounted while other changes remain
+    /// visible.
+    fn generation(&self) -> u64 {
+        let own = self.statuses.generation() + self.generation.load(SeqCst) + self.sealer.generation();
+        self.application.generation().wrapping_add(own)
+    }
+
+    fn seal(&self, realm: &Realm, key: &Key, value: Bytes) -> Bytes {
+        self.sealer.seal(realm, key, self.application.seal(realm, key, value))
+    }
+
+    fn unseal(&self, realm: &Realm, key: &Key, value: &Bytes) -> Option<Bytes> {
+        self.application.unseal(realm, key, &self.sealer.unseal(realm, key, value)?)
+    }
+
+    fn refused(&self, forbidden: &Forbidden) {
+        let denied_by = match self.roles(&forbidden.peer, Some(&forbidden.realm)) {
+            Err(denied_by) => denied_by,
+            Ok(_) if forbidden.action.ends_with(BY_POLICY) => DeniedBy::Policy,
+            Ok(_) => DeniedBy::Program,
+        };
+        self.decided.get_or_create(&DenialLabel { by: denied_by.label() }).inc();
+        self.denials.note(forbidden);
+        self.application.refused(forbidden);
+    }
+}
+
+impl DeniedBy {
+    /// Returns the metric label.
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Revocation => "revocation",
+            Self::Authority => "authority",
+            Self::Realm => "realm",
+            Self::Policy => "policy",
+            Self::Program => "program",
+        }
+    }
+
+    /// Returns the reason that is logged and sent to the peer.
+    const fn reason(self) -> &'static str {
+        match self {
+            Self::Revocation => "its certificate was revoked",
+            Self::Authority => "the mesh is closed, and no certificate of this node is known",
+            Self::Realm => "its certificate does not name this realm",
+            Self::Policy => "no rule of the policy allows it",
+            Self::Program => "the application that embeds this node refuses it",
+        }
+    }
+}
+
+impl<'a> Query<'a> {
+    fn of(action: Action<'a>, exempt_procedure: Option<&str>) -> Self {
+        match action {
+            Action::Publish(topic) => Self::Name(Right::Publish, topic.as_str()),
+            Action::Subscribe(pattern) => Self::Name(Right::Subscribe, pattern),
+            Action::Call(procedure) | Action::Register(procedure)
+                if Some(procedure.as_str()) == exempt_procedure =>
+            {
+                Self::Enter
+            }
+            Action::Call(procedure) => Self::Name(Right::Call, procedure.as_str()),
+            Action::Register(procedure) => Self::Name(Right::Register, procedure.as_str()),
+            Action::Share(name) => Self::Name(Right::State, name.as_str()),
+            Action::Announce(_) => Self::Announce,
+            Action::Enter => Self::Enter,
+            Action::Coordinate => Self::Coordinate,
+            Action::Govern => Self::Govern,
+            Action::Keep => Self::Keep,
+            _ => Self::Other,
+        }
+    }
+
+    fn of_object(object: Object<'a>) -> Self {
+        match object {
+            Object::Election(name) => Self::Name(Right::Elect, name),
+            Object::Lock(name) => Self::Name(Right::Lock, name),
+            Object::Log(name) => Self::Name(Right::Log, name),
+            _ => Self::Other,
+        }
+    }
+}
+
+impl Roles {
+    fn as_slice(&self) -> &[String] {
+        self.0.as_ref().map_or(&[], |claims| &claims.roles)
+    }
+}
+
+#[cfg(test)]
+#[path = "gate_test.rs"]
+mod tests;

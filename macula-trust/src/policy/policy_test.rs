@@ -1,0 +1,169 @@
+use proptest::prelude::*;
+
+use super::*;
+
+const ID: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
+
+fn parse(text: &str) -> Policy {
+    Policy::parse("p.toml", text).unwrap()
+}
+
+fn explained(policy: &Policy, who: &str, roles: &[&str], query: &str) -> Decision {
+    let roles: Vec<String> = roles.iter().copied().map(String::from).collect();
+    let (right, object) = query.split_once(' ').unwrap();
+    let (object, realm) = object.split_once(" in ").unwrap_or((object, "default"));
+    let request = match Right::from_key(right) {
+        Some(right) => Request::To(right, object),
+        None => Request::Admin(AdminLevel::from_name(object).unwrap()),
+    };
+    policy.explain(&who.parse().unwrap(), &roles, &realm.parse().unwrap(), request)
+}
+
+fn may(policy: &Policy, who: &str, roles: &[&str], query: &str) -> bool {
+    explained(policy, who, roles, query).is_allowed
+}
+
+#[test]
+fn unlisted_actions_are_denied() {
+    let policy = parse(&format!(
+        "[everybody]\nsubscribe = \"weather.#\"\n\
+         [role.sensor]\npublish = [\"home.*.temperature\"]\n\
+         [role.display]\nsubscribe = [\"home.#\"]\nadmin = \"viewer\"\n\
+         [node.{ID}]\nroles = [\"sensor\"]\nregister = [\"sensor.read\"]\n\
+         [user.anna]\nroles = [\"display\"]\n"
+    ));
+    let node = format!("node:{ID}");
+    let nobody = "user:nobody";
+    for (who, roles, query, is_allowed) in [
+        (&*node, &[][..], "publish home.hall.temperature", true),
+        (&node, &[], "publish home.hall", false),
+        (&node, &[], "register sensor.read", true),
+        (&node, &[], "call sensor.read", false),
+        (&node, &[], "subscribe weather.*", true),
+        (&node, &[], "subscribe home.hall", false),
+        (&node, &["display"], "subscribe home.hall", true),
+        (&node, &["unheard-of"], "subscribe home.hall", false),
+        (&node, &["display"], "admin viewer", true),
+        (&node, &["display"], "admin operator", false),
+        ("user:anna", &[], "subscribe home.#", true),
+        ("role:sensor", &[], "publish home.hall.temperature", true),
+        ("role:sensor", &[], "register sensor.read", false),
+        (nobody, &[], "subscribe weather.wind", true),
+        (nobody, &[], "publish weather.wind", false),
+    ] {
+        assert_eq!(may(&policy, who, roles, query), is_allowed, "{who} {roles:?} {query}");
+    }
+    assert_eq!(policy.len(), 5);
+    assert_eq!(policy.warnings(), [""; 0]);
+}
+
+#[test]
+fn alternative_node_headers_are_accepted() {
+    let lists = "publish = [\"be.cortexiq.home.*\"]\nsubscribe = [\"be.cortexiq.#\"]\ncall = [\"be.cortexiq.provider.*\"]\n";
+    for section in [ID.to_owned(), format!("\"{ID}\""), format!("\"node:{ID}\""), format!("nodes.{ID}")] {
+        let policy = parse(&format!("[{section}]\n{lists}"));
+        let node = format!("node:{ID}");
+        assert!(may(&policy, &node, &[], "publish be.cortexiq.home.door"), "{section}");
+        assert!(!may(&policy, &node, &[], "publish be.cortexiq.office.door"), "{section}");
+        assert!(!may(&policy, "user:other", &[], "publish be.cortexiq.home.door"), "{section}");
+    }
+}
+
+#[test]
+fn pattern_must_be_fully_covered() {
+    let policy =
+        parse("[everybody]\nsubscribe = [\"home\", \"home.*\"]\n[role.deep]\nsubscribe = [\"home.*.*.#\"]\n");
+    assert!(!may(&policy, "user:x", &[], "subscribe home.#"));
+    let together = explained(&policy, "user:x", &["deep"], "subscribe home.#");
+    let lines: Vec<String> =
+        together.rules.iter().map(|rule| format!("{}:{}", rule.path.display(), rule.line)).collect();
+    assert_eq!(
+        (together.is_allowed, lines),
+        (true, ["p.toml:2", "p.toml:2", "p.toml:4"].map(String::from).into())
+    );
+}
+
+#[test]
+fn rules_apply_only_in_their_realms() {
+    let policy = parse(
+        "[[role.sensor]]\nrealms = [\"home\"]\npublish = [\"a\"]\n[[role.sensor]]\nrealms = [\"work\"]\npublish = [\"b\"]\n",
+    );
+    for (query, is_allowed) in [
+        ("publish a in home", true),
+        ("publish b in home", false),
+        ("publish b in work", true),
+        ("publish a in default", false),
+    ] {
+        assert_eq!(may(&policy, "role:sensor", &[], query), is_allowed, "{query}");
+    }
+}
+
+#[test]
+fn replicas_need_full_access_if_any_node_has_it() {
+    let who = Principal::User("x".into());
+    let realm = Realm::default();
+    let may_replicate = |text: &str, roles: &[&str]| {
+        let roles: Vec<String> = roles.iter().copied().map(String::from).collect();
+        parse(text).may_replicate(&who, &roles, &realm, Right::State, &[Right::State])
+    };
+    let some = "[role.some]\nstate = [\"a.#\"]\n";
+    let all = &format!("{some}[role.all]\nstate = [\"*.#\"]\n");
+    assert_eq!(
+        [may_replicate(all, &[]), may_replicate(all, &["some"]), may_replicate(all, &["all"])],
+        [false, false, true]
+    );
+    let of_a_user = &format!("{some}[user.y]\nstate = [\"#\"]\n");
+    assert_eq!([may_replicate(of_a_user, &[]), may_replicate(of_a_user, &["some"])], [false, true]);
+    assert!(may_replicate("[role.other]\npublish = [\"a\"]\n", &[]), "the data needs replicas");
+}
+
+#[test]
+fn equivalent_policies_have_equal_digests() {
+    let digest = |text: &str| parse(text).digest();
+    let policy = "[role.a]\npublish = [\"x\", \"y\"]\n[user.u]\nroles = [\"a\"]\n";
+    assert_eq!(
+        digest(policy),
+        digest("# A comment\n[user.u]\nroles = [\"a\"]\n[role.a]\npublish = [\"y\", \"x\"]\n")
+    );
+    for other in ["\"x\"", "\"x\", \"z\"", "\"x\", \"y\"]\nrealms = [\"home\""] {
+        assert_ne!(digest(policy), digest(&policy.replace("\"x\", \"y\"", other)), "{other}");
+    }
+}
+
+#[test]
+fn decision_names_rule_and_line() {
+    let policy = parse("[everybody]\nsubscribe = [\"a.*\"]\n[role.sensor]\npublish = [\"x\",\n  \"a.#\"]\n");
+    let reason = |query: &str| explained(&policy, "role:sensor", &[], query).reason;
+    assert_eq!(reason("publish a.b"), "[role.sensor] has publish = \"a.#\" (p.toml:5)");
+    assert_eq!(reason("publish b"), "nothing in [everybody], [role.sensor] of p.toml allows it");
+    assert_eq!(
+        reason("subscribe a.#"),
+        "nothing in [everybody], [role.sensor] of p.toml allows `a`, which `a.#` also matches"
+    );
+    let policy = parse("[role.sensor]\npublish = [\"x\"]\n");
+    assert_eq!(explained(&policy, "user:x", &[], "publish x").reason, "p.toml has no section that applies");
+}
+
+#[test]
+fn likely_mistakes_are_warnings() {
+    let policy = parse("[role.idle]\npublish = [\"a\"]\n[user.x]\n[role.other]\npublish = [\"a\"]\n");
+    let [alone, empty] = policy.warnings() else { panic!("{:?}", policy.warnings()) };
+    assert!(alone.starts_with("p.toml:1: ") && alone.ends_with("has them: `idle`, `other`"), "{alone}");
+    assert_eq!(empty, "p.toml:3: `[user.x]` allows nothing");
+}
+
+proptest! {
+    #[test]
+    fn parsing_never_panics(
+        lines in prop::collection::vec(
+            prop_oneof![
+                "\\[{1,2}(role|node|user|everybody|sensor)(\\.[a-z\"*]{0,3})?\\]{1,2}",
+                "(publish|roles|realms|admin|x) ?= ?\\[?[\"a-z#*,.0-9]{0,9}\\]?",
+                ".{0,9}",
+            ],
+            0..9,
+        ),
+    ) {
+        let _ = Policy::parse("p.toml", &lines.join("\n"));
+    }
+}

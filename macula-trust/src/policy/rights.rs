@@ -1,0 +1,93 @@
+//! The rights and admin levels that a policy can grant.
+
+/// A right that a policy grants for patterns of names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Right {
+    /// Publish to topics and clear their retained values.
+    Publish,
+    /// Subscribe to topics and read their retained values.
+    Subscribe,
+    /// Call procedures.
+    Call,
+    /// Register procedures.
+    Register,
+    /// Campaign in elections.
+    Elect,
+    /// Acquire locks.
+    Lock,
+    /// Append to, read and delete logs.
+    Log,
+    /// Read and change shared state.
+    State,
+}
+
+impl Right {
+    /// Every right, in declaration order.
+    pub const ALL: [Self; 8] = [
+        Self::Publish,
+        Self::Subscribe,
+        Self::Call,
+        Self::Register,
+        Self::Elect,
+        Self::Lock,
+        Self::Log,
+        Self::State,
+    ];
+
+    /// Returns the key that grants this right in a policy file.
+    pub const fn key(self) -> &'static str {
+        match self {
+            Self::Publish => "publish",
+            Self::Subscribe => "subscribe",
+            Self::Call => "call",
+            Self::Register => "register",
+            Self::Elect => "elect",
+            Self::Lock => "lock",
+            Self::Log => "log",
+            Self::State => "state",
+        }
+    }
+
+    /// Returns the right that `key` grants in a policy file.
+    pub fn from_key(key: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|right| right.key() == key)
+    }
+}
+
+/// A level of access to a node's admin API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum AdminLevel {
+    /// Read-only access.
+    Viewer,
+    /// Full access.
+    Operator,
+}
+
+impl AdminLevel {
+    /// Returns the level's name in a policy file.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Viewer => "viewer",
+            Self::Operator => "operator",
+        }
+    }
+
+    /// Returns the level with this name in a policy file.
+    pub fn from_name(word: &str) -> Option<Self> {
+        [Self::Viewer, Self::Operator].into_iter().find(|level| level.word() == word)
+    }
+}
+
+/// The key that grants an [`AdminLevel`] in a policy file.
+pub const ADMIN_KEY: &str = "admin";
+
+/// An action to check against a policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request<'a> {
+    /// A right to a name, or to every name that a pattern matches.
+    To(Right, &'a str),
+    /// Access to the admin API.
+    Admin(AdminLevel),
+}

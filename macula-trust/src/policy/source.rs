@@ -1,0 +1,284 @@
+//! Supplies a gate with its policy, either set directly or from a file that is reloaded when it changes.
+
+use std::path::{Path, PathBuf, absolute};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use macula_proto::{Clock, Events, Timestamp, report};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::{NodeGate, Policy, PolicyError, PolicyErrors, PolicyLoader};
+use crate::file_watch::FileWatch;
+
+/// Manages the policy of a [`NodeGate`].
+pub struct PolicySource {
+    gate: Arc<NodeGate>,
+    loader: PolicyLoader,
+    source: Mutex<State>,
+    has_changed: Notify,
+    clock: Arc<dyn Clock>,
+    events: Events,
+    /// Notified of every policy change.
+    listener: OnceLock<Listener>,
+}
+
+/// The state of a [`PolicySource`].
+#[derive(Clone, Debug)]
+pub struct SourceStatus {
+    /// The active policy, if any.
+    pub policy: Option<Arc<Policy>>,
+    /// How long the policy has been active.
+    pub since: Option<Duration>,
+    /// The error from the latest reload of the policy file, if it failed.
+    pub reload_error: Option<String>,
+}
+
+/// Receives the new policy's digest, or `None` if the policy was removed.
+type Listener = Box<dyn Fn(Option<[u8; 8]>) + Send + Sync>;
+
+#[derive(Default)]
+struct State {
+    file: Option<PolicyFile>,
+    /// When the active policy took effect.
+    since: Option<Timestamp>,
+}
+
+struct PolicyFile {
+    path: PathBuf,
+    /// The contents at the last load attempt.
+    text: Text,
+    /// The error from that attempt, if it failed.
+    reload_error: Option<String>,
+}
+
+/// A file's contents, or the reason that it is unreadable.
+type Text = Result<String, String>;
+
+impl PolicySource {
+    /// Creates a source for `gate`, initially without a policy.
+    pub fn new(gate: Arc<NodeGate>, loader: PolicyLoader, clock: Arc<dyn Clock>, events: Events) -> Self {
+        let source = Mutex::default();
+        let has_changed = Notify::new();
+        Self { gate, loader, source, has_changed, clock, events, listener: OnceLock::new() }
+    }
+
+    /// Calls `listener` with the digest of the active policy, now and after every change. Only the first
+    /// listener is registered.
+    pub fn set_listener(&self, listener: impl Fn(Option<[u8; 8]>) + Send + Sync + 'static) {
+        let source = self.source.lock();
+        let listener = self.listener.get_or_init(|| Box::new(listener));
+        listener(self.gate.policy().map(|policy| policy.digest()));
+        drop(source);
+    }
+
+    /// Replaces or removes the policy, and stops watching any file.
+    pub fn set(&self, policy: Option<Arc<Policy>>) {
+        self.enforce(&mut self.source.lock(), policy, None);
+    }
+
+    /// Loads the policy from `path` and watches that file from now on. `None` removes the policy.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or invalid, leaving the active policy unchanged.
+    pub fn use_file(&self, path: Option<&Path>) -> Result<(), PolicyErrors> {
+        let Some(path) = path else {
+            self.set(None);
+            return Ok(());
+        };
+        // An absolute path survives a change of working directory, and is unambiguous in messages.
+        let path = absolute(path).unwrap_or_else(|_| path.into());
+        let text = read_regular_file(&self.loader, &path);
+        let policy = read(&self.loader, &path, &text)?;
+        let file = PolicyFile { path, text, reload_error: None };
+        self.enforce(&mut self.source.lock(), Some(Arc::new(policy)), Some(file));
+        Ok(())
+    }
+
+    fn enforce(&self, source: &mut State, policy: Option<Arc<Policy>>, file: Option<PolicyFile>) {
+        let since = policy.is_some().then(|| self.clock.now());
+        if let Some(policy) = &policy {
+            let file = policy.path().display();
+            let rules = policy.len();
+            let warnings = policy.warnings().len();
+            report!(
+                self.events,
+                Info,
+                "policy_in_force",
+                "policy is in force",
+                file = file,
+                rules = rules,
+                warnings = warnings
+            );
+        }
+        if let Some(listener) = self.listener.get() {
+            listener(policy.as_deref().map(Policy::digest));
+        }
+        self.gate.enforce(policy);
+        *source = State { file, since };
+        self.has_changed.notify_one();
+    }
+
+    /// Reloads the file whenever it changes, until `stop` is cancelled. An invalid file leaves the active
+    /// policy in place.
+    pub async fn watch_file(self: Arc<Self>, stop: CancellationToken) {
+        let mut watch = FileWatch::new();
+        loop {
+            let path = self.source.lock().file.as_ref().map(|file| file.path.clone());
+            let next = async {
+                match &path {
+                    Some(_) => watch.pause().await,
+                    None => self.has_changed.notified().await,
+                }
+            };
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = next => {}
+            }
+            let Some(path) = path else { continue };
+            // Keep disk access off the thread that handles the node's traffic.
+            let loader = self.loader;
+            let polled = path.clone();
+            let Ok(text) = tokio::task::spawn_blocking(move || read_regular_file(&loader, &polled)).await
+            else {
+                continue;
+            };
+            let now = (path, text);
+            if watch.is_settled(&now) {
+                self.reload(&now.0, &now.1).await;
+            }
+        }
+    }
+
+    /// Parses and applies `text` if it differs from the previous contents.
+    async fn reload(&self, path: &Path, text: &Text) {
+        let is_changed = |file: &PolicyFile| file.path == path && file.text != *text;
+        if !self.source.lock().file.as_ref().is_some_and(is_changed) {
+            return;
+        }
+        let at = path.to_owned();
+        let content = text.clone();
+        let loader = self.loader;
+        let Ok(policy) = tokio::task::spawn_blocking(move || read(&loader, &at, &content)).await else {
+            return;
+        };
+        let mut source = self.source.lock();
+        // The source may have been replaced in the meantime.
+        let Some(file) = source.file.as_mut().filter(|file| is_changed(file)) else { return };
+        match policy {
+            Ok(policy) => {
+                let file = PolicyFile { path: path.into(), text: text.clone(), reload_error: None };
+                self.enforce(&mut source, Some(Arc::new(policy)), Some(file));
+            }
+            Err(error) => {
+                report!(
+                    self.events,
+                    Warn,
+                    "policy_unusable",
+                    "the policy changed, but cannot be used; keeping the old one",
+                    error = error
+                );
+                file.text.clone_from(text);
+                file.reload_error = Some(error.to_string());
+            }
+        }
+    }
+
+    /// Returns the active policy and the result of the latest reload.
+    pub fn status(&self) -> SourceStatus {
+        let source = self.source.lock();
+        SourceStatus {
+            policy: self.gate.policy(),
+            since: source.since.map(|since| self.clock.now().since(since)),
+            reload_error: source.file.as_ref().and_then(|file| file.reload_error.clone()),
+        }
+    }
+}
+
+/// Reads a regular file. Pipes are rejected, because reopening one could block forever.
+fn read_regular_file(loader: &PolicyLoader, path: &Path) -> Text {
+    match path.metadata() {
+        Ok(found) if !found.is_file() => Err("it is not a regular file".into()),
+        _ => (loader.read_text)(path),
+    }
+}
+
+fn read(loader: &PolicyLoader, path: &Path, text: &Text) -> Result<Policy, PolicyErrors> {
+    match text {
+        Ok(text) => Policy::parse_with(path, text, loader),
+        Err(cause) => {
+            Err(PolicyErrors(vec![PolicyError::Unreadable { path: path.into(), cause: cause.clone() }]))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use macula_proto::AllowAll;
+    use macula_transport::TokioClock;
+
+    use super::*;
+    use crate::OpenMesh;
+    use crate::file_watch::POLL_INTERVAL;
+    use crate::policy::{Principal, Request, Right};
+
+    fn may_publish(policy_source: &PolicySource, topic: &str) -> bool {
+        let wanted = Request::To(Right::Publish, topic);
+        let anybody = Principal::User("anybody".into());
+        policy_source.gate.explain(&anybody, &"home".parse().unwrap(), wanted).is_allowed
+    }
+
+    #[tokio::test]
+    async fn changed_file_is_applied_and_invalid_file_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("policy.toml");
+        let write =
+            |topic: &str| fs::write(&path, format!("[everybody]\npublish = [\"{topic}\"]\n")).unwrap();
+        let policy_source = Arc::new(PolicySource::new(
+            Arc::new(NodeGate::new(Arc::new(OpenMesh), Arc::new(AllowAll), Events::default())),
+            PolicyLoader::default(),
+            Arc::new(TokioClock::default()),
+            Events::default(),
+        ));
+        assert!(policy_source.use_file(Some(&path)).is_err(), "it is missing");
+        assert!(may_publish(&policy_source, "a"), "there is no policy");
+
+        let stop = CancellationToken::new();
+        let following = policy_source.clone();
+        let follower = tokio::spawn(following.watch_file(stop.clone()));
+        write("a");
+        policy_source.use_file(Some(&path)).unwrap();
+        assert!(may_publish(&policy_source, "a") && !may_publish(&policy_source, "b"));
+        tokio::time::pause();
+        let until = async |what: &str, condition: &dyn Fn() -> bool| {
+            for _look in 0..1_000 {
+                if condition() {
+                    return;
+                }
+                tokio::time::advance(POLL_INTERVAL).await;
+                tokio::task::spawn_blocking(|| ()).await.unwrap();
+            }
+            panic!("timed out waiting until {what}");
+        };
+        write("b");
+        until("the new policy is in force", &|| may_publish(&policy_source, "b")).await;
+        fs::write(&path, "[everybody]\npublsh = []\n").unwrap();
+        until("the error is reported", &|| policy_source.status().reload_error.is_some()).await;
+        let reload_error = policy_source.status().reload_error.unwrap();
+        assert!(reload_error.contains("policy.toml:2: unknown key `publsh`"), "{reload_error}");
+        assert!(may_publish(&policy_source, "b"), "the old policy stays in force");
+        fs::remove_file(&path).unwrap();
+        until("the missing file is reported", &|| {
+            policy_source.status().reload_error.is_some_and(|why| why.contains("No such file"))
+        })
+        .await;
+        write("a");
+        until("the file is loaded again", &|| may_publish(&policy_source, "a")).await;
+        assert_eq!(policy_source.status().reload_error, None);
+        stop.cancel();
+        follower.await.unwrap();
+    }
+}

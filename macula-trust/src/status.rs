@@ -1,0 +1,42 @@
+//! The certification status of nodes.
+
+use std::sync::Arc;
+
+use macula_proto::NodeId;
+use macula_transport::Claims;
+
+/// A node's status, according to its certificate and the statements of the mesh's authorities.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NodeStatus {
+    /// No certificate is known, and no authority has closed the mesh.
+    Open,
+    /// The node is certified. If its certificate lists no realms, it may join any realm.
+    Member(Arc<Claims>),
+    /// The node is revoked.
+    Revoked,
+    /// No certificate is known, and the mesh is closed.
+    Unknown,
+}
+
+/// Supplies the status of nodes to a [`NodeGate`](crate::policy::NodeGate).
+pub trait StatusSource: Send + Sync + 'static {
+    /// Returns the status of a node.
+    fn status(&self, id: &NodeId) -> NodeStatus;
+
+    /// Returns a counter, starting at 1, that grows after any status has changed.
+    fn generation(&self) -> u64;
+}
+
+/// A [`StatusSource`] for a mesh without certificates, in which every node is [`NodeStatus::Open`].
+#[derive(Clone, Copy, Debug)]
+pub struct OpenMesh;
+
+impl StatusSource for OpenMesh {
+    fn status(&self, _id: &NodeId) -> NodeStatus {
+        NodeStatus::Open
+    }
+
+    fn generation(&self) -> u64 {
+        1
+    }
+}

@@ -1,0 +1,86 @@
+//! The mesh-related steps of starting a node.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use macula_transport::{Claims, Identity};
+use macula_trust::gossip::TrustStore;
+use macula_trust::{MeshError, MeshFiles, Ticket, enrol_with_retries};
+
+use crate::StartError;
+use crate::bootstrap::Resolver;
+use crate::config::{Config, ConfigError, first_line};
+use crate::credentials::CredentialFiles;
+use crate::data_dir::DataDir;
+
+/// Enrols the node before it starts, if it is configured with a ticket that it has not used yet.
+pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(), StartError> {
+    let ticket = config.bootstrap.ticket.as_ref();
+    let Some(data) = data else {
+        return if ticket.is_some() { Err(MeshError::NoDirectory.into()) } else { Ok(()) };
+    };
+    let files = MeshFiles::of(data.path());
+    let credentials = CredentialFiles::of(config);
+    if let Some(key) = credentials.configured() {
+        let directory = files.directory().to_owned();
+        let is_conflict = ticket.is_some() || files.is_member();
+        return if is_conflict { Err(MeshError::Configured { key, directory }.into()) } else { Ok(()) };
+    }
+    let is_new = |ticket: &&Ticket| !files.is_member() || files.used_ticket() != Some(ticket.id());
+    let Some(ticket) = ticket.filter(is_new) else { return Ok(()) };
+    let own = credentials.identity(Some(data))?;
+    // With a shared configuration, the issuer sees its own ticket.
+    if files.is_member() && ticket.issuer().id == own.id() {
+        return Ok(());
+    }
+    match enrol_with_retries(&files, &own, ticket, &config.node.name, || seed_addrs(config)).await {
+        // The existing certificate may still be valid.
+        Err(error) if files.is_member() => {
+            tracing::warn!(%error, "could not use the ticket; starting with the existing certificate");
+            Ok(())
+        }
+        outcome => Ok(outcome?),
+    }
+}
+
+async fn seed_addrs(config: &Config) -> Vec<SocketAddr> {
+    let resolver = Resolver::new(&config.bootstrap.dns_servers);
+    let mut addrs = Vec::new();
+    for seed in &config.bootstrap.seeds {
+        addrs.extend(resolver.addresses(seed).await.unwrap_or_default());
+    }
+    addrs
+}
+
+/// Puts the node in the realms that its certificate lists, if it lists any.
+pub(crate) fn enter_realms(config: &mut Config, own: &Identity) -> Result<(), ConfigError> {
+    let claims = own.chain().first().and_then(Claims::of);
+    claims.and_then(|claims| claims.realms).map_or(Ok(()), |realms| config.enter_realms(&realms))
+}
+
+/// Logs a warning if the mesh is open and the node is reachable from other machines.
+pub(crate) fn note_if_open(store: &TrustStore, listen: SocketAddr) {
+    if store.is_closed() || listen.ip().is_loopback() {
+        return;
+    }
+    let closed_by =
+        if store.authorities().is_empty() { "macula_ctl mesh create NAME" } else { "macula_ctl mesh close" };
+    tracing::warn!(
+        %listen, closed_by,
+        "this mesh is open: any node that reaches this one may join it, and read and change all of its data"
+    );
+}
+
+/// Reads a passphrase from the first line of a file.
+pub(crate) fn read_passphrase(path: &Path) -> Result<String, MeshError> {
+    let bytes =
+        fs::read(path).map_err(|cause| MeshError::File { path: path.into(), cause: Arc::new(cause) })?;
+    let invalid = |cause| MeshError::Content { path: path.into(), cause };
+    let passphrase = first_line(&bytes).map_err(|error| invalid(error.to_string()))?;
+    if passphrase.is_empty() {
+        return Err(invalid("its first line should be a passphrase, but is empty".into()));
+    }
+    Ok(passphrase)
+}
