@@ -32,7 +32,7 @@ fn errors_give_line_and_fix() {
         ("[role.sensor]\npublish = [\"a\"]\n[user.x]\nroles = [\"sensr\"]\n", 4, "did you mean `sensor`?"),
         ("[user.x]\nroles = [\"sensor\"]\n", 2, "write `[role.sensor]`"),
         ("[role.a]\npublish = [a]\n", 2, "not valid TOML"),
-        ("[role.a]\npublish = [\"a\"]\n[role.a]\n", 3, "the section begins further up"),
+        ("[role.a]\npublish = [\"a\"]\n[role.a]\n", 3, "the section is already defined above"),
         ("", 1, "the policy has no rules"),
         ("[everybody]\n", 1, "the policy has no rules"),
     ] {

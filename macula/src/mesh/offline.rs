@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use macula_config::data_dir::BaseDirs;
 use macula_proto::Realm;
 use macula_transport::Authority;
 use macula_trust::{MeshError, MeshFiles, check_mesh_name};
@@ -10,7 +11,7 @@ use super::read_passphrase;
 use crate::StartError;
 use crate::config::{Config, Origin};
 use crate::credentials::CredentialFiles;
-use crate::data_dir::{DataDir, Places};
+use crate::data_dir::DataDir;
 
 /// Creates an authority and a closed mesh whose first member is the node that `config` describes. Other nodes
 /// need a ticket to join. Returns the node's data directory.
@@ -48,7 +49,7 @@ pub fn import(config: &Config, pem: &str) -> Result<PathBuf, StartError> {
 }
 
 fn create_with(config: &Config, authority: &Authority, realms: &[Realm]) -> Result<PathBuf, StartError> {
-    let data = DataDir::open(Places::from_environment().data_dir(config)?)?;
+    let data = DataDir::open(BaseDirs::from_environment().data_dir(config)?)?;
     let files = MeshFiles::of(data.path());
     let credentials = CredentialFiles::of(config);
     if let Some(key) = credentials.configured() {

@@ -266,7 +266,7 @@ async fn certificate_determines_realms() {
     let other = builder(dir.path(), "other").ticket(&ticket).realm("office").start().await;
     let refusal = other.unwrap_err().to_string();
     assert!(
-        refusal.contains("this node's certificate is for these realms alone: default, factory"),
+        refusal.contains("this node's certificate is valid only for these realms: default, factory"),
         "{refusal}"
     );
     let without_dir = Node::builder().listen("127.0.0.1:0").ticket(&ticket).start().await;
