@@ -1,20 +1,20 @@
-//! Coordination: sessions, elections, locks and logs that a group of nodes replicates.
+//! Sessions, elections, locks and logs, replicated with Raft by a group of nodes.
 //!
 //! ```text
 //!   Request ──▶ leader ── Command ──▶ replicated log ──▶ Objects::apply ──▶ Answer
 //!                 ▲                                            └──────────▶ Effects: changes for watchers,
-//!                 │ expiry of sessions                                      writes for the store of log entries
-//!               Keeper ◀── keep-alives ── Holder (at the node that has the session)
+//!                 │ session expiry                                          writes to the log store
+//!            lease table ◀── keep-alives ── lease holder (on the node that owns the session)
 //! ```
 //!
-//! Everything in [`objects`] is pure: no time, no chance, no input or output. The same commands at the same places give the
-//! same state and the same answers everywhere.
+//! The state machine in [`objects`] is deterministic: it uses no clock, randomness or I/O. The same commands
+//! at the same log positions produce the same state and answers on every node.
 //!
-//! A lease ends by the clock, but a process may be stopped between looking at the clock and acting. So each grant has a
-//! [`FencingToken`], and the resource refuses older ones ([`FencedStore`]).
+//! Leases expire by time, but a process can be paused between checking its lease and acting on it. Each grant
+//! therefore carries a [`FencingToken`], and the protected resource rejects older tokens ([`FencedStore`]).
 //!
-//! `cargo run -p macula-platform --example platform_alone` shows an election and a log that outlive their leader over QUIC, with no more of
-//! Macula than this crate and the transport.
+//! `cargo run -p macula-platform --example platform_alone` shows an election and a log that survive the loss
+//! of their leader, using only this crate and the QUIC transport.
 
 #[cfg(feature = "testing")]
 pub mod checker;

@@ -1,4 +1,5 @@
-//! One node of a test on the in-memory network: a layer that runs, and the connections that are served for it.
+//! A test node on the in-memory network: the task of the layer under test, and a task that serves its
+//! connections.
 
 use macula_transport::memory::MemoryTransport;
 use macula_transport::{Inbound, Transport as _};
@@ -7,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) struct Served<N> {
     pub(crate) node: N,
-    /// Ends the layer in order.
+    /// Stops the layer gracefully.
     pub(crate) stop: CancellationToken,
     pub(crate) task: JoinHandle<()>,
     network_stop: CancellationToken,
@@ -15,7 +16,7 @@ pub(crate) struct Served<N> {
 }
 
 impl<N> Served<N> {
-    /// `run` gets what ends it.
+    /// Spawns both tasks. `run` receives the token that stops the layer.
     pub(crate) fn start<R>(
         node: N,
         transport: MemoryTransport,
@@ -33,7 +34,7 @@ impl<N> Served<N> {
         Self { node, stop, task, network_stop, served }
     }
 
-    /// The task of the layer failed, and is started again.
+    /// Aborts and restarts the layer's task, as if it had failed.
     pub(crate) fn run_again<R>(&mut self, run: impl FnOnce(CancellationToken) -> R)
     where
         R: Future<Output = ()> + Send + 'static,
@@ -43,7 +44,7 @@ impl<N> Served<N> {
         self.task = tokio::spawn(run(self.stop.clone()));
     }
 
-    /// The process ends in order.
+    /// Shuts the node down gracefully.
     pub(crate) async fn stop(self) -> N {
         self.stop.cancel();
         self.task.await.unwrap();
@@ -52,7 +53,7 @@ impl<N> Served<N> {
         self.node
     }
 
-    /// The process is gone; `crash` does the rest of that.
+    /// Simulates a crash: aborts the layer, stops the network and then runs `crash`.
     pub(crate) async fn kill(self, crash: impl AsyncFnOnce(&N)) -> N {
         self.task.abort();
         self.network_stop.cancel();

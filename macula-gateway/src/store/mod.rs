@@ -1,12 +1,8 @@
-//! Sessions that outlive the gateway, on the disk.
+//! Persistence of client sessions in `gateway.redb`.
 //!
-//! ```text
-//!   session ── changes ──► what is pending ── one thread, all that waits at once ──► gateway.redb
-//!                              │                                                        │
-//!                              └ the client confirms a message meanwhile: not written   └► publishers hear that it was taken
-//! ```
-//!
-//! Nothing is acknowledged before the disk has it, or the client.
+//! Sessions record their changes in a pending batch, which a single thread writes in one transaction. A
+//! message that its client acknowledges before then is never written. A publisher only gets an
+//! acknowledgement once its message is on disk or has reached the client.
 
 mod record;
 mod tables;
@@ -26,16 +22,16 @@ use writer::{Queued, Shared};
 
 use crate::session::{Delivery, Place, Session, SessionId, Wanted};
 
-/// So many messages of each session are remembered that its client was done with.
+/// Number of completed messages that are remembered per session, to suppress duplicates.
 pub(crate) const DONE_MAX: u64 = 1_024;
 
-/// The file's name in the data directory.
+/// Name of the file in the data directory.
 const FILE: &str = "gateway.redb";
 
-/// Where sessions outlive the gateway. The file is closed when this is dropped, or earlier by [`close`](Self::close).
+/// The session database. The file is closed on drop, or earlier by [`close`](Self::close).
 pub(crate) struct Store(Arc<Shared>);
 
-/// One session's part of the disk.
+/// Handle through which one session persists its changes.
 #[derive(Clone)]
 pub(crate) struct Keeper {
     shared: Arc<Shared>,
@@ -43,7 +39,8 @@ pub(crate) struct Keeper {
 }
 
 impl Store {
-    /// In this data directory, with the sessions that are there. `None`, and a line in the log: the file cannot be used. It blocks.
+    /// Opens the store in `data_dir` and loads its sessions. Logs an error and returns `None` if the file is
+    /// unusable. Blocks on disk I/O.
     pub(crate) fn open(data_dir: &Path) -> Option<(Self, Vec<LoadedSession>)> {
         let path = data_dir.join(FILE);
         match writer::open(&path) {
@@ -51,29 +48,29 @@ impl Store {
             Err(cause) => {
                 tracing::error!(
                     file = %path.display(), %cause,
-                    "clients' sessions cannot be kept on the disk: they will be lost when this node stops"
+                    "cannot store client sessions on disk: they will be lost when this node stops"
                 );
                 None
             }
         }
     }
 
-    /// How long ago something was written there.
+    /// Returns the time since the store in `data_dir` was last modified.
     pub(crate) fn age(data_dir: &Path) -> Option<Duration> {
         data_dir.join(FILE).metadata().ok()?.modified().ok()?.elapsed().ok()
     }
 
-    /// Whether an earlier run has left one in this data directory.
+    /// Returns whether `data_dir` contains a store from an earlier run.
     pub(crate) fn is_in(data_dir: &Path) -> bool {
         data_dir.join(FILE).exists()
     }
 
-    /// For a session, which is written when it [changes](Keeper::changed) next.
+    /// Returns the handle for a session, which is first written when it reports a [change](Keeper::changed).
     pub(crate) fn keeper(&self, session: SessionId) -> Keeper {
         Keeper { shared: self.0.clone(), session }
     }
 
-    /// Writes what is pending, and closes the file.
+    /// Flushes pending changes and closes the file.
     pub(crate) async fn close(&self) {
         self.0.close().await;
     }
@@ -86,18 +83,18 @@ impl Drop for Store {
 }
 
 impl Keeper {
-    /// Options of the session have changed.
+    /// Schedules the session's record to be written.
     pub(crate) fn changed(&self, session: &Arc<Session>) {
         let session = Some(Arc::downgrade(session));
         self.shared.change(|pending| pending.sessions.insert(self.session, session));
     }
 
-    /// A subscription has begun or changed.
+    /// Stores a new or changed subscription.
     pub(crate) fn subscribed(&self, wanted: &Arc<Wanted>) {
         self.subscription(wanted.place(), Some(wanted.clone()));
     }
 
-    /// A subscription has ended.
+    /// Deletes a subscription.
     pub(crate) fn unsubscribed(&self, place: &Place) {
         self.subscription(place.clone(), None);
     }
@@ -107,14 +104,15 @@ impl Keeper {
             .change(|pending| pending.subscriptions.entry(self.session).or_default().insert(place, wanted));
     }
 
-    /// A message waits for the client. Its publisher hears that it was taken as soon as the disk has it. `then`: so does the session.
+    /// Stores a queued delivery. Once it is on disk, `promised` is acknowledged to its publisher and the
+    /// session `then` is notified.
     pub(crate) fn queued(&self, delivery: Delivery, promised: Option<Message>, then: Option<Weak<Session>>) {
         let place = (self.session, delivery.number);
         let queued = Queued { delivery, is_received: false, promised, then };
         self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
     }
 
-    /// A delivery is in the queue that was somewhere else before.
+    /// Stores a delivery that was moved here from another queue.
     pub(crate) fn moved(&self, saved: SavedDelivery) {
         let SavedDelivery { delivery, is_received } = saved;
         let place = (self.session, delivery.number);
@@ -122,17 +120,18 @@ impl Keeper {
         self.shared.change(|pending| pending.queues.insert(place, Some(queued)));
     }
 
-    /// The client has received a delivery, and is not done with it.
+    /// Marks a delivery as received by the client but not yet completed.
     pub(crate) fn received(&self, number: u64) {
         self.shared.change(|pending| pending.receive((self.session, number)));
     }
 
-    /// The client is done with a delivery.
+    /// Deletes a delivery that the client has completed.
     pub(crate) fn taken(&self, number: u64) {
         self.shared.change(|pending| pending.take((self.session, number)));
     }
 
-    /// The same, and later runs of the gateway know it: the message must not come again.
+    /// Like [`taken`](Self::taken), and remembers the message so that it is not delivered again after a
+    /// restart.
     pub(crate) fn done(&self, number: u64, done: Done) {
         self.shared.change(|pending| {
             pending.done.insert((self.session, (done.count % DONE_MAX) as u16), done);
@@ -140,23 +139,23 @@ impl Keeper {
         });
     }
 
-    /// The publisher of this message hears that it was taken as soon as the disk has all that has changed until now.
+    /// Acknowledges `message` to its publisher once all changes so far are on disk.
     pub(crate) fn promise(&self, message: Message) {
         self.shared.change(|pending| pending.promised.push(message));
     }
 
-    /// A message of the client that it may send again was published; or it will not come again.
+    /// Records that the client's packet was published and may be retransmitted, or clears that record.
     pub(crate) fn seen(&self, packet: u16, may_come_again: bool) {
         self.shared.change(|pending| pending.seen.insert((self.session, packet), may_come_again));
     }
 
-    /// The session is over.
+    /// Deletes the session, and declines its unwritten messages.
     pub(crate) fn end(&self) {
         let unwritten = self.shared.change(|pending| pending.end(self.session));
         unwritten.into_iter().for_each(Queued::decline);
     }
 
-    /// Returns once the disk has all that has changed until now.
+    /// Waits until all changes so far are on disk, or the attempt to write them has failed.
     pub(crate) async fn written(&self) {
         self.shared.written().await;
     }

@@ -1,4 +1,4 @@
-//! What the disk has of a session besides its messages: JSON, so that later versions can add to it.
+//! Stored form of a session, without its messages. It is JSON so that later versions can add fields.
 
 use std::time::Duration;
 
@@ -14,37 +14,39 @@ use crate::users::Credential;
 pub(crate) struct SavedSession {
     pub(crate) user: String,
     pub(crate) id: String,
-    /// Zero: it ends with its connection, and is kept for its will.
+    /// Zero if the session ends with its connection and is only stored for its will.
     pub(crate) expires_after_secs: u64,
-    /// When its client came last, in milliseconds since 1970: of two of one name, the later one counts.
+    /// Time of the client's last connection, in Unix milliseconds. Of two sessions with the same name, the
+    /// later one wins.
     #[serde(default)]
     pub(crate) stamp: u64,
-    /// Its client is or was at another gateway.
+    /// Whether this is a replica of a session that another gateway owns or owned.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_copy: bool,
-    /// What its home said of it before may be lost. The disk does not have this.
+    /// Whether earlier updates from the session's owner may have been lost. Only sent between gateways, never
+    /// stored.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) is_first: bool,
-    /// Something waits for the client.
+    /// Whether messages are queued for the client.
     #[serde(default)]
     pub(crate) has_messages: bool,
-    /// When its connection went, in milliseconds since 1970; `None`: it has one.
+    /// Time of the disconnection in Unix milliseconds, or `None` while the client is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away_since: Option<u64>,
-    /// The disk has them in a table of their own.
+    /// Stored in a separate table on disk.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) subscriptions: Vec<SavedSubscription>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) will: Option<SavedWill>,
-    /// How often the client's packet identifiers were free again.
+    /// Counts how often the client's packet identifiers were released.
     #[serde(default)]
     pub(crate) exchanges: Ends,
-    /// How its client last authenticated. Other gateways are not sent this.
+    /// The credential that the client last authenticated with. Not sent to other gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) credential: Option<Credential>,
 }
 
-/// What a client subscribes to.
+/// Stored form of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedSubscription {
     pattern: String,
@@ -61,15 +63,15 @@ pub(crate) struct SavedSubscription {
     identifier: Option<u32>,
 }
 
-/// A client's will.
+/// Stored form of a client's will.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedWill {
     topic: String,
-    /// As Base64.
+    /// Base64-encoded payload.
     payload: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     content_type: String,
-    /// Names, and values as Base64.
+    /// Header names with Base64-encoded values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     headers: Vec<(String, String)>,
     quality: u8,
@@ -79,7 +81,7 @@ pub(crate) struct SavedWill {
     delay_secs: u64,
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde asks for it")]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_false(flag: &bool) -> bool {
     !*flag
 }
@@ -89,7 +91,7 @@ impl SavedSession {
         SessionName { user: self.user.as_str().into(), id: self.id.as_str().into() }
     }
 
-    /// What it subscribes to. What cannot be read is left out: a later version may have written it.
+    /// Returns the session's subscriptions, skipping invalid ones, which a later version may have written.
     pub(crate) fn subscriptions(&self) -> impl Iterator<Item = Wanted> {
         self.subscriptions.iter().filter_map(SavedSubscription::read)
     }
@@ -110,12 +112,12 @@ impl From<&Wanted> for SavedSubscription {
 }
 
 impl SavedSubscription {
-    /// Its pattern and its group.
+    /// Returns the pattern and group, which identify the subscription within its session.
     pub(super) fn place(&self) -> (&str, Option<&str>) {
         (&self.pattern, self.group.as_deref())
     }
 
-    /// `None`: it cannot be read.
+    /// Parses the subscription. Returns `None` if it is invalid.
     pub(crate) fn read(&self) -> Option<Wanted> {
         Some(Wanted {
             pattern: self.pattern.parse::<Pattern>().ok()?,
@@ -146,7 +148,7 @@ impl SavedWill {
         }
     }
 
-    /// `None`: it cannot be read.
+    /// Parses the will. Returns `None` if it is invalid.
     pub(crate) fn read(&self) -> Option<Will> {
         let decode = |text: &str| BASE64.decode(text.as_bytes()).ok();
         let mut payload = Payload::new(decode(&self.payload)?).content_type(&self.content_type);

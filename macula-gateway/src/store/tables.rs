@@ -3,28 +3,26 @@
 //! ```text
 //!   format                                  ──▶ 2
 //!   sessions        session                 ──▶ JSON: see `record.rs`
-//!   subscriptions   session, pattern, group ──▶ JSON, likewise
+//!   subscriptions   session, pattern, group ──▶ JSON: see `record.rs`
 //!   queues          session, number         ──▶ flags, quality, message, identifiers
-//!   messages        message                 ──▶ topic, content type, origin, headers, payload: once for all sessions
+//!   messages        message                 ──▶ topic, content type, origin, headers, payload
 //!   seen            session, packet         ──▶ nothing
-//!   done            session, place          ──▶ count, key of a message: a ring
+//!   done            session, ring slot      ──▶ count, message key
 //! ```
 //!
-//! Numbers are little-endian. A message stays until no queue has it. Format 1 has the subscriptions in the record of their session:
-//! they move when it is opened.
+//! Numbers are little-endian. A message is stored once for all sessions, and deleted when no queue refers to
+//! it. Format 1 stored subscriptions in the session's record; they are migrated on open.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fs;
-use std::panic::{self, AssertUnwindSafe};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use macula::{Name, NodeId, Payload};
+use macula_platform::storage;
 use redb::{
-    Builder, Database, Error, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition,
-    WriteTransaction,
+    Database, Error, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition, WriteTransaction,
 };
 
 use super::record::{SavedSession, SavedSubscription};
@@ -40,110 +38,89 @@ pub(super) const SEEN: TableDefinition<'static, (u64, u16), ()> = TableDefinitio
 pub(super) const DONE: TableDefinition<'static, (u64, u16), (u64, u64)> = TableDefinition::new("done");
 const FORMAT: TableDefinition<'static, (), u64> = TableDefinition::new("format");
 
-/// Session, pattern and group.
+/// Session id, pattern and group.
 type SubscriptionKey = (u64, &'static str, Option<&'static str>);
 
-/// What this version writes, and the latest that it reads.
+/// The format that this version writes, and the newest that it can read.
 const FORMAT_NUMBER: u64 = 2;
-
-/// All sessions are in memory as well.
-const CACHE_BYTES: usize = 4 << 20;
-
-/// Where a file goes that cannot be read. It takes the place of the one before.
-const DAMAGED: &str = ".damaged";
 
 pub(super) const RECEIVED: u8 = 1;
 const RETAIN: u8 = 2;
 const REPEATED: u8 = 4;
 
-/// A session as the disk has it.
+/// A session loaded from disk.
 pub(crate) struct LoadedSession {
     pub(crate) session: u64,
     pub(crate) record: SavedSession,
-    /// In order of number.
+    /// Deliveries, sorted by number.
     pub(crate) queue: Vec<SavedDelivery>,
     pub(crate) seen: Vec<u16>,
-    /// What its client was done with last, at [`Quality::ExactlyOnce`].
+    /// The messages that the client most recently completed at [`Quality::ExactlyOnce`].
     pub(crate) done: Vec<Done>,
 }
 
-/// A message that a client was done with.
+/// A message that a client has completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Done {
-    /// How many there were before it.
+    /// Number of messages that the session completed before this one.
     pub(crate) count: u64,
     pub(crate) message: u64,
 }
 
-/// A delivery as the disk has it.
+/// A stored delivery.
 #[derive(Debug, Clone)]
 pub(crate) struct SavedDelivery {
     pub(crate) delivery: Delivery,
-    /// The client has received it.
+    /// Whether the client has confirmed receipt.
     pub(crate) is_received: bool,
 }
 
-/// How many queues have each message.
-pub(super) type Counts = HashMap<u64, usize>;
+/// Number of queue entries that refer to each message.
+pub(super) type RefCounts = HashMap<u64, usize>;
 
-/// Why the file cannot be used.
+/// An error from opening or writing the file.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OpenError {
     #[error(transparent)]
     Database(#[from] Error),
-    #[error("a later version of Macula has written it, in format {0}")]
+    #[error("it was written by a later version of Macula, in format {0}")]
     Newer(u64),
 }
 
 impl OpenError {
-    /// Whether it cannot be read, however often it is tried.
+    /// Returns whether the file is permanently unreadable.
     fn is_damage(&self) -> bool {
-        /// A disk that has lost a sector.
-        const EIO: i32 = 5;
-        match self {
-            Self::Newer(_) => false,
-            // What is no database, or was cut short, has no number of the system's.
-            Self::Database(Error::Io(cause)) => cause.raw_os_error().is_none_or(|number| number == EIO),
-            Self::Database(cause) => {
-                !matches!(cause, Error::DatabaseAlreadyOpen | Error::LockProtocolMismatch)
-            }
-        }
+        matches!(self, Self::Database(cause) if storage::is_damage(cause))
     }
 }
 
-/// Opens the file; makes it if there is none, or puts it aside if it cannot be read.
-pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, Counts), OpenError> {
+/// Opens or creates the file and loads its sessions. A damaged file is quarantined and replaced with an empty
+/// one.
+pub(super) fn open(path: &Path) -> Result<(Database, Vec<LoadedSession>, RefCounts), OpenError> {
     let try_open = || -> Result<_, OpenError> {
-        let mut builder = Builder::new();
-        // All of it is read anyway, so this finds what a disk has damaged, and spares each commit a second sync.
-        builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
-        let database = builder.create(path).map_err(Error::from)?;
+        let database = storage::verifying_builder().create(path).map_err(Error::from)?;
         macula::file::adopt(path);
         prepare(&database)?;
         let (sessions, counts) = read(&database)?;
-        sweep(&database, &sessions)?;
+        delete_orphans(&database, &sessions)?;
         Ok((database, sessions, counts))
     };
-    sound(try_open).or_else(|cause| {
+    guard_access(try_open).or_else(|cause| {
         if !cause.is_damage() {
             return Err(cause);
         }
-        let mut aside = path.as_os_str().to_owned();
-        aside.push(DAMAGED);
-        let aside = PathBuf::from(aside);
-        fs::rename(path, &aside).map_err(Error::from)?;
+        let aside = storage::quarantine(path).map_err(Error::from)?;
         tracing::error!(
             file = %path.display(), aside = %aside.display(), %cause,
-            "the clients' sessions cannot be read, and were put aside: clients subscribe anew, and miss what waited for them"
+            "cannot read the stored client sessions; the file was set aside, so clients must subscribe again and their queued messages are lost"
         );
         try_open()
     })
 }
 
-/// Reads or writes the file. What redb finds on damaged pages it takes for a mistake of its own, and panics.
-pub(super) fn sound<R>(run: impl FnOnce() -> Result<R, OpenError>) -> Result<R, OpenError> {
-    let damaged = |_| Err(Error::Corrupted("its tables do not fit together".to_owned()).into());
-    panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(damaged)
+/// Runs a database operation, converting redb's panics on corrupt pages to errors.
+pub(super) fn guard_access<R>(run: impl FnOnce() -> Result<R, OpenError>) -> Result<R, OpenError> {
+    storage::catch_corruption(run).map_err(|cause| Error::Corrupted(cause.to_string()))?
 }
 
 fn prepare(database: &Database) -> Result<(), OpenError> {
@@ -151,7 +128,7 @@ fn prepare(database: &Database) -> Result<(), OpenError> {
     if found > FORMAT_NUMBER { Err(OpenError::Newer(found)) } else { Ok(()) }
 }
 
-/// The file's format, after making what is missing.
+/// Creates missing tables, migrates older formats, and returns the format that the file had.
 fn format(database: &Database) -> Result<u64, Error> {
     let transaction = database.begin_write()?;
     let found = {
@@ -171,7 +148,7 @@ fn format(database: &Database) -> Result<u64, Error> {
     Ok(found)
 }
 
-/// From the records of their sessions into their own table.
+/// Moves subscriptions from the session records of format 1 to their own table.
 fn move_subscriptions(transaction: &WriteTransaction) -> Result<(), Error> {
     let mut sessions = transaction.open_table(SESSIONS)?;
     let mut table = transaction.open_table(SUBSCRIPTIONS)?;
@@ -184,7 +161,7 @@ fn move_subscriptions(transaction: &WriteTransaction) -> Result<(), Error> {
         for subscription in std::mem::take(&mut record.subscriptions) {
             put_subscription(&mut table, session, &subscription)?;
         }
-        sessions.insert(session, serde_json::to_vec(&record).expect("it has text keys alone").as_slice())?;
+        sessions.insert(session, serde_json::to_vec(&record).expect("all keys are strings").as_slice())?;
     }
     Ok(())
 }
@@ -195,23 +172,24 @@ pub(super) fn put_subscription(
     subscription: &SavedSubscription,
 ) -> Result<(), Error> {
     let (pattern, group) = subscription.place();
-    let json = serde_json::to_vec(subscription).expect("it has text keys alone");
+    let json = serde_json::to_vec(subscription).expect("all keys are strings");
     table.insert((session, pattern, group), json.as_slice())?;
     Ok(())
 }
 
-/// Deletes what belongs to none of these sessions: a new one may get the number of one whose record is missing.
-fn sweep(database: &Database, sessions: &[LoadedSession]) -> Result<(), Error> {
-    let is_there = |session| sessions.binary_search_by_key(&session, |loaded| loaded.session).is_ok();
+/// Deletes rows that belong to none of `sessions`. A new session could otherwise inherit them by reusing the
+/// id of an unreadable one.
+fn delete_orphans(database: &Database, sessions: &[LoadedSession]) -> Result<(), Error> {
+    let exists = |session| sessions.binary_search_by_key(&session, |loaded| loaded.session).is_ok();
     let transaction = database.begin_write()?;
-    transaction.open_table(SUBSCRIPTIONS)?.retain(|(session, ..), _| is_there(session))?;
-    transaction.open_table(QUEUES)?.retain(|(session, _), _| is_there(session))?;
-    transaction.open_table(SEEN)?.retain(|(session, _), ()| is_there(session))?;
-    transaction.open_table(DONE)?.retain(|(session, _), _| is_there(session))?;
+    transaction.open_table(SUBSCRIPTIONS)?.retain(|(session, ..), _| exists(session))?;
+    transaction.open_table(QUEUES)?.retain(|(session, _), _| exists(session))?;
+    transaction.open_table(SEEN)?.retain(|(session, _), ()| exists(session))?;
+    transaction.open_table(DONE)?.retain(|(session, _), _| exists(session))?;
     Ok(transaction.commit()?)
 }
 
-fn read(database: &Database) -> Result<(Vec<LoadedSession>, Counts), Error> {
+fn read(database: &Database) -> Result<(Vec<LoadedSession>, RefCounts), Error> {
     let transaction = database.begin_read()?;
     let mut messages: HashMap<u64, Arc<Routed>> = HashMap::new();
     for entry in transaction.open_table(MESSAGES)?.iter()? {
@@ -230,7 +208,7 @@ fn read(database: &Database) -> Result<(Vec<LoadedSession>, Counts), Error> {
                 let (queue, seen, done) = Default::default();
                 sessions.insert(session, LoadedSession { session, record, queue, seen, done });
             }
-            Err(error) => tracing::error!(session, %error, "a client's session cannot be read: dropped it"),
+            Err(error) => tracing::error!(session, %error, "dropped an unreadable client session"),
         }
     }
     for entry in transaction.open_table(SUBSCRIPTIONS)?.iter()? {
@@ -239,7 +217,7 @@ fn read(database: &Database) -> Result<(Vec<LoadedSession>, Counts), Error> {
             loaded.record.subscriptions.extend(serde_json::from_slice(subscription.value()).ok());
         }
     }
-    let mut counts = Counts::new();
+    let mut counts = RefCounts::new();
     for entry in transaction.open_table(QUEUES)?.iter()? {
         let (place, value) = entry?;
         let (session, number) = place.value();
@@ -271,7 +249,7 @@ fn read(database: &Database) -> Result<(Vec<LoadedSession>, Counts), Error> {
     Ok((sessions.into_values().collect(), counts))
 }
 
-/// An entry of a queue.
+/// Encodes a queue entry.
 pub(crate) fn write_queued(delivery: &Delivery, is_received: bool, message: u64) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(10 + 4 * delivery.identifiers.len());
     let flags = [(is_received, RECEIVED), (delivery.retain, RETAIN), (delivery.repeated, REPEATED)];
@@ -282,13 +260,13 @@ pub(crate) fn write_queued(delivery: &Delivery, is_received: bool, message: u64)
     bytes
 }
 
-/// Which message it is of.
+/// Returns the id of the message that an encoded queue entry refers to.
 pub(super) fn message_of(mut queued: &[u8]) -> Option<u64> {
     queued.try_get_u16_le().ok()?;
     queued.try_get_u64_le().ok()
 }
 
-/// The entry of a number, and its message.
+/// Decodes the queue entry of delivery `number`, and returns it with its message id.
 pub(crate) fn read_queued(
     number: u64,
     mut bytes: &[u8],
@@ -309,7 +287,7 @@ pub(crate) fn read_queued(
     Some((message, SavedDelivery { delivery, is_received: flags & RECEIVED > 0 }))
 }
 
-/// A message, with its payload last.
+/// Encodes a message, with the payload last.
 pub(crate) fn write_message(message: &Routed) -> Vec<u8> {
     let Payload { bytes: payload, content_type, headers } = &message.payload;
     let mut bytes = Vec::with_capacity(64 + payload.len());
@@ -331,7 +309,7 @@ pub(crate) fn write_message(message: &Routed) -> Vec<u8> {
     bytes
 }
 
-/// `None`: it is none.
+/// Decodes a message. Returns `None` if it is malformed.
 pub(crate) fn read_message(mut bytes: Bytes) -> Option<Routed> {
     let mut take = || {
         let len = bytes.try_get_u32_le().ok()? as usize;
@@ -387,9 +365,9 @@ mod tests {
         {"pattern":"home.#","quality":1},{"pattern":"home.#","group":"g","quality":2}]}"#;
 
     #[test]
-    fn subscriptions_of_format_1_are_kept_and_a_later_format_is_refused() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("gateway.redb");
+    fn format_1_is_migrated_and_a_newer_format_is_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("gateway.redb");
         put_session(&path, 1, OF_FORMAT_1);
         for _ in 0..2 {
             assert_eq!(patterns(&path), [["home.# None", "home.# Some(\"g\")"]]);
@@ -399,9 +377,9 @@ mod tests {
     }
 
     #[test]
-    fn a_new_session_inherits_nothing_of_one_that_could_not_be_read() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("gateway.redb");
+    fn new_session_inherits_nothing_from_an_unreadable_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("gateway.redb");
         put_session(&path, 1, OF_FORMAT_1);
         assert_eq!(patterns(&path).len(), 1);
         put_session(&path, FORMAT_NUMBER, "garbage");
@@ -412,7 +390,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_are_read_as_they_were_written(
+        fn messages_round_trip(
             payload: Vec<u8>,
             content_type in "[a-z/]{0,20}",
             headers in proptest::collection::vec(("[a-z]{1,9}", any::<Vec<u8>>()), 0..4),
@@ -429,7 +407,7 @@ mod tests {
             let read = read_message(bytes.clone().into()).unwrap();
             prop_assert_eq!((read.topic.as_str(), &read.payload, read.origin), ("home.door", &written, origin));
             prop_assert_eq!(read.key(), key);
-            // It may be less than was written, and must not be more than there is.
+            // Truncated input must not cause a panic.
             read_message(Bytes::copy_from_slice(&bytes[..cut % bytes.len()]));
         }
     }

@@ -1,4 +1,4 @@
-//! The thread that writes: all that waits at once, with one sync of the disk.
+//! The writer thread, which commits all pending changes with a single sync.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,72 +13,74 @@ use redb::{Database, Error, ReadableTable as _, Table, WriteTransaction};
 use tokio::sync::watch;
 
 use super::tables::{
-    Counts, DONE, Done, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, SEEN, SESSIONS, SUBSCRIPTIONS,
-    message_of, open as open_tables, put_subscription, sound, write_message, write_queued,
+    DONE, Done, LoadedSession, MESSAGES, OpenError, QUEUES, RECEIVED, RefCounts, SEEN, SESSIONS,
+    SUBSCRIPTIONS, guard_access, message_of, open as open_tables, put_subscription, write_message,
+    write_queued,
 };
 use crate::session::{self, Delivery, Session, SessionId, Wanted};
 
-/// So long more is gathered. What clients confirm meanwhile need not be written.
-const GATHERED: Duration = Duration::from_millis(2);
+/// Time to collect further changes before a write. Messages that clients acknowledge meanwhile need not be
+/// written.
+const BATCH_DELAY: Duration = Duration::from_millis(2);
 
-/// Pause after a failure.
-const RETRY: Duration = Duration::from_secs(1);
+/// Delay before retrying a failed write.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Says that the file is closed.
+/// Value of [`Shared::done`] once the file is closed.
 const CLOSED: u64 = u64::MAX;
 
-/// A session and the number of a delivery.
-type Place = (SessionId, u64);
+/// A session id and a delivery number.
+type DeliveryKey = (SessionId, u64);
 
-/// What sessions and the writer share.
+/// State shared between the sessions and the writer thread.
 pub(super) struct Shared {
     pending: Mutex<Pending>,
     filled: Condvar,
-    /// The number of the last batch on the disk.
+    /// Number of the last batch that was written or has failed.
     done: watch::Sender<u64>,
 }
 
-/// What has changed since the last batch.
+/// The changes since the last batch.
 #[derive(Default)]
 pub(super) struct Pending {
-    /// The number that it will have as a batch.
+    /// Sequence number of this batch.
     number: u64,
-    /// `None`: it is over.
+    /// Changed sessions, with `None` for those that have ended.
     pub(super) sessions: BTreeMap<SessionId, Option<Weak<Session>>>,
-    /// `None`: it has ended.
+    /// Changed subscriptions, with `None` for removed ones.
     pub(super) subscriptions: BTreeMap<SessionId, BTreeMap<session::Place, Option<Arc<Wanted>>>>,
-    /// `None`: the client is done with it.
-    pub(super) queues: BTreeMap<Place, Option<Queued>>,
-    received: BTreeSet<Place>,
-    /// Whether messages of the client may come again.
+    /// Changed deliveries, with `None` for completed ones.
+    pub(super) queues: BTreeMap<DeliveryKey, Option<Queued>>,
+    received: BTreeSet<DeliveryKey>,
+    /// Whether each of the client's packets may be retransmitted.
     pub(super) seen: BTreeMap<(SessionId, u16), bool>,
-    /// By their places in the ring.
+    /// Completed messages, by session and ring slot.
     pub(super) done: BTreeMap<(SessionId, u16), Done>,
-    /// Messages whose publishers wait until these are dropped.
+    /// Messages that are acknowledged to their publishers when they are dropped.
     pub(super) promised: Vec<Message>,
     is_closing: bool,
 }
 
-/// A message in a queue.
+/// A delivery that is waiting to be written.
 pub(super) struct Queued {
     pub(super) delivery: Delivery,
     pub(super) is_received: bool,
-    /// Its publisher waits until this is dropped.
+    /// Acknowledged to its publisher when it is dropped.
     pub(super) promised: Option<Message>,
-    /// Is told that the disk has it.
+    /// The session to notify after the write.
     pub(super) then: Option<Weak<Session>>,
 }
 
 struct Writer {
     path: PathBuf,
     database: Option<Database>,
-    counts: Counts,
+    counts: RefCounts,
     last_message: u64,
-    /// The disk did not take the last batch, and the log has said so.
+    /// Whether the last write failed, which has already been logged.
     is_failing: bool,
 }
 
-/// Opens the file and starts the thread.
+/// Opens the file and starts the writer thread.
 pub(super) fn open(path: &Path) -> Result<(Arc<Shared>, Vec<LoadedSession>), OpenError> {
     let (database, sessions, counts) = open_tables(path)?;
     let last_message = counts.keys().copied().max().unwrap_or(0);
@@ -110,17 +112,17 @@ impl Shared {
         changed
     }
 
-    /// Returns once the disk has all that has changed until now, or does not take it.
+    /// Waits until all changes so far are on disk, or the attempt to write them has failed.
     pub(super) async fn written(&self) {
         let number = {
             let pending = self.pending.lock();
             pending.number - u64::from(pending.is_empty())
         };
-        // The thread does not end before it is closed.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.done.subscribe().wait_for(|done| *done >= number).await;
     }
 
-    /// Writes what is pending, and closes the file.
+    /// Flushes pending changes and closes the file.
     pub(super) async fn close(&self) {
         self.begin_to_close();
         let _ = self.done.subscribe().wait_for(|done| *done == CLOSED).await;
@@ -130,7 +132,7 @@ impl Shared {
         self.change(|pending| pending.is_closing = true);
     }
 
-    /// What is to be written next; `None`: the file is to be closed.
+    /// Waits for the next batch. Returns `None` once the store is closing and nothing is pending.
     fn next(&self) -> Option<Pending> {
         let mut pending = self.pending.lock();
         loop {
@@ -142,7 +144,7 @@ impl Shared {
             }
             if !pending.is_closing {
                 drop(pending);
-                thread::sleep(GATHERED);
+                thread::sleep(BATCH_DELAY);
                 pending = self.pending.lock();
             }
             let number = pending.number;
@@ -151,48 +153,49 @@ impl Shared {
                 let next = Pending { number: number + 1, is_closing, ..Pending::default() };
                 return Some(mem::replace(&mut *pending, next));
             }
-            // All of it was confirmed meanwhile.
+            // Clients acknowledged everything during the delay.
             pending.number += 1;
             self.done.send_replace(number);
         }
     }
 
-    /// Writes a batch, and then keeps its promises. While the disk takes nothing, publishers hear so, and clients go on without it.
+    /// Writes a batch and acknowledges its messages. While writes fail, publishers are declined and delivery
+    /// to clients continues from memory.
     fn put(&self, writer: &mut Writer, mut batch: Pending) {
         let number = batch.number;
-        let told = batch.take_told();
-        let written = sound(|| writer.write(&batch));
-        writer.tell(written.as_ref().err());
+        let waiters = batch.take_waiters();
+        let written = guard_access(|| writer.write(&batch));
+        writer.log_transition(written.as_ref().err());
         match &written {
             Ok(()) => drop(batch),
-            Err(_) => self.take_back(batch),
+            Err(_) => self.requeue(batch),
         }
         self.done.send_replace(number);
-        for (number, session) in told {
+        for (number, session) in waiters {
             if let Some(session) = session.upgrade() {
                 session.written(number);
             }
         }
         if written.is_err() && !self.pending.lock().is_closing {
-            thread::sleep(RETRY);
+            thread::sleep(RETRY_DELAY);
         }
     }
 
-    /// Keeps what could not be written for the next time, if there is one.
-    fn take_back(&self, mut batch: Pending) {
+    /// Requeues a failed batch, or discards it if the store is closing.
+    fn requeue(&self, mut batch: Pending) {
         batch.promised.drain(..).for_each(|mut message| message.decline());
         let mut pending = self.pending.lock();
-        let given_up = match pending.is_closing {
+        let abandoned = match pending.is_closing {
             true => batch.queues.into_values().flatten().collect(),
-            false => pending.go_behind(batch),
+            false => pending.merge_failed(batch),
         };
         drop(pending);
-        given_up.into_iter().for_each(Queued::decline);
+        abandoned.into_iter().for_each(Queued::decline);
     }
 }
 
 impl Queued {
-    /// Its publisher hears that it was not taken.
+    /// Reports to the publisher that the message was not accepted.
     pub(super) fn decline(self) {
         if let Some(mut message) = self.promised {
             message.decline();
@@ -208,35 +211,35 @@ impl Pending {
         has_same_sessions && has_same_queues && seen.is_empty() && done.is_empty() && promised.is_empty()
     }
 
-    /// Takes out the sessions that wait until the disk has a delivery of theirs, each with its number.
-    fn take_told(&mut self) -> Vec<(u64, Weak<Session>)> {
+    /// Removes and returns the sessions to notify after the write, each with its delivery number.
+    fn take_waiters(&mut self) -> Vec<(u64, Weak<Session>)> {
         let queued =
             self.queues.iter_mut().filter_map(|((_, number), queued)| Some((*number, queued.as_mut()?)));
         queued.filter_map(|(number, queued)| Some((number, queued.then.take()?))).collect()
     }
 
-    /// The client has received a delivery.
-    pub(super) fn receive(&mut self, place: Place) {
-        match self.queues.get_mut(&place) {
+    /// Marks a delivery as received by the client.
+    pub(super) fn receive(&mut self, key: DeliveryKey) {
+        match self.queues.get_mut(&key) {
             Some(Some(queued)) => queued.is_received = true,
             Some(None) => {}
-            None => _ = self.received.insert(place),
+            None => _ = self.received.insert(key),
         }
     }
 
-    /// The client is done with a delivery. Returns it if it need not be written.
-    pub(super) fn take(&mut self, place: Place) -> Option<Queued> {
-        self.received.remove(&place);
-        match self.queues.remove(&place) {
+    /// Deletes a completed delivery. Returns it if it had not been written yet.
+    pub(super) fn take(&mut self, key: DeliveryKey) -> Option<Queued> {
+        self.received.remove(&key);
+        match self.queues.remove(&key) {
             Some(Some(queued)) => Some(queued),
             Some(None) | None => {
-                self.queues.insert(place, None);
+                self.queues.insert(key, None);
                 None
             }
         }
     }
 
-    /// A session is over. Returns what need not be written.
+    /// Deletes a session, and returns its unwritten deliveries.
     pub(super) fn end(&mut self, session: SessionId) -> Vec<Queued> {
         self.sessions.insert(session, None);
         self.subscriptions.remove(&session);
@@ -247,8 +250,9 @@ impl Pending {
         queued.filter_map(|(_, queued)| queued).collect()
     }
 
-    /// Takes back an earlier batch that could not be written: what has changed since counts. Returns what need not be written.
-    fn go_behind(&mut self, earlier: Self) -> Vec<Queued> {
+    /// Merges a failed earlier batch into this one, whose changes take precedence. Returns the deliveries of
+    /// sessions that have ended.
+    fn merge_failed(&mut self, earlier: Self) -> Vec<Queued> {
         for (session, saved) in earlier.sessions {
             self.sessions.entry(session).or_insert(saved);
         }
@@ -256,19 +260,19 @@ impl Pending {
             subscriptions.extend(self.subscriptions.remove(&session).unwrap_or_default());
             self.subscriptions.insert(session, subscriptions);
         }
-        for (place, queued) in earlier.queues {
-            self.queues.entry(place).or_insert(queued);
+        for (key, queued) in earlier.queues {
+            self.queues.entry(key).or_insert(queued);
         }
-        for place in earlier.received {
-            if !self.queues.contains_key(&place) {
-                self.received.insert(place);
+        for key in earlier.received {
+            if !self.queues.contains_key(&key) {
+                self.received.insert(key);
             }
         }
-        for (place, may_come_again) in earlier.seen {
-            self.seen.entry(place).or_insert(may_come_again);
+        for (key, may_come_again) in earlier.seen {
+            self.seen.entry(key).or_insert(may_come_again);
         }
-        for (place, done) in earlier.done {
-            self.done.entry(place).or_insert(done);
+        for (key, done) in earlier.done {
+            self.done.entry(key).or_insert(done);
         }
         let ended: Vec<SessionId> =
             self.sessions.iter().filter(|(_, saved)| saved.is_none()).map(|(session, _)| *session).collect();
@@ -277,16 +281,18 @@ impl Pending {
 }
 
 impl Writer {
-    /// Says when the disk begins to refuse what is written, and when that is over.
-    fn tell(&mut self, failure: Option<&OpenError>) {
+    /// Logs when writes start to fail and when they recover.
+    fn log_transition(&mut self, failure: Option<&OpenError>) {
         let file = self.path.display();
         match failure {
             Some(cause) if !self.is_failing => tracing::warn!(
                 %file, %cause,
-                "clients' sessions cannot be written, and would be lost with this node; will keep trying silently. Until then, publishers \
-                 hear that their messages were not taken"
+                "cannot write client sessions to disk, so they would be lost if this node stopped; retrying without \
+                 further warnings. Until then, publishers are told that their messages were not accepted"
             ),
-            None if self.is_failing => tracing::info!(%file, "clients' sessions are written again"),
+            None if self.is_failing => {
+                tracing::info!(%file, "client sessions are being written to disk again");
+            }
             _ => {}
         }
         self.is_failing = failure.is_some();
@@ -296,7 +302,7 @@ impl Writer {
         let database = match self.database.take() {
             Some(database) => database,
             None => {
-                // After a failure it refuses everything until it is opened anew.
+                // After a failure, redb rejects all operations until it is reopened.
                 let (database, _, counts) = open_tables(&self.path)?;
                 self.counts = counts;
                 database
@@ -323,8 +329,8 @@ impl Writer {
                 Some(session) => {
                     let Some(session) = session.upgrade() else { continue };
                     let Some(record) = session.record() else { continue };
-                    let record = serde_json::to_vec(&record).expect("it has text keys alone");
-                    // It is new, or the file is: the one before was damaged.
+                    let record = serde_json::to_vec(&record).expect("all keys are strings");
+                    // The session is new, or the file is new because the previous one was damaged.
                     if sessions.insert(id, record.as_slice())?.is_none() {
                         for subscription in session.subscriptions() {
                             put_subscription(&mut subscriptions, *id, &subscription)?;
@@ -350,8 +356,8 @@ impl Writer {
                 false => _ = seen.remove((*session, *packet))?,
             }
         }
-        for ((SessionId(session), place), Done { count, message }) in &batch.done {
-            done.insert((*session, *place), (*count, *message))?;
+        for ((SessionId(session), key), Done { count, message }) in &batch.done {
+            done.insert((*session, *key), (*count, *message))?;
         }
         Ok(())
     }
@@ -373,9 +379,9 @@ impl Writer {
         let mut queues = transaction.open_table(QUEUES)?;
         let mut messages = transaction.open_table(MESSAGES)?;
         for ((SessionId(session), number), queued) in &batch.queues {
-            let place = (*session, *number);
+            let key = (*session, *number);
             let Some(Queued { delivery, is_received, .. }) = queued else {
-                self.remove(&mut queues, &mut messages, place)?;
+                self.remove(&mut queues, &mut messages, key)?;
                 continue;
             };
             let stored = &delivery.message.stored;
@@ -388,34 +394,33 @@ impl Writer {
                 messages.insert(message, write_message(&delivery.message).as_slice())?;
             }
             let entry = write_queued(delivery, *is_received, message);
-            let replaced =
-                queues.insert(place, entry.as_slice())?.and_then(|entry| message_of(entry.value()));
+            let replaced = queues.insert(key, entry.as_slice())?.and_then(|entry| message_of(entry.value()));
             if replaced != Some(message) {
                 *self.counts.entry(message).or_default() += 1;
                 self.release(&mut messages, replaced)?;
             }
         }
         for (SessionId(session), number) in &batch.received {
-            let place = (*session, *number);
-            let Some(mut entry) = queues.get(place)?.map(|entry| entry.value().to_vec()) else { continue };
+            let key = (*session, *number);
+            let Some(mut entry) = queues.get(key)?.map(|entry| entry.value().to_vec()) else { continue };
             entry[0] |= RECEIVED;
-            queues.insert(place, entry.as_slice())?;
+            queues.insert(key, entry.as_slice())?;
         }
         Ok(())
     }
 
-    /// Takes a delivery out.
+    /// Deletes a queue entry.
     fn remove(
         &mut self,
         queues: &mut Table<'_, (u64, u64), &'static [u8]>,
         messages: &mut Table<'_, u64, &'static [u8]>,
-        place: (u64, u64),
+        key: (u64, u64),
     ) -> Result<(), Error> {
-        let removed = queues.remove(place)?.and_then(|entry| message_of(entry.value()));
+        let removed = queues.remove(key)?.and_then(|entry| message_of(entry.value()));
         self.release(messages, removed)
     }
 
-    /// A queue has a message no longer: it goes if no other one has it.
+    /// Drops one queue's reference, and deletes the message with the last one.
     fn release(
         &mut self,
         messages: &mut Table<'_, u64, &'static [u8]>,
@@ -441,15 +446,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_file_that_the_disk_damages_is_put_aside_and_the_next_one_written() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("gateway.redb");
+    async fn corrupt_file_is_quarantined_and_writing_continues() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("gateway.redb");
         drop(open_tables(&path).unwrap());
         let database = Some(Builder::new().set_cache_size(0).create(&path).unwrap());
         let writer = Writer {
             path: path.clone(),
             database,
-            counts: Counts::new(),
+            counts: RefCounts::new(),
             last_message: 0,
             is_failing: false,
         };
@@ -459,7 +464,9 @@ mod tests {
 
         let shared = Shared::start(writer).unwrap();
         shared.change(|pending| pending.seen.insert((SessionId(1), 7), true));
-        tokio::time::timeout(Duration::from_secs(20), shared.written()).await.expect("the thread lives");
+        tokio::time::timeout(Duration::from_secs(20), shared.written())
+            .await
+            .expect("the writer must survive the damage");
         shared.close().await;
         let database = Database::open(&path).unwrap();
         let seen = database.begin_read().unwrap().open_table(SEEN).unwrap();
@@ -467,20 +474,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_a_disk_that_takes_nothing_and_it_gets_all_once_it_does() {
-        let place = tempfile::tempdir().unwrap();
-        let folder = place.path().join("missing");
+    async fn failed_writes_do_not_block_and_are_retried() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = directory.path().join("missing");
         let path = folder.join("gateway.redb");
         let database = None;
-        let counts = Counts::new();
+        let counts = RefCounts::new();
         let writer = Writer { path: path.clone(), database, counts, last_message: 0, is_failing: false };
         let shared = Shared::start(writer).unwrap();
         shared.change(|pending| pending.seen.insert((SessionId(1), 7), true));
-        tokio::time::timeout(Duration::from_secs(20), shared.written()).await.expect("it goes on");
+        tokio::time::timeout(Duration::from_secs(20), shared.written())
+            .await
+            .expect("a failed write must not block callers");
 
         fs::create_dir(folder).unwrap();
         while !path.exists() {
-            // tidy: allow(sleep): nothing tells of it, so the test looks again
+            // tidy: allow(sleep): no event reports the retry, so the test polls
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         shared.change(|pending| pending.seen.insert((SessionId(1), 8), true));

@@ -1,10 +1,11 @@
-//! Stands in for the package of this name, which openraft depends on: the part of its interface that openraft uses.
+//! Replacement for the `base2histogram` crate, limited to the API that openraft uses.
 //!
-//! The original computes tables for all precisions at its first use, 27 MB that stay, while openraft counts in one precision and,
-//! as it is built here, never looks. This one computes the bounds of a bucket when they are asked for.
+//! The original allocates 27 MB of lookup tables for all precisions on first use and never frees them.
+//! openraft records at one precision and, as it is built here, never reads the result. This crate computes
+//! bucket bounds on demand instead.
 //!
-//! A bucket holds the values that have the same highest bit and the same two bits below it, so a percentile is off by an eighth
-//! of its value at most.
+//! A bucket holds the values that share their highest set bit and the two bits below it, so a percentile is
+//! accurate to within an eighth of its value.
 //!
 //! ```
 //! let mut histogram = base2histogram::Histogram::<()>::new();
@@ -17,16 +18,16 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Bits of a value below its highest one that tell buckets apart.
+/// Number of bits below the highest set bit that select a bucket.
 const FINE_BITS: u32 = 2;
 
-/// Values in each of so many buckets have the same highest bit.
+/// Number of buckets per power of two.
 const FINE: usize = 1 << FINE_BITS;
 
-/// Counts of values, by their magnitude. `T` is of no use here.
+/// A histogram with logarithmic buckets. `T` is unused, and only exists for compatibility.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
-    /// Up to the largest bucket that holds something.
+    /// Count per bucket, up to the highest one in use.
     counts: Vec<u64>,
     of: PhantomData<T>,
 }
@@ -38,17 +39,17 @@ impl<T> Default for Histogram<T> {
 }
 
 impl<T> Histogram<T> {
-    /// An empty one.
+    /// Creates an empty histogram.
     pub const fn new() -> Self {
         Self { counts: Vec::new(), of: PhantomData }
     }
 
-    /// Counts a value.
+    /// Records a value.
     pub fn record(&mut self, value: u64) {
         self.record_n(value, 1);
     }
 
-    /// Counts a value so many times.
+    /// Records several occurrences of a value.
     pub fn record_n(&mut self, value: u64, count: u64) {
         let bucket = bucket(value);
         if bucket >= self.counts.len() {
@@ -57,12 +58,12 @@ impl<T> Histogram<T> {
         self.counts[bucket] += count;
     }
 
-    /// How many values were counted.
+    /// Returns the number of recorded values.
     pub fn total(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// The value below which this part of all values is, about; `part` from 0 to 1.
+    /// Returns the approximate quantile `part`, which is between 0 and 1.
     pub fn percentile(&self, part: f64) -> u64 {
         let rank = (self.total() as f64 * part).ceil().max(1.0) as u64;
         let mut below = 0;
@@ -75,7 +76,7 @@ impl<T> Histogram<T> {
         0
     }
 
-    /// Several at once.
+    /// Returns the commonly used percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {
             samples: self.total(),
@@ -91,7 +92,7 @@ impl<T> Histogram<T> {
     }
 }
 
-/// The number of a value's bucket.
+/// Returns the index of the bucket that holds a value.
 const fn bucket(value: u64) -> usize {
     if value < FINE as u64 {
         return value as usize;
@@ -101,7 +102,7 @@ const fn bucket(value: u64) -> usize {
     (highest - FINE_BITS + 1) as usize * FINE + fine
 }
 
-/// A value in the middle of a bucket.
+/// Returns the midpoint of a bucket.
 const fn middle(bucket: usize) -> u64 {
     if bucket < FINE {
         return bucket as u64;
@@ -114,23 +115,23 @@ const fn middle(bucket: usize) -> u64 {
 /// Percentiles of a histogram; see [`Histogram::percentile_stats`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PercentileStats {
-    /// How many values were counted.
+    /// Number of recorded values.
     pub samples: u64,
-    /// One in a thousand is below.
+    /// The 0.1th percentile.
     pub p0_1: u64,
-    /// One in a hundred is below.
+    /// The 1st percentile.
     pub p1: u64,
-    /// One in twenty is below.
+    /// The 5th percentile.
     pub p5: u64,
-    /// One in ten is below.
+    /// The 10th percentile.
     pub p10: u64,
-    /// Half of them are below.
+    /// The median.
     pub p50: u64,
-    /// One in ten is above.
+    /// The 90th percentile.
     pub p90: u64,
-    /// One in a hundred is above.
+    /// The 99th percentile.
     pub p99: u64,
-    /// One in a thousand is above.
+    /// The 99.9th percentile.
     pub p99_9: u64,
 }
 
@@ -144,19 +145,19 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Several histograms, one line each.
+/// Displays several histograms, one per line.
 #[derive(Clone, Debug, Default)]
 pub struct AsciiChart {
     series: Vec<(String, PercentileStats)>,
 }
 
 impl AsciiChart {
-    /// None yet.
+    /// Creates an empty chart.
     pub const fn new() -> Self {
         Self { series: Vec::new() }
     }
 
-    /// With one more.
+    /// Adds a named histogram.
     #[must_use]
     pub fn add(mut self, name: &str, histogram: Histogram) -> Self {
         self.series.push((name.to_owned(), histogram.percentile_stats()));
@@ -175,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_middle_of_a_bucket_is_in_it_and_near_its_values() {
+    fn bucket_midpoint_is_close_to_its_values() {
         let values = (0..5_000).chain((0..64).flat_map(|bit| [1 << bit, (1 << bit) - 1, u64::MAX >> bit]));
         for value in values {
             let middle = middle(bucket(value));
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_in_order_and_an_empty_one_has_none() {
+    fn percentiles_are_ordered_and_handle_an_empty_histogram() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!((histogram.total(), histogram.percentile(0.5)), (0, 0));
         (0..10_000).for_each(|value| histogram.record(value));

@@ -1,6 +1,6 @@
-//! Stands in for the package of this name, which openraft depends on: the part of its interface that openraft uses.
+//! Replacement for the `display-more` crate, limited to the API that openraft uses.
 //!
-//! The original shows times as well. For these it brings the time zones of the world, and 14 crates to compile.
+//! The original also formats timestamps, which pulls in the time zone database and 14 more crates.
 //!
 //! ```
 //! use display_more::{DisplayOptionExt as _, DisplaySliceExt as _};
@@ -12,12 +12,12 @@
 use std::collections::BTreeSet;
 use std::fmt::{Display, from_fn};
 
-/// Of longer lists, only so many are shown.
+/// Default maximum number of list items to display.
 const SHOWN_MAX: usize = 5;
 
-/// Shows a value, or `None`.
+/// Displays an `Option` as its value or as `None`.
 pub trait DisplayOptionExt {
-    /// As text.
+    /// Returns a value that implements `Display`.
     fn display(&self) -> impl Display;
 }
 
@@ -30,9 +30,9 @@ impl<T: Display> DisplayOptionExt for Option<T> {
     }
 }
 
-/// Shows a value or an error, and which of them it is.
+/// Displays a `Result` as `Ok(…)` or `Err(…)`.
 pub trait DisplayResultExt {
-    /// As text.
+    /// Returns a value that implements `Display`.
     fn display(&self) -> impl Display;
 }
 
@@ -45,14 +45,14 @@ impl<T: Display, E: Display> DisplayResultExt for Result<T, E> {
     }
 }
 
-/// Shows a list.
+/// Displays a slice, abbreviated if it is long.
 pub trait DisplaySliceExt {
-    /// The first ones and the last one, five at most.
+    /// Displays at most five items: the first ones and the last.
     fn display(&self) -> impl Display {
         self.display_n(SHOWN_MAX)
     }
 
-    /// The same with another number, from 1.
+    /// Like [`display`](Self::display), with a custom limit of at least 1.
     fn display_n(&self, shown_max: usize) -> impl Display;
 }
 
@@ -62,9 +62,9 @@ impl<T: Display> DisplaySliceExt for [T] {
     }
 }
 
-/// Shows a set.
+/// Displays a set, abbreviated if it is large.
 pub trait DisplayBTreeSetExt {
-    /// The first ones and the last one, five at most.
+    /// Displays at most five items: the first ones and the last.
     fn display(&self) -> impl Display;
 }
 
@@ -95,14 +95,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_of_a_short_list_is_shown_and_both_ends_of_a_long_one() {
+    fn long_lists_are_abbreviated() {
         let shown = |count: u8, shown_max| (1..=count).collect::<Vec<_>>().display_n(shown_max).to_string();
         assert_eq!([shown(0, 3), shown(3, 3), shown(9, 3)], ["[]", "[1,2,3]", "[1,2,..,9]"]);
         assert_eq!(BTreeSet::from([2, 1]).display().to_string(), "[1,2]");
     }
 
     #[test]
-    fn what_is_missing_or_failed_says_so() {
+    fn none_and_err_are_displayed() {
         let none: Option<u8> = None;
         let failed: Result<u8, &str> = Err("full");
         assert_eq!(

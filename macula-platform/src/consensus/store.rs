@@ -1,16 +1,14 @@
-//! Where a group's log, vote and state outlive the process.
+//! Durable storage for the Raft log, vote and snapshot of each group.
 //!
 //! ```text
-//!   raft log, vote ──┐                          ┌── RedbStore    a journal and tables, one writer thread for all groups
-//!   objects' image ──┼─▶ Batch ─▶ LogStore ─────┤
-//!   entries of logs ─┘                          └── MemoryStore  for tests: forgets what was not synced
+//!   Raft log, vote ───┐                       ┌── RedbStore    on disk, one writer thread for all groups
+//!   snapshot ─────────┼─▶ Batch ─▶ LogStore ──┤
+//!   application logs ─┘                       └── MemoryStore  for tests, simulates power loss
 //! ```
 //!
-//! Everything is written in [`Batch`]es, and the batches of a store take effect in the order in which they were given to it,
-//! whichever group they are of. What is not durable yet may not be readable yet either: who needs that keeps it itself.
+//! All writes are submitted as [`Batch`]es, which take effect in submission order across all groups. A batch
+//! may not be readable until it is durable, so a caller that needs the data earlier must cache it.
 
-mod aside;
-mod doubt;
 mod file;
 mod file_watch;
 mod frame;
@@ -26,8 +24,10 @@ mod quiet;
 mod record;
 mod redb;
 mod region;
+mod replacement;
 mod reserve;
 mod runs;
+mod staleness;
 mod stamp;
 mod tables;
 mod writer;
@@ -42,8 +42,9 @@ use bytes::Bytes;
 pub use self::memory::{MemoryFaults, MemoryStore};
 pub use self::metrics::StoreMetrics;
 pub use self::redb::{RedbStore, StoreOptions};
+use crate::storage::{FREE_SPACE_HINT, is_out_of_space};
 
-/// A Raft group, in all the world: drawn by whoever founds it.
+/// Globally unique id of a Raft group, chosen at random by the node that founds it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u128);
 
@@ -59,50 +60,50 @@ impl fmt::Debug for GroupId {
     }
 }
 
-/// A value that is kept once a group.
+/// Key of a value that is stored once per group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Slot {
-    /// Whom this node voted for (Raft §5.2).
+    /// This node's vote (Raft §5.2).
     Vote = 0,
-    /// Up to where the log is known to be committed.
+    /// The last log entry known to be committed.
     Committed = 1,
-    /// Up to where the log was given up, as its entries are part of the image.
+    /// The last log entry that was purged because the snapshot covers it.
     Purged = 2,
-    /// The objects as they were after some entry of the log.
+    /// Snapshot of the replicated objects as of some log entry.
     Image = 3,
-    /// How this node takes part in the group.
+    /// This node's membership record for the group.
     Part = 4,
 }
 
-/// One change to what is kept for a group.
+/// A single change to a group's stored data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Replaces a value.
+    /// Replaces the value of a slot.
     Set(Slot, Bytes),
-    /// Adds an entry to the Raft log, behind the last.
+    /// Appends an entry to the Raft log at the given index.
     Append(u64, Bytes),
-    /// Removes the entries of the Raft log from this one on.
+    /// Removes the Raft log entries from the given index on.
     Truncate(u64),
-    /// Removes the entries of the Raft log up to and including this one.
+    /// Removes the Raft log entries up to and including the given index.
     Purge(u64),
-    /// Keeps an entry of an application's log.
+    /// Stores an entry of an application log.
     LogPut {
-        /// Which log.
+        /// Id of the log.
         log: u128,
-        /// Where in it.
+        /// Offset of the entry in the log.
         offset: u64,
-        /// The entry.
+        /// Content of the entry.
         entry: Bytes,
     },
-    /// Removes an application's log below an offset; all of it below `u64::MAX`.
+    /// Removes the entries of an application log below an offset. `u64::MAX` removes the whole log.
     LogTrim {
-        /// Which log.
+        /// Id of the log.
         log: u128,
-        /// The first offset that stays.
+        /// First offset to retain.
         below: u64,
     },
-    /// Removes everything of the group.
+    /// Removes all data of the group.
     Forget,
 }
 
@@ -119,23 +120,26 @@ impl Write {
     }
 }
 
-/// Told once, from any thread, when a batch is on the disk or never will be. It must not wait, and not ask the store.
+/// Callback that is invoked once, when a batch has become durable or has failed.
+///
+/// It may run on any thread, and must neither block nor call into the store.
 pub type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
-/// Changes to one group that take effect together.
+/// Changes to one group that are applied atomically.
 pub struct Batch {
-    /// Which group.
+    /// The group that the changes belong to.
     pub group: GroupId,
-    /// What changes, in this order.
+    /// The changes, in the order in which they are applied.
     pub writes: Vec<Write>,
-    /// Whether it is to be on the disk as soon as possible. Else it is written along with a later one, or after a short while.
+    /// Whether to sync the batch as soon as possible. Otherwise it is written with a later batch, or after a
+    /// short delay.
     pub urgent: bool,
-    /// Told when the batch, and with it every batch before, is on the disk.
+    /// Called when this batch and all earlier ones are durable.
     pub done: Option<Done>,
 }
 
 impl Batch {
-    /// About how many bytes it takes while it waits to be written.
+    /// Estimates the memory that the batch occupies while it is queued.
     fn bytes(&self) -> usize {
         self.writes.iter().map(Write::bytes).sum()
     }
@@ -148,39 +152,41 @@ impl fmt::Debug for Batch {
     }
 }
 
-/// Why something could not be kept or read. After [`Failed`](Self::Failed) a store takes no more writes: what a disk does
-/// after a failed fsync is anybody's guess, so each group has to stop taking part, and [begin](LogStore::begin) again from
-/// what is on the disk.
+/// An error from reading or writing a [`LogStore`].
+///
+/// After a write returns [`Failed`](Self::Failed), the store rejects further writes, because the state of a
+/// file is undefined after a failed fsync. Each group must then stop and [restart](LogStore::begin) from the
+/// data on disk.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// The file cannot be opened: it is another process's, or not readable.
-    #[error("{path} cannot be opened: {cause}{}", advice(.cause))]
+    /// A file cannot be opened, for example because it is unreadable or locked by another process.
+    #[error("{path} cannot be opened: {cause}{}", full_disk_hint(.cause))]
     Open {
-        /// The file's path.
+        /// Path of the file.
         path: String,
-        /// Why it cannot be opened.
+        /// The underlying error.
         cause: String,
     },
-    /// Writing or reading failed.
-    #[error("the store failed: {}{}", .0, advice(.0))]
+    /// A read or write failed.
+    #[error("the store failed: {}{}", .0, full_disk_hint(.0))]
     Failed(Arc<str>),
-    /// What was read is not what was written.
+    /// Stored data is corrupt or missing.
     #[error("the store is damaged: {0}")]
     Damaged(Arc<str>),
-    /// A file of the store was deleted or replaced under it.
+    /// One of the store's files was deleted or replaced while it was open.
     #[error(
-        "{path} was deleted, moved or replaced while the node was running. Restart the node: until then it stores nothing and votes in \
-         no group"
+        "{path} was deleted, moved or replaced while the node was running. Restart the node: until then it \
+        cannot store data or vote in any group"
     )]
     Displaced {
-        /// The file's path.
+        /// Path of the file.
         path: String,
     },
-    /// What is kept may be older than what was acknowledged, see [`LogStore::doubt`].
+    /// The stored data may lack acknowledged writes. See [`LogStore::doubt`].
     #[error("{0}")]
     Doubted(Arc<str>),
-    /// What was kept cannot be read any more: why, and the way out.
+    /// The stored data is permanently unreadable. The message gives the cause and how to recover.
     #[error("{0}")]
     Lost(Arc<str>),
     /// The store was closed.
@@ -189,38 +195,34 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Whether there is no room on the disk.
+    /// Returns whether the error was caused by a full disk.
     pub fn is_full(&self) -> bool {
         match self {
-            Self::Open { cause, .. } => !advice(cause).is_empty(),
-            Self::Failed(cause) => !advice(cause).is_empty(),
+            Self::Open { cause, .. } => !full_disk_hint(cause).is_empty(),
+            Self::Failed(cause) => !full_disk_hint(cause).is_empty(),
             Self::Damaged(_) | Self::Displaced { .. } | Self::Doubted(_) | Self::Lost(_) | Self::Closed => {
                 false
             }
         }
     }
 
-    /// Whether something that was kept is damaged or gone for good, as far as one can tell. A full disk, or missing rights, are not that.
+    /// Returns whether stored data appears to be permanently damaged or lost. A full disk or missing
+    /// permissions do not count.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             Self::Damaged(_) => true,
-            Self::Open { cause, .. } => aside::tells_damage(cause),
-            Self::Failed(cause) => aside::tells_damage(cause),
+            Self::Open { cause, .. } => replacement::indicates_damage(cause),
+            Self::Failed(cause) => replacement::indicates_damage(cause),
             Self::Displaced { .. } | Self::Doubted(_) | Self::Lost(_) | Self::Closed => false,
         }
     }
 }
 
-/// What helps, if the system says that there is no room.
-fn advice(cause: &str) -> &'static str {
-    use std::io::{Error, ErrorKind};
+/// Returns a hint to append to `cause` if it reports a full disk, and an empty string otherwise.
+fn full_disk_hint(cause: &str) -> &'static str {
     let code = cause.split_once("(os error ").and_then(|(_, code)| code.split_once(')'));
-    match code.and_then(|(code, _)| code.parse().ok()).map(|code| Error::from_raw_os_error(code).kind()) {
-        Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-            ": free some space on that disk, and the node continues by itself"
-        }
-        _ => "",
-    }
+    let error = code.and_then(|(code, _)| code.parse().ok()).map(std::io::Error::from_raw_os_error);
+    if error.is_some_and(|error| is_out_of_space(&error)) { FREE_SPACE_HINT } else { "" }
 }
 
 impl From<StoreError> for std::io::Error {
@@ -229,108 +231,125 @@ impl From<StoreError> for std::io::Error {
     }
 }
 
-/// Entries of a log with their numbers, or why they cannot be read.
+/// Result of reading a range of log entries, each paired with its index.
 pub(crate) type Entries = Result<Vec<(u64, Bytes)>, StoreError>;
 
-/// Bytes that are kept for Raft groups.
+/// Persistent storage for Raft groups.
 ///
 /// # Guarantees
-/// - What a batch's [`done`](Batch::done) was told is on the disk survives the process and a loss of power.
-/// - Of a batch, all or nothing is kept; and of all batches, a first part.
-/// - A value that was damaged on the disk is an error when it is read, never another value.
+/// - Once a batch's [`done`](Batch::done) callback reports success, the batch survives a crash or power loss.
+/// - Each batch is atomic, and the batches that survive are a prefix of those submitted.
+/// - Reading a value that was corrupted on disk returns an error, never a different value.
 pub trait LogStore: Send + Sync + 'static {
-    /// A group begins again with what is kept of it: nothing of it runs that relies on what it wrote before. After a failure the
-    /// store may then be opened anew, which it is for this group alone: others are refused until they begin again as well,
-    /// as batches may be missing that they believe to be kept.
+    /// Starts or restarts a group from its stored data.
+    ///
+    /// The caller guarantees that no running task of the group relies on earlier writes. If the store has
+    /// failed, this may reopen it. Other groups are then rejected until they also call `begin`, because
+    /// batches that they submitted may have been lost.
     ///
     /// # Errors
-    /// [`StoreError::Open`]: the cause of the failure is still there.
+    /// [`StoreError::Open`] if the cause of the failure persists.
     fn begin(&self, group: GroupId) -> Result<(), StoreError>;
 
-    /// Why it takes nothing any more until a group begins again, if that is so. A member that has nothing to write learns of it here.
+    /// Returns the error that stops the store from accepting writes until a group calls
+    /// [`begin`](Self::begin).
+    ///
+    /// This lets an idle member notice a failure without writing.
     fn failure(&self) -> Option<StoreError> {
         None
     }
 
-    /// Why what is kept of a group may be older than what was acknowledged, if that may be: who takes part with it might take that back.
+    /// Returns the reason to suspect that a group's data is stale, such as a restored backup.
+    ///
+    /// A member that votes with stale data could lose entries that it has acknowledged.
     fn doubt(&self, _group: GroupId) -> Option<Arc<str>> {
         None
     }
 
-    /// Whether a member asks others for something newer of it than what is kept. Only tests that plant a bug do without.
+    /// Returns whether members should check their stored state against their peers. Only tests that inject a
+    /// bug return `false`.
     fn is_questioned(&self) -> bool {
         true
     }
 
-    /// There is nothing newer of a group than what is kept: it is doubted no more.
+    /// Records that a group's data is up to date, which clears its [`doubt`](Self::doubt).
     ///
     /// # Errors
-    /// [`StoreError::Failed`].
+    /// [`StoreError::Failed`] if the change cannot be written.
     fn trust(&self, _group: GroupId) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// Its file, for whoever has to look at it: all files that belong to it begin with that name.
+    /// Returns the path of the main file, for messages to operators. It is a prefix of the paths of all the
+    /// store's files.
     fn path(&self) -> Option<&Path> {
         None
     }
 
-    /// What was found to be damaged of a group when it was read, though the rest may be whole.
+    /// Returns the corruption that a read of this group has found, if any. The remaining data may be intact.
     fn damage(&self, _group: GroupId) -> Option<StoreError> {
         None
     }
 
-    /// Begins anew with these [parts](Slot::Part) and nothing else: for a member that cannot read what it kept, and that its group goes on
-    /// without. What was there is put aside, and never removed. Returns where it is.
+    /// Replaces the store with a new one that contains only the given [`Slot::Part`] records.
+    ///
+    /// This is for a member whose data is unreadable and whose group has continued without it. The old files
+    /// are renamed, never deleted. Returns their new location.
     ///
     /// # Errors
-    /// [`StoreError::Lost`]: something is there since an earlier time, and nothing has changed. Others: it can be tried again.
+    /// [`StoreError::Lost`] if files from an earlier replacement are in the way, in which case nothing has
+    /// changed. Other errors can be retried.
     fn replace(&self, _parts: Vec<(GroupId, Bytes)>) -> Result<String, StoreError> {
         Err(StoreError::Closed)
     }
 
-    /// Whether the disk is full: then it takes what is needed to read and shorten logs, to hold locks and to elect somebody, and no more entries
-    /// of logs should come.
+    /// Returns whether the disk is full.
+    ///
+    /// The store still accepts the writes needed to read and trim logs, hold locks and run elections, but the
+    /// caller should stop appending to application logs.
     fn is_disk_full(&self) -> bool {
         false
     }
 
-    /// Waits while nothing can be read, as a full disk gets back what was removed.
+    /// Waits until the store is readable. Reads are suspended while the file is compacted on a full disk.
     fn readable(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 
-    /// Waits while too much is waiting to be written. Whoever brings something into a group asks before: its engine cannot wait, as
-    /// it has to say all the while that it is there.
+    /// Waits until the write queue is below its limit.
+    ///
+    /// Callers await this before proposing a command. The Raft engine itself cannot wait, because it must
+    /// keep sending heartbeats.
     fn room(&self) -> impl Future<Output = ()> + Send;
 
-    /// Writes what waits, and takes nothing more.
+    /// Flushes queued batches and rejects further ones.
     fn end(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 
-    /// Takes a batch, to write it soon.
+    /// Queues a batch for writing.
     ///
     /// # Errors
-    /// [`StoreError::Failed`] once a write has failed, [`StoreError::Closed`].
+    /// [`StoreError::Failed`] after an earlier write has failed, or [`StoreError::Closed`].
     fn write(&self, batch: Batch) -> Result<(), StoreError>;
 
-    /// A group's value; `None` if it was never set.
+    /// Returns the value of a slot, or `None` if it was never set.
     ///
     /// # Errors
-    /// [`StoreError::Failed`], [`StoreError::Damaged`].
+    /// [`StoreError::Failed`] or [`StoreError::Damaged`] if it cannot be read.
     fn slot(&self, group: GroupId, slot: Slot) -> Result<Option<Bytes>, StoreError>;
 
-    /// The first and the last index of the Raft log, `None` if it is empty.
+    /// Returns the first and last index of the Raft log, or `None` if it is empty.
     ///
     /// # Errors
-    /// [`StoreError::Failed`].
+    /// [`StoreError::Failed`] if the log cannot be read.
     fn bounds(&self, group: GroupId) -> Result<Option<(u64, u64)>, StoreError>;
 
-    /// Entries of the Raft log from `from` to below `end`, as many as fit `bytes_max`, but one at least.
+    /// Returns the Raft log entries in `from..end` that fit in `bytes_max`. The first entry is returned even
+    /// if it is larger.
     ///
     /// # Errors
-    /// [`StoreError::Failed`], [`StoreError::Damaged`].
+    /// [`StoreError::Failed`] or [`StoreError::Damaged`] if they cannot be read.
     fn entries(
         &self,
         group: GroupId,
@@ -339,10 +358,10 @@ pub trait LogStore: Send + Sync + 'static {
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, StoreError>;
 
-    /// Entries of an application's log, as with [`entries`](Self::entries).
+    /// Like [`entries`](Self::entries), for an application log.
     ///
     /// # Errors
-    /// [`StoreError::Failed`], [`StoreError::Damaged`].
+    /// [`StoreError::Failed`] or [`StoreError::Damaged`] if they cannot be read.
     fn log_entries(
         &self,
         group: GroupId,
@@ -352,37 +371,35 @@ pub trait LogStore: Send + Sync + 'static {
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, StoreError>;
 
-    /// The logs of which entries are kept.
+    /// Returns the ids of the group's application logs that have entries.
     ///
     /// # Errors
-    /// [`StoreError::Failed`].
+    /// [`StoreError::Failed`] if they cannot be read.
     fn logs(&self, group: GroupId) -> Result<Vec<u128>, StoreError>;
 
-    /// The groups of which something is kept, with their [`Slot::Part`].
+    /// Returns all stored groups, each with its [`Slot::Part`] record.
     ///
     /// # Errors
-    /// [`StoreError::Failed`], [`StoreError::Damaged`].
+    /// [`StoreError::Failed`] or [`StoreError::Damaged`] if they cannot be read.
     fn groups(&self) -> Result<Vec<(GroupId, Bytes)>, StoreError>;
 }
 
-/// Writes a batch and waits until it is on the disk.
-///
-/// # Errors
-/// Why it is not.
+/// Writes an urgent batch and waits until it is durable.
 pub(crate) async fn write_durably(
     store: &impl LogStore,
     group: GroupId,
     writes: Vec<Write>,
 ) -> Result<(), StoreError> {
-    let (told, done) = tokio::sync::oneshot::channel();
-    let done_now: Done = Box::new(move |result| {
-        let _ = told.send(result);
+    let (sender, done) = tokio::sync::oneshot::channel();
+    let on_done: Done = Box::new(move |result| {
+        let _ = sender.send(result);
     });
-    store.write(Batch { group, writes, urgent: true, done: Some(done_now) })?;
+    store.write(Batch { group, writes, urgent: true, done: Some(on_done) })?;
     done.await.unwrap_or(Err(StoreError::Closed))
 }
 
-/// Reads for an engine, which an error would end: where nothing can be read for a while, once that is over.
+/// Runs `read`, and retries once the store is readable if it fails. A transient error would otherwise shut
+/// down the Raft engine.
 pub(crate) async fn read_for_engine<R>(
     store: &impl LogStore,
     read: impl Fn() -> Result<R, StoreError>,
@@ -394,7 +411,7 @@ pub(crate) async fn read_for_engine<R>(
     read()
 }
 
-/// As many entries as fit, but one at least.
+/// Collects entries up to `bytes_max` in total, always including the first.
 pub(crate) fn fitting(
     entries: impl Iterator<Item = Result<(u64, Bytes), StoreError>>,
     bytes_max: usize,

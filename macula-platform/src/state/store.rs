@@ -1,20 +1,20 @@
-//! Shared state on the disk: one redb file for all realms of a node.
+//! Persistence of shared state, in one redb file for all realms of a node.
 //!
 //! ```text
-//!   heads   realm, object          ──▶ its life, and a register, a counter, or what was seen of its rows
-//!   rows    realm, object, row     ──▶ what is in the row
+//!   heads   realm, object        ──▶ generation, and a register, a counter or the causal context of its rows
+//!   rows    realm, object, row   ──▶ content of the row
 //! ```
 //!
-//! Everything is in memory as well, and other nodes have copies. So an object that cannot be read is dropped, and a file that is damaged as a
-//! whole is put aside when a node starts, and written anew while it runs. What the system refuses is tried again: nothing here keeps a node
-//! from doing the rest of its work.
+//! All objects are also held in memory and replicated on other nodes. An unreadable object is therefore
+//! dropped, and a damaged file is quarantined at startup and rewritten in the background. Failed writes are
+//! retried, and no error here stops the node.
 //!
-//! The store holds some room on the disk, in a file of its own. It gives that up for changes that remove something: else a disk that is full of
-//! shared state would never get empty.
+//! The store reserves some disk space in a separate file and releases it for deletions. Otherwise, a disk
+//! that shared state has filled could never be emptied.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use bytes::Bytes;
 use macula_proto::Realm;
 use parking_lot::Mutex;
-use redb::{Builder, Database, Error, ReadableDatabase as _, TableDefinition};
+use redb::{Database, Error, ReadableDatabase as _, TableDefinition};
 
 use super::codec::{Decode, Encode, Garbage, Reader};
 use super::context::Context;
@@ -35,48 +35,43 @@ use super::rows::{Key, Row, Rows};
 use super::stamp::Stamp;
 #[cfg(test)]
 use crate::storage::disk::{Disk, TABLES};
-use crate::storage::{Ground, beside, ground_beside, sync_folder};
+use crate::storage::{
+    FREE_SPACE_HINT, ReservedSpace, commit_staged, discard_staged, is_damage, is_out_of_space, quarantine,
+    reserve_file_for, staging_path, verifying_builder,
+};
 
 const HEADS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("heads");
 const ROWS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("rows");
 
-/// What the database may keep in memory: all objects are there already.
-const CACHE_BYTES: usize = 4 << 20;
-
-/// So much room is held for changes that remove something, where the disk has several times as much.
+/// Size of the disk reserve. It is only taken if `SPARE_FREE_FACTOR` times that much space is free.
 const SPARE_BYTES: u64 = 1 << 20;
-const SPARE_PART: u64 = 4;
+const SPARE_FREE_FACTOR: u64 = 4;
 
-/// Where the file is made: it gets its name once it is whole.
-const NEW: &str = ".new";
+/// Maximum number of unreadable objects that are logged individually.
+const LOGGED_OBJECTS_MAX: usize = 100;
 
-/// Where a file goes that cannot be read. It takes the place of the one before.
-const DAMAGED: &str = ".damaged";
-
-/// Most objects that cannot be read and that the log names.
-const NAMED_MAX: usize = 100;
-
-/// What the disk has of a realm.
+/// The stored objects of one realm.
 #[derive(Debug, Default)]
 pub(crate) struct Loaded {
     pub(crate) objects: Vec<(ObjectId, Object)>,
-    /// Objects that are there and cannot be read, and why.
+    /// Objects that could not be decoded, each with the reason.
     pub(crate) damaged: BTreeMap<ObjectId, &'static str>,
-    /// Entries that belong to no object that has a name here. They stay: a later version may have written them.
+    /// Number of entries whose object id could not be decoded. They are left in place, since a later version
+    /// may have written them.
     unknown: usize,
 }
 
-/// What is written of an object.
+/// The pending changes of one object.
 #[derive(Debug)]
 pub(crate) struct Saved {
     pub(crate) id: ObjectId,
-    /// The first change that is not on the disk yet.
+    /// Number of the oldest unsaved change.
     pub(crate) since: SaveNumber,
-    /// Nothing stays of what was there.
+    /// Whether all stored rows of the object are deleted first.
     pub(crate) is_new: bool,
-    /// `None`: the object is gone.
+    /// `None` if the object was removed.
     pub(crate) head: Option<Head>,
-    /// Rows that are different; `None` for those that are gone.
+    /// Changed rows, with `None` for deleted ones.
     pub(crate) rows: Vec<(Key, Option<Bytes>)>,
 }
 
@@ -87,7 +82,7 @@ pub(crate) struct Head {
 }
 
 impl Saved {
-    /// About how many bytes it has.
+    /// Returns the approximate size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let row = |(key, row): &(Key, Option<Bytes>)| key.len() + row.as_ref().map_or(0, Bytes::len);
         let head = self.head.as_ref().map_or(0, |head| head.content.len());
@@ -95,65 +90,65 @@ impl Saved {
     }
 }
 
-/// Why shared state cannot be kept, or read.
+/// An error from reading or writing the shared state file.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{path}: {cause}{way_out}", path = path.display())]
+#[error("{path}: {cause}{hint}", path = path.display())]
 pub(crate) struct StateStoreError {
     path: PathBuf,
     cause: String,
-    way_out: &'static str,
+    hint: &'static str,
 }
 
-/// Where shared state outlives the process; nowhere, if there is no file.
+/// Storage for shared state: a file, or nothing if the state is only held in memory.
 #[derive(Debug, Default)]
-pub struct StateStore(Option<Home>);
+pub struct StateStore(Option<StateFile>);
 
-/// Opens the database; makes it if there is none.
-type Open = Box<dyn Fn(&Path) -> Result<Database, Error> + Send + Sync>;
+/// Opens the database, creating it if necessary.
+type OpenFn = Box<dyn Fn(&Path) -> Result<Database, Error> + Send + Sync>;
 
-struct Home {
+struct StateFile {
     path: PathBuf,
-    open: Open,
-    /// `None`: it is opened when it is needed next.
+    open: OpenFn,
+    /// `None` if the database must be opened before its next use.
     database: Mutex<Option<Database>>,
-    /// The number of the file that was opened or made last.
+    /// Inode number of the file that was last opened or created.
     file: Mutex<Option<u64>>,
-    /// What is to take its place, as far as it is written.
+    /// The replacement database, while it is being written.
     new: Mutex<Option<Database>>,
-    /// The file may lack something that was written to it.
+    /// Whether the file may lack data that was written to it.
     is_lost: AtomicBool,
-    /// The disk has no room for what was to be written last.
+    /// Whether the last write failed for lack of space.
     is_full: AtomicBool,
-    spare: Box<dyn Ground>,
+    spare: Box<dyn ReservedSpace>,
 }
 
 impl StateStore {
-    /// One that keeps nothing.
+    /// Creates a store that persists nothing.
     pub fn in_memory() -> Self {
         Self::default()
     }
 
-    /// In this file, which is opened or made when it is first read.
+    /// Creates a store backed by the file at `path`, which is opened or created on the first read.
     pub fn at(path: &Path) -> Self {
-        Self::opened_by(path, Box::new(open), Box::new(ground_beside(path, SPARE_BYTES)))
+        Self::opened_by(path, Box::new(open), Box::new(reserve_file_for(path, SPARE_BYTES)))
     }
 
-    fn opened_by(path: &Path, open: Open, spare: Box<dyn Ground>) -> Self {
+    fn opened_by(path: &Path, open: OpenFn, spare: Box<dyn ReservedSpace>) -> Self {
         let database = Mutex::default();
         let file = Mutex::default();
         let new = Mutex::default();
         let is_lost = AtomicBool::default();
         let is_full = AtomicBool::default();
-        Self(Some(Home { path: path.to_owned(), open, database, file, new, is_lost, is_full, spare }))
+        Self(Some(StateFile { path: path.to_owned(), open, database, file, new, is_lost, is_full, spare }))
     }
 
-    /// On a disk with faults, which outlives whoever uses it.
+    /// Creates a store on a simulated disk.
     #[cfg(test)]
     pub(crate) fn on_disk(disk: &Disk) -> Self {
         let file = disk.file(TABLES);
         let open = move |_: &Path| -> Result<Database, Error> {
             let is_new = redb::StorageBackend::len(&file)? == 0;
-            let database = builder().create_with_backend(file.clone())?;
+            let database = verifying_builder().create_with_backend(file.clone())?;
             if is_new {
                 write(&database, &[])?;
             }
@@ -162,96 +157,101 @@ impl StateStore {
         Self::opened_by(Path::new("disk"), Box::new(open), Box::new(disk.clone()))
     }
 
-    /// Whether it outlives the process.
+    /// Returns whether the store persists data across restarts.
     pub const fn is_durable(&self) -> bool {
         self.0.is_some()
     }
 
-    /// All objects of a realm. The log names those that cannot be read. If the file cannot be read at all, it is put aside.
+    /// Loads all objects of a realm, and logs those that are unreadable. A damaged file is quarantined.
     pub(crate) fn load(&self, realm: &Realm) -> Result<Loaded, StateStoreError> {
-        let Some(home) = &self.0 else { return Ok(Loaded::default()) };
-        let load = || home.with(|database| read(database, &prefix(realm)));
+        let Some(state_file) = &self.0 else { return Ok(Loaded::default()) };
+        let load = || state_file.with(|database| read(database, &prefix(realm)));
         let loaded = load().or_else(|cause| {
             if !is_damage(&cause) {
                 return Err(cause);
             }
-            let aside = beside(&home.path, DAMAGED);
-            fs::rename(&home.path, &aside)?;
+            let aside = quarantine(&state_file.path)?;
             tracing::error!(
-                file = %home.path.display(), aside = %aside.display(), %cause,
-                "shared state cannot be read, and was put aside; taking it over from other nodes"
+                file = %state_file.path.display(), aside = %aside.display(), %cause,
+                "cannot read the shared state file; it was set aside, and the state will be fetched from other nodes"
             );
-            // Perhaps of other realms that were read before.
-            home.is_lost.store(true, Relaxed);
+            // The file may also have held realms that were loaded earlier.
+            state_file.is_lost.store(true, Relaxed);
             load()
         });
-        loaded.inspect(|loaded| loaded.log(realm)).map_err(|cause| home.failed(&cause))
+        loaded.inspect(|loaded| loaded.log(realm)).map_err(|cause| state_file.failed(&cause))
     }
 
-    /// Writes what changed, all or nothing, and returns when it is on the disk. It blocks.
+    /// Writes the changes atomically. Blocks until they are on disk.
     pub(crate) fn save(&self, changes: &[(Realm, Vec<Saved>)]) -> Result<(), StateStoreError> {
-        let Some(home) = &self.0 else { return Ok(()) };
-        if home.is_displaced() {
-            home.is_lost.store(true, Relaxed);
-            return Err(home.failed(&Error::Io(ErrorKind::NotFound.into())));
+        let Some(state_file) = &self.0 else { return Ok(()) };
+        if state_file.is_displaced() {
+            state_file.is_lost.store(true, Relaxed);
+            return Err(state_file.failed(&Error::Io(ErrorKind::NotFound.into())));
         }
-        home.with(|database| write(database, changes)).map_err(|cause| home.refused(&cause))?;
-        if home.is_full.swap(false, Relaxed) {
-            home.shrink();
+        state_file
+            .with(|database| write(database, changes))
+            .map_err(|cause| state_file.write_failed(&cause))?;
+        if state_file.is_full.swap(false, Relaxed) {
+            state_file.shrink();
         }
-        home.hold_spare();
+        state_file.refill_spare();
         Ok(())
     }
 
-    /// The same for changes that leave less than there was: for these there is some room on a full disk, too.
+    /// Like [`save`](Self::save), for changes that only remove data. On a full disk, these may use the
+    /// reserve.
     pub(crate) fn save_removals(&self, changes: &[(Realm, Vec<Saved>)]) -> Result<(), StateStoreError> {
-        let Some(home) = self.0.as_ref().filter(|home| !home.is_displaced()) else {
+        let Some(state_file) = self.0.as_ref().filter(|state_file| !state_file.is_displaced()) else {
             return self.save(changes);
         };
-        let save = || home.with(|database| write(database, changes));
-        let saved = save().or_else(|cause| match is_full(&cause) && home.give_spare() {
+        let save = || state_file.with(|database| write(database, changes));
+        let saved = save().or_else(|cause| match is_full(&cause) && state_file.release_spare() {
             true => save(),
             false => Err(cause),
         });
-        saved.map_err(|cause| home.refused(&cause))
+        saved.map_err(|cause| state_file.write_failed(&cause))
     }
 
-    /// Whether there was no room for the last changes.
+    /// Returns whether the last write failed for lack of space.
     pub(crate) fn is_full(&self) -> bool {
-        self.0.as_ref().is_some_and(|home| home.is_full.load(Relaxed))
+        self.0.as_ref().is_some_and(|state_file| state_file.is_full.load(Relaxed))
     }
 
-    /// Closes the file. It blocks.
+    /// Closes the file. Blocks on disk I/O.
     pub(crate) fn close(&self) {
-        if let Some(home) = &self.0 {
-            *home.database.lock() = None;
-            if home.new.lock().take().is_some() {
-                discard(&home.path);
+        if let Some(state_file) = &self.0 {
+            *state_file.database.lock() = None;
+            if state_file.new.lock().take().is_some() {
+                discard_staged(&state_file.path);
             }
         }
     }
 
-    /// Whether the file may lack something that was written to it: then [`replace`](Self::replace) it.
+    /// Returns whether the file may lack data that was written to it, in which case the caller must
+    /// [`replace`](Self::replace) it.
     pub(crate) fn is_lost(&self) -> bool {
-        self.0.as_ref().is_some_and(|home| home.is_lost.load(Relaxed))
+        self.0.as_ref().is_some_and(|state_file| state_file.is_lost.load(Relaxed))
     }
 
-    /// Writes a part of everything into a new file, which takes the place of the one that is there after the last part. It blocks. After a
-    /// failure, the next part is the first one of another file.
+    /// Writes one part of the complete state to a new file, which replaces the current one after the last
+    /// part.
+    ///
+    /// After an error, the next call starts another file. Blocks on disk I/O.
     pub(crate) fn replace(&self, part: &[(Realm, Vec<Saved>)], is_last: bool) -> Result<(), StateStoreError> {
-        let Some(home) = &self.0 else { return Ok(()) };
-        *home.database.lock() = None;
-        home.add_to_new(part, is_last).map_err(|cause| {
-            discard(&home.path);
-            home.failed(&cause)
+        let Some(state_file) = &self.0 else { return Ok(()) };
+        *state_file.database.lock() = None;
+        state_file.add_to_new(part, is_last).map_err(|cause| {
+            discard_staged(&state_file.path);
+            state_file.failed(&cause)
         })
     }
 }
 
 impl Loaded {
-    /// Leaves out an object of which something cannot be read: without some of its rows, it would have the others removed everywhere. `key`
-    /// begins with its name.
-    fn leave_out(&mut self, key: &[u8], Garbage(cause): Garbage) {
+    /// Marks the object whose id is the prefix of `key` as damaged. It must be dropped entirely, because its
+    /// missing rows would otherwise replicate as deletions.
+    fn mark_damaged(&mut self, key: &[u8], Garbage(cause): Garbage) {
         match ObjectId::decode(&mut Reader(Bytes::copy_from_slice(key))) {
             Ok(id) => _ = self.damaged.entry(id).or_insert(cause),
             Err(_) => self.unknown += 1,
@@ -259,32 +259,33 @@ impl Loaded {
     }
 
     fn log(&self, realm: &Realm) {
-        for (object, cause) in self.damaged.iter().take(NAMED_MAX) {
+        for (object, cause) in self.damaged.iter().take(LOGGED_OBJECTS_MAX) {
             tracing::error!(
                 %realm, %object, cause,
-                "this node's disk has a shared object that cannot be read: dropped it there; it comes back if another node has it"
+                "dropped an unreadable shared object from this node's disk; it will be restored if another node has it"
             );
         }
-        let more = self.damaged.len().saturating_sub(NAMED_MAX);
+        let more = self.damaged.len().saturating_sub(LOGGED_OBJECTS_MAX);
         if more > 0 {
-            tracing::error!(%realm, more, "dropped more shared objects that cannot be read");
+            tracing::error!(%realm, more, "dropped further unreadable shared objects");
         }
         if self.unknown > 0 {
             let entries = self.unknown;
-            tracing::warn!(%realm, entries, "left entries on the disk that belong to no kind of shared object known here");
+            tracing::warn!(%realm, entries, "ignored stored entries of an unknown kind of shared object");
         }
     }
 }
 
-impl Home {
-    /// Has the database used. After a failure it is opened anew: it refuses everything then.
+impl StateFile {
+    /// Runs `act` on the database, opening it if necessary. An error closes it, because redb rejects all
+    /// operations after a failure.
     fn with<R>(&self, act: impl FnOnce(&mut Database) -> Result<R, Error>) -> Result<R, Error> {
         let mut database = self.database.lock();
         let mut open = match database.take() {
             Some(open) => open,
             None => {
                 let open = (self.open)(&self.path)?;
-                *self.file.lock() = file_number(&self.path);
+                *self.file.lock() = inode(&self.path);
                 open
             }
         };
@@ -297,143 +298,116 @@ impl Home {
         let mut new = self.new.lock();
         let database = match new.take() {
             Some(begun) => begun,
-            None => begin(&self.path)?,
+            None => create_staged(&self.path)?,
         };
         write(&database, part)?;
         if !is_last {
             *new = Some(database);
             return Ok(());
         }
-        finish(&self.path, database)?;
-        *self.file.lock() = file_number(&self.path);
+        install_staged(&self.path, database)?;
+        *self.file.lock() = inode(&self.path);
         self.is_lost.store(false, Relaxed);
         Ok(())
     }
 
-    /// Whether the file was deleted, moved or replaced since it was opened.
+    /// Returns whether the file was deleted, moved or replaced since it was opened.
     fn is_displaced(&self) -> bool {
-        self.file.lock().is_some_and(|file| file_number(&self.path) != Some(file))
+        self.file.lock().is_some_and(|file| inode(&self.path) != Some(file))
     }
 
-    /// Changes could not be written.
-    fn refused(&self, cause: &Error) -> StateStoreError {
-        // What is refused for lack of room was not written. After other failures the system may take for written what is on no disk.
+    /// Records a failed write and returns its error.
+    fn write_failed(&self, cause: &Error) -> StateStoreError {
+        // A full disk rejects the write cleanly. After other failures, the kernel may report data as written
+        // that never reached the disk.
         let what = if is_full(cause) { &self.is_full } else { &self.is_lost };
         what.store(true, Relaxed);
         self.failed(cause)
     }
 
-    /// Gives back to the disk what was removed.
+    /// Compacts the file to return the space of deleted data to the disk.
     fn shrink(&self) {
         if let Err(cause) = self.with(|database| Ok(database.compact()?)) {
-            tracing::debug!(%cause, "the file of shared state could not be compacted");
+            tracing::debug!(%cause, "failed to compact the shared state file");
         }
     }
 
-    /// Holds room for changes that remove something, if there is enough for others, too.
-    fn hold_spare(&self) {
+    /// Refills the reserve, if that leaves enough free space for other files.
+    fn refill_spare(&self) {
         let wanted = self.spare.wanted();
         if self.spare.held() < wanted
-            && self.spare.free().is_ok_and(|free| free / SPARE_PART >= wanted)
+            && self.spare.free().is_ok_and(|free| free / SPARE_FREE_FACTOR >= wanted)
             && let Err(cause) = self.spare.hold(wanted)
         {
-            tracing::debug!(%cause, "no room is held for removing shared state from a full disk");
+            tracing::debug!(%cause, "failed to reserve disk space for deleting shared state");
         }
     }
 
-    /// Gives it up; `false` if there is none.
-    fn give_spare(&self) -> bool {
+    /// Releases the reserve. Returns `false` if there was none.
+    fn release_spare(&self) -> bool {
         self.spare.held() > 0 && self.spare.hold(0).is_ok()
     }
 
     fn failed(&self, cause: &Error) -> StateStoreError {
         let kind = if let Error::Io(cause) = cause { Some(cause.kind()) } else { None };
-        let way_out = match kind {
-            _ if is_full(cause) => ": free some space on that disk, and the node continues by itself",
+        let hint = match kind {
+            _ if is_full(cause) => FREE_SPACE_HINT,
             Some(ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) => {
-                ": have the node's user read and write it, and the node continues by itself"
+                ": give the node's user read and write access to it, and the node continues by itself"
             }
             _ => "",
         };
-        StateStoreError { path: self.path.clone(), cause: cause.to_string(), way_out }
+        StateStoreError { path: self.path.clone(), cause: cause.to_string(), hint }
     }
 }
 
-impl std::fmt::Debug for Home {
+impl std::fmt::Debug for StateFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Home({})", self.path.display())
+        write!(f, "StateFile({})", self.path.display())
     }
 }
 
-fn file_number(path: &Path) -> Option<u64> {
+fn inode(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|file| file.ino())
 }
 
 fn is_full(cause: &Error) -> bool {
-    let is_full =
-        |cause: &io::Error| matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-    matches!(cause, Error::Io(cause) if is_full(cause))
-}
-
-/// Whether it cannot be read, however often it is tried.
-fn is_damage(cause: &Error) -> bool {
-    /// A disk that has lost a sector.
-    const EIO: i32 = 5;
-    match cause {
-        // What is no database, or was cut short, has no number of the system's.
-        Error::Io(cause) => cause.raw_os_error().is_none_or(|number| number == EIO),
-        other => {
-            !matches!(other, Error::DatabaseAlreadyOpen | Error::LockProtocolMismatch | Error::DatabaseClosed)
-        }
-    }
-}
-
-fn builder() -> Builder {
-    let mut builder = Builder::new();
-    // All of it is read anyway, so this finds what a disk has damaged, and spares each commit a second sync.
-    builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
-    builder
+    matches!(cause, Error::Io(cause) if is_out_of_space(cause))
 }
 
 fn open(path: &Path) -> Result<Database, Error> {
     if !fs::exists(path)? {
-        let made = begin(path).and_then(|new| finish(path, new));
-        made.inspect_err(|_| discard(path))?;
+        let made = create_staged(path).and_then(|new| install_staged(path, new));
+        made.inspect_err(|_| discard_staged(path))?;
     }
-    Ok(builder().open(path)?)
+    Ok(verifying_builder().open(path)?)
 }
 
-/// Makes a file that has no name yet, and nothing in it.
-fn begin(path: &Path) -> Result<Database, Error> {
-    let new = beside(path, NEW);
-    // An earlier try may have left something.
+/// Creates an empty database under the staging name.
+fn create_staged(path: &Path) -> Result<Database, Error> {
+    let new = staging_path(path);
+    // Remove leftovers of an earlier attempt.
     if fs::exists(&new)? {
         fs::remove_file(&new)?;
     }
-    let database = builder().create(&new)?;
+    let database = verifying_builder().create(&new)?;
     macula_transport::file::adopt(&new);
     write(&database, &[])?;
     Ok(database)
 }
 
-/// Gives it its name.
-fn finish(path: &Path, new: Database) -> Result<(), Error> {
+/// Closes the staged database and renames it to `path`.
+fn install_staged(path: &Path, new: Database) -> Result<(), Error> {
     new.close()?;
-    fs::rename(beside(path, NEW), path)?;
-    Ok(sync_folder(path)?)
-}
-
-/// Removes one that gets no name: it takes room that others need.
-fn discard(path: &Path) {
-    let _ = fs::remove_file(beside(path, NEW));
+    Ok(commit_staged(path)?)
 }
 
 fn prefix(realm: &Realm) -> Vec<u8> {
     Bytes::copy_from_slice(realm.as_str().as_bytes()).to_bytes().into()
 }
 
-/// All keys that begin so.
-fn under(prefix: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+/// Returns the range of all keys that start with `prefix`.
+fn prefix_range(prefix: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
     let mut end = prefix.to_vec();
     while end.last() == Some(&u8::MAX) {
         end.pop();
@@ -455,7 +429,7 @@ fn write(database: &Database, changes: &[(Realm, Vec<Saved>)]) -> Result<(), Err
                 let mut key = realm.clone();
                 id.encode(&mut key);
                 if *is_new {
-                    let (from, until) = under(&key);
+                    let (from, until) = prefix_range(&key);
                     let range = (from.as_ref().map(Vec::as_slice), until.as_ref().map(Vec::as_slice));
                     rows.retain_in::<&[u8], _>(range, |_, _| false)?;
                 }
@@ -481,12 +455,12 @@ fn write(database: &Database, changes: &[(Realm, Vec<Saved>)]) -> Result<(), Err
     Ok(())
 }
 
-/// The objects of a realm: those of both tables are in the same order.
+/// Reads the objects of a realm by merging the two tables, which are sorted in the same order.
 fn read(database: &Database, realm: &[u8]) -> Result<Loaded, Error> {
     let transaction = database.begin_read()?;
     let heads = transaction.open_table(HEADS)?;
     let rows = transaction.open_table(ROWS)?;
-    let (from, until) = under(realm);
+    let (from, until) = prefix_range(realm);
     let range = (from.as_ref().map(Vec::as_slice), until.as_ref().map(Vec::as_slice));
     let mut rows = rows.range::<&[u8]>(range)?;
     let mut next_row = || match rows.next() {
@@ -505,24 +479,24 @@ fn read(database: &Database, realm: &[u8]) -> Result<Loaded, Error> {
         while let Some((at, value)) = row.take_if(|(at, _)| at.as_slice() < key || at.starts_with(key)) {
             match at.strip_prefix(key) {
                 Some(row) => own.push((Bytes::copy_from_slice(row), value)),
-                None => loaded.leave_out(&at[realm.len()..], HEADLESS),
+                None => loaded.mark_damaged(&at[realm.len()..], HEADLESS),
             }
             row = next_row()?;
         }
         let id = &key[realm.len()..];
         match read_object(id, head.value(), own) {
             Ok(object) => loaded.objects.push(object),
-            Err(cause) => loaded.leave_out(id, cause),
+            Err(cause) => loaded.mark_damaged(id, cause),
         }
     }
     while let Some((at, _)) = row {
-        loaded.leave_out(&at[realm.len()..], HEADLESS);
+        loaded.mark_damaged(&at[realm.len()..], HEADLESS);
         row = next_row()?;
     }
     Ok(loaded)
 }
 
-const HEADLESS: Garbage = Garbage("rows without the rest of their object");
+const HEADLESS: Garbage = Garbage("rows without an object head");
 
 pub(super) fn read_object(
     id: &[u8],

@@ -1,3 +1,5 @@
+//! Tests of the shared state file.
+
 use std::fs;
 
 use macula_proto::UnixMillis;
@@ -26,15 +28,15 @@ fn insert(holdings: &mut Holdings, element: String) {
     edit(holdings, Kind::Set, Edit::Insert(vec![element.into()]));
 }
 
-/// Writes what has changed.
+/// Saves the pending changes.
 fn save(store: &StateStore, holdings: &mut Holdings) -> Result<(), StateStoreError> {
     let Some((_, changes)) = holdings.take_unsaved() else { return Ok(()) };
     let changes = [(realm(), changes)];
     store.save(&changes).inspect_err(|_| holdings.put_back(&changes[0].1))
 }
 
-/// Writes everything into a new file, while somebody does something after each part. Returns how many there are.
-fn write_anew(
+/// Rewrites the file in parts, calling `meanwhile` between them. Returns the number of parts.
+fn rewrite(
     store: &StateStore,
     holdings: &mut Holdings,
     mut meanwhile: impl FnMut(&mut Holdings, usize),
@@ -51,7 +53,7 @@ fn write_anew(
         }
         meanwhile(holdings, parts);
     }
-    unreachable!("nothing has so many parts")
+    unreachable!("the number of parts is finite")
 }
 
 fn views(store: &StateStore) -> Vec<(ObjectId, View)> {
@@ -72,7 +74,7 @@ fn held(holdings: &Holdings) -> Vec<(ObjectId, View)> {
 }
 
 #[test]
-fn a_file_has_all_kinds_of_objects_of_all_realms() {
+fn every_kind_of_object_is_persisted_per_realm() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
     let store = StateStore::at(&path);
@@ -98,7 +100,7 @@ fn a_file_has_all_kinds_of_objects_of_all_realms() {
 }
 
 #[test]
-fn what_is_no_database_is_put_aside() {
+fn invalid_file_is_quarantined() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
     for content in [&b""[..], b"something else", &[0; 100_000]] {
@@ -108,14 +110,14 @@ fn what_is_no_database_is_put_aside() {
         assert_eq!(views(&store), []);
         assert_eq!(fs::read(folder.path().join("state.redb.damaged")).unwrap(), content);
         edit(&mut holdings, Kind::Counter, Edit::Count(1));
-        write_anew(&store, &mut holdings, |_, _| {});
+        rewrite(&store, &mut holdings, |_, _| {});
         drop(store);
         assert_eq!(views(&StateStore::at(&path)), held(&holdings));
     }
 }
 
 #[test]
-fn everything_gets_into_a_new_file_in_parts_while_it_changes() {
+fn rewrite_in_parts_tolerates_concurrent_changes() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
     let store = StateStore::at(&path);
@@ -127,7 +129,7 @@ fn everything_gets_into_a_new_file_in_parts_while_it_changes() {
         holdings.edit(&object(number), UnixMillis(1), ME, elements).unwrap();
     };
     (0..200).for_each(|number| add(&mut holdings, number, 1));
-    let parts = write_anew(&store, &mut holdings, |holdings, parts| {
+    let parts = rewrite(&store, &mut holdings, |holdings, parts| {
         (0..200).step_by(3).for_each(|number| add(holdings, number, 100 + parts as u8));
         holdings.delete(&object(parts), UnixMillis(2), ME);
         holdings.forget(&object(100 + parts));
@@ -141,7 +143,7 @@ fn everything_gets_into_a_new_file_in_parts_while_it_changes() {
 }
 
 #[test]
-fn an_object_that_cannot_be_read_costs_none_of_the_others() {
+fn unreadable_object_does_not_affect_others() {
     let folder = tempfile::tempdir().unwrap();
     let store = StateStore::at(&folder.path().join("state.redb"));
     let mut holdings = Holdings::new();
@@ -174,7 +176,7 @@ fn an_object_that_cannot_be_read_costs_none_of_the_others() {
     assert_eq!(loaded.unknown, 1);
     let mut holdings = Holdings::new();
     loaded.objects.into_iter().for_each(|(id, object)| holdings.restore(id, object));
-    // Another node has one of them, and tells of it before the rest is removed.
+    // One of the damaged objects arrives from another node before its remains are deleted.
     loaded.damaged.keys().for_each(|id| holdings.replace_saved(id));
     insert(&mut holdings, "kitchen".into());
     save(&store, &mut holdings).unwrap();
@@ -185,7 +187,7 @@ fn an_object_that_cannot_be_read_costs_none_of_the_others() {
 }
 
 #[test]
-fn a_file_that_another_process_uses_is_left_alone() {
+fn locked_file_is_not_quarantined() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
     let first = StateStore::at(&path);
@@ -197,7 +199,7 @@ fn a_file_that_another_process_uses_is_left_alone() {
 }
 
 #[test]
-fn a_file_that_was_removed_or_replaced_is_written_anew() {
+fn removed_or_replaced_file_is_rewritten() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("state.redb");
     let old = folder.path().join("old");
@@ -209,7 +211,7 @@ fn a_file_that_was_removed_or_replaced_is_written_anew() {
         insert(&mut holdings, format!("{is_replaced}"));
         save(&store, &mut holdings).unwrap();
         if is_closed {
-            // As after a failure.
+            // A failed write also closes the file.
             store.close();
         }
         fs::remove_file(&path).unwrap();
@@ -218,7 +220,7 @@ fn a_file_that_was_removed_or_replaced_is_written_anew() {
         }
         insert(&mut holdings, format!("{is_replaced}, later"));
         assert!(save(&store, &mut holdings).is_err() && store.is_lost());
-        write_anew(&store, &mut holdings, |_, _| {});
+        rewrite(&store, &mut holdings, |_, _| {});
         assert!(!store.is_lost());
         insert(&mut holdings, format!("{is_replaced}, last"));
         save(&store, &mut holdings).unwrap();
@@ -228,7 +230,7 @@ fn a_file_that_was_removed_or_replaced_is_written_anew() {
 }
 
 #[test]
-fn what_was_given_up_before_the_disk_could_be_read_is_whole_there_afterwards() {
+fn object_forgotten_before_loading_stays_intact_on_disk() {
     let folder = tempfile::tempdir().unwrap();
     let store = StateStore::at(&folder.path().join("state.redb"));
     let mut holdings = Holdings::new();
@@ -248,7 +250,7 @@ fn what_was_given_up_before_the_disk_could_be_read_is_whole_there_afterwards() {
 }
 
 #[test]
-fn a_full_disk_loses_nothing_and_takes_it_up_again() {
+fn saving_resumes_without_loss_after_a_full_disk() {
     let disk = Disk::default();
     let store = StateStore::on_disk(&disk);
     let mut holdings = Holdings::new();
@@ -272,14 +274,14 @@ fn a_full_disk_loses_nothing_and_takes_it_up_again() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whenever the power goes, all that was saved by then is there, and nothing of what came later but the next save as a whole.
+    /// Every completed save survives, and the save in progress survives entirely or not at all.
     #[test]
-    fn a_loss_of_power_takes_nothing_that_was_saved(cut: prop::sample::Index, seed: u64, second: prop::sample::Index) {
+    fn saved_changes_survive_power_loss(cut: prop::sample::Index, seed: u64, second: prop::sample::Index) {
         let disk = Disk::default();
         let store = StateStore::on_disk(&disk);
         let mut holdings = Holdings::new();
         prop_assert_eq!(views(&store), []);
-        // The file gets its name only now.
+        // A real file only gets its final name once it is initialized, so earlier cuts are irrelevant.
         let made = disk.events();
         let mut after_each = vec![held(&holdings)];
         for number in 0..12 {
@@ -287,19 +289,19 @@ proptest! {
             edit(&mut holdings, Kind::Counter, Edit::Count(number));
             save(&store, &mut holdings).unwrap();
             after_each.push(held(&holdings));
-            disk.tell(number as usize + 1);
+            disk.acknowledge(number as usize + 1);
         }
-        let (left, told) = disk.power_cut(made + cut.index(disk.events() - made + 1), seed);
-        // It goes again while the file is put together.
+        let (left, acked) = disk.power_cut(made + cut.index(disk.events() - made + 1), seed);
+        // Power fails again during recovery.
         drop(StateStore::on_disk(&left).load(&realm()).unwrap());
         let (left, _) = left.power_cut(second.index(left.events() + 1), seed);
         let found = views(&StateStore::on_disk(&left));
-        prop_assert!(after_each[told..].iter().take(2).any(|held| *held == found));
+        prop_assert!(after_each[acked..].iter().take(2).any(|held| *held == found));
     }
 
-    /// Whatever a disk does to the file, what is read of it was written, or all of it is put aside.
+    /// A corrupted file either yields a state that was once saved or is quarantined.
     #[test]
-    fn a_damaged_file_tells_nothing_wrong(flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4), cut: Option<prop::sample::Index>) {
+    fn corrupt_file_never_yields_wrong_data(flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4), cut: Option<prop::sample::Index>) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("state.redb");
         let store = StateStore::at(&path);

@@ -1,5 +1,5 @@
-//! A disk for tests: it keeps in mind what was done to it, and so what could be left of it after a loss of power at any moment. And it
-//! may be small.
+//! A simulated disk for tests. It records every operation in order to replay a power loss at any point, and
+//! can have a limited capacity.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,13 +10,13 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng as _};
 use redb::StorageBackend;
 
-use super::reserve::Ground;
+use super::reserve::ReservedSpace;
 
-/// A disk with a few files. Its clones are the same disk.
+/// A simulated disk with two files. Clones share their data.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Disk(Arc<Mutex<Plates>>);
+pub(crate) struct Disk(Arc<Mutex<DiskState>>);
 
-/// A file of a disk.
+/// A file on a [`Disk`].
 #[derive(Clone, Debug)]
 pub(crate) struct DiskFile {
     disk: Disk,
@@ -29,39 +29,39 @@ pub(crate) const JOURNAL: usize = 1;
 type Files = [Vec<u8>; 2];
 
 #[derive(Debug, Default)]
-struct Plates {
-    /// What was there in the beginning.
+struct DiskState {
+    /// Initial content of the files.
     first: Files,
-    /// What will be read.
+    /// Current content, as reads see it.
     now: Files,
     history: Vec<Event>,
-    /// Why all writes and syncs fail.
+    /// Error message with which all writes and syncs fail.
     fault: Option<&'static str>,
-    /// Which blocks of the files were written: they alone take room.
+    /// The blocks of each file that were written. Only these occupy space.
     blocks: [BTreeSet<usize>; 2],
-    /// So many are held by a reserve.
+    /// Number of reserved blocks.
     held: usize,
-    /// There are no more; `None`: as many as anybody wants.
+    /// Capacity in blocks, or `None` if unlimited.
     blocks_max: Option<usize>,
 }
 
 const BLOCK_BYTES: usize = 4096;
 
-impl Plates {
-    /// Blocks that nobody has.
+impl DiskState {
+    /// Returns the number of free blocks.
     fn free(&self) -> usize {
         let taken = self.blocks.iter().map(BTreeSet::len).sum::<usize>() + self.held;
         self.blocks_max.map_or(usize::MAX, |max| max.saturating_sub(taken))
     }
 
-    fn take_room(&mut self, file: usize, change: &Change) -> io::Result<()> {
+    fn allocate(&mut self, file: usize, change: &Change) -> io::Result<()> {
         match change {
             Change::Length(length) => self.blocks[file].retain(|block| block * BLOCK_BYTES < *length),
             Change::Bytes(at, bytes) => {
                 let blocks = at / BLOCK_BYTES..(at + bytes.len()).div_ceil(BLOCK_BYTES);
                 let new: Vec<_> = blocks.filter(|block| !self.blocks[file].contains(block)).collect();
                 if new.len() > self.free() {
-                    return Err(no_room());
+                    return Err(no_space());
                 }
                 self.blocks[file].extend(new);
             }
@@ -70,7 +70,7 @@ impl Plates {
     }
 }
 
-fn no_room() -> io::Error {
+fn no_space() -> io::Error {
     const ENOSPC: i32 = 28;
     io::Error::from_raw_os_error(ENOSPC)
 }
@@ -79,8 +79,8 @@ fn no_room() -> io::Error {
 enum Event {
     Change(usize, Change),
     Sync(usize),
-    /// Somebody was told that so many batches are kept.
-    Told(usize),
+    /// The store acknowledged this number of batches.
+    Acknowledged(usize),
 }
 
 #[derive(Clone, Debug)]
@@ -101,7 +101,7 @@ impl Change {
         }
     }
 
-    /// What is left of it if it was not synced: nothing, or all, or a first part.
+    /// Returns what survives of an unsynced change: nothing, a prefix or all of it.
     fn torn(self, rng: &mut StdRng) -> Option<Self> {
         match (rng.random_range(0..3), self) {
             (0, _) => None,
@@ -119,33 +119,33 @@ impl Disk {
         DiskFile { disk: self.clone(), file }
     }
 
-    /// From now on all writes and syncs fail, or none.
+    /// Sets whether all writes and syncs fail.
     pub(crate) fn set_fails(&self, fails: bool) {
         self.0.lock().fault = fails.then_some("the disk is full");
     }
 
-    /// From now on all writes and syncs fail, as those of a disk that breaks.
+    /// Makes all writes and syncs fail with `EIO`.
     pub(crate) fn break_down(&self) {
         self.0.lock().fault = Some("Input/output error (os error 5)");
     }
 
-    /// From now on there is so much room, in bytes.
+    /// Sets the capacity in bytes.
     pub(crate) fn set_room(&self, bytes: usize) {
         self.0.lock().blocks_max = Some(bytes / BLOCK_BYTES);
     }
 
-    /// Others take all that is free.
+    /// Removes all free space, as if other programs had taken it.
     pub(crate) fn take_rest(&self) {
-        let plates = &mut *self.0.lock();
-        let free = plates.free();
-        plates.blocks_max = plates.blocks_max.map(|max| max - free);
+        let state = &mut *self.0.lock();
+        let free = state.free();
+        state.blocks_max = state.blocks_max.map(|max| max - free);
     }
 
-    pub(crate) fn tell(&self, batches: usize) {
-        self.0.lock().history.push(Event::Told(batches));
+    pub(crate) fn acknowledge(&self, batches: usize) {
+        self.0.lock().history.push(Event::Acknowledged(batches));
     }
 
-    /// How much was done to it.
+    /// Returns the number of recorded events.
     pub(crate) fn events(&self) -> usize {
         self.0.lock().history.len()
     }
@@ -154,21 +154,22 @@ impl Disk {
         self.0.lock().history.iter().filter(|event| matches!(event, Event::Sync(of) if *of == file)).count()
     }
 
-    /// What is there if the power goes after so many events, and of how many batches somebody was told by then.
+    /// Returns the disk that a power loss after `after` events leaves, and the number of batches acknowledged
+    /// by then.
     pub(crate) fn power_cut(&self, after: usize, seed: u64) -> (Self, usize) {
         let mut rng = StdRng::seed_from_u64(seed);
-        let plates = self.0.lock();
-        let mut files = plates.first.clone();
+        let state = self.0.lock();
+        let mut files = state.first.clone();
         let mut unsynced = Vec::new();
-        let mut told = 0;
-        for event in &plates.history[..after] {
+        let mut acknowledged = 0;
+        for event in &state.history[..after] {
             match event {
                 Event::Change(file, change) => unsynced.push((*file, change.clone())),
                 Event::Sync(file) => {
                     let synced = unsynced.extract_if(.., |(of, _)| of == file);
                     synced.for_each(|(of, change)| change.apply(&mut files[of]));
                 }
-                Event::Told(batches) => told = told.max(*batches),
+                Event::Acknowledged(batches) => acknowledged = acknowledged.max(*batches),
             }
         }
         for (file, change) in unsynced {
@@ -176,27 +177,27 @@ impl Disk {
                 change.apply(&mut files[file]);
             }
         }
-        let plates = Plates { first: files.clone(), now: files, ..Plates::default() };
-        (Self(Arc::new(Mutex::new(plates))), told)
+        let state = DiskState { first: files.clone(), now: files, ..DiskState::default() };
+        (Self(Arc::new(Mutex::new(state))), acknowledged)
     }
 }
 
 impl DiskFile {
-    /// Damages it behind everybody's back.
+    /// Flips a bit without recording an event.
     pub(crate) fn flip(&self, at: usize) {
         self.disk.0.lock().now[self.file][at] ^= 1;
     }
 
-    fn note(&self, event: Event) -> io::Result<()> {
-        let mut plates = self.disk.0.lock();
-        if let Some(fault) = plates.fault {
+    fn record(&self, event: Event) -> io::Result<()> {
+        let mut state = self.disk.0.lock();
+        if let Some(fault) = state.fault {
             return Err(io::Error::other(fault));
         }
         if let Event::Change(_, change) = &event {
-            plates.take_room(self.file, change)?;
-            change.apply(&mut plates.now[self.file]);
+            state.allocate(self.file, change)?;
+            change.apply(&mut state.now[self.file]);
         }
-        plates.history.push(event);
+        state.history.push(event);
         Ok(())
     }
 }
@@ -207,26 +208,26 @@ impl StorageBackend for DiskFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let plates = self.disk.0.lock();
-        let found = plates.now[self.file].get(offset as usize..offset as usize + out.len());
+        let state = self.disk.0.lock();
+        let found = state.now[self.file].get(offset as usize..offset as usize + out.len());
         out.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.note(Event::Change(self.file, Change::Length(length as usize)))
+        self.record(Event::Change(self.file, Change::Length(length as usize)))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.note(Event::Sync(self.file))
+        self.record(Event::Sync(self.file))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.note(Event::Change(self.file, Change::Bytes(offset as usize, data.to_vec())))
+        self.record(Event::Change(self.file, Change::Bytes(offset as usize, data.to_vec())))
     }
 }
 
-impl Ground for Disk {
+impl ReservedSpace for Disk {
     fn wanted(&self) -> u64 {
         1 << 20
     }
@@ -236,12 +237,12 @@ impl Ground for Disk {
     }
 
     fn hold(&self, bytes: u64) -> io::Result<()> {
-        let plates = &mut *self.0.lock();
+        let state = &mut *self.0.lock();
         let blocks = (bytes as usize).div_ceil(BLOCK_BYTES);
-        if blocks.saturating_sub(plates.held) > plates.free() {
-            return Err(no_room());
+        if blocks.saturating_sub(state.held) > state.free() {
+            return Err(no_space());
         }
-        plates.held = blocks;
+        state.held = blocks;
         Ok(())
     }
 

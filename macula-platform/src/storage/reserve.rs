@@ -9,48 +9,49 @@ use rustix::io::Errno;
 
 use super::file;
 
-/// Holds the room, beside the tables.
-const RESERVE: &str = ".reserve";
+/// Suffix of the reserve file.
+const RESERVE_SUFFIX: &str = ".reserve";
 
-/// To remove a large log, the tables have to note each of its pages: this part of their length is enough for it.
-const PART_OF_TABLES: u64 = 512;
+/// The reserve grows by the database's size divided by this number. Deleting a large log needs that space to
+/// record the freed pages.
+const DATABASE_SIZE_DIVISOR: u64 = 512;
 
-/// Where room is held.
-pub(crate) trait Ground: std::fmt::Debug + Send + Sync + 'static {
-    /// How much there should be, in bytes.
+/// Disk space that can be reserved and released.
+pub(crate) trait ReservedSpace: std::fmt::Debug + Send + Sync + 'static {
+    /// Returns the target size of the reserve, in bytes.
     fn wanted(&self) -> u64;
-    /// How much there is.
+    /// Returns the current size of the reserve, in bytes.
     fn held(&self) -> u64;
-    /// Holds so much; as much as before after an error.
+    /// Resizes the reserve. On error, its size is unchanged.
     fn hold(&self, bytes: u64) -> io::Result<()>;
-    /// What anybody may take of the disk, in bytes.
+    /// Returns the free space available to unprivileged users, in bytes.
     fn free(&self) -> io::Result<u64>;
 }
 
-/// Room in a file beside these tables: for small tables so much, in bytes.
-pub(crate) fn ground_beside(tables: &Path, least: u64) -> impl Ground + use<> {
-    Beside { file: file::beside(tables, RESERVE), tables: tables.to_owned(), least }
+/// Returns a reserve of at least `min_bytes` bytes, held in a file next to the database at `tables`.
+pub(crate) fn reserve_file_for(tables: &Path, min_bytes: u64) -> impl ReservedSpace + use<> {
+    ReserveFile { file: file::with_suffix(tables, RESERVE_SUFFIX), tables: tables.to_owned(), min_bytes }
 }
 
-pub(crate) fn disk_of(file: &Path) -> io::Result<StatVfs> {
-    Ok(statvfs(file::folder(file))?)
+pub(crate) fn disk_stats(file: &Path) -> io::Result<StatVfs> {
+    Ok(statvfs(file::parent_directory(file))?)
 }
 
-/// Held by a file to which nothing is ever written.
+/// A reserve held by a preallocated file that is never written.
 #[derive(Debug)]
-struct Beside {
+struct ReserveFile {
     file: PathBuf,
     tables: PathBuf,
-    least: u64,
+    min_bytes: u64,
 }
 
 fn length(file: &Path) -> u64 {
     fs::metadata(file).map_or(0, |found| found.len())
 }
 
-impl Ground for Beside {
+impl ReservedSpace for ReserveFile {
     fn wanted(&self) -> u64 {
-        self.least + length(&self.tables) / PART_OF_TABLES
+        self.min_bytes + length(&self.tables) / DATABASE_SIZE_DIVISOR
     }
 
     fn held(&self) -> u64 {
@@ -65,7 +66,7 @@ impl Ground for Beside {
             return file.set_len(bytes);
         }
         match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
-            // This file system holds nothing for anybody.
+            // The file system cannot preallocate, so only the length is recorded.
             Err(Errno::OPNOTSUPP) => file.set_len(bytes),
             Err(cause) => {
                 file.set_len(held)?;
@@ -76,7 +77,7 @@ impl Ground for Beside {
     }
 
     fn free(&self) -> io::Result<u64> {
-        let disk = disk_of(&self.file)?;
+        let disk = disk_stats(&self.file)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 }

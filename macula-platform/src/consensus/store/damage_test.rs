@@ -1,4 +1,4 @@
-//! Files that are damaged, missing or another store's: never taken for new ones, nor for whole ones.
+//! Tests that damaged, missing or foreign files are never mistaken for a new or intact store.
 
 use std::path::{Path, PathBuf};
 
@@ -12,15 +12,16 @@ pub(super) fn open(folder: &Path) -> Result<RedbStore, StoreError> {
     RedbStore::open(&folder.join(TABLES), StoreOptions::default(), StoreMetrics::default())
 }
 
-fn kept_vote(folder: &Path) -> Result<Option<Bytes>, StoreError> {
+fn stored_vote(folder: &Path) -> Result<Option<Bytes>, StoreError> {
     open(folder)?.slot(GROUPS[0], Slot::Vote)
 }
 
-/// The files as they are at this moment.
+/// Copies the store's files in their current state.
 pub(super) fn copy(from: &Path, to: PathBuf) -> PathBuf {
     std::fs::create_dir(&to).unwrap();
     let files = std::fs::read_dir(from).unwrap().map(Result::unwrap);
-    // The reserve is large, and there is nothing in it. A new stamp may have its name by now.
+    // Skip the reserve, which is large and holds no data, and the staged stamp, which may be renamed at any
+    // moment.
     let left_out = ["groups.redb.reserve", "groups.redb.stamp.new"];
     for file in files.filter(|file| !left_out.iter().any(|name| file.path().ends_with(name))) {
         std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
@@ -28,7 +29,8 @@ pub(super) fn copy(from: &Path, to: PathBuf) -> PathBuf {
     to
 }
 
-/// The files of a store as a killed process leaves them: of one that was never closed, and of one that was once. And of one that was closed.
+/// Returns the files of a store that was killed in its first run, killed in its second run, and closed
+/// cleanly.
 async fn states(folder: &Path) -> [PathBuf; 3] {
     let live = folder.join("live");
     std::fs::create_dir(&live).unwrap();
@@ -43,14 +45,14 @@ async fn states(folder: &Path) -> [PathBuf; 3] {
     [new, killed, copy(&live, folder.join("closed"))]
 }
 
-/// What power cuts, full disks and people make of a file; `None`: it is gone.
+/// Returns damaged variants of a file, in which `None` stands for a deleted file.
 fn damages(whole: &[u8]) -> [Option<Vec<u8>>; 6] {
     let cut = |bytes: usize| Some(whole[..bytes].to_vec());
     [None, cut(0), Some(vec![0; whole.len()]), cut(512), cut(whole.len() / 2), cut(whole.len() - 512)]
 }
 
 #[tokio::test]
-async fn a_store_that_lost_a_file_or_a_part_of_it_is_neither_new_nor_whole() {
+async fn missing_or_truncated_files_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let [new, killed, closed] = states(folder.path()).await;
     let kept = [(&new, "first"), (&killed, "second"), (&closed, "second")];
@@ -63,35 +65,35 @@ async fn a_store_that_lost_a_file_or_a_part_of_it_is_neither_new_nor_whole() {
                     Some(bytes) => std::fs::write(copy.join(name), bytes).unwrap(),
                     None => std::fs::remove_file(copy.join(name)).unwrap(),
                 }
-                let found = kept_vote(&copy);
+                let found = stored_vote(&copy);
                 if *state == closed && name == JOURNAL {
-                    assert_eq!(found.unwrap().unwrap(), vote.as_bytes(), "the tables have all");
+                    assert_eq!(found.unwrap().unwrap(), vote.as_bytes(), "a closed store needs no journal");
                     continue;
                 }
-                // The last bytes of the tables may be of no use.
+                // The end of the database file may be unused.
                 let is_whole = name == TABLES && matches!(&found, Ok(Some(kept)) if *kept == vote.as_bytes());
                 let is_refused =
                     found.as_ref().is_err_and(|why| why.is_damage() && why.to_string().contains(name));
                 assert!(is_refused || is_whole, "{state:?}, {name}, {kind}: {found:?}");
             }
         }
-        assert_eq!(kept_vote(state).unwrap().unwrap(), vote.as_bytes(), "the copy alone harms nothing");
+        assert_eq!(stored_vote(state).unwrap().unwrap(), vote.as_bytes(), "an undamaged copy must open");
     }
 }
 
 #[tokio::test]
-async fn a_store_is_missed_when_all_of_it_is_gone_until_nothing_speaks_of_it() {
+async fn deleted_store_is_reported_until_its_marker_is_removed() {
     let folder = tempfile::tempdir().unwrap();
     let [_, killed, _] = states(folder.path()).await;
     std::fs::remove_file(killed.join(TABLES)).unwrap();
     std::fs::remove_file(killed.join(JOURNAL)).unwrap();
     assert!(matches!(open(&killed), Err(StoreError::Damaged(why)) if why.contains("missing")));
     std::fs::remove_file(killed.join("groups.redb.made")).unwrap();
-    assert_eq!(kept_vote(&killed).unwrap(), None, "whoever moves it all away begins anew");
+    assert_eq!(stored_vote(&killed).unwrap(), None, "removing every file resets the store");
 }
 
 #[tokio::test]
-async fn a_journal_of_another_store_or_of_another_time_is_refused() {
+async fn foreign_or_outdated_journal_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let [new, killed, _] = states(folder.path()).await;
     let others = folder.path().join("others");
@@ -100,13 +102,13 @@ async fn a_journal_of_another_store_or_of_another_time_is_refused() {
     for from in [new, other] {
         let copy = copy(&killed, folder.path().join(format!("swapped-{}", from.ends_with("new"))));
         std::fs::copy(from.join(JOURNAL), copy.join(JOURNAL)).unwrap();
-        let refused = kept_vote(&copy);
-        assert!(matches!(&refused, Err(StoreError::Damaged(why)) if why.contains(JOURNAL)), "{refused:?}");
+        let rejected = stored_vote(&copy);
+        assert!(matches!(&rejected, Err(StoreError::Damaged(why)) if why.contains(JOURNAL)), "{rejected:?}");
     }
 }
 
 #[tokio::test]
-async fn a_store_whose_files_are_deleted_or_replaced_takes_nothing_more() {
+async fn writes_fail_after_files_are_deleted_or_replaced() {
     let folder = tempfile::tempdir().unwrap();
     for (number, replaces) in [false, true].into_iter().enumerate() {
         let live = folder.path().join(number.to_string());
@@ -114,25 +116,25 @@ async fn a_store_whose_files_are_deleted_or_replaced_takes_nothing_more() {
         let store = open(&live).unwrap();
         write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
         let backup = copy(&live, folder.path().join(format!("{number}-backup")));
-        // In one step: the store's thread may create a file while the others are deleted one by one.
+        // Rename first, because the writer thread could create a file while the directory is being deleted.
         let gone = folder.path().join(format!("{number}-gone"));
         std::fs::rename(&live, &gone).unwrap();
         std::fs::remove_dir_all(&gone).unwrap();
         if replaces {
             std::fs::rename(&backup, &live).unwrap();
         }
-        // Nobody writes: it looks by itself.
+        // The store must notice this without any write.
         let noticed = tokio::time::timeout(std::time::Duration::from_secs(10), async {
             while store.failure().is_none() {
-                // tidy: allow(sleep): the store's thread looks by the machine's clock
+                // tidy: allow(sleep): the writer thread polls in real time
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             }
         });
         noticed.await.unwrap();
-        let refused = write_durably(&store, GROUPS[0], vote("lost")).await;
-        assert!(matches!(refused, Err(StoreError::Displaced { .. })), "{refused:?}");
+        let rejected = write_durably(&store, GROUPS[0], vote("lost")).await;
+        assert!(matches!(rejected, Err(StoreError::Displaced { .. })), "{rejected:?}");
         let again = store.begin(GROUPS[0]);
-        assert!(matches!(again, Err(StoreError::Displaced { .. })), "not with what is there now: {again:?}");
+        assert!(matches!(again, Err(StoreError::Displaced { .. })), "must not reopen other files: {again:?}");
     }
 }
 
@@ -142,12 +144,12 @@ fn damaged(folder: &Path) -> RedbStore {
         RedbStore::open_when_possible(&folder.join(TABLES), StoreOptions::default(), StoreMetrics::default());
     let why = store.failure().unwrap();
     assert!(why.is_damage() && why.to_string().contains(TABLES), "{why}");
-    assert!(store.groups().is_err(), "to have no groups is something else than not to know them");
+    assert!(store.groups().is_err(), "an unreadable store must not look empty");
     store
 }
 
 #[tokio::test]
-async fn a_damaged_store_makes_room_for_another_once_and_is_kept() {
+async fn damaged_store_is_quarantined_only_once() {
     let folder = tempfile::tempdir().unwrap();
     let [_, killed, _] = states(folder.path()).await;
     let journal = std::fs::read(killed.join(JOURNAL)).unwrap();
@@ -158,19 +160,19 @@ async fn a_damaged_store_makes_room_for_another_once_and_is_kept() {
     assert_eq!(std::fs::read(format!("{aside}.journal")).unwrap(), journal);
     assert!(store.failure().is_none());
     let stranger = write_durably(&store, GROUPS[0], vote("of before")).await;
-    assert!(stranger.is_err(), "what relied on the old one has to begin again");
+    assert!(stranger.is_err(), "groups must restart after a replacement");
     store.begin(GROUPS[0]).unwrap();
     write_durably(&store, GROUPS[0], vote("new")).await.unwrap();
     drop(store);
-    assert_eq!(kept_vote(&killed).unwrap().unwrap(), "new".as_bytes());
+    assert_eq!(stored_vote(&killed).unwrap().unwrap(), "new".as_bytes());
     assert_eq!(open(&killed).unwrap().groups().unwrap(), [(GROUPS[1], part)]);
-    assert_eq!(open(&killed).unwrap().doubt(GROUPS[1]), None, "it is no copy");
+    assert_eq!(open(&killed).unwrap().doubt(GROUPS[1]), None, "the new store is not a copy");
 
     let again = damaged(&killed);
-    let refused = again.replace(Vec::new());
+    let rejected = again.replace(Vec::new());
     assert!(
-        matches!(&refused, Err(StoreError::Lost(why)) if why.contains("`rm ") && why.contains(&aside)),
-        "{refused:?}"
+        matches!(&rejected, Err(StoreError::Lost(why)) if why.contains("`rm ") && why.contains(&aside)),
+        "{rejected:?}"
     );
     std::fs::remove_file(&aside).unwrap();
     std::fs::remove_file(format!("{aside}.journal")).unwrap();
@@ -178,10 +180,10 @@ async fn a_damaged_store_makes_room_for_another_once_and_is_kept() {
 }
 
 #[tokio::test]
-async fn room_that_was_made_in_part_is_no_new_store_and_is_made_again() {
+async fn interrupted_replacement_is_repeated() {
     let folder = tempfile::tempdir().unwrap();
     let [_, killed, _] = states(folder.path()).await;
-    // In the order in which it is done, killed after each.
+    // Simulate a crash after each of the renames.
     for moved in [&[TABLES][..], &[TABLES, JOURNAL]] {
         let copy = copy(&killed, folder.path().join(format!("moved-{}", moved.len())));
         for (name, aside) in moved.iter().zip(["groups.redb.damaged", "groups.redb.damaged.journal"]) {
@@ -198,13 +200,13 @@ async fn room_that_was_made_in_part_is_no_new_store_and_is_made_again() {
         assert_eq!(
             std::fs::read_dir(&copy).unwrap().count(),
             6,
-            "two stores, each with its journal, a mark, and a reserve"
+            "expected two stores, two journals, the marker and the reserve"
         );
     }
 }
 
 #[tokio::test]
-async fn a_store_that_is_opened_late_may_be_an_old_copy_all_the_same() {
+async fn copy_is_detected_after_a_delayed_open() {
     let folder = tempfile::tempdir().unwrap();
     let live = folder.path().join("live");
     std::fs::create_dir(&live).unwrap();

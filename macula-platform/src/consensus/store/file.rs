@@ -1,15 +1,15 @@
-//! The store's file: there with a whole database in it, or not there.
+//! Atomic creation of the store's file, and opening of an existing one.
 //!
 //! ```text
-//!   groups.redb.new ── made, synced ── renamed ──▶ groups.redb
+//!   groups.redb.new ── created, synced ── renamed ──▶ groups.redb
 //! ```
 //!
-//! A process that is killed while it makes the file, or a disk that is full then, leaves something that is no database and never
-//! becomes one. So that is done under another name, and whatever is found there is made anew.
+//! A crash or a full disk during creation leaves an invalid database. The file is therefore created under a
+//! staging name, and any file found under that name is overwritten.
 //!
-//! A third file beside the store and its journal says that they were made. A node that finds it, or a journal that was used, and no store
-//! has lost one: a voter that began with an empty one as if nothing had happened would take back what it acknowledged. A fourth one
-//! only holds room on the disk (`reserve.rs`).
+//! The marker `groups.redb.made` records that the store once existed. If the store is missing while the
+//! marker or a used journal exists, it counts as lost: a voter that silently started with an empty store
+//! would drop entries that it has acknowledged. Another file reserves disk space (see `reserve.rs`).
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
@@ -23,61 +23,57 @@ use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageError};
 
 use super::StoreError;
-use super::aside::{NO_JOURNAL, NO_STORE};
-use super::doubt::note_birth;
 use super::journal::{JournalFile, has_batches};
 use super::redb::StoreOptions;
+use super::replacement::{NO_JOURNAL, NO_STORE};
 use super::reserve::Reserve;
+use super::staleness::record_birth;
 use super::tables::builder;
-use crate::storage::{beside, sync_folder};
+use crate::storage::{commit_staged, discard_staged, staging_path, sync_directory, with_suffix};
 
-/// Where the file is made.
-pub(super) const NEW: &str = ".new";
+/// Suffix of the marker which records that the store was created.
+const MARKER_SUFFIX: &str = ".made";
 
-/// What says that the file was made.
-const MADE: &str = ".made";
-
-/// For people who look at it.
-const MADE_TEXT: &str = "This node keeps elections, locks and logs in the file that is named like this one without `.made`, and in the \
-                         journal beside it.\nTo have it forget them, stop it and move away together all files that begin like it.\n";
+/// Content of the marker, for operators.
+const MARKER_TEXT: &str = "This node stores elections, locks and logs in the file of the same name without `.made`, \
+    and in its journal.\nTo reset them, stop the node and move away all files that start with that name.\n";
 
 pub(super) const JOURNAL: &str = ".journal";
 
-/// In bytes.
-const COPIED_AT_ONCE: usize = 1 << 20;
+const COPY_BUFFER_BYTES: usize = 1 << 20;
 
-/// Where a store is kept.
+/// Location of a store's files.
 #[derive(Clone, Debug)]
-pub(super) struct Home {
-    /// The name of its file.
+pub(super) struct StoreLocation {
+    /// Final path of the database file.
     pub path: PathBuf,
-    /// Where the file is at the moment: it gets its name once it is whole.
+    /// Current path of the database file, which is the staging path until it is complete.
     pub file: PathBuf,
-    /// This process has written all of it.
+    /// Whether this process wrote the entire file.
     pub is_own: bool,
-    /// For when the disk is full.
+    /// Space to fall back on when the disk is full.
     pub reserve: Arc<Reserve>,
 }
 
-impl Home {
-    /// Of a file that was there.
+impl StoreLocation {
+    /// Describes an existing file.
     pub(super) fn found(path: &Path, reserve: Arc<Reserve>) -> Self {
         Self { path: path.to_owned(), file: path.to_owned(), is_own: false, reserve }
     }
 
-    /// The same while the file is [made](make), and has another name.
+    /// Returns the location to use while [`make`] creates the file under its staging name.
     pub(super) fn unnamed(self) -> Self {
-        Self { file: beside(&self.path, NEW), is_own: true, ..self }
+        Self { file: staging_path(&self.path), is_own: true, ..self }
     }
 
     pub(super) fn journal(&self) -> PathBuf {
-        beside(&self.path, JOURNAL)
+        with_suffix(&self.path, JOURNAL)
     }
 }
 
-/// Whether there is a store; an error if there was one.
-pub(super) fn is_there(home: &Home) -> Result<bool, StoreError> {
-    let path = &home.path;
+/// Returns whether the store exists, or an error if it existed and has been lost.
+pub(super) fn exists(location: &StoreLocation) -> Result<bool, StoreError> {
+    let path = &location.path;
     let lost = |why: &str| {
         let text = format!("{} {why}: this node has lost its data as a voter", path.display());
         Err(StoreError::Damaged(text.into()))
@@ -85,85 +81,86 @@ pub(super) fn is_there(home: &Home) -> Result<bool, StoreError> {
     match fs::metadata(path) {
         Ok(found) if found.len() > 0 => Ok(true),
         Ok(_) => lost("is empty"),
-        Err(cause) if cause.kind() != ErrorKind::NotFound => Err(refused(path, &cause)),
-        Err(_) if was_there(home)? => lost("is missing, although it has existed"),
+        Err(cause) if cause.kind() != ErrorKind::NotFound => Err(open_error(path, &cause)),
+        Err(_) if existed_before(location)? => lost("is missing, although it existed before"),
         Err(_) => Ok(false),
     }
 }
 
-fn was_there(home: &Home) -> Result<bool, StoreError> {
-    let exists = |path: &Path| fs::exists(path).map_err(|cause| refused(path, &cause));
-    if exists(&beside(&home.path, MADE))? {
+fn existed_before(location: &StoreLocation) -> Result<bool, StoreError> {
+    let exists = |path: &Path| fs::exists(path).map_err(|cause| open_error(path, &cause));
+    if exists(&with_suffix(&location.path, MARKER_SUFFIX))? {
         return Ok(true);
     }
-    Ok(exists(&home.journal())? && has_batches(&journal(home, true)?)?)
+    Ok(exists(&location.journal())? && has_batches(&journal(location, true)?)?)
 }
 
-/// Opens a file that is there.
-pub(super) fn open(home: &Home, options: StoreOptions) -> Result<Database, StoreError> {
-    let path = &home.path;
-    let file = OpenOptions::new().read(true).write(true).open(path).map_err(|cause| refused(path, &cause))?;
-    // It would become a new one.
+/// Opens an existing database file.
+pub(super) fn open(location: &StoreLocation, options: StoreOptions) -> Result<Database, StoreError> {
+    let path = &location.path;
+    let file =
+        OpenOptions::new().read(true).write(true).open(path).map_err(|cause| open_error(path, &cause))?;
+    // redb would initialize an empty file as a new database.
     if file.metadata().is_ok_and(|found| found.len() == 0) {
-        return Err(refused(path, &format_args!("it is empty{NO_STORE}")));
+        return Err(open_error(path, &format_args!("it is empty{NO_STORE}")));
     }
-    let backend = FileBackend::new(file).map_err(|cause| refused(path, &cause))?;
-    let database = builder(options).create_with_backend(home.reserve.back(backend));
+    let backend = FileBackend::new(file).map_err(|cause| open_error(path, &cause))?;
+    let database = builder(options).create_with_backend(location.reserve.wrap(backend));
     let database = database.map_err(|cause| match cause {
-        // What the system refuses has its number.
+        // An I/O error without an OS error code means that redb rejected the content.
         DatabaseError::Storage(StorageError::Io(io)) if io.raw_os_error().is_none() => {
-            refused(path, &format_args!("{io}{NO_STORE}"))
+            open_error(path, &format_args!("{io}{NO_STORE}"))
         }
-        other => refused(path, &other),
+        other => open_error(path, &other),
     })?;
-    if let Err(cause) = note_made(path) {
-        tracing::debug!(path = %path.display(), %cause, "that the store exists could not be noted");
+    if let Err(cause) = create_marker(path) {
+        tracing::debug!(path = %path.display(), %cause, "failed to create the store's marker file");
     }
     Ok(database)
 }
 
-pub(super) fn note_made(path: &Path) -> io::Result<()> {
-    let made = beside(path, MADE);
+pub(super) fn create_marker(path: &Path) -> io::Result<()> {
+    let made = with_suffix(path, MARKER_SUFFIX);
     if !fs::exists(&made)? {
-        fs::write(&made, MADE_TEXT)?;
+        fs::write(&made, MARKER_TEXT)?;
         adopt(&made);
     }
     Ok(())
 }
 
-/// Where to go on with a file after a write failed.
+/// Prepares the file for reopening after a failed write.
 ///
-/// After a failed sync the system takes what it could not write for written: it is read, and is on no disk. So all that is found
-/// is written to another file, which takes the place of this one once it is synced. A write that was refused has done no harm.
-pub(super) fn renew(home: Home, options: StoreOptions) -> Result<Home, StoreError> {
-    if !home.reserve.is_unsynced.load(Relaxed) {
-        return Ok(home);
+/// After a failed sync, the kernel may serve pages from its cache that never reached the disk. In that case
+/// the content is copied to a new file, which is synced and replaces the old one. A write that was merely
+/// rejected needs no copy.
+pub(super) fn renew(location: StoreLocation, options: StoreOptions) -> Result<StoreLocation, StoreError> {
+    if !location.reserve.is_unsynced.load(Relaxed) {
+        return Ok(location);
     }
-    let path = &home.path;
-    let new = beside(&home.path, NEW);
+    let path = &location.path;
+    let new = staging_path(&location.path);
     let renew = || {
-        has_room_for_copy(&home).map_err(|cause| refused(path, &cause))?;
-        copy(path, &new).map_err(|cause| refused(path, &cause))?;
+        has_room_for_copy(&location).map_err(|cause| open_error(path, &cause))?;
+        copy(path, &new).map_err(|cause| open_error(path, &cause))?;
         adopt(&new);
-        let database = builder(options).open(&new).map_err(|cause| refused(path, &cause))?;
-        note_birth(&new, &database)?;
+        let database = builder(options).open(&new).map_err(|cause| open_error(path, &cause))?;
+        record_birth(&new, &database)?;
         drop(database);
-        fs::rename(&new, path).and_then(|()| sync_folder(path)).map_err(|cause| refused(path, &cause))
+        commit_staged(path).map_err(|cause| open_error(path, &cause))
     };
     if let Err(cause) = renew() {
-        // On a full disk it takes room that others need.
-        let _ = fs::remove_file(&new);
+        discard_staged(path);
         return Err(cause);
     }
-    home.reserve.is_unsynced.store(false, Relaxed);
-    Ok(Home { is_own: true, ..home })
+    location.reserve.is_unsynced.store(false, Relaxed);
+    Ok(StoreLocation { is_own: true, ..location })
 }
 
-fn has_room_for_copy(home: &Home) -> io::Result<()> {
-    /// What the system counts.
+fn has_room_for_copy(location: &StoreLocation) -> io::Result<()> {
+    /// The unit of `st_blocks`.
     const BLOCK_BYTES: u64 = 512;
-    let needed = fs::metadata(&home.path)?.blocks() * BLOCK_BYTES;
-    let free = home.reserve.free()?;
+    let needed = fs::metadata(&location.path)?.blocks() * BLOCK_BYTES;
+    let free = location.reserve.free()?;
     if free >= needed {
         return Ok(());
     }
@@ -173,11 +170,12 @@ fn has_room_for_copy(home: &Home) -> io::Result<()> {
     )))
 }
 
-/// Not [`fs::copy`]: that may have both files share what is on the disk.
+/// Copies and syncs a file. [`fs::copy`] is unsuitable because it may share disk blocks between the two
+/// files.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let mut from = File::open(from)?;
     let mut to = File::create(to)?;
-    let mut buffer = vec![0; COPIED_AT_ONCE];
+    let mut buffer = vec![0; COPY_BUFFER_BYTES];
     let mut length = 0;
     loop {
         let read = from.read(&mut buffer)?;
@@ -187,7 +185,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
                 to.set_len(length)?;
                 return to.sync_all();
             }
-            // Where nothing was written yet, the copy needs no room either.
+            // Keep the copy sparse.
             zeros if zeros.iter().all(|byte| *byte == 0) => {
                 to.seek(SeekFrom::Start(length))?;
             }
@@ -196,62 +194,63 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes the file, and has `start` write to it what has to be there before anybody finds it.
+/// Creates the database file, and lets `start` initialize it before it gets its final name.
 pub(super) fn make<O>(
-    home: &Home,
+    location: &StoreLocation,
     options: StoreOptions,
     start: impl FnOnce(Database) -> Result<O, StoreError>,
 ) -> Result<O, StoreError> {
-    let path = &home.path;
-    let new = beside(&home.path, NEW);
-    let file = emptied(&new, path).map_err(|cause| refused(path, &cause))?;
-    let backend = FileBackend::new(file).map_err(|cause| refused(path, &cause))?;
-    let database = builder(options).create_with_backend(home.reserve.back(backend));
-    let database = database.map_err(|cause| refused(path, &cause))?;
-    let started = start(database).map_err(|cause| refused(path, &cause))?;
-    let named = fs::rename(&new, path).and_then(|()| note_made(path)).and_then(|()| sync_folder(path));
-    named.map_err(|cause| refused(path, &cause))?;
+    let path = &location.path;
+    let new = staging_path(&location.path);
+    let file = open_staging_file(&new, path).map_err(|cause| open_error(path, &cause))?;
+    let backend = FileBackend::new(file).map_err(|cause| open_error(path, &cause))?;
+    let database = builder(options).create_with_backend(location.reserve.wrap(backend));
+    let database = database.map_err(|cause| open_error(path, &cause))?;
+    let started = start(database).map_err(|cause| open_error(path, &cause))?;
+    let named = fs::rename(&new, path).and_then(|()| create_marker(path)).and_then(|()| sync_directory(path));
+    named.map_err(|cause| open_error(path, &cause))?;
     Ok(started)
 }
 
-/// Opens the journal of the file, which has that one locked; makes it unless there is something in it that `is_needed`.
-pub(super) fn journal(home: &Home, is_needed: bool) -> Result<JournalFile, StoreError> {
-    let journal = home.journal();
-    let refused = |cause: &dyn std::fmt::Display| refused(&journal, cause);
+/// Opens the journal, which the lock on the database file also protects. Creates it unless `is_needed` says
+/// that it must already hold data.
+pub(super) fn journal(location: &StoreLocation, is_needed: bool) -> Result<JournalFile, StoreError> {
+    let journal = location.journal();
+    let open_error = |cause: &dyn std::fmt::Display| open_error(&journal, cause);
     let mut how = OpenOptions::new();
     let file = how.read(true).write(true).create(!is_needed).truncate(false).open(&journal);
     let file = file.map_err(|cause| {
         let is_gone = is_needed && cause.kind() == ErrorKind::NotFound;
         let why = if is_gone { NO_JOURNAL } else { "" };
-        refused(&format_args!("{cause}{why}"))
+        open_error(&format_args!("{cause}{why}"))
     })?;
     adopt(&journal);
-    // An earlier try may have made it and come no further.
-    sync_folder(&home.path).map_err(|cause| refused(&cause))?;
-    let backend = FileBackend::new(file).map_err(|cause| refused(&cause))?;
-    Ok(JournalFile { name: journal.display().to_string(), backend: Box::new(home.reserve.back(backend)) })
+    // Sync even if the journal existed, since an earlier attempt may have stopped right after creating it.
+    sync_directory(&location.path).map_err(|cause| open_error(&cause))?;
+    let backend = FileBackend::new(file).map_err(|cause| open_error(&cause))?;
+    Ok(JournalFile { name: journal.display().to_string(), backend: Box::new(location.reserve.wrap(backend)) })
 }
 
-/// An empty file under the name `new`, whatever an earlier try left there.
+/// Opens an empty file at the staging path `new`, discarding any leftovers.
 ///
-/// Another process may do the same at this moment, and have given its file the final name since it was opened here: a file is
-/// emptied only by who has it locked, and while there is none under the final name.
-fn emptied(new: &Path, path: &Path) -> io::Result<File> {
+/// Another process may be doing the same, and may have renamed the file since it was opened here. The file is
+/// therefore truncated only while it is locked and no store exists at `path`.
+fn open_staging_file(new: &Path, path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(new)?;
     adopt(new);
     file.try_lock().map_err(|cause| match cause {
-        TryLockError::WouldBlock => io::Error::other("another process is making it"),
+        TryLockError::WouldBlock => io::Error::other("another process is creating it"),
         TryLockError::Error(cause) => cause,
     })?;
     if fs::metadata(path).is_ok_and(|found| found.len() > 0) {
-        return Err(io::Error::other("another process has made it meanwhile"));
+        return Err(io::Error::other("another process has just created it"));
     }
     file.set_len(0)?;
-    // The database locks it itself.
+    // redb takes its own lock.
     file.unlock()?;
     Ok(file)
 }
 
-pub(super) fn refused(path: &Path, cause: &(impl std::fmt::Display + ?Sized)) -> StoreError {
+pub(super) fn open_error(path: &Path, cause: &(impl std::fmt::Display + ?Sized)) -> StoreError {
     StoreError::Open { path: path.display().to_string(), cause: cause.to_string() }
 }

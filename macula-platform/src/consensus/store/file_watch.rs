@@ -1,6 +1,7 @@
-//! Whether the files of an open store are still the ones under their names.
+//! Detection of store files that are deleted or replaced while they are open.
 //!
-//! A process goes on writing to a file that was deleted, and so would a voter acknowledge what no restart finds again.
+//! Writes to a deleted file still succeed, so a voter would otherwise acknowledge entries that are gone after
+//! a restart.
 
 use std::fs;
 use std::io;
@@ -10,17 +11,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::StoreError;
-use super::file::Home;
+use super::file::StoreLocation;
 
-/// The files, as they were when they were opened.
+/// The paths and identities of the store's files when they were opened.
 #[derive(Debug)]
 pub(super) struct FileWatch {
     files: [(PathBuf, FileId); 2],
-    /// A new file gets its name later.
+    /// False until a new database file has been renamed to its final path.
     is_named: Arc<AtomicBool>,
 }
 
-/// Which file it is, as long as somebody has it open: its device and its number there.
+/// Device and inode number, which identify a file as long as it is open.
 type FileId = (u64, u64);
 
 fn id(file: &Path) -> io::Result<FileId> {
@@ -28,17 +29,19 @@ fn id(file: &Path) -> io::Result<FileId> {
 }
 
 impl FileWatch {
-    /// Of a store that was opened just now.
-    pub(super) fn new(home: &Home, is_named: Arc<AtomicBool>) -> io::Result<Self> {
-        let store = id(&home.file)?;
-        let journal = home.journal();
+    /// Records the files of a newly opened store.
+    pub(super) fn new(location: &StoreLocation, is_named: Arc<AtomicBool>) -> io::Result<Self> {
+        let store = id(&location.file)?;
+        let journal = location.journal();
         let journal_id = id(&journal)?;
-        Ok(Self { files: [(home.path.clone(), store), (journal, journal_id)], is_named })
+        Ok(Self { files: [(location.path.clone(), store), (journal, journal_id)], is_named })
     }
 
+    /// Checks that the paths still refer to the open files.
+    ///
     /// # Errors
-    /// [`StoreError::Displaced`]: what is written from now on is lost with this process.
-    pub(super) fn look(&self) -> Result<(), StoreError> {
+    /// [`StoreError::Displaced`] if they do not, in which case further writes would be lost on exit.
+    pub(super) fn check_files(&self) -> Result<(), StoreError> {
         if !self.is_named.load(Relaxed) {
             return Ok(());
         }
@@ -49,7 +52,7 @@ impl FileWatch {
     }
 }
 
-/// An error other than that there is no such file says nothing: the disk may be away for a moment.
+/// Only a missing or different file counts. Other errors may be transient.
 fn is_displaced(path: &Path, opened: FileId) -> bool {
     match id(path) {
         Ok(found) => found != opened,

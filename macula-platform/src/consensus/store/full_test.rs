@@ -1,10 +1,10 @@
-//! Disks that logs fill, and others.
+//! Tests of the store on a full disk.
 
-use super::opened::{JournalPlace, Opened};
+use super::opened::{JournalLocation, OpenStore};
 use super::reserve::Reserve;
 use super::tests::{GROUPS, vote};
 use super::*;
-use crate::storage::Ground;
+use crate::storage::ReservedSpace;
 use crate::storage::disk::{Disk, JOURNAL, TABLES};
 
 const OPTIONS: StoreOptions =
@@ -12,18 +12,18 @@ const OPTIONS: StoreOptions =
 
 const LOG: u128 = 3;
 
-/// In bytes.
 const ROOM: usize = 6 << 20;
 
 const ENTRY_BYTES: usize = 8_000;
 
-/// A store that is opened when it is needed, and again after a failure.
+/// Returns a store that opens on first use and can be reopened after a failure.
 fn on(disk: &Disk) -> RedbStore {
-    let (disk, reserve) = (disk.clone(), Reserve::new(disk.clone()));
+    let disk = disk.clone();
+    let reserve = Reserve::new(disk.clone());
     RedbStore::opened_by(move || {
-        let journal = Box::new(reserve.back(disk.file(JOURNAL)));
-        let journal = JournalPlace::At(journal, Some(reserve.clone()));
-        Opened::on_backends(reserve.back(disk.file(TABLES)), journal, OPTIONS, &StoreMetrics::default())
+        let journal = Box::new(reserve.wrap(disk.file(JOURNAL)));
+        let journal = JournalLocation::At(journal, Some(reserve.clone()));
+        OpenStore::on_backends(reserve.wrap(disk.file(TABLES)), journal, OPTIONS, &StoreMetrics::default())
     })
 }
 
@@ -36,7 +36,7 @@ fn count(store: &RedbStore) -> u64 {
     store.log_entries(GROUPS[0], LOG, 0, u64::MAX, usize::MAX).unwrap().len() as u64
 }
 
-/// Adds entries until the disk is full, and returns how many.
+/// Appends entries until the disk is full, and returns their number.
 async fn fill(store: &RedbStore) -> u64 {
     let mut count = 0;
     while !store.is_disk_full() {
@@ -46,8 +46,8 @@ async fn fill(store: &RedbStore) -> u64 {
     count
 }
 
-/// Writes little things until the disk is not full any more.
-async fn until_there_is_room(store: &RedbStore) {
+/// Makes small writes until the store no longer reports a full disk.
+async fn wait_for_space(store: &RedbStore) {
     for _ in 0..200_000 {
         if !store.is_disk_full() {
             return;
@@ -58,7 +58,7 @@ async fn until_there_is_room(store: &RedbStore) {
 }
 
 #[tokio::test]
-async fn a_log_that_fills_the_disk_can_be_read_and_shortened_and_then_goes_on() {
+async fn log_can_be_read_and_trimmed_on_a_full_disk() {
     let disk = Disk::default();
     disk.set_room(ROOM);
     let store = on(&disk);
@@ -68,20 +68,20 @@ async fn a_log_that_fills_the_disk_can_be_read_and_shortened_and_then_goes_on() 
         write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
     }
     assert_eq!(count(&store), first);
-    // What is left is in the middle of the file, or at its end.
+    // The retained entries are in the middle or at the end of the file.
     let kept = first / 4;
     write_durably(&store, GROUPS[0], vec![Write::LogTrim { log: LOG, below: first - kept }]).await.unwrap();
-    until_there_is_room(&store).await;
+    wait_for_space(&store).await;
     for offset in first..first + first / 3 {
         put(&store, offset).await.unwrap();
     }
-    assert!(!store.is_disk_full(), "what was removed made room");
+    assert!(!store.is_disk_full(), "trimming must free disk space");
     assert_eq!(count(&store), kept + first / 3);
     assert_eq!(store.slot(GROUPS[0], Slot::Vote).unwrap().unwrap(), "more");
 }
 
 #[tokio::test]
-async fn a_store_is_opened_and_read_without_a_free_byte_and_goes_on_once_there_is_room() {
+async fn store_opens_on_a_full_disk_and_recovers() {
     let disk = Disk::default();
     disk.set_room(ROOM);
     let store = on(&disk);
@@ -89,7 +89,7 @@ async fn a_store_is_opened_and_read_without_a_free_byte_and_goes_on_once_there_i
         put(&store, offset).await.unwrap();
     }
     drop(store);
-    // Some of the reserve was given before.
+    // An earlier run used part of the reserve.
     disk.hold(disk.wanted() / 2).unwrap();
     disk.take_rest();
     let store = on(&disk);
@@ -98,39 +98,39 @@ async fn a_store_is_opened_and_read_without_a_free_byte_and_goes_on_once_there_i
     assert_eq!(count(&store), 200);
     write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
     disk.set_room(2 * ROOM);
-    until_there_is_room(&store).await;
+    wait_for_space(&store).await;
     put(&store, 200).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_store_whose_reserve_is_used_up_goes_on_by_itself_once_there_is_room() {
+async fn store_recovers_after_exhausting_its_reserve() {
     let disk = Disk::default();
     disk.set_room(ROOM);
     let store = on(&disk);
     store.begin(GROUPS[0]).unwrap();
     put(&store, 0).await.unwrap();
-    // Whatever the reserve gives, others take.
+    // Other programs immediately take any space that the reserve releases.
     disk.set_room(0);
     let mut kept = 1;
-    let refused = loop {
+    let rejected = loop {
         match put(&store, kept).await {
             Ok(()) => kept += 1,
-            Err(refused) => break refused,
+            Err(rejected) => break rejected,
         }
     };
-    assert!(refused.is_full() && refused.to_string().contains("free some space"), "{refused}");
+    assert!(rejected.is_full() && rejected.to_string().contains("free some space"), "{rejected}");
     disk.set_room(2 * ROOM);
     store.begin(GROUPS[0]).unwrap();
     assert!(count(&store) >= kept);
-    until_there_is_room(&store).await;
+    wait_for_space(&store).await;
     put(&store, kept).await.unwrap();
 }
 
-/// A disk on which nothing is free.
+/// A disk without free space.
 #[derive(Debug)]
 struct Full;
 
-impl Ground for Full {
+impl ReservedSpace for Full {
     fn wanted(&self) -> u64 {
         0
     }
@@ -149,7 +149,7 @@ impl Ground for Full {
 }
 
 #[tokio::test]
-async fn a_store_is_not_copied_where_there_is_no_room_for_it() {
+async fn file_is_not_copied_without_enough_space() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("groups.redb");
     let store = RedbStore::open(&path, OPTIONS, StoreMetrics::default()).unwrap();
@@ -157,8 +157,8 @@ async fn a_store_is_not_copied_where_there_is_no_room_for_it() {
     drop(store);
     let reserve = Reserve::new(Full);
     reserve.is_unsynced.store(true, std::sync::atomic::Ordering::Relaxed);
-    let home = file::Home::found(&path, reserve);
-    let refused = file::renew(home, OPTIONS).unwrap_err().to_string();
-    assert!(refused.contains("needs 1 MiB of free space"), "{refused}");
+    let location = file::StoreLocation::found(&path, reserve);
+    let rejected = file::renew(location, OPTIONS).unwrap_err().to_string();
+    assert!(rejected.contains("needs 1 MiB of free space"), "{rejected}");
     assert!(!directory.path().join("groups.redb.new").exists());
 }

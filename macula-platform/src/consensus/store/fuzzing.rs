@@ -1,20 +1,20 @@
-//! The decoders of the store, as fuzzing calls them. The input gets a checksum that matches, as fuzzing would never guess one.
+//! Fuzzing entry points for the store's decoders. They add a valid checksum, which a fuzzer could not guess.
 
 use bytes::Bytes;
 use redb::StorageBackend as _;
 use redb::backends::InMemoryBackend;
 
-use super::journal::{self, JournalFile, Start};
+use super::journal::{self, JournalFile, JournalPosition};
 use super::record::{Changes, batches, put_batch};
-use super::runs::Place;
+use super::runs::LogKey;
 use super::{GroupId, frame};
 
-const START: Start = Start { journal: 0, number: 0, file_bytes: 0 };
+const START: JournalPosition = JournalPosition { journal: 0, number: 0, file_bytes: 0 };
 
-/// Whether bytes are a record of the journal.
+/// Returns whether `input` decodes as a journal record.
 ///
 /// # Panics
-/// If the record has another encoding than it came in, or a journal with it holds something else.
+/// If the record does not re-encode to `input`, or reads back differently from a journal.
 pub fn journal_record(input: &[u8]) -> bool {
     let _ = read_journal(input);
     let record = batches(Bytes::copy_from_slice(input)).ok();
@@ -26,21 +26,24 @@ pub fn journal_record(input: &[u8]) -> bool {
     true
 }
 
-/// Whether bytes are a row of a log's table.
+/// Returns whether `input` decodes as a row of log entries.
 ///
 /// # Panics
-/// If its entries are longer than it is.
+/// If the decoded entries are longer than `input`.
 pub fn log_row(input: &[u8]) -> bool {
-    let place = Place { group: GroupId(1), log: 2 };
-    let _ = place.open(3, input);
-    let Ok(entries) = place.open(3, &frame::seal(&place.sealed(3), input)) else { return false };
+    let key = LogKey { group: GroupId(1), log: 2 };
+    let _ = key.open(3, input);
+    let Ok(entries) = key.open(3, &frame::seal(&key.sealed(3), input)) else { return false };
     assert!(entries.iter().map(|(_, entry)| 4 + entry.len()).sum::<usize>() <= input.len());
     true
 }
 
 fn read_journal(content: &[u8]) -> Option<Vec<Changes>> {
     let backend = InMemoryBackend::new();
-    backend.set_len(content.len() as u64).and_then(|()| backend.write(0, content)).expect("it is in memory");
+    backend
+        .set_len(content.len() as u64)
+        .and_then(|()| backend.write(0, content))
+        .expect("in-memory writes succeed");
     let file = JournalFile { name: String::new(), backend: Box::new(backend) };
     journal::read(&file, START).ok().map(|(changes, _)| changes)
 }

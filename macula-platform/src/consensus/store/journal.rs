@@ -1,16 +1,17 @@
-//! What was written since the last checkpoint: a file of records, each on the disk after a single sync.
+//! Write-ahead journal of the batches since the last checkpoint. Each record needs a single sync.
 //!
 //! ```text
-//!   record 12 │ record 13 │ older ones, which nobody needs │ … the middle … │ record 10 │ record 11 │ older ones
-//!   a sector:  checksum, length, journal, number, batches …, zeros
+//!   file:    record 12 │ record 13 │ obsolete records │ … midpoint … │ record 10 │ record 11 │ obsolete
+//!   record:  checksum, length, journal id, number, batches …, zero padding
 //! ```
 //!
-//! The tables (`tables.rs`) say from which record on the journal counts. Records are numbered through, and found wherever they are in the
-//! file: one half is written while a checkpoint gets what is in the other half to the tables. Where nothing was written yet there are real
-//! zeros, so that a sync has to write the record alone and nothing of what the system notes about the file.
+//! The tables (`tables.rs`) store the number of the first record to replay. Records are numbered
+//! consecutively and may be anywhere in the file, because one half is written while a checkpoint flushes the
+//! other. Unused space is filled with zeros in advance, so that a sync does not have to update file metadata.
 //!
-//! Each half begins with a record of no batches, and the tables name only records that are on the disk already. So a journal without the
-//! record that they name is damaged or another's, and one that is empty, zeroed or cut short is never taken for a new one.
+//! Each half starts with an empty record, and the tables only refer to records that are already durable. A
+//! journal that lacks the referenced record is therefore damaged or belongs to another store, and an empty,
+//! zeroed or truncated file is never mistaken for a new journal.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,94 +22,97 @@ use redb::StorageBackend;
 use super::record::{Changes, batches, put_batch};
 use super::{Batch, StoreError};
 
-/// Records begin at a multiple of it: a disk writes as much at a time, so that a torn record leaves the one before it whole.
+/// Alignment of records. Disks write whole sectors, so a torn record cannot damage the previous one.
 const SECTOR_BYTES: usize = 512;
 
-/// Checksum, length, journal, number.
+/// Checksum, length, journal id and record number.
 const HEADER_BYTES: usize = 4 + 4 + 8 + 8;
 
-/// The room for a record is kept for the next one, unless it is larger.
-const RECORD_KEPT_BYTES: usize = 256 * 1024;
+/// Largest record buffer that is reused for the next record.
+const RECORD_BUFFER_MAX: usize = 256 * 1024;
 
-/// The file is prepared so far behind the record that did not fit.
+/// Number of bytes to zero-fill past a record that extends the initialized area.
 const GROWTH_BYTES: u64 = 256 * 1024;
 
-/// A record, and all after it.
+/// Position of a record in a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Start {
-    /// Drawn by whoever began the journal, so that it is never taken for another's.
+pub(super) struct JournalPosition {
+    /// Random id that distinguishes this journal from others.
     pub journal: u64,
-    /// Of the record.
+    /// Sequence number of the record.
     pub number: u64,
-    /// The record is on the disk, in a file of at least so many bytes. 0: it may not be written yet.
+    /// Minimum file size if the record is durable, or 0 if it may not have been written yet.
     pub file_bytes: u64,
 }
 
-impl Start {
-    /// Of a new journal.
-    #[allow(clippy::disallowed_methods, reason = "nothing is decided by it but what belongs together")]
+impl JournalPosition {
+    /// Returns the first position of a new journal.
+    #[allow(clippy::disallowed_methods, reason = "the random number is only an identifier")]
     pub(super) fn first() -> Self {
         Self { journal: rand::random(), number: 0, file_bytes: 0 }
     }
 }
 
-/// Where the records are, and who is told about them.
+/// The storage behind a journal.
 #[derive(Debug)]
 pub(super) struct JournalFile {
-    /// For whoever has to look at it.
+    /// Name to use in error messages.
     pub name: String,
     pub backend: Box<dyn StorageBackend>,
 }
 
-/// The journal, while it is written.
+/// The writing side of the journal.
 #[derive(Debug)]
 pub(super) struct Journal {
-    /// `None`: a store that is gone with its process needs no records, only checkpoints now and then.
+    /// `None` for an in-memory store, which only uses the journal to schedule checkpoints.
     file: Option<JournalFile>,
     half_bytes: u64,
     halves: [Half; 2],
-    /// Which of them is written.
+    /// Index of the active half.
     half: usize,
-    /// The next record.
-    next: Start,
-    /// It, while it is made.
+    /// Position of the next record.
+    next: JournalPosition,
+    /// Buffer in which the next record is assembled.
     record: Vec<u8>,
 }
 
-/// In bytes from its beginning.
+/// Byte offsets within one half of the journal.
 #[derive(Clone, Copy, Debug, Default)]
 struct Half {
     written: u64,
-    /// So far the file is known to be there.
+    /// End of the area that has been initialized.
     prepared: u64,
 }
 
 impl Journal {
-    /// Whatever is in the file must be in the tables, and they must say that it counts from `next` on.
-    pub(super) fn begin(file: Option<JournalFile>, bytes_max: u64, next: Start) -> Self {
+    /// Starts writing at `next`. The tables must already contain all earlier records, and refer to `next` as
+    /// the replay position.
+    pub(super) fn begin(file: Option<JournalFile>, bytes_max: u64, next: JournalPosition) -> Self {
         let sector = SECTOR_BYTES as u64;
         let half_bytes = bytes_max / 2 / sector * sector;
         Self { file, half_bytes, halves: [Half::default(); 2], half: 0, next, record: Vec::new() }
     }
 
-    /// The number of the next record: all before it are on the disk.
+    /// Returns the number of the next record. All earlier records are durable.
     pub(super) const fn end(&self) -> u64 {
         self.next.number
     }
 
-    /// Whether there are any batches in the half that is written.
+    /// Returns whether the active half contains any batches.
     pub(super) const fn is_needed(&self) -> bool {
         self.halves[self.half].written > SECTOR_BYTES as u64
     }
 
-    /// Goes on in the other half, which nobody may need any more, and returns its first record.
-    pub(super) fn turn(&mut self) -> io::Result<Start> {
+    /// Switches to the other half, which must be fully checkpointed, and returns the position of its first
+    /// record.
+    pub(super) fn turn(&mut self) -> io::Result<JournalPosition> {
         self.half = 1 - self.half;
         self.begin_half()
     }
 
-    /// Begins the half that is written with a record that the tables can name: it is on the disk when this returns.
-    pub(super) fn begin_half(&mut self) -> io::Result<Start> {
+    /// Starts the active half with an empty record that the tables can refer to. The record is durable on
+    /// return.
+    pub(super) fn begin_half(&mut self) -> io::Result<JournalPosition> {
         self.halves[self.half].written = 0;
         let first = self.next;
         if !self.prepare(&[]) {
@@ -121,10 +125,10 @@ impl Journal {
             file.backend.set_len(file_bytes)?;
         }
         self.write()?;
-        Ok(Start { file_bytes, ..first })
+        Ok(JournalPosition { file_bytes, ..first })
     }
 
-    /// Makes a record of the batches; `false` if there is no room for it in this half.
+    /// Encodes `batches` as the next record. Returns `false` if it does not fit in the active half.
     pub(super) fn prepare(&mut self, batches: &[Batch]) -> bool {
         self.record.clear();
         self.record.resize(HEADER_BYTES, 0);
@@ -134,7 +138,7 @@ impl Journal {
         let length = self.record.len();
         self.record.resize(length.next_multiple_of(SECTOR_BYTES), 0);
         if self.halves[self.half].written + self.record.len() as u64 > self.half_bytes {
-            // It may be a large one, and is not needed.
+            // Release the buffer, which may be large.
             self.record = Vec::new();
             return false;
         }
@@ -143,7 +147,8 @@ impl Journal {
         true
     }
 
-    /// Puts the prepared record on the disk. After an error nothing more may be written: nobody knows what is there.
+    /// Writes and syncs the prepared record. After an error, the file's content is undefined and it must not
+    /// be written again.
     pub(super) fn write(&mut self) -> io::Result<()> {
         let half = &mut self.halves[self.half];
         let from = self.half as u64 * self.half_bytes;
@@ -162,18 +167,21 @@ impl Journal {
         }
         half.written = end;
         self.next.number += 1;
-        // One with an image in it is large, and rare.
-        if self.record.capacity() > RECORD_KEPT_BYTES {
+        // Records that contain a snapshot are large and rare, so their buffer is not worth keeping.
+        if self.record.capacity() > RECORD_BUFFER_MAX {
             self.record = Vec::new();
         }
         Ok(())
     }
 }
 
-/// What stands before the batches. The checksum is over all that follows it.
-pub(super) fn header(body: &[u8], Start { journal, number, .. }: Start) -> [u8; HEADER_BYTES] {
+/// Builds a record header. The checksum covers the rest of the header and the body.
+pub(super) fn header(
+    body: &[u8],
+    JournalPosition { journal, number, .. }: JournalPosition,
+) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
-    // A record that is too long for it fits no journal.
+    // A body that overflows `u32` would not fit in any journal.
     header[4..8].copy_from_slice(&(body.len() as u32).to_le_bytes());
     header[8..16].copy_from_slice(&journal.to_le_bytes());
     header[16..].copy_from_slice(&number.to_le_bytes());
@@ -189,32 +197,38 @@ fn checksum(header: &[u8], body: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// All that was written from `start` on, and the number of the record that comes next.
+/// Returns all batches from `start` on, and the position after the last record.
+///
+/// An unreadable last record is ignored, because it was torn by a crash and never acknowledged.
 ///
 /// # Errors
-/// [`StoreError::Damaged`] if a record cannot be read and a later one can: that one was only begun when this one was on the disk.
-/// Without a later one it was torn, and nobody was told that it is there. The same if this is not the journal that the tables name.
-pub(super) fn read(file: &JournalFile, start: Start) -> Result<(Vec<Changes>, Start), StoreError> {
+/// [`StoreError::Damaged`] if an unreadable record is followed by a valid one, which proves that it was once
+/// durable, or if this is not the journal that the tables refer to.
+pub(super) fn read(
+    file: &JournalFile,
+    start: JournalPosition,
+) -> Result<(Vec<Changes>, JournalPosition), StoreError> {
     let content = content(file)?;
     let damaged = |why: String| StoreError::Damaged(format!("{}: {why}", file.name).into());
     if (content.len() as u64) < start.file_bytes {
-        return Err(damaged(format!("it is cut short, to {} of {} bytes", content.len(), start.file_bytes)));
+        return Err(damaged(format!("truncated to {} of {} bytes", content.len(), start.file_bytes)));
     }
     let records = records(&content, start);
-    let is_there = match start.file_bytes {
-        // Whatever was written last: a torn record names its journal all the same, or leaves what was there before.
+    let exists = match start.file_bytes {
+        // Some sector must carry the journal id: a torn record either has it or leaves the previous content.
         0 => start.number == 0 || sectors(&content).any(|at| names(&content, at, start.journal)),
         _ => !records.is_empty(),
     };
-    if !is_there {
-        return Err(damaged("what belongs to the tables beside it is not in it".into()));
+    if !exists {
+        return Err(damaged("the journal lacks the record that the database refers to".into()));
     }
     let mut found = Vec::new();
-    let mut next = Start { file_bytes: 0, ..start };
+    let mut next = JournalPosition { file_bytes: 0, ..start };
     for (number, (at, body)) in records {
         if number != next.number {
             let missing = next.number;
-            let why = format!("record {missing} is not there or damaged, and {number} at byte {at} is whole");
+            let why =
+                format!("record {missing} is missing or damaged, but record {number} at byte {at} is intact");
             return Err(damaged(why));
         }
         let changes =
@@ -225,7 +239,7 @@ pub(super) fn read(file: &JournalFile, start: Start) -> Result<(Vec<Changes>, St
     Ok((found, next))
 }
 
-/// Whether anything was ever kept with it.
+/// Returns whether any valid record in the file contains a batch.
 pub(super) fn has_batches(file: &JournalFile) -> Result<bool, StoreError> {
     let content = content(file)?;
     Ok(sectors(&content).any(|at| record_at(&content, at).is_some_and(|(_, body)| !body.is_empty())))
@@ -239,18 +253,18 @@ fn content(file: &JournalFile) -> Result<Bytes, StoreError> {
     Ok(content.into())
 }
 
-/// Where records may begin.
+/// Returns the offsets at which a record can start.
 fn sectors(content: &Bytes) -> impl Iterator<Item = usize> + use<> {
     (0..content.len()).step_by(SECTOR_BYTES)
 }
 
-/// Whether a header begins there that is of this journal, whole or not.
+/// Returns whether the header at offset `at` carries this journal id, without verifying the checksum.
 fn names(content: &Bytes, at: usize, journal: u64) -> bool {
     content.get(at + 8..at + 16).is_some_and(|named| named == journal.to_le_bytes())
 }
 
-/// The records that count, by their numbers, with where they are and what is in them.
-fn records(content: &Bytes, start: Start) -> BTreeMap<u64, (usize, Bytes)> {
+/// Returns the offset and body of each valid record from `start` on, keyed by record number.
+fn records(content: &Bytes, start: JournalPosition) -> BTreeMap<u64, (usize, Bytes)> {
     let mut records = BTreeMap::new();
     let mut at = 0;
     while at < content.len() {
@@ -267,7 +281,7 @@ fn records(content: &Bytes, start: Start) -> BTreeMap<u64, (usize, Bytes)> {
     records
 }
 
-/// The number of the record that begins there, and what is in it; `None` if there is none that is whole.
+/// Returns the number and body of the record at offset `at`, or `None` if there is no valid record.
 fn record_at(content: &Bytes, at: usize) -> Option<(u64, Bytes)> {
     let (header, behind) = content.get(at..)?.split_first_chunk::<HEADER_BYTES>()?;
     let number = u64::from_le_bytes(*header[16..].first_chunk()?);

@@ -1,4 +1,4 @@
-//! The store without a disk, for tests: it writes at once, and forgets what was not synced when the power goes.
+//! An in-memory store for tests, which can simulate power loss and disk faults.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,80 +10,80 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::memtable::{Memtable, RAFT_LOG};
-use super::runs::Place;
+use super::runs::LogKey;
 use super::{Batch, Done, Entries, GroupId, LogStore, Slot, StoreError, StoreMetrics, Write, fitting};
 
-/// What goes wrong with a [`MemoryStore`].
+/// Faults to inject into a [`MemoryStore`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryFaults {
-    /// Every write from now on fails.
+    /// Every write fails.
     pub fails: bool,
-    /// Batches are said to be on the disk, and are not: what a store that skips the fsync does. Planted by tests, to see that
-    /// they would notice.
+    /// Batches are acknowledged without becoming durable, as if fsync were skipped. Tests use this to check
+    /// that they would detect such a bug.
     pub lies: bool,
-    /// Writes take until this is over, and there is room for nothing more meanwhile: a disk that stalls.
+    /// The disk stalls: writes do not complete and [`LogStore::room`] waits until this is cleared.
     pub stalls: bool,
 }
 
-/// A store in memory, whose clones are the same store: it outlives the node that uses it, as a disk does.
+/// An in-memory [`LogStore`]. Clones share their data, so the store can outlive a node as a disk does.
 ///
-/// Batches take effect as they are given, without a thread, so that a test under paused time goes on in order.
+/// Batches are applied on the caller's thread, which keeps tests with paused time deterministic.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
     inner: Arc<Mutex<Inner>>,
     metrics: StoreMetrics,
-    /// A stall is over.
+    /// Notified when a stall or compaction ends.
     works: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// With everything that was written.
+    /// State including all written batches.
     now: Memtable,
-    /// With what was synced.
+    /// State including only synced batches.
     synced: Memtable,
-    /// What `now` has and `synced` has not.
+    /// Batches that are in `now` but not in `synced`.
     unsynced: Vec<Batch>,
     faults: MemoryFaults,
-    /// Groups that may be old copies.
+    /// Groups whose data may be stale.
     doubts: BTreeMap<GroupId, Arc<str>>,
     damage: Damage,
-    /// How long a sync takes, one after the other.
+    /// Duration of each sync. Syncs do not overlap.
     sync_time: Duration,
     is_syncing: bool,
     is_full: bool,
-    /// Nothing can be read for a while.
+    /// Whether a simulated compaction is blocking reads.
     is_compacted: bool,
 }
 
-/// What bits that flipped have done.
+/// Simulated corruption.
 #[derive(Debug, Default)]
 struct Damage {
-    /// Nothing can be read.
+    /// The whole store is unreadable.
     is_total: bool,
-    /// Entries of applications' logs cannot be read.
+    /// Application log entries are unreadable.
     is_in_logs: bool,
-    /// The groups of which that was noticed.
+    /// Groups for which a read has hit the corruption.
     noticed: BTreeMap<GroupId, StoreError>,
-    /// Where what was there before went: there is something.
+    /// The store has already been replaced once.
     is_aside: bool,
 }
 
 impl Damage {
     fn error() -> StoreError {
-        StoreError::Damaged("a bit flipped, as was asked for".into())
+        StoreError::Damaged("a bit flipped (simulated)".into())
     }
 }
 
 impl MemoryStore {
-    /// The power goes: what was not synced is gone.
+    /// Simulates a power loss, discarding all unsynced batches.
     pub fn power_cut(&self) {
         let mut inner = self.inner.lock();
         inner.now = inner.synced.clone();
         inner.unsynced.clear();
     }
 
-    /// Another store with what is on the disk at this moment: a backup, which is noticed to be one when it is used.
+    /// Returns a copy of the synced data that is detected as stale, like a restored backup.
     #[cfg(test)]
     pub(crate) fn copy(&self) -> Self {
         let synced = self.inner.lock().synced.clone();
@@ -92,7 +92,7 @@ impl MemoryStore {
         Self { inner: Arc::new(Mutex::new(inner)), ..Self::default() }
     }
 
-    /// The same, as a machine's snapshot is: the store notices nothing.
+    /// Returns a copy of the synced data that is not detected as stale, like a virtual machine snapshot.
     #[cfg(test)]
     pub(crate) fn snapshot(&self) -> Self {
         let copy = self.copy();
@@ -100,44 +100,44 @@ impl MemoryStore {
         copy
     }
 
-    /// From now on nothing that is there can be read.
+    /// Makes the whole store unreadable.
     #[cfg(test)]
     pub(crate) fn spoil(&self) {
         self.inner.lock().damage.is_total = true;
     }
 
-    /// The same of entries of applications' logs alone.
+    /// Makes the entries of application logs unreadable.
     #[cfg(test)]
     pub(crate) fn spoil_logs(&self) {
         self.inner.lock().damage.is_in_logs = true;
     }
 
-    /// Whether something was put aside.
+    /// Returns whether the store has been replaced.
     #[cfg(test)]
     pub(crate) fn has_aside(&self) -> bool {
         self.inner.lock().damage.is_aside
     }
 
-    /// Nothing can be read until this is over.
+    /// Starts or ends a simulated compaction, during which reads fail.
     #[cfg(test)]
     pub(crate) fn set_compacted(&self, is_compacted: bool) {
         self.inner.lock().is_compacted = is_compacted;
         self.works.notify_waiters();
     }
 
-    /// What is there, if it can be written to.
+    /// Locks the store for writing, unless it is corrupt.
     fn whole(&self) -> Result<MutexGuard<'_, Inner>, StoreError> {
         let inner = self.inner.lock();
         if inner.damage.is_total { Err(Damage::error()) } else { Ok(inner) }
     }
 
-    /// The same, if it can be read.
+    /// Locks the store for reading, unless it is corrupt or being compacted.
     fn read(&self) -> Result<MutexGuard<'_, Inner>, StoreError> {
         let inner = self.whole()?;
         if inner.is_compacted { Err(StoreError::Failed("it is being compacted".into())) } else { Ok(inner) }
     }
 
-    /// From now on these things go wrong.
+    /// Sets the faults to inject from now on.
     pub fn set_faults(&self, faults: MemoryFaults) {
         let late = {
             let mut inner = self.inner.lock();
@@ -149,17 +149,17 @@ impl MemoryStore {
         self.works.notify_waiters();
     }
 
-    /// From now on each sync takes so long, as on a memory card. Needs a tokio runtime then.
+    /// Sets the duration of each sync, to simulate a slow disk. A nonzero duration requires a Tokio runtime.
     pub fn set_sync_time(&self, sync_time: Duration) {
         self.inner.lock().sync_time = sync_time;
     }
 
-    /// From now on the disk says that it is full, and takes all the same what it gets.
+    /// Sets whether the store reports a full disk. It accepts writes either way.
     pub fn set_full(&self, is_full: bool) {
         self.inner.lock().is_full = is_full;
     }
 
-    /// Syncs until nobody waits for it. What comes meanwhile is part of the next sync.
+    /// Syncs until no urgent batch remains. Batches that arrive during a sync belong to the next one.
     async fn sync_slowly(self) {
         loop {
             let (sync_time, begun) = {
@@ -174,7 +174,7 @@ impl MemoryStore {
             tokio::time::sleep(sync_time).await;
             let done = {
                 let mut inner = self.inner.lock();
-                // The power may have gone meanwhile.
+                // A power cut may have discarded batches during the sleep.
                 let begun = begun.min(inner.unsynced.len());
                 let later = inner.unsynced.split_off(begun);
                 let done = inner.sync(&self.metrics);
@@ -185,14 +185,14 @@ impl MemoryStore {
         }
     }
 
-    /// What was counted.
+    /// Returns the store's metrics.
     pub const fn metrics(&self) -> &StoreMetrics {
         &self.metrics
     }
 }
 
 impl Inner {
-    /// Makes durable what was written, or says so. Returns who is to be told.
+    /// Makes the written batches durable, unless [`MemoryFaults::lies`] is set, and returns their callbacks.
     fn sync(&mut self, metrics: &StoreMetrics) -> Vec<Done> {
         let batches = std::mem::take(&mut self.unsynced);
         if !self.faults.lies {
@@ -202,13 +202,13 @@ impl Inner {
         batches.into_iter().filter_map(|batch| batch.done).collect()
     }
 
-    fn entries(&self, place: Place, asked: Range<u64>, bytes_max: usize) -> Entries {
-        fitting(self.now.page(place, asked, bytes_max).over(std::iter::empty()), bytes_max)
+    fn entries(&self, key: LogKey, asked: Range<u64>, bytes_max: usize) -> Entries {
+        fitting(self.now.page(key, asked, bytes_max).over(std::iter::empty()), bytes_max)
     }
 }
 
 impl LogStore for MemoryStore {
-    /// Nothing to open: it works again when its faults are over.
+    /// Does nothing, since the store recovers as soon as its faults are cleared.
     fn begin(&self, _group: GroupId) -> Result<(), StoreError> {
         Ok(())
     }
@@ -253,7 +253,7 @@ impl LogStore for MemoryStore {
     fn replace(&self, parts: Vec<(GroupId, Bytes)>) -> Result<String, StoreError> {
         let mut inner = self.inner.lock();
         if inner.damage.is_aside {
-            return Err(StoreError::Lost("something is aside already".into()));
+            return Err(StoreError::Lost("an earlier store was set aside already".into()));
         }
         let mut new = Memtable::default();
         parts.into_iter().for_each(|(group, part)| new.take((group, vec![Write::Set(Slot::Part, part)])));
@@ -267,7 +267,7 @@ impl LogStore for MemoryStore {
             let mut inner = self.whole()?;
             if inner.faults.fails {
                 self.metrics.failures.inc();
-                return Err(StoreError::Failed("a fault that was asked for".into()));
+                return Err(StoreError::Failed("a fault that was asked for by the test".into()));
             }
             let urgent = batch.urgent;
             if batch.writes.contains(&Write::Forget) {
@@ -297,11 +297,11 @@ impl LogStore for MemoryStore {
     }
 
     fn bounds(&self, group: GroupId) -> Result<Option<(u64, u64)>, StoreError> {
-        Ok(self.read()?.now.bounds(Place { group, log: RAFT_LOG }))
+        Ok(self.read()?.now.bounds(LogKey { group, log: RAFT_LOG }))
     }
 
     fn entries(&self, group: GroupId, from: u64, end: u64, bytes_max: usize) -> Entries {
-        self.read()?.entries(Place { group, log: RAFT_LOG }, from..end.max(from), bytes_max)
+        self.read()?.entries(LogKey { group, log: RAFT_LOG }, from..end.max(from), bytes_max)
     }
 
     fn log_entries(&self, group: GroupId, log: u128, from: u64, end: u64, bytes_max: usize) -> Entries {
@@ -310,13 +310,13 @@ impl LogStore for MemoryStore {
             inner.damage.noticed.insert(group, Damage::error());
             return Err(Damage::error());
         }
-        inner.entries(Place { group, log }, from..end.max(from), bytes_max)
+        inner.entries(LogKey { group, log }, from..end.max(from), bytes_max)
     }
 
     fn logs(&self, group: GroupId) -> Result<Vec<u128>, StoreError> {
         let inner = self.read()?;
         let now = &inner.now;
-        let has_entries = |log: &u128| *log != RAFT_LOG && now.bounds(Place { group, log: *log }).is_some();
+        let has_entries = |log: &u128| *log != RAFT_LOG && now.bounds(LogKey { group, log: *log }).is_some();
         Ok(now.logs(group).into_iter().filter(has_entries).collect())
     }
 

@@ -1,6 +1,7 @@
-//! What batches changed and the tables do not have yet.
+//! In-memory overlay of the changes that have not reached the tables yet.
 //!
-//! Only what came of them is kept: an entry that was purged since, or a value that was replaced, never gets to the tables.
+//! Only the net effect is retained, so entries that were purged and values that were overwritten in the
+//! meantime are never written to the tables.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -9,35 +10,36 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::record::Changes;
-use super::runs::Place;
+use super::runs::LogKey;
 use super::{GroupId, Slot, StoreError, Write};
 
 const SLOTS: usize = Slot::Part as usize + 1;
 
-/// The Raft log among the logs. The number of an application's begins with the time of a recovery.
+/// Log id of the Raft log. The id of an application log starts with the time of a recovery, so it never has
+/// this value.
 pub(super) const RAFT_LOG: u128 = u128::MAX;
 
-/// An entry with its number, or why it cannot be read.
-pub(super) type Found = Result<(u64, Bytes), StoreError>;
+/// Result of reading one entry, paired with its index.
+pub(super) type EntryResult = Result<(u64, Bytes), StoreError>;
 
-/// Changes to what is below, of all groups.
+/// Pending changes of all groups.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Memtable(BTreeMap<GroupId, Delta>);
 
-/// Changes to one group.
+/// Pending changes of one group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Delta {
-    /// Nothing is left of what is below.
-    pub forgets: bool,
+    /// Whether the group's data in the tables is deleted.
+    pub is_cleared: bool,
     slots: [Option<Bytes>; SLOTS],
-    /// Of the Raft log, and of applications' logs.
+    /// Changes to the Raft log and to application logs, by log id.
     pub logs: BTreeMap<u128, Span>,
 }
 
-/// Changes to entries that have numbers.
+/// Pending changes of one log.
 #[derive(Clone, Debug)]
 pub(super) struct Span {
-    /// Those that are left of what is below.
+    /// Range of the entries in the tables that are still valid.
     pub left: Range<u64>,
     pub added: BTreeMap<u64, Bytes>,
 }
@@ -58,30 +60,32 @@ impl Memtable {
         self.0.iter().map(|(group, delta)| (*group, delta))
     }
 
-    /// Whether anything of what is below goes.
+    /// Returns whether the changes delete anything from the tables.
     pub(super) fn removes(&self) -> bool {
         let is_cut = |span: &Span| span.left != Span::default().left;
-        self.0.values().any(|delta| delta.forgets || delta.logs.values().any(is_cut))
+        self.0.values().any(|delta| delta.is_cleared || delta.logs.values().any(is_cut))
     }
 
-    /// A value as it is now: `None` if what is below tells, `Some(None)` if there is none.
+    /// Returns the value of a slot: `None` if the tables must be consulted, and `Some(None)` if it was
+    /// deleted.
     pub(super) fn slot(&self, group: GroupId, slot: Slot) -> Option<Option<Bytes>> {
         self.0.get(&group)?.slot(slot)
     }
 
-    /// The applications' logs that it says something about.
+    /// Returns the ids of the group's logs that have pending changes.
     pub(super) fn logs(&self, group: GroupId) -> Vec<u128> {
         self.0.get(&group).map(|delta| delta.logs.keys().copied().collect()).unwrap_or_default()
     }
 
-    /// Of these entries of a log, those that were added, as far as a page of so many bytes can show them, and which of those below are left.
-    pub(super) fn page(&self, place: Place, asked: Range<u64>, bytes_max: usize) -> Span {
-        let delta = self.0.get(&place.group);
-        let span = delta.and_then(|delta| delta.logs.get(&place.log));
+    /// Returns the changes within `asked`, with only as many added entries as a page of `bytes_max` needs.
+    pub(super) fn page(&self, key: LogKey, asked: Range<u64>, bytes_max: usize) -> Span {
+        let delta = self.0.get(&key.group);
+        let span = delta.and_then(|delta| delta.logs.get(&key.log));
         let mut page = Span { left: asked, added: BTreeMap::new() };
         if let Some(Span { left, added }) = span {
             let mut bytes = 0;
-            // The first that does not fit is taken as well: it says that nothing behind it belongs to the page.
+            // Include the first entry that does not fit, so that the page ends there instead of continuing
+            // with entries from the tables.
             let fitting = added.range(page.left.clone()).take_while(|(_, entry)| {
                 let fits = bytes <= bytes_max;
                 bytes += entry.len();
@@ -91,15 +95,15 @@ impl Memtable {
             let from = page.left.start.max(left.start);
             page.left = from..page.left.end.min(left.end).max(from);
         }
-        if delta.is_some_and(|delta| delta.forgets) {
+        if delta.is_some_and(|delta| delta.is_cleared) {
             page.left = 0..0;
         }
         page
     }
 
-    /// The first and the last entry of a log that were added.
-    pub(super) fn bounds(&self, place: Place) -> Option<(u64, u64)> {
-        let added = &self.0.get(&place.group)?.logs.get(&place.log)?.added;
+    /// Returns the first and last index added to a log.
+    pub(super) fn bounds(&self, key: LogKey) -> Option<(u64, u64)> {
+        let added = &self.0.get(&key.group)?.logs.get(&key.log)?.added;
         Some((*added.first_key_value()?.0, *added.last_key_value()?.0))
     }
 }
@@ -113,7 +117,7 @@ impl Delta {
             Write::Purge(through) => self.log(RAFT_LOG).trim(through.saturating_add(1)),
             Write::LogPut { log, offset, entry } => drop(self.log(log).added.insert(offset, entry)),
             Write::LogTrim { log, below } => self.log(log).trim(below),
-            Write::Forget => *self = Self { forgets: true, ..Self::default() },
+            Write::Forget => *self = Self { is_cleared: true, ..Self::default() },
         }
     }
 
@@ -121,10 +125,10 @@ impl Delta {
         self.logs.entry(log).or_default()
     }
 
-    /// A value as it is now: `None` if what is below tells, `Some(None)` if there is none.
+    /// See [`Memtable::slot`].
     pub(super) fn slot(&self, slot: Slot) -> Option<Option<Bytes>> {
         let value = self.slots[slot as usize].clone();
-        (value.is_some() || self.forgets).then_some(value)
+        (value.is_some() || self.is_cleared).then_some(value)
     }
 
     pub(super) fn slots(&self) -> impl Iterator<Item = (u8, &Bytes)> {
@@ -140,26 +144,27 @@ impl Span {
 
     fn trim(&mut self, below: u64) {
         self.left.start = self.left.start.max(below);
-        // One by one: a log that keeps a number of entries is trimmed with each append.
+        // Remove entries individually, because a log with a retention limit is trimmed on every append.
         while let Some(oldest) = self.added.first_entry().filter(|oldest| *oldest.key() < below) {
             oldest.remove();
         }
     }
 
-    /// The entries that are there once those `below` are changed; all in order.
-    pub(super) fn over(&self, below: impl Iterator<Item = Found>) -> impl Iterator<Item = Found> {
-        let is_left = |found: &Found| found.as_ref().map_or(true, |(number, _)| self.left.contains(number));
+    /// Applies the changes to the entries read from the tables, preserving index order.
+    pub(super) fn over(&self, below: impl Iterator<Item = EntryResult>) -> impl Iterator<Item = EntryResult> {
+        let is_left =
+            |found: &EntryResult| found.as_ref().map_or(true, |(number, _)| self.left.contains(number));
         let mut below = below.filter(is_left).peekable();
         let mut added = self.added.iter().peekable();
         std::iter::from_fn(move || next(&mut below, &mut added))
     }
 }
 
-/// The next of both: an added entry takes the place of one that was there.
+/// Returns the next entry of the merge. An added entry replaces a stored one with the same index.
 fn next<'a>(
-    below: &mut Peekable<impl Iterator<Item = Found>>,
+    below: &mut Peekable<impl Iterator<Item = EntryResult>>,
     added: &mut Peekable<impl Iterator<Item = (&'a u64, &'a Bytes)>>,
-) -> Option<Found> {
+) -> Option<EntryResult> {
     let Some((first_added, _)) = added.peek() else { return below.next() };
     match below.peek() {
         Some(Err(_)) => return below.next(),

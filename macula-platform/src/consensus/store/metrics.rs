@@ -1,21 +1,21 @@
-//! What a store did.
+//! Metrics of a store.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// Counters of one store.
+/// Metrics of one store.
 #[derive(Clone, Debug)]
 pub struct StoreMetrics {
-    /// Batches written.
+    /// Number of batches written.
     pub batches: Counter,
-    /// Bytes of what they wrote.
+    /// Approximate number of bytes in those batches.
     pub bytes: Counter,
-    /// Times that the disk was made to keep what was written (fsync).
+    /// Number of fsync calls.
     pub syncs: Counter,
-    /// How long writing with them took, in seconds: a record of the journal with one, a checkpoint with two.
+    /// Duration of synced writes, in seconds. A journal record takes one sync, and a checkpoint takes two.
     pub sync_seconds: Histogram,
-    /// Writes that failed. After the first one the store takes no more.
+    /// Number of failed writes. The store rejects writes after the first failure.
     pub failures: Counter,
 }
 
@@ -32,13 +32,13 @@ impl Default for StoreMetrics {
 }
 
 impl StoreMetrics {
-    /// Registers them under the prefix of `registry`.
+    /// Registers the metrics under the prefix of `registry`.
     pub fn register(&self, registry: &mut Registry) {
         let Self { batches, bytes, syncs, sync_seconds, failures } = self;
         registry.register("store_batches", "Batches written to the store", batches.clone());
         registry.register("store_bytes", "Bytes written to the store", bytes.clone());
         registry.register("store_syncs", "Times that the store was synced to disk (fsync)", syncs.clone());
-        registry.register("store_sync_seconds", "How long a synced write took", sync_seconds.clone());
+        registry.register("store_sync_seconds", "Duration of synced writes", sync_seconds.clone());
         registry.register("store_failures", "Writes to the store that failed", failures.clone());
     }
 }

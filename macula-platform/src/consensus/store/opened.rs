@@ -1,4 +1,4 @@
-//! A store that is open: what a crash left is put together, and the writer runs.
+//! An open store: crash recovery, and ownership of the writer thread.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -7,85 +7,87 @@ use std::thread::JoinHandle;
 use parking_lot::Mutex;
 use redb::{Database, StorageBackend};
 
-use super::doubt::Doubts;
-use super::file::Home;
+use super::file::StoreLocation;
 use super::file_watch::FileWatch;
-use super::journal::{self, Journal, JournalFile, Start};
+use super::journal::{self, Journal, JournalFile, JournalPosition};
 use super::memtable::Memtable;
 use super::queue::Queue;
-use super::region::halves;
+use super::region::split;
 use super::reserve::Reserve;
+use super::staleness::SuspectGroups;
 use super::tables::{Tables, builder, failure};
 use super::writer::{Writer, now};
 use super::{Batch, StoreError, StoreMetrics, StoreOptions, Write, file};
 
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenStore {
     pub tables: Arc<Tables>,
     pub queue: Arc<Queue>,
     writer: Mutex<Option<JoinHandle<()>>>,
-    /// Of a disk that may be full.
+    /// `None` if the backend has no reserved space.
     pub reserve: Option<Arc<Reserve>>,
-    pub doubts: Doubts,
-    /// Its file has its name.
+    pub doubts: SuspectGroups,
+    /// Whether the database file has its final name.
     pub is_named: Arc<AtomicBool>,
 }
 
-/// Where the journal is.
-pub(super) enum JournalPlace {
-    /// Beside the store's file.
-    Beside(Home),
-    /// On something that may have a reserve.
+/// Location of the journal.
+pub(super) enum JournalLocation {
+    /// A file next to the database file.
+    Beside(StoreLocation),
+    /// A custom backend, optionally with reserved space.
     At(Box<dyn StorageBackend>, Option<Arc<Reserve>>),
-    /// The store is gone with its process, and needs none.
+    /// No journal, because the store is in memory.
     Nowhere,
 }
 
-impl Opened {
-    /// With the journal in front of the tables, on something that is both of them.
+impl OpenStore {
+    /// Opens a store on a single backend that holds the journal followed by the tables.
     pub(super) fn on_backend(
         backend: impl StorageBackend,
         options: StoreOptions,
         metrics: &StoreMetrics,
     ) -> Result<Self, StoreError> {
-        let (journal, tables) = halves(backend, options.journal_bytes_max);
-        Self::on_backends(tables, JournalPlace::At(Box::new(journal), None), options, metrics)
+        let (journal, tables) = split(backend, options.journal_bytes_max);
+        Self::on_backends(tables, JournalLocation::At(Box::new(journal), None), options, metrics)
     }
 
     pub(super) fn on_backends(
         tables: impl StorageBackend,
-        journal: JournalPlace,
+        journal: JournalLocation,
         options: StoreOptions,
         metrics: &StoreMetrics,
     ) -> Result<Self, StoreError> {
-        let refused = |cause: redb::DatabaseError| StoreError::Open {
+        let open_error = |cause: redb::DatabaseError| StoreError::Open {
             path: "the backend".into(),
             cause: cause.to_string(),
         };
-        let database = builder(options).create_with_backend(tables).map_err(refused)?;
+        let database = builder(options).create_with_backend(tables).map_err(open_error)?;
         Self::start(database, journal, options, metrics)
     }
 
     pub(super) fn start(
         database: Database,
-        journal: JournalPlace,
+        journal: JournalLocation,
         options: StoreOptions,
         metrics: &StoreMetrics,
     ) -> Result<Self, StoreError> {
         let tables = Arc::new(Tables::new(database));
-        let (home, reserve) = match &journal {
-            JournalPlace::Beside(home) => (Some(home.clone()), Some(home.reserve.clone())),
-            JournalPlace::At(_, reserve) => (None, reserve.clone()),
-            JournalPlace::Nowhere => (None, None),
+        let (location, reserve) = match &journal {
+            JournalLocation::Beside(location) => (Some(location.clone()), Some(location.reserve.clone())),
+            JournalLocation::At(_, reserve) => (None, reserve.clone()),
+            JournalLocation::Nowhere => (None, None),
         };
         let (journal, end) = recover(&tables, journal, options)?;
         if let Some(reserve) = &reserve {
             reserve.fill();
         }
-        let is_named = Arc::new(AtomicBool::new(home.as_ref().is_none_or(|home| home.file == home.path)));
-        let watch = home.as_ref().map(|home| FileWatch::new(home, is_named.clone()));
+        let is_named = Arc::new(AtomicBool::new(
+            location.as_ref().is_none_or(|location| location.file == location.path),
+        ));
+        let watch = location.as_ref().map(|location| FileWatch::new(location, is_named.clone()));
         let watch = watch.transpose().map_err(failure)?;
-        let found = home.map(|home| Doubts::find(&tables, &home, end)).transpose()?;
+        let found = location.map(|location| SuspectGroups::find(&tables, &location, end)).transpose()?;
         let (doubts, stamper) = found.map(|(doubts, stamper)| (doubts, Some(stamper))).unwrap_or_default();
         let queue = Arc::new(Queue::new(options.waiting_bytes_max));
         let writer = Writer {
@@ -97,14 +99,14 @@ impl Opened {
             watch,
             stamper,
             reserve: reserve.clone(),
-            looked_at: now(),
+            checked_at: now(),
         };
         let thread = std::thread::Builder::new().name("macula-store".into());
         let writer = thread.spawn(move || writer.run()).map_err(failure)?;
         Ok(Self { tables, queue, writer: Mutex::new(Some(writer)), reserve, doubts, is_named })
     }
 
-    /// Why it takes no more, if it should.
+    /// Returns the error that stopped writes, unless the store was closed.
     pub(super) fn failed(&self) -> Option<StoreError> {
         if self.queue.is_closed() { None } else { self.tables.failed.get().cloned() }
     }
@@ -119,7 +121,7 @@ impl Opened {
         self.queue.push(batch)
     }
 
-    /// Writes what waits, and takes nothing more. What is there can still be read.
+    /// Flushes queued batches and rejects further ones. Reads still work afterwards.
     pub(super) fn close(&self) {
         self.queue.close();
         if let Some(writer) = self.writer.lock().take()
@@ -130,38 +132,38 @@ impl Opened {
     }
 }
 
-impl Drop for Opened {
+impl Drop for OpenStore {
     fn drop(&mut self) {
         self.close();
     }
 }
 
-/// Has the tables take what only the journal has, and begins it anew. Returns where it ended, too.
+/// Replays the journal into the tables and restarts it. Also returns the position at which it ended.
 fn recover(
     tables: &Tables,
-    place: JournalPlace,
+    journal_location: JournalLocation,
     options: StoreOptions,
-) -> Result<(Journal, Start), StoreError> {
-    let kept = tables.start()?;
-    let file = match place {
-        JournalPlace::Beside(home) => Some(file::journal(&home, kept.is_some())?),
-        JournalPlace::At(backend, _) => Some(JournalFile { name: "the journal".into(), backend }),
-        JournalPlace::Nowhere => None,
+) -> Result<(Journal, JournalPosition), StoreError> {
+    let replay_from = tables.start()?;
+    let file = match journal_location {
+        JournalLocation::Beside(location) => Some(file::journal(&location, replay_from.is_some())?),
+        JournalLocation::At(backend, _) => Some(JournalFile { name: "the journal".into(), backend }),
+        JournalLocation::Nowhere => None,
     };
-    let (missing, next) = match (kept, &file) {
+    let (missing, next) = match (replay_from, &file) {
         (Some(start), Some(file)) => journal::read(file, start)?,
-        _ => (Vec::new(), Start::first()),
+        _ => (Vec::new(), JournalPosition::first()),
     };
     if !missing.is_empty() {
-        tracing::info!(batches = missing.len(), "the store was not closed in order; reading its journal");
+        tracing::info!(batches = missing.len(), "the store was not closed cleanly; replaying its journal");
     }
-    if kept.is_some() {
-        // The journal has what the tables miss, and may only be written to once they have it.
+    if replay_from.is_some() {
+        // The journal must not be overwritten until its records are in the tables.
         tables.take(missing.into_iter());
-        tables.settle(&tables.freeze(), Some(next))?;
+        tables.flush(&tables.freeze(), Some(next))?;
     }
     let mut journal = Journal::begin(file, options.journal_bytes_max, next);
     let start = journal.begin_half().map_err(failure)?;
-    tables.settle(&Memtable::default(), Some(start))?;
+    tables.flush(&Memtable::default(), Some(start))?;
     Ok((journal, next))
 }

@@ -1,11 +1,8 @@
-//! Batches on their way to the writer.
+//! The queue of batches for the writer thread.
 //!
-//! ```text
-//!   written ──▶ listens ── LINGER without a batch ──▶ rests ── a batch ──▶ listens
-//!                  └── one that is urgent, or LINGER since it began to listen ──▶ writes all that wait
-//! ```
-//!
-//! Most batches are not urgent, and the writer is not woken for them while it listens: it looks by itself when LINGER is over.
+//! The writer collects batches until one is urgent or [`LINGER`] has passed, and then takes them all. Most
+//! batches are not urgent, and do not wake it while it is collecting. After a period without batches it
+//! becomes idle, and the next batch of any kind wakes it to collect again.
 
 use std::time::Duration;
 
@@ -15,14 +12,14 @@ use tokio::sync::watch;
 use super::writer::now;
 use super::{Batch, StoreError};
 
-/// Batches that are not urgent are written after this time at the latest.
+/// Maximum delay before a batch that is not urgent is written.
 const LINGER: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct Queue {
     state: Mutex<State>,
     wakes: Condvar,
-    /// Bytes that are not written yet. More than `bytes_max` only if somebody brings them who cannot wait.
+    /// Number of unwritten bytes. It exceeds `bytes_max` only through callers that cannot wait.
     bytes: watch::Sender<usize>,
     bytes_max: usize,
 }
@@ -31,18 +28,18 @@ pub(super) struct Queue {
 struct State {
     waiting: Vec<Batch>,
     is_urgent: bool,
-    /// The writer wants to be woken by any batch.
-    rests: bool,
+    /// Whether the writer is idle and must be woken by any batch.
+    is_idle: bool,
     closed: bool,
 }
 
-/// What the writer is to do.
+/// The writer's next action.
 #[derive(Debug)]
 pub(super) enum Next {
     Write(Vec<Batch>),
-    /// Nothing came for a while.
-    Rest,
-    /// These are the last.
+    /// The timeout passed without a batch.
+    Idle,
+    /// The queue is closed, and these are its last batches.
     End(Vec<Batch>),
 }
 
@@ -53,9 +50,9 @@ impl Queue {
         Self { state, wakes, bytes: watch::Sender::new(0), bytes_max: bytes_max.max(1) }
     }
 
-    /// Waits while too much is not written yet.
+    /// Waits until the number of unwritten bytes is below the limit.
     pub(super) async fn room(&self) {
-        // Cannot fail: the sender is here.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.bytes.subscribe().wait_for(|bytes| *bytes < self.bytes_max).await;
     }
 
@@ -67,7 +64,7 @@ impl Queue {
         self.bytes.send_modify(|bytes| *bytes += batch.bytes());
         state.is_urgent |= batch.urgent;
         state.waiting.push(batch);
-        let wakes = state.is_urgent || state.rests;
+        let wakes = state.is_urgent || state.is_idle;
         drop(state);
         if wakes {
             self.wakes.notify_one();
@@ -75,18 +72,18 @@ impl Queue {
         Ok(())
     }
 
-    /// So many bytes are written, or never will be.
-    pub(super) fn give_back(&self, bytes: usize) {
+    /// Subtracts bytes that were written or have failed.
+    pub(super) fn release(&self, bytes: usize) {
         self.bytes.send_modify(|all| *all -= bytes);
     }
 
-    /// Nothing more is taken.
+    /// Rejects further batches.
     pub(super) fn close(&self) {
         self.state.lock().closed = true;
         self.wakes.notify_one();
     }
 
-    /// Nothing is written any more: who waits for it learns that.
+    /// Closes the queue, drops its batches and wakes all waiting callers.
     pub(super) fn abandon(&self) {
         self.close();
         let waiting = std::mem::take(&mut self.state.lock().waiting);
@@ -98,11 +95,11 @@ impl Queue {
         self.state.lock().closed
     }
 
-    /// Waits for batches; for `patience` at most, if there is nothing.
-    pub(super) fn next(&self, patience: Option<Duration>) -> Next {
+    /// Waits for batches, or until the queue has been idle for `idle_timeout`.
+    pub(super) fn next(&self, idle_timeout: Option<Duration>) -> Next {
         let mut state = self.state.lock();
         loop {
-            self.listen(&mut state);
+            self.collect(&mut state);
             if state.closed {
                 return Next::End(std::mem::take(&mut state.waiting));
             }
@@ -110,23 +107,23 @@ impl Queue {
                 state.is_urgent = false;
                 return Next::Write(std::mem::take(&mut state.waiting));
             }
-            state.rests = true;
-            let is_over = match patience {
-                Some(patience) => self.wakes.wait_for(&mut state, patience).timed_out(),
+            state.is_idle = true;
+            let is_over = match idle_timeout {
+                Some(idle_timeout) => self.wakes.wait_for(&mut state, idle_timeout).timed_out(),
                 None => {
                     self.wakes.wait(&mut state);
                     false
                 }
             };
-            state.rests = false;
+            state.is_idle = false;
             if is_over && state.waiting.is_empty() && !state.closed {
-                return Next::Rest;
+                return Next::Idle;
             }
         }
     }
 
-    /// Until something is urgent, or LINGER is over.
-    fn listen(&self, state: &mut MutexGuard<'_, State>) {
+    /// Waits until a batch is urgent, the queue is closed or [`LINGER`] has passed.
+    fn collect(&self, state: &mut MutexGuard<'_, State>) {
         let until = now() + LINGER;
         while !state.is_urgent && !state.closed && !self.wakes.wait_until(state, until).timed_out() {}
     }
@@ -142,7 +139,7 @@ mod tests {
     use crate::consensus::{GroupId, Write};
 
     #[tokio::test]
-    async fn who_can_wait_does_so_until_enough_was_written() {
+    async fn full_queue_applies_backpressure() {
         let batch = || Batch { group: GroupId(1), writes: vec![Write::Forget], urgent: false, done: None };
         let bytes = batch().bytes();
         let queue = Arc::new(Queue::new(bytes + 1));
@@ -155,7 +152,7 @@ mod tests {
             async move { queue.room().await }
         });
         tokio::task::yield_now().await;
-        queue.give_back(bytes);
+        queue.release(bytes);
         waiting.await.unwrap();
     }
 }

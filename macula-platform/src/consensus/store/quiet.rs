@@ -1,4 +1,4 @@
-//! Panics that are caught and become errors: redb takes what it finds on damaged pages for a mistake of its own.
+//! Suppression of panic messages for redb's panics on corrupt pages, which are converted to errors.
 
 use std::cell::Cell;
 use std::panic::{set_hook, take_hook};
@@ -6,31 +6,32 @@ use std::sync::Once;
 use std::thread::panicking;
 
 thread_local! {
-    /// Whether a panic of this thread is caught.
+    /// Whether a panic on this thread will be caught.
     static IS_CAUGHT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs what may panic, where that is caught. Only the log says so, at level `debug`: the error that follows is what operators need.
+/// Runs `run` with its panics logged at `debug` level instead of reaching the panic hook. The caller must
+/// catch them and report an error.
 pub(super) fn quietly<R>(run: impl FnOnce() -> R) -> R {
     static FILTER: Once = Once::new();
-    // A thread that panics may not change the hook.
+    // The hook cannot be changed from a panicking thread.
     if !panicking() {
         FILTER.call_once(|| {
             let others = take_hook();
             set_hook(Box::new(move |panic| match IS_CAUGHT.get() {
-                true => tracing::debug!(%panic, "caught while the store was read or written"),
+                true => tracing::debug!(%panic, "caught a panic while accessing the store"),
                 false => others(panic),
             }));
         });
     }
-    let _outer = Outer(IS_CAUGHT.replace(true));
+    let _outer = RestoreOnDrop(IS_CAUGHT.replace(true));
     run()
 }
 
-/// What was so outside, and is again when this is dropped.
-struct Outer(bool);
+/// Restores the previous value of [`IS_CAUGHT`] on drop.
+struct RestoreOnDrop(bool);
 
-impl Drop for Outer {
+impl Drop for RestoreOnDrop {
     fn drop(&mut self) {
         IS_CAUGHT.set(self.0);
     }
@@ -44,12 +45,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_not_caught_reaches_the_hook_of_the_program() {
-        let (seen, told) = channel();
+    fn only_unexpected_panics_reach_the_panic_hook() {
+        let (seen, messages) = channel();
         set_hook(Box::new(move |panic| _ = seen.send(panic.to_string())));
         catch_unwind(|| quietly(|| panic!("damaged"))).unwrap_err();
         catch_unwind(|| panic!("a mistake")).unwrap_err();
-        let told: Vec<_> = told.try_iter().filter(|told| told.contains("quiet.rs")).collect();
-        assert!(told.len() == 1 && told[0].contains("a mistake"), "{told:?}");
+        let messages: Vec<_> = messages.try_iter().filter(|messages| messages.contains("quiet.rs")).collect();
+        assert!(messages.len() == 1 && messages[0].contains("a mistake"), "{messages:?}");
     }
 }

@@ -1,29 +1,30 @@
-//! Batches as they stand in the journal.
+//! Encoding of batches in journal records.
 //!
 //! ```text
-//!   record ── batch ── group, how many changes ── change ── its kind, its numbers, its bytes behind their count
-//!          └─ batch …                          └─ change …
+//!   record = batch*
+//!   batch  = group id, number of changes, change*
+//!   change = kind, numeric fields, length-prefixed bytes
 //! ```
 
 use bytes::{Buf as _, BufMut as _, Bytes, TryGetError};
 
 use super::{GroupId, Slot, Write};
 
-/// What a group is to have written, without who waits for it.
+/// A batch without its completion callback.
 pub(super) type Changes = (GroupId, Vec<Write>);
 
-/// Why a record cannot be read though it is as it was written.
+/// An error from decoding a record whose checksum is valid.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RecordError {
-    #[error("it ends early")]
+    #[error("unexpected end of record")]
     Short(#[from] TryGetError),
-    #[error("this version knows no change of kind {0}")]
+    #[error("unknown change kind {0}")]
     Kind(u8),
-    #[error("this version knows no value of kind {0}")]
+    #[error("unknown slot {0}")]
     Slot(u8),
 }
 
-/// Kinds of changes; they never change their meaning.
+/// Tags of the changes. They are part of the file format and must never be reassigned.
 mod kind {
     pub(super) const SET: u8 = 0;
     pub(super) const APPEND: u8 = 1;
@@ -34,7 +35,7 @@ mod kind {
     pub(super) const FORGET: u8 = 6;
 }
 
-/// Puts one batch behind those that are in the record.
+/// Appends a batch to a record.
 pub(super) fn put_batch(record: &mut Vec<u8>, group: GroupId, writes: &[Write]) {
     record.put_u128_le(group.0);
     record.put_u32_le(count(writes.len()));
@@ -82,18 +83,18 @@ fn put_bytes(record: &mut Vec<u8>, bytes: &[u8]) {
     record.put_slice(bytes);
 }
 
-/// Records are shorter than the journal, which is far below 4 GiB: what is counted wrongly here does not fit and is not written.
+/// Saturates on overflow. The journal is far smaller than 4 GiB, so such a record is never written.
 fn count(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }
 
-/// The batches of a record.
+/// Decodes the batches of a record.
 pub(super) fn batches(mut record: Bytes) -> Result<Vec<Changes>, RecordError> {
     let mut batches = Vec::new();
     while !record.is_empty() {
         let group = GroupId(record.try_get_u128_le()?);
         let count = record.try_get_u32_le()?;
-        // Grows as they are found: the count may be anything.
+        // The count is untrusted, so it is not used to preallocate.
         let mut writes = Vec::new();
         for _ in 0..count {
             writes.push(write(&mut record)?);
@@ -158,17 +159,17 @@ mod tests {
     }
 
     #[test]
-    fn a_record_holds_every_kind_of_change() {
+    fn every_kind_of_change_round_trips() {
         let (all, record) = record();
         assert_eq!(batches(record).unwrap(), all);
     }
 
     #[test]
-    fn what_is_no_record_is_an_error() {
+    fn malformed_record_is_rejected() {
         let (_, record) = record();
         let whole: Vec<usize> =
             (0..record.len()).filter(|end| batches(record.slice(..*end)).is_ok()).collect();
-        assert_eq!(whole.len(), 3, "cut only between two batches: {whole:?}");
+        assert_eq!(whole.len(), 3, "only cuts between batches are valid: {whole:?}");
         let mut unknown = record.to_vec();
         unknown[20] = 99;
         assert!(matches!(batches(unknown.into()), Err(RecordError::Kind(99))));

@@ -1,12 +1,11 @@
-//! The store on disk: a redb file with a journal in front of it, and one thread that writes to them.
+//! The on-disk store: a redb file behind a write-ahead journal, with one writer thread.
 //!
-//! Whatever waits when the thread gets to it goes into one record of the journal and one fsync, of whichever group it is
-//! (`writer.rs`, `journal.rs`). redb gets it by and by (`tables.rs`): it writes copies of the pages it changes and then switches
-//! over, so a torn write damages nothing that was there before. With redb alone a single client would write 270 times a second instead of 960,
-//! and 64 of them 8,400 times instead of 14,800 (`cargo xtask bench coordination`, two cores).
+//! The writer combines the queued batches of all groups into one journal record and one fsync (`writer.rs`,
+//! `journal.rs`). Checkpoints later move the data into redb (`tables.rs`), which is copy-on-write, so a torn
+//! write cannot damage existing data. Without the journal, one client would achieve 270 writes per second
+//! instead of 960, and 64 clients 8,400 instead of 14,800 (`cargo xtask bench coordination`, two cores).
 
 use std::collections::BTreeMap;
-use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,34 +16,36 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use redb::StorageBackend;
 
-use super::file::{self, Home};
+use super::file::{self, StoreLocation};
 use super::memtable::RAFT_LOG;
-use super::opened::{JournalPlace, Opened};
+use super::opened::{JournalLocation, OpenStore};
 use super::quiet::quietly;
 use super::reserve::{self, Reserve};
-use super::runs::Place;
+use super::runs::LogKey;
 use super::tables::{Tables, failure};
 use super::writer::now;
-use super::{Batch, Entries, GroupId, LogStore, Slot, StoreError, StoreMetrics, Write, aside};
+use super::{Batch, Entries, GroupId, LogStore, Slot, StoreError, StoreMetrics, Write, replacement};
+use crate::storage::catch_corruption;
 
-/// Who would have a store opened anew waits so long for it, and asks again later: perhaps it has to be copied.
-const REOPENED_SOON: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
+/// Time that a caller waits for the store to reopen before it gets an error and retries later. Reopening may
+/// have to copy the file.
+const REOPEN_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 60_000 } else { 100 });
 
-/// Between two looks whether a store can be read.
-const READABLE_PAUSE: Duration = Duration::from_millis(20);
+/// Polling interval while waiting for the store to become readable.
+const READABLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// After a try in vain that took so long the next one waits.
-const COSTLY: Duration = Duration::from_millis(100);
+/// Duration from which a failed attempt to reopen delays the next one.
+const SLOW_REOPEN: Duration = Duration::from_millis(100);
 
-/// So many times as long as the try took.
-const RETRY_PAUSE: u32 = 20;
+/// Delay before the next attempt, as a multiple of the failed attempt's duration.
+const RETRY_DELAY_FACTOR: u32 = 20;
 
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// Operators are told of a start that takes so long.
+/// Duration after which a slow open is logged.
 const SLOW_START: Duration = Duration::from_secs(1);
 
-/// How a store is opened.
+/// Options for opening a [`RedbStore`].
 #[derive(Clone, Copy, Debug)]
 pub struct StoreOptions {
     /// Size of the page cache, in bytes. Default 4 MiB.
@@ -62,96 +63,99 @@ impl Default for StoreOptions {
     }
 }
 
-/// A store in a file.
+/// A [`LogStore`] backed by a file.
 ///
-/// See [`LogStore`] for what it guarantees. A second process that opens the same file gets [`StoreError::Open`]. A file that is
-/// not there yet, and the memory that goes with it, is made when there is something to keep.
+/// Only one process can open the file, and others get [`StoreError::Open`]. A new file and its caches are not
+/// created until the store is first used.
 ///
 /// ```text
-///                                           ┌──────── opened again ─────────┐
-///                                           ▼                               │
-///   nothing kept ── the first need ──▶ open ── a write fails ──▶ refuses all until a group begins again
-///                                           ▲                               │ cannot be read any more, and the group goes on without it
-///                                           └── another one in its place ───┘
+///                              ┌─────── reopened ───────┐
+///                              ▼                        │
+///   no file ── first use ──▶ open ── a write fails ──▶ failed until a group restarts
+///                              ▲                        │ unreadable, and the group
+///                              └─────── replaced ───────┘ continues without it
 /// ```
 pub struct RedbStore {
     state: Mutex<State>,
-    /// Its file, if it is in one.
+    /// Path and options, if the store is backed by a file.
     file: Option<(PathBuf, StoreOptions)>,
-    /// What was found to be damaged, and is relied on no more than necessary.
+    /// Corruption found by reads, per group.
     damages: Mutex<BTreeMap<GroupId, StoreError>>,
-    /// Makes it, when there is something to keep.
-    make: Option<Opening>,
-    /// Opens what is there already; `None` for one that is gone once it is closed.
-    reopen: Option<Opening>,
-    reopened_soon: Duration,
+    /// Creates the store on first use.
+    make: Option<OpenFn>,
+    /// Reopens the store after a failure. `None` if its data does not survive closing.
+    reopen: Option<OpenFn>,
+    reopen_timeout: Duration,
     is_questioned: bool,
 }
 
-pub(super) type Opening = Arc<dyn Fn() -> Result<Opened, StoreError> + Send + Sync>;
+pub(super) type OpenFn = Arc<dyn Fn() -> Result<OpenStore, StoreError> + Send + Sync>;
 
-/// What came of an opening, and how long it took.
-type Reopened = (Result<Opened, StoreError>, Duration);
+/// Result and duration of an attempt to reopen.
+type Reopened = (Result<OpenStore, StoreError>, Duration);
 
 #[derive(Debug)]
 struct State {
     content: Content,
-    /// How often it was opened anew after a failure.
-    life: u64,
-    /// The life in which a group began, if it is not the first.
+    /// Number of times the store was reopened or replaced.
+    generation: u64,
+    /// Generation in which each group last started, unless it is zero.
     begun: BTreeMap<GroupId, u64>,
-    /// It is not opened anew before.
+    /// Earliest time for the next attempt to reopen.
     retry_at: Option<Instant>,
-    /// It is being opened anew.
+    /// Receives the result of the attempt in progress.
     reopening: Option<Receiver<Reopened>>,
 }
 
 #[derive(Debug)]
 enum Content {
     Nothing,
-    Open(Arc<Opened>),
-    /// It was open, failed, and could not be opened again yet.
+    Open(Arc<OpenStore>),
+    /// The store failed after it was opened, and has not been reopened yet.
     Lost(StoreError),
-    /// What is there could not be opened yet, and nothing of it is known.
+    /// The files exist but have never been opened successfully.
     Unopened(StoreError),
     Closed,
 }
 
 impl RedbStore {
-    /// Opens the file, or makes it once there is something to keep.
+    /// Opens the store at `path`. If there is no file, it is created on first use.
     ///
     /// # Errors
-    /// [`StoreError::Open`] if it cannot be opened, is no such file, or another process has it open.
+    /// [`StoreError::Open`] if the file cannot be opened, is not a store, or is in use by another process.
     pub fn open(path: &Path, options: StoreOptions, metrics: StoreMetrics) -> Result<Self, StoreError> {
         let store = Self::open_when_possible(path, options, metrics);
         store.failure().map_or(Ok(store), Err)
     }
 
-    /// The same, for a node that has more to do than to keep groups: a file that cannot be opened is tried again whenever a group begins,
-    /// and until then [`failure`](LogStore::failure) says why.
+    /// Like [`open`](Self::open), but lets the node start even if the file cannot be opened.
+    ///
+    /// Opening is retried whenever a group starts. Until it succeeds, [`failure`](LogStore::failure) returns
+    /// the error.
     pub fn open_when_possible(path: &Path, options: StoreOptions, metrics: StoreMetrics) -> Self {
         let journal_bytes_max = options.journal_bytes_max.min(reserve::journal_bytes_max(path));
         let options = StoreOptions { journal_bytes_max, ..options };
-        let home = Home::found(path, Reserve::beside(path, journal_bytes_max));
-        let start = move |home: &Home, database| {
-            Opened::start(database, JournalPlace::Beside(home.clone()), options, &metrics)
+        let location = StoreLocation::found(path, Reserve::beside(path, journal_bytes_max));
+        let start = move |location: &StoreLocation, database| {
+            OpenStore::start(database, JournalLocation::Beside(location.clone()), options, &metrics)
         };
-        let there = home.clone();
+        let there = location.clone();
         let start_found = start.clone();
         let found = move || {
-            let is_there = file::is_there(&there)?;
-            let open = || sound(Some(&there.path), || start_found(&there, file::open(&there, options)?));
-            is_there.then(open).transpose()
+            let exists = file::exists(&there)?;
+            let open =
+                || guard_access(Some(&there.path), || start_found(&there, file::open(&there, options)?));
+            exists.then(open).transpose()
         };
-        let content = match telling_if_slow(path, &found) {
+        let content = match log_if_slow(path, &found) {
             Ok(Some(opened)) => Content::Open(Arc::new(opened)),
             Ok(None) => Content::Nothing,
             Err(error) => Content::Unopened(error),
         };
-        let new = home.clone().unnamed();
+        let new = location.clone().unnamed();
         let start_made = start.clone();
         let make = move || {
-            // An earlier try may have come as far as that.
+            // An earlier attempt may already have created the file.
             if let Some(opened) = found()? {
                 return Ok(opened);
             }
@@ -159,31 +163,32 @@ impl RedbStore {
             made.inspect(|opened| opened.is_named.store(true, Relaxed))
         };
         let reopen = move || {
-            sound(Some(&home.path), || {
-                let home = file::renew(home.clone(), options)?;
-                start(&home, file::open(&home, options)?)
+            guard_access(Some(&location.path), || {
+                let location = file::renew(location.clone(), options)?;
+                start(&location, file::open(&location, options)?)
             })
         };
         let store = Self::with(content, Some(Arc::new(make)), Some(Arc::new(reopen)));
         Self { file: Some((path.to_owned(), options)), ..store }
     }
 
-    fn with(content: Content, make: Option<Opening>, reopen: Option<Opening>) -> Self {
-        let state = State { content, life: 0, begun: BTreeMap::new(), retry_at: None, reopening: None };
+    fn with(content: Content, make: Option<OpenFn>, reopen: Option<OpenFn>) -> Self {
+        let state = State { content, generation: 0, begun: BTreeMap::new(), retry_at: None, reopening: None };
         let state = Mutex::new(state);
         let damages = Mutex::default();
-        let reopened_soon = REOPENED_SOON;
-        Self { state, file: None, damages, make, reopen, reopened_soon, is_questioned: true }
+        let reopen_timeout = REOPEN_TIMEOUT;
+        Self { state, file: None, damages, make, reopen, reopen_timeout, is_questioned: true }
     }
 
-    /// Writes what waits, and takes nothing more. Blocks until that is on the disk.
+    /// Flushes queued batches and rejects further ones. Blocks until the data is on disk.
     pub fn close(&self) {
         if let Some(opened) = self.to_close() {
             opened.close();
         }
     }
 
-    /// Flushes pending writes and closes the files, so that another store can open them. Blocks until the data is on disk.
+    /// Flushes pending writes and closes the files, so that another store can open them. Blocks until the
+    /// data is on disk.
     ///
     /// Unlike after [`close`](Self::close), reads fail as well, with [`StoreError::Closed`].
     pub fn release(&self) {
@@ -200,8 +205,8 @@ impl RedbStore {
         }
     }
 
-    /// What has to be closed, while others read it.
-    fn to_close(&self) -> Option<Arc<Opened>> {
+    /// Returns the open store for the caller to close. It stays available for reads.
+    fn to_close(&self) -> Option<Arc<OpenStore>> {
         let mut state = self.state.lock();
         let opened = state.opened();
         if opened.is_none() {
@@ -210,17 +215,17 @@ impl RedbStore {
         opened
     }
 
-    /// One that is gone with the process: for nodes that keep nothing.
+    /// Creates a store in memory, for nodes that persist nothing.
     pub fn in_memory(options: StoreOptions, metrics: StoreMetrics) -> Self {
         let make = move || {
             let memory = redb::backends::InMemoryBackend::new();
-            Opened::on_backends(memory, JournalPlace::Nowhere, options, &metrics)
+            OpenStore::on_backends(memory, JournalLocation::Nowhere, options, &metrics)
         };
         Self::with(Content::Nothing, Some(Arc::new(make)), None)
     }
 
-    /// The same on something else than files: the journal at its front, and the tables behind it. To be opened again with the same
-    /// [`journal_bytes_max`](StoreOptions::journal_bytes_max).
+    /// Opens a store on a custom backend, which holds the journal followed by the tables. It must always be
+    /// opened with the same [`journal_bytes_max`](StoreOptions::journal_bytes_max).
     ///
     /// # Errors
     /// [`StoreError`] if the backend cannot be opened as a store.
@@ -229,32 +234,33 @@ impl RedbStore {
         options: StoreOptions,
         metrics: StoreMetrics,
     ) -> Result<Self, StoreError> {
-        Opened::on_backend(backend, options, &metrics).map(Self::of_opened)
+        OpenStore::on_backend(backend, options, &metrics).map(Self::of_opened)
     }
 
-    /// The same, and its members believe that all is there that they acknowledged: for tests whose disk loses some of it.
+    /// Stops members from checking their stored state against their peers, for tests whose disk loses
+    /// acknowledged data.
     #[cfg(feature = "testing")]
     pub fn unquestioned(self) -> Self {
         Self { is_questioned: false, ..self }
     }
 
-    /// Opened only once.
-    pub(super) fn of_opened(opened: Opened) -> Self {
+    /// Wraps an open store, which cannot be reopened.
+    pub(super) fn of_opened(opened: OpenStore) -> Self {
         Self::with(Content::Open(Arc::new(opened)), None, None)
     }
 
-    /// On something that can be opened again.
+    /// Creates a store that calls `open` on first use and after each failure.
     #[cfg(test)]
     pub(super) fn opened_by(
-        open: impl Fn() -> Result<Opened, StoreError> + Clone + Send + Sync + 'static,
+        open: impl Fn() -> Result<OpenStore, StoreError> + Clone + Send + Sync + 'static,
     ) -> Self {
         Self::with(Content::Nothing, Some(Arc::new(open.clone())), Some(Arc::new(open)))
     }
 
-    /// Nobody waits until it is opened anew.
+    /// Makes callers return immediately instead of waiting for the store to reopen.
     #[cfg(test)]
-    pub(super) fn impatient(self) -> Self {
-        Self { reopened_soon: Duration::ZERO, ..self }
+    pub(super) fn without_reopen_timeout(self) -> Self {
+        Self { reopen_timeout: Duration::ZERO, ..self }
     }
 
     fn read<R>(
@@ -263,25 +269,26 @@ impl RedbStore {
         read: impl FnOnce(&Tables) -> Result<R, StoreError>,
     ) -> Result<R, StoreError> {
         let opened = self.of(group)?;
-        let found = sound(self.path(), || read(&opened.tables));
+        let found = guard_access(self.path(), || read(&opened.tables));
         if let Err(error) = &found
             && error.is_damage()
             && self.damages.lock().insert(group, error.clone()).is_none()
         {
-            tracing::error!(%group, %error, "a part of the store cannot be read");
+            tracing::error!(%group, %error, "part of the store is unreadable");
         }
         found
     }
 
-    fn opened(&self) -> Option<Arc<Opened>> {
+    fn opened(&self) -> Option<Arc<OpenStore>> {
         self.state.lock().opened()
     }
 
-    /// For the engine of a group, which relies on what it wrote before.
-    fn of(&self, group: GroupId) -> Result<Arc<Opened>, StoreError> {
+    /// Returns the open store, creating it if necessary. Fails if the store was reopened since `group`
+    /// started, because the group's earlier writes may be lost.
+    fn of(&self, group: GroupId) -> Result<Arc<OpenStore>, StoreError> {
         let mut state = self.state.lock();
-        if state.begun.get(&group).copied().unwrap_or(0) != state.life {
-            return Err(failure("it was opened anew after a failure, and the group has not begun again"));
+        if state.begun.get(&group).copied().unwrap_or(0) != state.generation {
+            return Err(failure("it was reopened after a failure, and the group has not restarted yet"));
         }
         match &state.content {
             Content::Open(opened) => Ok(opened.clone()),
@@ -297,27 +304,28 @@ impl RedbStore {
     }
 }
 
-/// Says so if it takes long: the node does nothing else meanwhile.
-fn telling_if_slow<R>(path: &Path, open: impl FnOnce() -> R) -> R {
+/// Runs `open`, and logs a message if it is slow, since it blocks the node's startup.
+fn log_if_slow<R>(path: &Path, open: impl FnOnce() -> R) -> R {
     let (opening, is_over) = sync_channel::<()>(0);
     let path = path.display().to_string();
     let waiting = move || {
         if is_over.recv_timeout(SLOW_START) == Err(RecvTimeoutError::Timeout) {
             tracing::info!(
                 path,
-                "still opening the store of elections, locks and logs; the node starts after that"
+                "still opening the store for elections, locks and logs; the node will start once it is open"
             );
         }
     };
-    // Without it, nothing is said.
+    // If the thread cannot be spawned, only the message is lost.
     let _ = std::thread::Builder::new().name("macula-patience".into()).spawn(waiting);
     let opened = open();
     drop(opening);
     opened
 }
 
-/// Opens a store while others go on. The one before has to go first, as it has the file locked.
-fn in_a_thread(before: Option<Arc<Opened>>, open: Opening) -> Result<Receiver<Reopened>, StoreError> {
+/// Reopens the store on a background thread. The previous instance is closed first, because it holds the file
+/// lock.
+fn spawn_reopen(before: Option<Arc<OpenStore>>, open: OpenFn) -> Result<Receiver<Reopened>, StoreError> {
     let (opened, receiver) = sync_channel(1);
     let opening = move || {
         if let Some(before) = before {
@@ -331,10 +339,13 @@ fn in_a_thread(before: Option<Arc<Opened>>, open: Opening) -> Result<Receiver<Re
     Ok(receiver)
 }
 
-/// Reads a file, whose name is in each error. What redb finds on damaged pages it takes for a mistake of its own, and panics.
-fn sound<R>(file: Option<&Path>, read: impl FnOnce() -> Result<R, StoreError>) -> Result<R, StoreError> {
-    let found = std::panic::catch_unwind(AssertUnwindSafe(|| quietly(read)));
-    let found = found.unwrap_or_else(|_| Err(StoreError::Damaged("its tables do not fit together".into())));
+/// Runs `read`, converting redb's panics on corrupt pages to errors, and adds the file's path to any error.
+fn guard_access<R>(
+    file: Option<&Path>,
+    read: impl FnOnce() -> Result<R, StoreError>,
+) -> Result<R, StoreError> {
+    let found = catch_corruption(|| quietly(read));
+    let found = found.unwrap_or_else(|cause| Err(StoreError::Damaged(cause.to_string().into())));
     let Some(name) = file.map(|file| file.display().to_string()) else { return found };
     let named = |why: Arc<str>| if why.contains(&name) { why } else { format!("{name}: {why}").into() };
     found.map_err(|error| match error {
@@ -345,7 +356,7 @@ fn sound<R>(file: Option<&Path>, read: impl FnOnce() -> Result<R, StoreError>) -
 }
 
 impl State {
-    fn opened(&self) -> Option<Arc<Opened>> {
+    fn opened(&self) -> Option<Arc<OpenStore>> {
         if let Content::Open(opened) = &self.content { Some(opened.clone()) } else { None }
     }
 
@@ -357,55 +368,60 @@ impl State {
         }
     }
 
-    /// Opens it anew if it failed. What is found is what was acknowledged, and perhaps the last that was not: as after a loss of
-    /// power. Never makes one: a member without its votes could vote twice.
+    /// Reopens the store if it has failed.
+    ///
+    /// As after a power loss, it then contains all acknowledged batches and possibly some later ones. A store
+    /// that was open is never recreated, because a member that lost its vote could vote twice.
     fn renew(&mut self, store: &RedbStore) -> Result<(), StoreError> {
-        // What was never open may be an old copy, and nothing of it is to be written anew before that is known.
+        // A store that was never opened may be a stale copy, and must not be rewritten before that is
+        // checked.
         let was_open = !matches!(self.content, Content::Unopened(_));
         let lost = |error| if was_open { Content::Lost(error) } else { Content::Unopened(error) };
         let reopen = if was_open { &store.reopen } else { &store.make };
         let (Some(failed), Some(reopen)) = (self.failure(), reopen) else { return Ok(()) };
-        // Whatever is under its name now is not what this process wrote.
+        // The file at this path is no longer the one that this process wrote.
         if let StoreError::Displaced { .. } = &failed {
             return Err(failed);
         }
         if self.retry_at.is_some_and(|at| now() < at) {
             return Err(failed);
         }
-        // A disk that refuses a write may have kept all that was there: that shows when it is opened anew.
+        // A failed write does not prove that existing data is damaged. Reopening will show whether it is.
         let failed = match &self.content {
-            Content::Open(_) if failed.is_damage() => failure("a write failed, and it is being opened anew"),
+            Content::Open(_) if failed.is_damage() => failure("a write failed, and it is being reopened"),
             _ => failed,
         };
         let before = self.opened();
         self.content = lost(failed.clone());
         let reopening = match self.reopening.take() {
             Some(reopening) => reopening,
-            None => in_a_thread(before, reopen.clone())?,
+            None => spawn_reopen(before, reopen.clone())?,
         };
-        let (reopened, took) = match reopening.recv_timeout(store.reopened_soon) {
+        let (reopened, took) = match reopening.recv_timeout(store.reopen_timeout) {
             Ok(reopened) => reopened,
             Err(RecvTimeoutError::Timeout) => {
                 self.reopening = Some(reopening);
                 return Err(failed);
             }
-            Err(RecvTimeoutError::Disconnected) => return Err(failure("opening it anew panicked")),
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(failure("the thread that reopens it panicked"));
+            }
         };
         match reopened {
             Ok(opened) => self.content = Content::Open(Arc::new(opened)),
             Err(error) => {
                 let pause = match error.is_damage() {
-                    // It stays so, unless somebody puts a backup there.
-                    true => Some(RETRY_PAUSE_MAX),
-                    false => (took >= COSTLY).then(|| (took * RETRY_PAUSE).min(RETRY_PAUSE_MAX)),
+                    // Damage persists until an operator restores a backup.
+                    true => Some(RETRY_DELAY_MAX),
+                    false => (took >= SLOW_REOPEN).then(|| (took * RETRY_DELAY_FACTOR).min(RETRY_DELAY_MAX)),
                 };
                 self.retry_at = pause.map(|pause| now() + pause);
                 self.content = lost(error.clone());
                 return Err(error);
             }
         }
-        self.life += 1;
-        tracing::info!("the store was opened again after a failure");
+        self.generation += 1;
+        tracing::info!("reopened the store after a failure");
         Ok(())
     }
 }
@@ -420,9 +436,9 @@ impl LogStore for RedbStore {
     fn begin(&self, group: GroupId) -> Result<(), StoreError> {
         let mut state = self.state.lock();
         state.renew(self)?;
-        let life = state.life;
-        if life > 0 {
-            state.begun.insert(group, life);
+        let generation = state.generation;
+        if generation > 0 {
+            state.begun.insert(group, generation);
         }
         Ok(())
     }
@@ -445,12 +461,12 @@ impl LogStore for RedbStore {
     }
 
     fn is_disk_full(&self) -> bool {
-        self.opened().and_then(|opened| opened.reserve.clone()).is_some_and(|reserve| reserve.is_short())
+        self.opened().and_then(|opened| opened.reserve.clone()).is_some_and(|reserve| reserve.is_depleted())
     }
 
     async fn readable(&self) {
-        while self.opened().is_some_and(|opened| opened.tables.is_compacted_now()) {
-            tokio::time::sleep(READABLE_PAUSE).await;
+        while self.opened().is_some_and(|opened| opened.tables.is_compacting()) {
+            tokio::time::sleep(READABLE_POLL_INTERVAL).await;
         }
     }
 
@@ -462,7 +478,7 @@ impl LogStore for RedbStore {
 
     async fn end(&self) {
         if let Some(opened) = self.to_close() {
-            // A writer that panicked has said so.
+            // `close` logs a panic of the writer thread.
             let _ = tokio::task::spawn_blocking(move || opened.close()).await;
         }
     }
@@ -480,7 +496,7 @@ impl LogStore for RedbStore {
     }
 
     fn bounds(&self, group: GroupId) -> Result<Option<(u64, u64)>, StoreError> {
-        self.read(group, |tables| tables.bounds(Place { group, log: RAFT_LOG }))
+        self.read(group, |tables| tables.bounds(LogKey { group, log: RAFT_LOG }))
     }
 
     fn entries(&self, group: GroupId, from: u64, end: u64, bytes_max: usize) -> Entries {
@@ -488,7 +504,7 @@ impl LogStore for RedbStore {
     }
 
     fn log_entries(&self, group: GroupId, log: u128, from: u64, end: u64, bytes_max: usize) -> Entries {
-        self.read(group, |tables| tables.entries(Place { group, log }, from..end.max(from), bytes_max))
+        self.read(group, |tables| tables.entries(LogKey { group, log }, from..end.max(from), bytes_max))
     }
 
     fn logs(&self, group: GroupId) -> Result<Vec<u128>, StoreError> {
@@ -502,7 +518,7 @@ impl LogStore for RedbStore {
             let Some(opened) = state.opened() else { return Ok(Vec::new()) };
             opened
         };
-        sound(self.path(), || opened.tables.groups())
+        guard_access(self.path(), || opened.tables.groups())
     }
 
     fn path(&self) -> Option<&Path> {
@@ -516,23 +532,24 @@ impl LogStore for RedbStore {
     fn replace(&self, parts: Vec<(GroupId, Bytes)>) -> Result<String, StoreError> {
         let mut state = self.state.lock();
         if state.reopening.is_some() {
-            return Err(failure("it is being opened anew, and may work again"));
+            return Err(failure("it is being reopened and may recover"));
         }
         let (Some((path, options)), Some(make)) = (&self.file, &self.make) else {
             return Err(StoreError::Closed);
         };
-        aside::has_place(path)?;
-        aside::make(path, *options, parts)?;
+        replacement::check_quarantine_is_free(path)?;
+        replacement::make(path, *options, parts)?;
         let replaced = Content::Unopened(failure("it is being replaced"));
         let before = state.opened();
         state.content = replaced;
         if let Some(before) = before {
             before.close();
         }
-        // Whoever relied on the old one has to begin again.
-        state.life += 1;
-        (state.retry_at, state.reopening) = (None, None);
-        let replaced = aside::exchange(path).and_then(|aside| Ok((aside, make()?)));
+        // Force all groups to restart.
+        state.generation += 1;
+        state.retry_at = None;
+        state.reopening = None;
+        let replaced = replacement::exchange(path).and_then(|aside| Ok((aside, make()?)));
         let (aside, opened) =
             replaced.inspect_err(|error| state.content = Content::Unopened(error.clone()))?;
         state.content = Content::Open(Arc::new(opened));

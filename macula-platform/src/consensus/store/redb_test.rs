@@ -1,27 +1,27 @@
-//! The store on a disk that can be full, and in files.
+//! Tests of [`RedbStore`] on a simulated disk and on real files.
 
 use std::os::unix::fs::MetadataExt as _;
 
 use proptest::prelude::*;
 
-use super::file::Home;
-use super::opened::Opened;
+use super::file::StoreLocation;
+use super::opened::OpenStore;
 use super::reserve::Reserve;
 use super::*;
 use crate::storage::disk::{Disk, TABLES};
 
 pub(super) const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(u128::MAX)];
 
-/// All in one file, with a short journal, so that there are many checkpoints.
+/// Opens a store on a single file, with a small journal to force frequent checkpoints.
 fn on(disk: &Disk) -> Result<RedbStore, StoreError> {
     let options = StoreOptions { cache_bytes: 1 << 20, journal_bytes_max: 4_096, ..StoreOptions::default() };
     RedbStore::on_backend(disk.file(TABLES), options, StoreMetrics::default())
 }
 
-/// What a store has of a group: values, entries of the Raft log, entries of logs.
+/// A group's slots, Raft log entries and application log entries.
 pub(super) type Content = (GroupId, Vec<Option<Bytes>>, Vec<(u64, Bytes)>, Vec<(u128, u64, Bytes)>);
 
-/// Everything that a store has of the groups.
+/// Reads all data of the test groups.
 pub(super) fn content(store: &impl LogStore) -> Vec<Content> {
     let slots = [Slot::Vote, Slot::Committed, Slot::Purged, Slot::Image, Slot::Part];
     let of = |group| {
@@ -51,7 +51,7 @@ fn write() -> impl Strategy<Value = Write> {
     ]
 }
 
-/// Which group, what, and whether somebody waits for it.
+/// A group's index in [`GROUPS`], its writes, and whether the test waits for them.
 pub(super) type Written = (usize, Vec<Write>, bool);
 
 pub(super) fn batches() -> impl Strategy<Value = Vec<Written>> {
@@ -62,9 +62,9 @@ pub(super) fn batches() -> impl Strategy<Value = Vec<Written>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// The store in memory is the model of the one on disk.
+    /// [`MemoryStore`] serves as the model for [`RedbStore`].
     #[test]
-    fn both_stores_keep_the_same(batches in batches()) {
+    fn redb_store_matches_memory_store(batches in batches()) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let disk = Disk::default();
         let stored = on(&disk).unwrap();
@@ -82,28 +82,31 @@ proptest! {
 }
 
 #[tokio::test]
-async fn after_a_failed_write_nothing_is_taken_any_more() {
+async fn failed_write_stops_further_writes() {
     let disk = Disk::default();
     let store = on(&disk).unwrap();
     let append = |index| vec![Write::Append(index, Bytes::from_static(b"entry"))];
     write_durably(&store, GROUPS[0], append(1)).await.unwrap();
     disk.set_fails(true);
-    let refused = write_durably(&store, GROUPS[0], append(2)).await;
-    assert!(matches!(refused, Err(StoreError::Failed(_))), "{refused:?}");
+    let rejected = write_durably(&store, GROUPS[0], append(2)).await;
+    assert!(matches!(rejected, Err(StoreError::Failed(_))), "{rejected:?}");
     disk.set_fails(false);
-    let refused = write_durably(&store, GROUPS[0], append(3)).await;
-    assert!(matches!(refused, Err(StoreError::Failed(_))), "a failed sync is never tried again: {refused:?}");
+    let rejected = write_durably(&store, GROUPS[0], append(3)).await;
+    assert!(
+        matches!(rejected, Err(StoreError::Failed(_))),
+        "a failed sync must not be retried: {rejected:?}"
+    );
     let kept = on(&disk.power_cut(disk.events(), 1).0).unwrap();
     assert_eq!(kept.bounds(GROUPS[0]).unwrap(), Some((1, 1)));
 }
 
 #[tokio::test]
-async fn a_file_belongs_to_one_process_and_damage_in_it_is_noticed() {
+async fn file_is_locked_and_corruption_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
     let open = || RedbStore::open(&path, StoreOptions::default(), StoreMetrics::default());
     let store = open().unwrap();
-    assert!(!path.exists(), "there is nothing to keep yet");
+    assert!(!path.exists(), "the file must not exist before first use");
     let marker = Bytes::from_static(b"a value that can be found in the file");
     write_durably(&store, GROUPS[0], vec![Write::Set(Slot::Image, marker.clone())]).await.unwrap();
     let second = open();
@@ -117,7 +120,7 @@ async fn a_file_belongs_to_one_process_and_damage_in_it_is_noticed() {
     }
     assert!(!places.is_empty());
     std::fs::write(&path, bytes).unwrap();
-    // Either the file is refused, or the value is.
+    // Either opening or reading must fail.
     let read = open().and_then(|store| store.slot(GROUPS[0], Slot::Image));
     assert!(
         matches!(&read, Err(StoreError::Damaged(_) | StoreError::Open { .. } | StoreError::Failed(_))),
@@ -160,87 +163,87 @@ pub(super) fn vote(text: &'static str) -> Vec<Write> {
     vec![Write::Set(Slot::Vote, Bytes::from_static(text.as_bytes()))]
 }
 
-fn home(path: &Path) -> Home {
-    Home::found(path, Reserve::beside(path, 0))
+fn location(path: &Path) -> StoreLocation {
+    StoreLocation::found(path, Reserve::beside(path, 0))
 }
 
 #[tokio::test]
-async fn a_file_that_was_half_made_is_made_anew() {
+async fn partially_created_file_is_recreated() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("groups.redb");
     let open = || RedbStore::open(&path, StoreOptions::default(), StoreMetrics::default());
-    // Killed in the middle: nothing has the final name, and that is all that counts.
-    let killed = file::make(&home(&path), StoreOptions::default(), |_| Err::<(), _>(StoreError::Closed));
+    // An interrupted creation must leave nothing at the final path.
+    let killed = file::make(&location(&path), StoreOptions::default(), |_| Err::<(), _>(StoreError::Closed));
     assert!(matches!(killed, Err(StoreError::Open { .. })), "{killed:?}");
     assert!(!path.exists());
-    // What redb leaves that was killed before it wrote its first page.
+    // redb leaves a file of zeros if it is killed before writing its first page.
     let new = directory.path().join("groups.redb.new");
     std::fs::write(&new, vec![0; 1 << 20]).unwrap();
     let store = open().unwrap();
     write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
-    assert!(!new.exists(), "nothing is left over");
-    assert!(matches!(open(), Err(StoreError::Open { .. })), "it is locked under its new name as well");
+    assert!(!new.exists(), "the staging file must be gone");
+    assert!(matches!(open(), Err(StoreError::Open { .. })), "the lock must survive the rename");
     drop(store);
     assert_eq!(open().unwrap().slot(GROUPS[0], Slot::Vote).unwrap(), Some(Bytes::from_static(b"kept")));
 }
 
 #[tokio::test]
-async fn a_file_that_was_not_synced_is_written_anew_before_it_is_relied_on() {
+async fn file_is_rewritten_after_a_failed_sync() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("groups.redb");
     let options = StoreOptions::default();
-    let home = home(&path);
+    let location = location(&path);
     let open = || RedbStore::open(&path, options, StoreMetrics::default());
     let store = open().unwrap();
     write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
     drop(store);
-    // Whoever still reads the old file is not disturbed, and does not see the new one.
+    // A changed inode shows that the file was replaced, not rewritten in place.
     let old = std::fs::File::open(&path).unwrap().metadata().unwrap().ino();
     let inode = || std::fs::metadata(&path).unwrap().ino();
-    assert!(!file::renew(home.clone(), options).unwrap().is_own);
-    assert_eq!(old, inode(), "a write that was refused has done no harm");
-    home.reserve.is_unsynced.store(true, std::sync::atomic::Ordering::Relaxed);
-    assert!(file::renew(home, options).unwrap().is_own);
+    assert!(!file::renew(location.clone(), options).unwrap().is_own);
+    assert_eq!(old, inode(), "a rejected write needs no copy");
+    location.reserve.is_unsynced.store(true, std::sync::atomic::Ordering::Relaxed);
+    assert!(file::renew(location, options).unwrap().is_own);
     assert_ne!(old, inode());
     assert_eq!(open().unwrap().slot(GROUPS[0], Slot::Vote).unwrap(), Some(Bytes::from_static(b"kept")));
     assert_eq!(
         std::fs::read_dir(&directory).unwrap().count(),
         5,
-        "the file, its journal and stamp, what says that they were made, and the reserve: nothing is left over"
+        "expected only the database, journal, stamp, marker and reserve"
     );
 }
 
 #[test]
-fn a_file_that_is_something_else_stays_as_it_is() {
+fn foreign_file_is_left_untouched() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("groups.redb");
     std::fs::write(&path, "a letter").unwrap();
-    let refused = RedbStore::open(&path, StoreOptions::default(), StoreMetrics::default());
-    assert!(matches!(refused, Err(StoreError::Open { .. })), "{refused:?}");
-    let refused = file::make(&home(&path), StoreOptions::default(), |_| Ok(()));
-    assert!(matches!(refused, Err(StoreError::Open { .. })), "{refused:?}");
+    let rejected = RedbStore::open(&path, StoreOptions::default(), StoreMetrics::default());
+    assert!(matches!(rejected, Err(StoreError::Open { .. })), "{rejected:?}");
+    let rejected = file::make(&location(&path), StoreOptions::default(), |_| Ok(()));
+    assert!(matches!(rejected, Err(StoreError::Open { .. })), "{rejected:?}");
     assert_eq!(std::fs::read(&path).unwrap(), b"a letter");
 }
 
 #[tokio::test]
-async fn a_store_that_cannot_be_made_is_made_once_there_is_room() {
+async fn failed_creation_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     let folder = directory.path().join("later");
     let store =
         RedbStore::open(&folder.join("groups.redb"), StoreOptions::default(), StoreMetrics::default())
             .unwrap();
-    let refused = write_durably(&store, GROUPS[0], vote("first")).await;
-    assert!(matches!(refused, Err(StoreError::Open { .. })), "{refused:?}");
+    let rejected = write_durably(&store, GROUPS[0], vote("first")).await;
+    assert!(matches!(rejected, Err(StoreError::Open { .. })), "{rejected:?}");
     std::fs::create_dir(&folder).unwrap();
     write_durably(&store, GROUPS[0], vote("first")).await.unwrap();
 }
 
 #[tokio::test]
-async fn after_a_failure_each_group_begins_again_with_what_is_on_the_disk() {
+async fn each_group_must_restart_after_a_failure() {
     let disk = Disk::default();
     let store = RedbStore::opened_by({
         let disk = disk.clone();
-        move || Opened::on_backend(disk.file(TABLES), StoreOptions::default(), &StoreMetrics::default())
+        move || OpenStore::on_backend(disk.file(TABLES), StoreOptions::default(), &StoreMetrics::default())
     });
     for group in GROUPS {
         store.begin(group).unwrap();
@@ -251,14 +254,14 @@ async fn after_a_failure_each_group_begins_again_with_what_is_on_the_disk() {
     disk.set_fails(true);
     assert!(write_durably(&store, GROUPS[0], vote("lost")).await.is_err());
     assert!(store.begin(GROUPS[0]).is_err(), "the disk is still full");
-    assert!(store.groups().is_err(), "to have no groups is something else than not to know them");
+    assert!(store.groups().is_err(), "an unreadable store must not look empty");
     disk.set_fails(false);
     assert!(write_durably(&store, GROUPS[0], vote("behind a gap")).await.is_err());
     store.begin(GROUPS[0]).unwrap();
     assert_eq!(store.groups().unwrap().len(), 2);
     assert_eq!(store.slot(GROUPS[0], Slot::Vote).unwrap(), None);
     write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
-    // The other one may have batches among those that were lost.
+    // The other group may also have lost batches.
     assert!(write_durably(&store, GROUPS[1], vote("behind a gap")).await.is_err());
     store.begin(GROUPS[1]).unwrap();
     write_durably(&store, GROUPS[1], vote("kept")).await.unwrap();
@@ -267,7 +270,7 @@ async fn after_a_failure_each_group_begins_again_with_what_is_on_the_disk() {
 }
 
 #[tokio::test]
-async fn a_store_that_takes_long_to_open_after_a_failed_write_is_not_taken_for_damaged() {
+async fn slow_reopen_is_not_reported_as_damage() {
     let disk = Disk::default();
     let may_open = Arc::new(parking_lot::Mutex::new(()));
     let store = RedbStore::opened_by({
@@ -275,21 +278,21 @@ async fn a_store_that_takes_long_to_open_after_a_failed_write_is_not_taken_for_d
         let may_open = may_open.clone();
         move || {
             drop(may_open.lock());
-            Opened::on_backend(disk.file(TABLES), StoreOptions::default(), &StoreMetrics::default())
+            OpenStore::on_backend(disk.file(TABLES), StoreOptions::default(), &StoreMetrics::default())
         }
     })
-    .impatient();
+    .without_reopen_timeout();
     write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
     disk.break_down();
     assert!(write_durably(&store, GROUPS[0], vote("lost")).await.unwrap_err().is_damage());
     disk.set_fails(false);
     let opening = may_open.lock();
     for _ in 0..2 {
-        let refused = store.begin(GROUPS[0]).unwrap_err();
-        assert!(!refused.is_damage(), "{refused}");
+        let rejected = store.begin(GROUPS[0]).unwrap_err();
+        assert!(!rejected.is_damage(), "{rejected}");
     }
     let replaced = store.replace(Vec::new());
-    assert!(matches!(replaced, Err(StoreError::Failed(_))), "what is there may be whole: {replaced:?}");
+    assert!(matches!(replaced, Err(StoreError::Failed(_))), "the files may be intact: {replaced:?}");
     drop(opening);
     while store.begin(GROUPS[0]).is_err() {
         std::thread::yield_now();
@@ -298,7 +301,7 @@ async fn a_store_that_takes_long_to_open_after_a_failed_write_is_not_taken_for_d
 }
 
 #[tokio::test]
-async fn a_file_without_its_journal_is_refused_unless_it_was_closed() {
+async fn journal_is_required_unless_closed_cleanly() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("groups.redb");
     let copy = directory.path().join("copy");
@@ -306,10 +309,10 @@ async fn a_file_without_its_journal_is_refused_unless_it_was_closed() {
     let store = open(&path).unwrap();
     write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
     std::fs::copy(&path, &copy).unwrap();
-    let refused = open(&copy);
+    let rejected = open(&copy);
     assert!(
-        matches!(&refused, Err(StoreError::Open { path, .. }) if path.ends_with("copy.journal")),
-        "{refused:?}"
+        matches!(&rejected, Err(StoreError::Open { path, .. }) if path.ends_with("copy.journal")),
+        "{rejected:?}"
     );
     drop(store);
     std::fs::copy(&path, &copy).unwrap();
@@ -317,7 +320,7 @@ async fn a_file_without_its_journal_is_refused_unless_it_was_closed() {
 }
 
 #[tokio::test]
-async fn a_journal_gets_no_longer_than_it_may() {
+async fn journal_stays_within_its_size_limit() {
     const BYTES_MAX: u64 = 300_000;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("groups.redb");
@@ -333,7 +336,7 @@ async fn a_journal_gets_no_longer_than_it_may() {
 }
 
 #[test]
-fn a_file_of_an_earlier_version_is_refused_and_not_taken_for_an_empty_one() {
+fn unsupported_old_format_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("groups.redb");
     let old = ::redb::Database::create(&path).unwrap();
@@ -341,13 +344,13 @@ fn a_file_of_an_earlier_version_is_refused_and_not_taken_for_an_empty_one() {
     transaction.open_table(::redb::TableDefinition::<(u128, u64), &[u8]>::new("raft_log")).unwrap();
     transaction.commit().unwrap();
     drop(old);
-    let refused = RedbStore::open(&path, StoreOptions::default(), StoreMetrics::default());
-    assert!(matches!(&refused, Err(StoreError::Failed(why)) if why.contains("version")), "{refused:?}");
+    let rejected = RedbStore::open(&path, StoreOptions::default(), StoreMetrics::default());
+    assert!(matches!(&rejected, Err(StoreError::Failed(why)) if why.contains("version")), "{rejected:?}");
 }
 
-/// In the tables many entries share a row, and a checkpoint changes rows in the middle.
+/// Many entries share a table row, so checkpoints have to split rows.
 #[tokio::test]
-async fn logs_that_are_longer_than_a_row_are_read_trimmed_and_cut_anywhere() {
+async fn multi_row_logs_can_be_read_trimmed_and_truncated() {
     let stored = on(&Disk::default()).unwrap();
     let modelled = MemoryStore::default();
     let entry = |index: u64| Bytes::from(vec![index as u8; 700 + index as usize]);
@@ -364,7 +367,7 @@ async fn logs_that_are_longer_than_a_row_are_read_trimmed_and_cut_anywhere() {
         vec![Write::Truncate(90)],
         puts(90..130),
         vec![Write::Truncate(70), Write::Append(70, entry(7)), Write::Purge(69)],
-        // A start applies what was applied before.
+        // After a restart, entries that were already applied are written again.
         puts(125..210),
     ];
     for writes in steps {

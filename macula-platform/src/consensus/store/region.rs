@@ -1,6 +1,6 @@
-//! A part of a backend, and what it does when the disk is full.
+//! A storage backend that covers part of another one, and falls back on reserved space when the disk is full.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,8 +8,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use redb::{BackendError, StorageBackend};
 
 use super::reserve::Reserve;
+use crate::storage::is_out_of_space;
 
-/// A part of a backend. What the disk refuses it, it takes from a reserve, if there is one.
+/// A byte range of a backend. If the disk is full, writes are retried with space from the optional reserve.
 #[derive(Debug)]
 pub(super) struct Region<B> {
     whole: Arc<B>,
@@ -18,27 +19,25 @@ pub(super) struct Region<B> {
     reserve: Option<Arc<Reserve>>,
 }
 
-/// The first `at` bytes, and what is behind them: for stores on something else than files.
-pub(super) fn halves<B: StorageBackend>(backend: B, at: u64) -> (Region<B>, Region<B>) {
+/// Splits a backend at offset `at`, so that it can hold both the journal and the tables.
+pub(super) fn split<B: StorageBackend>(backend: B, at: u64) -> (Region<B>, Region<B>) {
     let whole = Arc::new(backend);
     let front = Region { whole: whole.clone(), from: 0, bytes_max: at, reserve: None };
     (front, Region { whole, from: at, bytes_max: u64::MAX - at, reserve: None })
 }
 
-type Place = Bound<u64>;
+type LockBound = Bound<u64>;
 
 impl<B> Region<B> {
-    /// All of a file.
-    pub(super) fn backed(file: B, reserve: Arc<Reserve>) -> Self {
+    /// Covers a whole file.
+    pub(super) fn with_reserve(file: B, reserve: Arc<Reserve>) -> Self {
         Self { whole: Arc::new(file), from: 0, bytes_max: u64::MAX, reserve: Some(reserve) }
     }
 
-    fn insist(&self, write: impl Fn(&B) -> io::Result<()>) -> io::Result<()> {
-        let is_full =
-            |cause: &io::Error| matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+    fn retry_with_reserve(&self, write: impl Fn(&B) -> io::Result<()>) -> io::Result<()> {
         loop {
             match (write(&self.whole), &self.reserve) {
-                (Err(cause), Some(reserve)) if is_full(&cause) && reserve.give() => {}
+                (Err(cause), Some(reserve)) if is_out_of_space(&cause) && reserve.release() => {}
                 (done, _) => return done,
             }
         }
@@ -56,12 +55,16 @@ impl<B: StorageBackend> StorageBackend for Region<B> {
 
     fn set_len(&self, length: u64) -> io::Result<()> {
         let end = self.from + length;
-        // What is behind stays.
+        // Only the last region may shrink the backend.
         let is_last = self.bytes_max == u64::MAX - self.from;
-        if is_last || self.whole.len()? < end { self.insist(|whole| whole.set_len(end)) } else { Ok(()) }
+        if is_last || self.whole.len()? < end {
+            self.retry_with_reserve(|whole| whole.set_len(end))
+        } else {
+            Ok(())
+        }
     }
 
-    /// Never tried again: what it could not write the system may take for written.
+    /// A failed sync is never retried, because the kernel may have marked the unwritten pages as clean.
     fn sync_data(&self) -> io::Result<()> {
         self.whole.sync_data().inspect_err(|_| {
             if let Some(reserve) = &self.reserve {
@@ -71,36 +74,37 @@ impl<B: StorageBackend> StorageBackend for Region<B> {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.insist(|whole| whole.write(self.from + offset, data))
+        self.retry_with_reserve(|whole| whole.write(self.from + offset, data))
     }
 
     fn close(&self) -> io::Result<()> {
         self.whole.close()
     }
 
-    // Locks are on the whole: their places are far behind any data, and mean something to other processes.
+    // Lock ranges are not translated. They lie far beyond the data, and other processes rely on their
+    // offsets.
 
-    fn try_lock_range(&self, start: Place, end: Place) -> Result<bool, BackendError> {
+    fn try_lock_range(&self, start: LockBound, end: LockBound) -> Result<bool, BackendError> {
         self.whole.try_lock_range(start, end)
     }
 
-    fn try_lock_shared_range(&self, start: Place, end: Place) -> Result<bool, BackendError> {
+    fn try_lock_shared_range(&self, start: LockBound, end: LockBound) -> Result<bool, BackendError> {
         self.whole.try_lock_shared_range(start, end)
     }
 
-    fn lock_range(&self, start: Place, end: Place) -> Result<(), BackendError> {
+    fn lock_range(&self, start: LockBound, end: LockBound) -> Result<(), BackendError> {
         self.whole.lock_range(start, end)
     }
 
-    fn lock_shared_range(&self, start: Place, end: Place) -> Result<(), BackendError> {
+    fn lock_shared_range(&self, start: LockBound, end: LockBound) -> Result<(), BackendError> {
         self.whole.lock_shared_range(start, end)
     }
 
-    fn unlock_range(&self, start: Place, end: Place) -> Result<(), BackendError> {
+    fn unlock_range(&self, start: LockBound, end: LockBound) -> Result<(), BackendError> {
         self.whole.unlock_range(start, end)
     }
 
-    fn query_lock_range(&self, start: Place, end: Place) -> Result<bool, BackendError> {
+    fn query_lock_range(&self, start: LockBound, end: LockBound) -> Result<bool, BackendError> {
         self.whole.query_lock_range(start, end)
     }
 }

@@ -1,13 +1,9 @@
-//! Room on the disk that a store holds, for when there is no other.
+//! Use of reserved disk space to keep the store working on a full disk.
 //!
-//! ```text
-//!            a write finds no room: it gets a piece, and is made again
-//!   whole ──────────────────────────────────────────────────────────────▶ short: logs take no entries, all else goes on
-//!     ▲                                                                     │
-//!     └─── there is room for all of it: logs were shortened, or other files were removed
-//! ```
-//!
-//! So whoever reads or shortens logs, holds a lock or stands for election does not notice that the disk is full.
+//! When a write fails for lack of space, part of the reserve is released and the write is retried. The store
+//! then reports a full disk, and application logs accept no new entries. Reading and trimming logs, locks and
+//! elections keep working. The reserve is refilled once trimming or deleting other files has freed enough
+//! space.
 
 use std::io;
 use std::path::Path;
@@ -17,98 +13,98 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use parking_lot::Mutex;
 
 use super::region::Region;
-use crate::storage::{Ground, disk_of, ground_beside};
+use crate::storage::{ReservedSpace, disk_stats, reserve_file_for};
 
-/// A write that finds no room gets so much, in bytes: what is given up, others may take.
-const PIECE_BYTES: u64 = 256 * 1024;
+/// Space released for each failed write. It is small because other programs may take it.
+const RELEASE_BYTES: u64 = 256 * 1024;
 
-/// So many times what the journal holds is enough to get that to the tables.
-const JOURNALS: u64 = 2;
+/// Size of the reserve as a multiple of the journal's, which is enough to checkpoint a full journal.
+const JOURNAL_FACTOR: u64 = 2;
 
-/// A journal takes no larger part of a disk.
-const JOURNAL_PART_OF_DISK: u64 = 16;
+/// The journal may use at most the disk's size divided by this number.
+const JOURNAL_DISK_DIVISOR: u64 = 16;
 
 #[derive(Debug)]
 pub(super) struct Reserve {
-    ground: Box<dyn Ground>,
-    /// Held while the reserve grows or shrinks.
+    space: Box<dyn ReservedSpace>,
+    /// Held while the reserve is resized.
     changing: Mutex<()>,
-    is_short: AtomicBool,
-    /// A sync failed: what is read from now on may be on no disk.
+    is_depleted: AtomicBool,
+    /// Set after a failed sync, when reads may return data that is not on disk.
     pub is_unsynced: AtomicBool,
 }
 
 impl Reserve {
-    pub(super) fn new(ground: impl Ground) -> Arc<Self> {
+    pub(super) fn new(space: impl ReservedSpace) -> Arc<Self> {
         Arc::new(Self {
-            ground: Box::new(ground),
+            space: Box::new(space),
             changing: Mutex::default(),
-            is_short: AtomicBool::default(),
+            is_depleted: AtomicBool::default(),
             is_unsynced: AtomicBool::default(),
         })
     }
 
-    /// Of a store in files. Nothing is held before the first [`fill`](Self::fill).
+    /// Creates the reserve of a file-backed store. It holds no space until the first [`fill`](Self::fill).
     pub(super) fn beside(tables: &Path, journal_bytes_max: u64) -> Arc<Self> {
-        Self::new(ground_beside(tables, JOURNALS * journal_bytes_max))
+        Self::new(reserve_file_for(tables, JOURNAL_FACTOR * journal_bytes_max))
     }
 
-    /// Whether the disk is full.
-    pub(super) fn is_short(&self) -> bool {
-        self.is_short.load(Relaxed)
+    /// Returns whether the reserve has been drawn on, which means that the disk is full.
+    pub(super) fn is_depleted(&self) -> bool {
+        self.is_depleted.load(Relaxed)
     }
 
     pub(super) fn free(&self) -> io::Result<u64> {
-        self.ground.free()
+        self.space.free()
     }
 
-    /// Takes back what was given, if there is room for all of it and a little more.
+    /// Restores the reserve to its full size if the disk has enough space, plus a margin.
     pub(super) fn fill(&self) {
         let _changing = self.changing.lock();
-        let wanted = self.ground.wanted();
-        let held = self.ground.held();
+        let wanted = self.space.wanted();
+        let held = self.space.held();
         if held < wanted {
-            let has_room = self.ground.free().is_ok_and(|free| free >= wanted - held + wanted / 4);
-            if !has_room || self.ground.hold(wanted).is_err() {
-                // Some of it was given before this process began.
+            let has_room = self.space.free().is_ok_and(|free| free >= wanted - held + wanted / 4);
+            if !has_room || self.space.hold(wanted).is_err() {
+                // A partial reserve means that an earlier run drew on it.
                 if held > 0 {
-                    self.note_short();
+                    self.mark_depleted();
                 }
                 return;
             }
         }
-        if self.is_short.swap(false, Relaxed) {
-            tracing::info!("the disk has room again: logs accept entries");
+        if self.is_depleted.swap(false, Relaxed) {
+            tracing::info!("the disk has free space again: logs accept entries");
         }
     }
 
-    /// Gives up a piece; `false` if there is none.
-    pub(super) fn give(&self) -> bool {
-        self.note_short();
+    /// Releases part of the reserve. Returns `false` if it is exhausted.
+    pub(super) fn release(&self) -> bool {
+        self.mark_depleted();
         let _changing = self.changing.lock();
-        let held = self.ground.held();
-        // What stays tells the next start that some was given.
-        let left = held.saturating_sub(PIECE_BYTES).max(1);
-        left < held && self.ground.hold(left).is_ok() && self.ground.held() < held
+        let held = self.space.held();
+        // Keep one byte, so that the next run can tell an exhausted reserve from a missing one.
+        let left = held.saturating_sub(RELEASE_BYTES).max(1);
+        left < held && self.space.hold(left).is_ok() && self.space.held() < held
     }
 
-    fn note_short(&self) {
-        if !self.is_short.swap(true, Relaxed) {
+    fn mark_depleted(&self) {
+        if !self.is_depleted.swap(true, Relaxed) {
             tracing::warn!(
-                "the disk is full: logs accept no entries, and all else goes on. To free space, remove other files, or entries with \
-                 `macula_ctl log retain` or `log delete`"
+                "the disk is full: logs accept no entries, but locks and elections still work. To free space, delete \
+                 other files, or remove entries with `macula_ctl log retain` or `log delete`"
             );
         }
     }
 
-    /// Has a file take from the reserve what the disk refuses it.
-    pub(super) fn back<B>(self: &Arc<Self>, file: B) -> Region<B> {
-        Region::backed(file, self.clone())
+    /// Wraps a file so that its writes draw on this reserve when the disk is full.
+    pub(super) fn wrap<B>(self: &Arc<Self>, file: B) -> Region<B> {
+        Region::with_reserve(file, self.clone())
     }
 }
 
-/// How long a journal may get beside these tables, in bytes.
+/// Returns the maximum journal size for the disk that holds `tables`, in bytes.
 pub(super) fn journal_bytes_max(tables: &Path) -> u64 {
-    let disk = disk_of(tables).map_or(u64::MAX, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
-    disk / JOURNAL_PART_OF_DISK
+    let disk = disk_stats(tables).map_or(u64::MAX, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+    disk / JOURNAL_DISK_DIVISOR
 }

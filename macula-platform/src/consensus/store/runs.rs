@@ -1,11 +1,11 @@
-//! Entries of logs in the tables: those that follow each other share a row.
+//! Storage of log entries in the tables. A run of consecutive entries shares one row.
 //!
 //! ```text
 //!   group, log, 100 ─▶ checksum │ length, entry 100 │ length, entry 101 │ …        up to RUN_BYTES
 //!   group, log, 187 ─▶ …
 //! ```
 //!
-//! A row of its own for each would be most of what a store writes and computes: redb keeps 4 KiB together, and sorts each row into them.
+//! With one row per entry, sorting rows into redb's 4 KiB pages would dominate both I/O and CPU time.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use bytes::{Buf as _, Bytes};
 use redb::{ReadableTable, Table, TableDefinition};
 
 use super::frame::{open, seal};
-use super::memtable::{Found, Span};
+use super::memtable::{EntryResult, Span};
 use super::tables::failure;
 use super::{GroupId, StoreError};
 
@@ -21,19 +21,19 @@ type Row = (u128, u128, u64);
 
 pub(super) const RUNS: TableDefinition<'static, Row, &'static [u8]> = TableDefinition::new("runs");
 
-/// How long a row gets, unless a single entry is longer: with what redb adds it fills eight of its pages.
+/// Maximum size of a row, unless a single entry is larger. With redb's overhead, it fills eight pages.
 const RUN_BYTES: usize = 32 * 1024 - 256;
 
-/// A log of a group, as the key of its rows begins.
+/// Identifies a log of a group. It is the key prefix of the log's rows.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct LogKey {
     pub group: GroupId,
     pub log: u128,
 }
 
 type Run = Vec<(u64, Bytes)>;
 
-impl Place {
+impl LogKey {
     const fn row(self, first: u64) -> Row {
         (self.group.0, self.log, first)
     }
@@ -42,21 +42,21 @@ impl Place {
         [(self.log >> 64) as u64, self.log as u64, first]
     }
 
-    /// What is in a row.
+    /// Verifies and decodes the row that starts at index `first`.
     pub(super) fn open(self, first: u64, sealed: &[u8]) -> Result<Run, StoreError> {
         let mut run = open(&self.sealed(first), sealed)?;
         let mut entries = Vec::new();
         while let Ok(length) = run.try_get_u32_le() {
             let length = length as usize;
             if length > run.len() {
-                return Err(StoreError::Damaged("a row of a log ends early".into()));
+                return Err(StoreError::Damaged("a row of log entries is truncated".into()));
             }
             entries.push((first + entries.len() as u64, run.split_to(length)));
         }
         Ok(entries)
     }
 
-    /// The row that begins last before `end`.
+    /// Returns the last row that starts before `end`.
     fn last_run(
         self,
         table: &impl ReadableTable<Row, &'static [u8]>,
@@ -67,13 +67,13 @@ impl Place {
         self.open(row.value().2, run.value()).map(Some)
     }
 
-    /// The entries of a range, read as they are asked for.
+    /// Returns a lazy iterator over a range of entries.
     pub(super) fn entries(
         self,
         table: &impl ReadableTable<Row, &'static [u8]>,
         entries: Range<u64>,
-    ) -> Result<impl Iterator<Item = Found>, StoreError> {
-        // The first of them may be in the middle of a row.
+    ) -> Result<impl Iterator<Item = EntryResult>, StoreError> {
+        // The range may start in the middle of a row.
         let before = self.last_run(table, entries.start)?.unwrap_or_default();
         let rows = table.range(self.row(entries.start)..self.row(entries.end)).map_err(failure)?;
         let behind = rows.flat_map(move |row| {
@@ -82,11 +82,11 @@ impl Place {
             run.into_iter().map(Ok).chain(error.map(Err))
         });
         let is_asked =
-            move |found: &Found| found.as_ref().map_or(true, |(number, _)| entries.contains(number));
+            move |found: &EntryResult| found.as_ref().map_or(true, |(number, _)| entries.contains(number));
         Ok(before.into_iter().map(Ok).chain(behind).filter(is_asked))
     }
 
-    /// The number of the last entry of a range.
+    /// Returns the index of the last entry in a range.
     pub(super) fn last(
         self,
         table: &impl ReadableTable<Row, &'static [u8]>,
@@ -96,7 +96,7 @@ impl Place {
         Ok(run.into_iter().map(|(number, _)| number).rfind(|number| entries.contains(number)))
     }
 
-    /// Has the rows begin and end with a range, and gives up what is in it.
+    /// Deletes a range of entries, splitting the rows at its ends.
     fn clear(self, table: &mut Table<'_, Row, &'static [u8]>, entries: Range<u64>) -> Result<(), StoreError> {
         if entries.is_empty() {
             return Ok(());
@@ -113,11 +113,11 @@ impl Place {
         table.retain_in(rows, |_, _| false).map_err(failure)
     }
 
-    /// Writes entries, in order, where there are none.
+    /// Writes sorted entries into a range that is currently empty.
     fn write(
         self,
         table: &mut Table<'_, Row, &'static [u8]>,
-        entries: impl Iterator<Item = Found>,
+        entries: impl Iterator<Item = EntryResult>,
     ) -> Result<(), StoreError> {
         let mut run = Vec::new();
         let mut first = 0;
@@ -135,7 +135,7 @@ impl Place {
             if run.is_empty() {
                 first = number;
             }
-            // One that is longer would have fitted no journal and no frame.
+            // An entry that overflows `u32` would not have fit in the journal or in a frame.
             run.extend((entry.len() as u32).to_le_bytes());
             run.extend(&entry);
             next = number + 1;
@@ -143,7 +143,7 @@ impl Place {
         if run.is_empty() { Ok(()) } else { put(first, &run) }
     }
 
-    /// Changes what is there.
+    /// Applies a log's pending changes to the table.
     pub(super) fn change(
         self,
         table: &mut Table<'_, Row, &'static [u8]>,
@@ -156,7 +156,7 @@ impl Place {
             return Ok(());
         };
         let range = *first..last + 1;
-        let below: Vec<Found> = self.entries(table, range.clone())?.collect();
+        let below: Vec<EntryResult> = self.entries(table, range.clone())?.collect();
         if !below.is_empty() {
             self.clear(table, range)?;
         }

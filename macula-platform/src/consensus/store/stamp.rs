@@ -1,71 +1,70 @@
-//! How far an open store was written, in a small file beside it: a backup that is copied over newer files is told by it.
+//! A small file that records how far the store was written, to detect a backup copied over newer files.
 //!
-//! ```text
-//!   groups.redb.stamp.new ── says which opening and record it is of, and when it was made itself ── renamed ──▶ groups.redb.stamp
-//! ```
+//! Overwriting the store's file with a backup does not change its creation time. The stamp, however, is a new
+//! file each time: it is written as `groups.redb.stamp.new` and then renamed. It contains the id of the
+//! current opening, the journal position and its own creation time.
 //!
-//! A copy that is written over a store's file leaves it the same file, whose birth tells nothing. But a stamp is a new file each time, and
-//! names its own birth:
+//! - If an older stamp is restored, the creation time in it differs from that of the file.
+//! - If the stamp is not restored with the other files, it refers to an opening or a record that the backup
+//!   lacks.
 //!
-//! - A copy of an older stamp, whether written over the last one or put in its place, names another birth than it has.
-//! - If the stamp was not copied with the rest, it is of an opening that the copy does not know, or of a record that it does not reach.
-//!
-//! Nobody syncs a stamp. After a loss of power there may be an older one, which is right as well, or an empty one, which says nothing.
+//! Stamps are not synced. A power loss may leave an older stamp, which is also valid, or an empty one, which
+//! is ignored.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use super::file::NEW;
-use super::journal::Start;
+use super::journal::JournalPosition;
 use super::writer::now;
-use crate::storage::beside;
+use crate::storage::{discard_staged, staging_path, with_suffix};
 
-/// The name of the file, behind the store's.
+/// Suffix of the stamp file.
 const STAMP: &str = ".stamp";
 
-/// Between two stamps. What is written between a backup and the next stamp is not missed in it, so this is short.
-const PAUSE_MIN: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 50 });
+/// Minimum interval between stamps. It is short because a backup that only lacks writes since the last stamp
+/// is not detected.
+const INTERVAL_MIN: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 50 });
 
-/// Nor is there a new stamp before so many times as long have passed as the last one took: a disk may have to write something else first.
-const PAUSE: u32 = 50;
+/// Minimum interval as a multiple of the time that the last stamp took, which limits the load on a busy disk.
+const INTERVAL_FACTOR: u32 = 50;
 
-/// For people who look at it.
-const TEXT: &str = "It tells a backup that was copied over newer files from them.";
+/// Explanation in the file, for operators.
+const TEXT: &str = "This file is used to detect a backup that was copied over newer files.";
 
-/// What the file says.
+/// Content of a stamp file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stamp {
-    /// Drawn each time the store is opened.
+    /// Random id, chosen each time the store is opened.
     pub opening: u64,
-    /// The journal's records before this one were synced.
+    /// All journal records before this number were synced.
     pub record: u64,
-    /// When the file was made, see [`birth`]; 0 if the file system does not know.
+    /// [Creation time](birth) of the file, or 0 if the file system does not record it.
     pub birth: u64,
 }
 
-/// A stamp with the birth that its file has, whatever it says.
+/// A stamp read from disk, with the actual creation time of its file.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Found {
+pub(super) struct StampFile {
     pub stamp: Stamp,
-    /// It says something else.
+    /// Whether the creation time written in the file differs from the actual one.
     pub is_copy: bool,
 }
 
-/// What a store knows of its stamps.
+/// The stamps that a store accepts as its own.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Known {
-    /// The one that was there when the store was opened last. It stays where no new one can be written.
+pub(super) struct AcceptedStamps {
+    /// The stamp found at the last opening. It remains in place if no new stamp can be written.
     pub before: Stamp,
-    /// All later ones are of this opening.
+    /// Opening id of all later stamps.
     pub opening: u64,
-    /// And of this journal.
+    /// Id of the journal that later stamps refer to.
     pub journal: u64,
 }
 
-impl Known {
-    /// As it is kept in the store.
+impl AcceptedStamps {
+    /// Returns the stored representation.
     pub(super) const fn numbers(self) -> [u64; 5] {
         let Self { before, opening, journal } = self;
         [before.opening, before.record, before.birth, opening, journal]
@@ -75,58 +74,58 @@ impl Known {
         Self { before: Stamp { opening: before, record, birth }, opening, journal }
     }
 
-    /// Whether a store whose journal ends so has all that was written before the stamp.
-    pub(super) fn covers(&self, found: &Found, end: Start) -> bool {
-        // A store that was closed has all of its journal, and began another one.
+    /// Returns whether a store whose journal ends at `end` contains everything written before the stamp.
+    pub(super) fn covers(&self, found: &StampFile, end: JournalPosition) -> bool {
+        // After a clean shutdown, the tables contain the whole journal and a new journal is started.
         let is_reached = end.journal != self.journal || found.stamp.record <= end.number;
         let is_own = !found.is_copy && found.stamp.opening == self.opening;
         (is_own && is_reached) || found.stamp == self.before
     }
 }
 
-/// When a file was made, in nanoseconds since 1970, if the file system knows.
+/// Returns a file's creation time in nanoseconds since the Unix epoch, if the file system records it.
 pub(super) fn birth(file: &Metadata) -> Option<u64> {
     u64::try_from(file.created().ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok()
 }
 
-/// The stamp beside a store, if there is one that can be read.
-pub(super) fn find(store: &Path) -> Option<Found> {
-    let path = beside(store, STAMP);
+/// Reads a store's stamp. Returns `None` if it is missing or invalid.
+pub(super) fn find(store: &Path) -> Option<StampFile> {
+    let path = with_suffix(store, STAMP);
     let text = fs::read_to_string(&path).ok()?;
     let birth = birth(&fs::metadata(&path).ok()?).unwrap_or(0);
     let (numbers, _) = text.split_once('\n')?;
     let numbers: Vec<u64> =
         numbers.split(' ').map(|number| u64::from_str_radix(number, 16).ok()).collect::<Option<_>>()?;
-    let [opening, record, said] = *numbers else { return None };
-    let is_copy = said != 0 && birth != 0 && said != birth;
-    Some(Found { stamp: Stamp { opening, record, birth }, is_copy })
+    let [opening, record, recorded_birth] = *numbers else { return None };
+    let is_copy = recorded_birth != 0 && birth != 0 && recorded_birth != birth;
+    Some(StampFile { stamp: Stamp { opening, record, birth }, is_copy })
 }
 
-/// Removes the stamp of a store that gives its place to another one.
+/// Removes the stamp of a store that is being replaced.
 pub(super) fn remove(store: &Path) -> io::Result<()> {
-    match fs::remove_file(beside(store, STAMP)) {
+    match fs::remove_file(with_suffix(store, STAMP)) {
         Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(cause),
         _ => Ok(()),
     }
 }
 
-/// Keeps the stamp of an open store.
+/// Updates the stamp of an open store.
 #[derive(Debug)]
 pub(super) struct Stamper {
     path: PathBuf,
     opening: u64,
-    /// There is no new stamp before.
+    /// Earliest time for the next stamp.
     next: Instant,
-    /// Batches were written since the last one.
+    /// Whether batches were written since the last stamp.
     is_behind: bool,
 }
 
 impl Stamper {
     pub(super) fn new(store: &Path, opening: u64) -> Self {
-        Self { path: beside(store, STAMP), opening, next: now(), is_behind: false }
+        Self { path: with_suffix(store, STAMP), opening, next: now(), is_behind: false }
     }
 
-    /// Batches were written, and the journal's records before this one are on the disk.
+    /// Notes that batches were written and that all journal records before `record` are durable.
     pub(super) fn on_batches(&mut self, record: u64) {
         self.is_behind = true;
         if self.next <= now() {
@@ -134,23 +133,23 @@ impl Stamper {
         }
     }
 
-    /// How long whoever waits for batches may wait until there has to be a new stamp, if there has to be one.
+    /// Returns the time until the next stamp is due, or `None` if the stamp is up to date.
     pub(super) fn due_in(&self) -> Option<Duration> {
         self.is_behind.then(|| self.next.saturating_duration_since(now()))
     }
 
-    /// Stamps what was written. If that fails, it is tried again after the next batch.
+    /// Writes a stamp. A failure is retried after the next batch.
     pub(super) fn catch_up(&mut self, record: u64) {
         let begun = now();
         if let Err(cause) = self.write(record) {
-            tracing::debug!(path = %self.path.display(), %cause, "the store could not be stamped");
+            tracing::debug!(path = %self.path.display(), %cause, "failed to write the store's stamp file");
         }
         self.is_behind = false;
-        self.next = now() + (begun.elapsed() * PAUSE).max(PAUSE_MIN);
+        self.next = now() + (begun.elapsed() * INTERVAL_FACTOR).max(INTERVAL_MIN);
     }
 
     fn write(&self, record: u64) -> io::Result<()> {
-        let new = beside(&self.path, NEW);
+        let new = staging_path(&self.path);
         let written = || {
             let mut file = File::create_new(&new)?;
             macula_transport::file::adopt(&new);
@@ -158,7 +157,7 @@ impl Stamper {
             file.write_all(format!("{:x} {record:x} {birth:x}\n{TEXT}\n", self.opening).as_bytes())?;
             fs::rename(&new, &self.path)
         };
-        // What is left of a try that failed would have an older birth.
-        written().inspect_err(|_| drop(fs::remove_file(&new)))
+        // Remove the file on failure, since a leftover would have an outdated creation time.
+        written().inspect_err(|_| discard_staged(&self.path))
     }
 }

@@ -1,4 +1,4 @@
-//! Backups that are copied over newer files, and what only looks like that.
+//! Tests that backups copied over newer files are detected, without false positives.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,21 +15,21 @@ fn part(text: &'static str) -> Vec<Write> {
     vec![Write::Set(Slot::Part, Bytes::from_static(text.as_bytes()))]
 }
 
-/// Writes to a store, and waits until that is stamped.
+/// Writes to a store and waits for the stamp to change.
 async fn write(folder: &Path, store: &RedbStore, text: &'static str) {
     let stamp = || std::fs::read(folder.join(STAMP)).ok();
     let before = stamp();
     write_durably(store, GROUPS[0], part(text)).await.unwrap();
     let stamped = tokio::time::timeout(Duration::from_secs(10), async {
         while stamp().is_none_or(|stamp| Some(stamp) == before) {
-            // tidy: allow(sleep): the store's thread writes a stamp by the machine's clock
+            // tidy: allow(sleep): the writer thread stamps in real time
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
     stamped.await.unwrap();
 }
 
-/// A store that was used after it was copied, and the copy.
+/// Returns the directories of a store and of its backup. If `is_used_after`, the store is newer.
 async fn backed_up(folder: &Path, is_used_after: bool) -> (PathBuf, PathBuf) {
     let live = folder.join("live");
     std::fs::create_dir(&live).unwrap();
@@ -42,7 +42,7 @@ async fn backed_up(folder: &Path, is_used_after: bool) -> (PathBuf, PathBuf) {
     (live, backup)
 }
 
-/// Writes what is in the files of the backup into those that are there, as `cp` does.
+/// Overwrites the live files in place, as `cp` does.
 fn copy_over(backup: &Path, live: &Path, names: &[&str]) {
     for name in names {
         std::fs::copy(backup.join(name), live.join(name)).unwrap();
@@ -54,14 +54,14 @@ fn doubt(folder: &Path) -> Option<Arc<str>> {
 }
 
 #[tokio::test]
-async fn a_backup_that_is_copied_over_newer_files_is_doubted_until_it_is_trusted() {
+async fn restored_backup_is_suspect_until_trusted() {
     for names in [&[TABLES, JOURNAL, STAMP][..], &[TABLES, JOURNAL]] {
         let folder = tempfile::tempdir().unwrap();
         let (live, backup) = backed_up(folder.path(), true).await;
         copy_over(&backup, &live, names);
         assert!(doubt(&live).unwrap().contains("copied over newer files"), "{names:?}");
         let store = open(&live).unwrap();
-        assert!(store.doubt(GROUPS[0]).is_some(), "still");
+        assert!(store.doubt(GROUPS[0]).is_some(), "the mark must survive reopening");
         store.trust(GROUPS[0]).unwrap();
         drop(store);
         assert_eq!(doubt(&live), None, "{names:?}");
@@ -69,7 +69,7 @@ async fn a_backup_that_is_copied_over_newer_files_is_doubted_until_it_is_trusted
 }
 
 #[tokio::test]
-async fn a_backup_of_a_store_that_was_closed_is_told_from_what_was_written_since() {
+async fn backup_of_a_closed_store_is_detected() {
     let folder = tempfile::tempdir().unwrap();
     let (live, _) = backed_up(folder.path(), true).await;
     let closed = copy(&live, folder.path().join("closed"));
@@ -79,7 +79,7 @@ async fn a_backup_of_a_store_that_was_closed_is_told_from_what_was_written_since
 }
 
 #[tokio::test]
-async fn files_that_take_the_place_of_newer_ones_are_a_copy() {
+async fn backup_renamed_over_newer_files_is_detected() {
     let folder = tempfile::tempdir().unwrap();
     let (live, backup) = backed_up(folder.path(), true).await;
     for name in [TABLES, JOURNAL, STAMP] {
@@ -88,9 +88,9 @@ async fn files_that_take_the_place_of_newer_ones_are_a_copy() {
     assert!(doubt(&live).unwrap().contains("is a copy"));
 }
 
-/// It has no stamp, and does not know what one is.
+/// Earlier versions have neither a stamp file nor the tables for it.
 #[tokio::test]
-async fn a_backup_of_an_earlier_version_is_noticed_as_well() {
+async fn backup_from_an_earlier_version_is_detected() {
     let folder = tempfile::tempdir().unwrap();
     let (live, backup) = backed_up(folder.path(), true).await;
     let tables = ::redb::Database::open(backup.join(TABLES)).unwrap();
@@ -106,18 +106,18 @@ async fn a_backup_of_an_earlier_version_is_noticed_as_well() {
 }
 
 #[tokio::test]
-async fn a_store_that_lacks_nothing_is_not_doubted() {
+async fn complete_store_is_not_suspect() {
     let folder = tempfile::tempdir().unwrap();
     let (live, backup) = backed_up(folder.path(), false).await;
-    // What a process leaves that is killed.
+    // The files now look like those of a killed process.
     copy_over(&backup, &live, &[TABLES, JOURNAL, STAMP]);
     assert_eq!(doubt(&live), None);
     for text in ["second", "third"] {
         write(&live, &open(&live).unwrap(), text).await;
-        assert_eq!(doubt(&live), None, "opened twice, and not written to");
+        assert_eq!(doubt(&live), None, "reopening without writes is not suspect");
         assert_eq!(doubt(&live), None);
     }
-    // After a loss of power a new stamp may be empty. And people remove files that they do not know.
+    // A power loss may leave the stamp empty, and operators may delete it.
     std::fs::write(live.join(STAMP), "").unwrap();
     assert_eq!(doubt(&live), None);
     std::fs::remove_file(live.join(STAMP)).unwrap();
@@ -129,10 +129,10 @@ async fn a_store_that_lacks_nothing_is_not_doubted() {
 }
 
 #[tokio::test]
-async fn a_store_that_cannot_be_stamped_takes_batches_and_is_not_doubted() {
+async fn stamp_failure_does_not_affect_the_store() {
     let folder = tempfile::tempdir().unwrap();
     let (live, _) = backed_up(folder.path(), true).await;
-    // Whatever the reason is.
+    // A directory at the staging path makes every stamp fail.
     std::fs::create_dir(live.join("groups.redb.stamp.new")).unwrap();
     for text in ["second", "third"] {
         let store = open(&live).unwrap();

@@ -1,11 +1,12 @@
-//! What is kept, as it is read: tables of one redb file, and what they do not have yet.
+//! The readable state of the store: the tables of a redb file, overlaid with the memtable.
 //!
 //! ```text
-//!   in the journal ──▶ memtable ── a checkpoint, of all that was there when it began ──▶ redb's file
+//!   journal ──▶ memtable ── checkpoint ──▶ redb file
 //! ```
 //!
-//! Whoever reads looks at both, and so sees all that was acknowledged, and waits for no disk that is written to. What comes while a checkpoint is
-//! under way is noted twice, and all else forgotten after it: checkpoints take seconds on a slow disk, and the journal goes on meanwhile.
+//! Reads merge both layers, so they see every acknowledged batch without waiting for disk writes. A
+//! checkpoint can take seconds on a slow disk, and the journal continues meanwhile. Batches that arrive
+//! during a checkpoint are also collected in a second memtable, which replaces the first afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,69 +21,69 @@ use redb::{
 };
 
 use super::frame::{open, seal};
-use super::journal::Start;
+use super::journal::JournalPosition;
 use super::memtable::{Memtable, RAFT_LOG};
 use super::record::Changes;
-use super::runs::{Place, RUNS};
+use super::runs::{LogKey, RUNS};
 use super::writer::now;
-use super::{Entries, GroupId, Slot, StoreError, StoreOptions, doubt, fitting};
+use super::{Entries, GroupId, Slot, StoreError, StoreOptions, fitting, staleness};
+use crate::storage::builder_with_cache;
 
 const SLOTS: TableDefinition<'static, (u128, u8), &'static [u8]> = TableDefinition::new("slots");
 
-/// From where on the journal has what is missing here; empty if nothing is missing.
+/// Journal id and record number at which to start replaying. Empty if the tables are complete.
 const START: TableDefinition<'static, (), (u64, u64)> = TableDefinition::new("journal_start");
 
-/// Of the record that [`START`] names, if it was on the disk before it was named: the same two numbers, and how long the journal's file is.
-/// Stores of the first release have no such table.
-const START_KEPT: TableDefinition<'static, (), (u64, u64, u64)> = TableDefinition::new("journal_start_kept");
+/// A copy of [`START`] plus the journal's file size, to show that the record was already durable. Stores from
+/// the first release lack this table.
+const DURABLE_START: TableDefinition<'static, (), (u64, u64, u64)> =
+    TableDefinition::new("journal_start_kept");
 
-/// A table that stores had before, with rows that are not read any more.
+/// Name of a table that only exists in an older, unsupported format.
 const OUTDATED: &str = "raft_log";
 
-/// Who reads waits so long while the file is compacted.
-const COMPACTED_SOON: Duration = Duration::from_millis(500);
+/// Maximum time that a read waits for compaction to finish.
+const COMPACTION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// So many times as long as compacting took, there is none again.
-const COMPACTION_PAUSE: u32 = if cfg!(test) { 1 } else { 4 };
+/// Minimum interval between compactions, as a multiple of the last one's duration.
+const COMPACTION_INTERVAL_FACTOR: u32 = if cfg!(test) { 1 } else { 4 };
 
 #[derive(Debug)]
 pub(super) struct Tables {
-    /// Nobody has it while it is compacted.
+    /// Locked exclusively during compaction.
     database: RwLock<Database>,
-    gaps: Mutex<Gaps>,
-    unsettled: Mutex<Unsettled>,
-    /// Why nothing may be written any more. A sync that failed is never tried again.
+    fragmentation: Mutex<Fragmentation>,
+    unflushed: Mutex<Unflushed>,
+    /// The error that stopped all writes. A failed sync is never retried.
     pub failed: OnceLock<StoreError>,
 }
 
-/// Room in the file that redb keeps for itself once rows are removed.
+/// Tracks whether compaction could reclaim the space of deleted rows.
 #[derive(Debug)]
-struct Gaps {
-    /// There may be some.
-    are_there: bool,
-    /// The file is not compacted before.
-    left_until: Instant,
+struct Fragmentation {
+    /// Whether rows may have been deleted since the last compaction.
+    exist: bool,
+    /// Earliest time for the next compaction.
+    next_compaction: Instant,
 }
 
-/// What is on the disk, and not in redb yet.
+/// Changes that are in the journal but not yet in redb.
 #[derive(Debug, Default)]
-struct Unsettled {
+struct Unflushed {
     all: Memtable,
-    /// Of that, what came since the last checkpoint began, while it is under way.
+    /// The changes that arrived since the running checkpoint started.
     since: Option<Memtable>,
 }
 
 pub(super) fn builder(options: StoreOptions) -> Builder {
-    let mut builder = Builder::new();
-    builder.set_cache_size(options.cache_bytes);
-    builder
+    builder_with_cache(options.cache_bytes)
 }
 
 pub(super) fn failure(cause: impl std::fmt::Display) -> StoreError {
     StoreError::Failed(cause.to_string().into())
 }
 
-/// A table, unless the store is of an earlier version, or new, and does not have it.
+/// Maps a missing table to `None`. New stores and those of earlier versions lack some tables.
 pub(super) fn found<T>(table: Result<T, TableError>) -> Result<Option<T>, StoreError> {
     match table {
         Err(TableError::TableDoesNotExist(_)) => Ok(None),
@@ -90,7 +91,7 @@ pub(super) fn found<T>(table: Result<T, TableError>) -> Result<Option<T>, StoreE
     }
 }
 
-/// The value of a table that has only one.
+/// Reads the value of a single-row table.
 pub(super) fn single<V>(
     transaction: &ReadTransaction,
     table: TableDefinition<'_, (), V>,
@@ -102,45 +103,48 @@ where
     Ok(table.get(()).map_err(failure)?.map(|row| row.value()))
 }
 
-/// Writing.
+/// Write path.
 impl Tables {
     pub(super) fn new(database: Database) -> Self {
-        let gaps = Gaps { are_there: true, left_until: now() };
+        let fragmentation = Fragmentation { exist: true, next_compaction: now() };
         let database = RwLock::new(database);
-        let gaps = Mutex::new(gaps);
-        Self { database, gaps, unsettled: Mutex::default(), failed: OnceLock::new() }
+        let fragmentation = Mutex::new(fragmentation);
+        Self { database, fragmentation, unflushed: Mutex::default(), failed: OnceLock::new() }
     }
 
-    /// The file.
+    /// Returns the database.
     ///
     /// # Errors
-    /// [`StoreError::Failed`] while it is compacted for long.
+    /// [`StoreError::Failed`] if compaction blocks it for longer than [`COMPACTION_TIMEOUT`].
     pub(super) fn database(&self) -> Result<RwLockReadGuard<'_, Database>, StoreError> {
-        let database = self.database.try_read_for(COMPACTED_SOON);
-        database.ok_or_else(|| {
-            failure("the disk is full, and the file is being compacted: ask again in a moment")
-        })
+        let database = self.database.try_read_for(COMPACTION_TIMEOUT);
+        database
+            .ok_or_else(|| failure("the disk is full and the file is being compacted: try again in a moment"))
     }
 
-    pub(super) fn is_compacted_now(&self) -> bool {
+    pub(super) fn is_compacting(&self) -> bool {
         self.database.is_locked_exclusive()
     }
 
-    /// From where on the journal has to be read before anything else is done.
-    pub(super) fn start(&self) -> Result<Option<Start>, StoreError> {
+    /// Returns the position from which the journal must be replayed before the store is used.
+    pub(super) fn start(&self) -> Result<Option<JournalPosition>, StoreError> {
         let transaction = self.database()?.begin_read().map_err(failure)?;
         if transaction.list_tables().map_err(failure)?.any(|table| table.name() == OUTDATED) {
-            return Err(failure("it was made by an earlier version, whose stores this one does not read"));
+            return Err(failure(
+                "it was created by an earlier version in a format that is no longer supported",
+            ));
         }
         let Some((journal, number)) = single(&transaction, START)? else { return Ok(None) };
-        // Another version may have gone on from there, and left what it does not know as it was.
-        let of_start = single(&transaction, START_KEPT)?.filter(|kept| (kept.0, kept.1) == (journal, number));
-        Ok(Some(Start { journal, number, file_bytes: of_start.map_or(0, |kept| kept.2) }))
+        // An older version may have advanced `START` without updating this table.
+        let of_start =
+            single(&transaction, DURABLE_START)?.filter(|kept| (kept.0, kept.1) == (journal, number));
+        Ok(Some(JournalPosition { journal, number, file_bytes: of_start.map_or(0, |kept| kept.2) }))
     }
 
-    /// Takes batches that are on the disk, or will be before anybody is told. Whoever reads from now on sees them.
+    /// Adds batches to the memtable, making them visible to reads. They must be durable before they are
+    /// acknowledged.
     pub(super) fn take(&self, batches: impl Iterator<Item = Changes>) {
-        let Unsettled { all, since } = &mut *self.unsettled.lock();
+        let Unflushed { all, since } = &mut *self.unflushed.lock();
         for changes in batches {
             if let Some(since) = since {
                 since.take(changes.clone());
@@ -149,68 +153,71 @@ impl Tables {
         }
     }
 
-    /// All that was taken up to now, for [`settle`](Self::settle), which has to be over before this is asked for again.
+    /// Returns a copy of the memtable for [`flush`](Self::flush), which must finish before the next call.
     pub(super) fn freeze(&self) -> Memtable {
-        let mut unsettled = self.unsettled.lock();
-        unsettled.since = Some(Memtable::default());
-        unsettled.all.clone()
+        let mut unflushed = self.unflushed.lock();
+        unflushed.since = Some(Memtable::default());
+        unflushed.all.clone()
     }
 
-    /// Puts on the disk what is frozen, and from where on the journal has more.
-    pub(super) fn settle(&self, frozen: &Memtable, start: Option<Start>) -> Result<(), StoreError> {
+    /// Durably writes the frozen changes together with the journal's new replay position.
+    pub(super) fn flush(&self, frozen: &Memtable, start: Option<JournalPosition>) -> Result<(), StoreError> {
         self.put(frozen, start).inspect_err(|error| self.fail(error))?;
         let done = {
-            let Unsettled { all, since } = &mut *self.unsettled.lock();
+            let Unflushed { all, since } = &mut *self.unflushed.lock();
             std::mem::replace(all, since.take().unwrap_or_default())
         };
-        // Nobody has to wait until its memory is given back.
+        // Free the old memtable outside the lock.
         drop(done);
         Ok(())
     }
 
-    /// From now on nothing is written.
+    /// Records a failure, which stops all further writes.
     pub(super) fn fail(&self, error: &StoreError) {
         if self.failed.set(error.clone()).is_ok() {
-            tracing::error!(%error, "the store failed, and accepts no more writes");
+            tracing::error!(%error, "the store failed and accepts no more writes");
         }
     }
 
     pub(super) fn is_worth_compacting(&self) -> bool {
-        let gaps = self.gaps.lock();
-        gaps.are_there && now() >= gaps.left_until && self.failed.get().is_none()
+        let fragmentation = self.fragmentation.lock();
+        fragmentation.exist && now() >= fragmentation.next_compaction && self.failed.get().is_none()
     }
 
-    /// Gives back to the disk what removed rows have left. It takes as long as to read all others, and nobody reads meanwhile. Returns
-    /// whether it could: somebody may be reading.
-    pub(super) fn compact(&self, start: Start) -> bool {
+    /// Compacts the file to return the space of deleted rows to the disk.
+    ///
+    /// This reads all remaining rows and blocks other reads. Returns `false` if it failed or a read
+    /// transaction was open.
+    pub(super) fn compact(&self, start: JournalPosition) -> bool {
         let begun = now();
         let compacted = match self.database.write().compact() {
             Err(CompactionError::TransactionInProgress) => return false,
             compacted => compacted.map_err(failure),
         };
         let took = begun.elapsed();
-        tracing::debug!(?took, "the store's file was compacted, as the disk is full");
-        *self.gaps.lock() = Gaps { are_there: false, left_until: now() + took * COMPACTION_PAUSE };
-        // That the file is opened quickly after a crash needs another transaction.
+        tracing::debug!(?took, "compacted the store's file because the disk is full");
+        *self.fragmentation.lock() =
+            Fragmentation { exist: false, next_compaction: now() + took * COMPACTION_INTERVAL_FACTOR };
+        // Quick repair after a crash requires another commit.
         let recorded = compacted.and_then(|_| self.put(&Memtable::default(), Some(start)));
         recorded.inspect_err(|error| self.fail(error)).is_ok()
     }
 
-    fn put(&self, changes: &Memtable, start: Option<Start>) -> Result<(), StoreError> {
+    fn put(&self, changes: &Memtable, start: Option<JournalPosition>) -> Result<(), StoreError> {
         if changes.removes() {
-            self.gaps.lock().are_there = true;
+            self.fragmentation.lock().exist = true;
         }
         let database = self.database()?;
         let mut transaction = database.begin_write().map_err(failure)?;
         transaction.set_durability(Durability::Immediate).map_err(failure)?;
-        // Opens after a crash without reading the whole file.
+        // Avoids a scan of the whole file when it is opened after a crash.
         transaction.set_quick_repair(true);
         put_all(&transaction, changes)?;
         {
             let mut table = transaction.open_table(START).map_err(failure)?;
-            let mut kept = transaction.open_table(START_KEPT).map_err(failure)?;
+            let mut kept = transaction.open_table(DURABLE_START).map_err(failure)?;
             match start {
-                Some(Start { journal, number, file_bytes }) => {
+                Some(JournalPosition { journal, number, file_bytes }) => {
                     table.insert((), (journal, number)).map_err(failure)?;
                     kept.insert((), (journal, number, file_bytes)).map_err(failure)?;
                 }
@@ -221,13 +228,13 @@ impl Tables {
     }
 }
 
-/// Reading.
+/// Read path.
 impl Tables {
-    /// What `found` says of the memtable, and the tables below it as they are at that moment.
+    /// Queries the memtable and starts a read transaction that is consistent with the result.
     fn now<R>(&self, found: impl FnOnce(&Memtable) -> R) -> Result<(R, ReadTransaction), StoreError> {
         let database = self.database()?;
-        let unsettled = self.unsettled.lock();
-        Ok((found(&unsettled.all), database.begin_read().map_err(failure)?))
+        let unflushed = self.unflushed.lock();
+        Ok((found(&unflushed.all), database.begin_read().map_err(failure)?))
     }
 
     pub(super) fn slot(&self, group: GroupId, slot: Slot) -> Result<Option<Bytes>, StoreError> {
@@ -237,27 +244,27 @@ impl Tables {
         }
         let table = below.open_table(SLOTS).map_err(failure)?;
         let value = table.get((group.0, slot as u8)).map_err(failure)?;
-        value.map(|value| open(&slot_place(slot), value.value())).transpose()
+        value.map(|value| open(&slot_key(slot), value.value())).transpose()
     }
 
-    /// The first and the last entry of a log.
-    pub(super) fn bounds(&self, place: Place) -> Result<Option<(u64, u64)>, StoreError> {
-        let Some((first, _)) = self.entries(place, 0..u64::MAX, 0)?.pop() else { return Ok(None) };
+    /// Returns the first and last index of a log.
+    pub(super) fn bounds(&self, key: LogKey) -> Result<Option<(u64, u64)>, StoreError> {
+        let Some((first, _)) = self.entries(key, 0..u64::MAX, 0)?.pop() else { return Ok(None) };
         let ((added, left), below) =
-            self.now(|memtable| (memtable.bounds(place), memtable.page(place, 0..u64::MAX, 0).left))?;
-        let below = place.last(&below.open_table(RUNS).map_err(failure)?, left)?;
+            self.now(|memtable| (memtable.bounds(key), memtable.page(key, 0..u64::MAX, 0).left))?;
+        let below = key.last(&below.open_table(RUNS).map_err(failure)?, left)?;
         Ok(added.map(|(_, last)| last).max(below).map(|last| (first, last)))
     }
 
-    /// Entries of a log, as many as fit, but one at least.
-    pub(super) fn entries(&self, place: Place, asked: Range<u64>, bytes_max: usize) -> Entries {
-        let (page, below) = self.now(|memtable| memtable.page(place, asked, bytes_max))?;
+    /// Returns the entries in `asked` that fit in `bytes_max`, always including the first.
+    pub(super) fn entries(&self, key: LogKey, asked: Range<u64>, bytes_max: usize) -> Entries {
+        let (page, below) = self.now(|memtable| memtable.page(key, asked, bytes_max))?;
         let table = below.open_table(RUNS).map_err(failure)?;
-        let below = place.entries(&table, page.left.clone())?;
+        let below = key.entries(&table, page.left.clone())?;
         fitting(page.over(below), bytes_max)
     }
 
-    /// The applications' logs of a group that have entries.
+    /// Returns the ids of the group's application logs that have entries.
     pub(super) fn logs(&self, group: GroupId) -> Result<Vec<u128>, StoreError> {
         let (above, below) = self.now(|memtable| memtable.logs(group))?;
         let mut logs: BTreeSet<u128> = above.into_iter().collect();
@@ -270,10 +277,10 @@ impl Tables {
             next = found.map(|log| log + 1);
         }
         logs.remove(&RAFT_LOG);
-        // Perhaps all that is below was trimmed.
+        // The memtable may have trimmed all of a log's stored entries.
         let mut kept = Vec::new();
         for log in logs {
-            if self.bounds(Place { group, log })?.is_some() {
+            if self.bounds(LogKey { group, log })?.is_some() {
                 kept.push(log);
             }
         }
@@ -291,7 +298,7 @@ impl Tables {
             let (key, value) = item.map_err(failure)?;
             let (group, slot) = key.value();
             if slot == Slot::Part as u8 {
-                groups.insert(GroupId(group), Some(open(&slot_place(Slot::Part), value.value())?));
+                groups.insert(GroupId(group), Some(open(&slot_key(Slot::Part), value.value())?));
             }
         }
         groups.extend(above);
@@ -299,27 +306,27 @@ impl Tables {
     }
 }
 
-const fn slot_place(slot: Slot) -> [u64; 1] {
+const fn slot_key(slot: Slot) -> [u64; 1] {
     [slot as u64]
 }
 
-/// Opens every table, so that nobody who reads has to expect that one is missing.
+/// Writes the changes. Always creates both tables, so that reads can rely on their existence.
 fn put_all(transaction: &WriteTransaction, changes: &Memtable) -> Result<(), StoreError> {
     let mut slots = transaction.open_table(SLOTS).map_err(failure)?;
     let mut runs = transaction.open_table(RUNS).map_err(failure)?;
     for (group, delta) in changes.groups() {
-        if delta.forgets {
+        if delta.is_cleared {
             slots.retain_in((group.0, 0)..=(group.0, u8::MAX), |_, _| false).map_err(failure)?;
             let all = (group.0, 0, 0)..=(group.0, u128::MAX, u64::MAX);
             runs.retain_in(all, |_, _| false).map_err(failure)?;
-            doubt::remove(transaction, group)?;
+            staleness::remove(transaction, group)?;
         }
         for (slot, value) in delta.slots() {
             let sealed = seal(&[slot.into()], value);
             slots.insert((group.0, slot), sealed.as_slice()).map_err(failure)?;
         }
         for (log, span) in &delta.logs {
-            Place { group, log: *log }.change(&mut runs, span)?;
+            LogKey { group, log: *log }.change(&mut runs, span)?;
         }
     }
     Ok(())

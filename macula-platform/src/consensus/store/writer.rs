@@ -1,17 +1,16 @@
-//! The thread that writes.
+//! The writer thread.
 //!
-//! ```text
-//!   batches ──▶ a record of all that wait ──▶ one sync ──▶ readable, told
-//!                    │ no room in this half of the journal, or nothing came for a while, or the end
-//!                    └──▶ checkpoint: another thread has redb take it all, while this one goes on in the other half
-//! ```
+//! It writes all queued batches as one journal record, syncs once, makes them readable and runs their
+//! callbacks. When the active half of the journal is full or the store is idle, it starts a checkpoint:
+//! another thread writes the memtable to redb while this one continues in the other half. A last checkpoint
+//! is written on close.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::file_watch::FileWatch;
-use super::journal::{Journal, Start};
+use super::journal::{Journal, JournalPosition};
 use super::memtable::Memtable;
 use super::queue::{Next, Queue};
 use super::reserve::Reserve;
@@ -19,40 +18,40 @@ use super::stamp::Stamper;
 use super::tables::{Tables, failure};
 use super::{Batch, Done, StoreError, StoreMetrics};
 
-/// After so long without a batch there is a checkpoint: a store at rest needs no journal.
-const REST: Duration = Duration::from_secs(1);
+/// Idle time after which a checkpoint starts, so that an idle store does not depend on its journal.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Between two looks after the files; tests do not wait for them.
-const LOOK_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 2_000 });
+/// Interval between checks of the store's files and reserve.
+const CHECK_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 2_000 });
 
-/// Operators are told of writes that take so long: a group may lose its leader over them. Many a memory card needs a second, which only
-/// makes groups slower.
+/// Write duration from which a warning is logged, because the group may lose its leader. Many memory cards
+/// take a second, which only slows groups down.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// redb syncs what a commit consists of, and then that it is the last one.
-const SYNCS_A_CHECKPOINT: u64 = 2;
+/// redb syncs a commit's pages, and then the header that activates them.
+const SYNCS_PER_CHECKPOINT: u64 = 2;
 
 pub(super) struct Writer {
     pub queue: Arc<Queue>,
     pub tables: Arc<Tables>,
     pub journal: Journal,
     pub metrics: StoreMetrics,
-    /// The last checkpoint, unless it is known to be over.
+    /// The latest checkpoint thread, until it has been joined.
     pub checkpoint: Option<JoinHandle<()>>,
-    /// Of a store in files.
+    /// `None` unless the store is backed by files.
     pub watch: Option<FileWatch>,
     pub stamper: Option<Stamper>,
     pub reserve: Option<Arc<Reserve>>,
-    pub looked_at: Instant,
+    pub checked_at: Instant,
 }
 
 impl Writer {
-    /// Writes what comes until nothing can come any more.
+    /// Writes batches until the queue is closed.
     pub(super) fn run(mut self) {
         loop {
-            match self.queue.next(self.patience()) {
+            match self.queue.next(self.idle_timeout()) {
                 Next::Write(waiting) => self.write(waiting),
-                Next::Rest => drop(self.unless_failed(Self::rest)),
+                Next::Idle => drop(self.unless_failed(Self::on_idle)),
                 Next::End(waiting) => {
                     self.write(waiting);
                     return drop(self.unless_failed(Self::close));
@@ -61,51 +60,55 @@ impl Writer {
         }
     }
 
-    /// How long it waits for batches before it does something else.
-    fn patience(&self) -> Option<Duration> {
+    /// Returns how long to wait for batches before doing maintenance.
+    fn idle_timeout(&self) -> Option<Duration> {
         if self.tables.failed.get().is_some() {
             return None;
         }
         if let Some(due) = self.stamper.as_ref().and_then(Stamper::due_in) {
             return Some(due);
         }
-        if self.journal.is_needed() { Some(REST) } else { self.reserve.as_ref().map(|_| LOOK_PAUSE) }
+        if self.journal.is_needed() {
+            Some(IDLE_TIMEOUT)
+        } else {
+            self.reserve.as_ref().map(|_| CHECK_INTERVAL)
+        }
     }
 
-    /// Nothing came for a while.
-    fn rest(&mut self) -> Result<(), StoreError> {
+    /// Does the maintenance that is due while the store is idle.
+    fn on_idle(&mut self) -> Result<(), StoreError> {
         if let Some(stamper) = self.stamper.as_mut().filter(|stamper| stamper.due_in().is_some()) {
-            // Nothing else is due so soon.
+            // The timeout was the stamp's, so nothing else is due yet.
             stamper.catch_up(self.journal.end());
             return Ok(());
         }
-        self.look()?;
-        let is_needed = self.journal.is_needed() || is_to_compact(&self.tables, self.reserve.as_deref());
+        self.check_files()?;
+        let is_needed = self.journal.is_needed() || should_compact(&self.tables, self.reserve.as_deref());
         if is_needed { self.begin_checkpoint() } else { Ok(()) }
     }
 
-    /// Looks after the files, if it is time.
-    fn look(&mut self) -> Result<(), StoreError> {
-        if self.looked_at.elapsed() < LOOK_PAUSE {
+    /// Refills the reserve and checks the files, at most once per [`CHECK_INTERVAL`].
+    fn check_files(&mut self) -> Result<(), StoreError> {
+        if self.checked_at.elapsed() < CHECK_INTERVAL {
             return Ok(());
         }
-        self.looked_at = now();
+        self.checked_at = now();
         if let Some(reserve) = &self.reserve {
             reserve.fill();
         }
-        self.watch.as_ref().map_or(Ok(()), FileWatch::look)
+        self.watch.as_ref().map_or(Ok(()), FileWatch::check_files)
     }
 
-    /// Writes batches together, and tells those who wait for them.
+    /// Writes batches as one record and runs their callbacks.
     fn write(&mut self, mut waiting: Vec<Batch>) {
         if waiting.is_empty() {
             return;
         }
         let bytes = waiting.iter().map(Batch::bytes).sum();
-        let told: Vec<Done> = waiting.iter_mut().filter_map(|batch| batch.done.take()).collect();
-        let result = self.unless_failed(|writer| writer.keep(waiting, bytes));
-        self.queue.give_back(bytes);
-        for done in told {
+        let callbacks: Vec<Done> = waiting.iter_mut().filter_map(|batch| batch.done.take()).collect();
+        let result = self.unless_failed(|writer| writer.persist(waiting, bytes));
+        self.queue.release(bytes);
+        for done in callbacks {
             done(result.clone());
         }
         if let Some(stamper) = self.stamper.as_mut().filter(|_| result.is_ok()) {
@@ -113,7 +116,7 @@ impl Writer {
         }
     }
 
-    /// After a write that failed none is tried: what a disk does then is anybody's guess.
+    /// Runs `act` unless a write has failed, after which the state of the files is undefined.
     fn unless_failed(
         &mut self,
         act: impl FnOnce(&mut Self) -> Result<(), StoreError>,
@@ -127,8 +130,8 @@ impl Writer {
         })
     }
 
-    fn keep(&mut self, waiting: Vec<Batch>, bytes: usize) -> Result<(), StoreError> {
-        self.look()?;
+    fn persist(&mut self, waiting: Vec<Batch>, bytes: usize) -> Result<(), StoreError> {
+        self.check_files()?;
         let count = waiting.len();
         let has_room = self.prepare(&waiting)?;
         if has_room {
@@ -146,7 +149,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes a record of what waits; `false` if it is longer than half a journal.
+    /// Encodes the batches as a record, switching halves if necessary. Returns `false` if it exceeds half the
+    /// journal.
     fn prepare(&mut self, waiting: &[Batch]) -> Result<bool, StoreError> {
         if self.journal.prepare(waiting) {
             return Ok(true);
@@ -157,8 +161,8 @@ impl Writer {
         Ok(self.journal.prepare(waiting))
     }
 
-    /// Has the tables take all that was written up to now, and goes on in the other half of the journal. That one is free once the
-    /// checkpoint before is over.
+    /// Starts a checkpoint of everything written so far, and switches to the other half of the journal. Waits
+    /// for the previous checkpoint first, which frees that half.
     fn begin_checkpoint(&mut self) -> Result<(), StoreError> {
         self.end_checkpoint()?;
         let frozen = self.tables.freeze();
@@ -169,16 +173,16 @@ impl Writer {
         let metrics = self.metrics.clone();
         let reserve = self.reserve.clone();
         let thread = std::thread::Builder::new().name("macula-settle".into());
-        let settling = thread.spawn(move || {
-            settle(&tables, &metrics, &frozen, Some(start));
-            if is_to_compact(&tables, reserve.as_deref())
+        let flushing = thread.spawn(move || {
+            flush(&tables, &metrics, &frozen, Some(start));
+            if should_compact(&tables, reserve.as_deref())
                 && tables.compact(start)
                 && let Some(reserve) = reserve
             {
                 reserve.fill();
             }
         });
-        self.checkpoint = Some(settling.map_err(failure)?);
+        self.checkpoint = Some(flushing.map_err(failure)?);
         Ok(())
     }
 
@@ -191,24 +195,24 @@ impl Writer {
         self.tables.failed.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    /// The tables have all then, and need no journal.
+    /// Writes a final checkpoint, after which the journal is no longer needed.
     fn close(&mut self) -> Result<(), StoreError> {
         self.end_checkpoint()?;
-        settle(&self.tables, &self.metrics, &self.tables.freeze(), None);
+        flush(&self.tables, &self.metrics, &self.tables.freeze(), None);
         Ok(())
     }
 }
 
-/// Whether the disk is full, and could get something back.
-fn is_to_compact(tables: &Tables, reserve: Option<&Reserve>) -> bool {
-    reserve.is_some_and(Reserve::is_short) && tables.is_worth_compacting()
+/// Returns whether the disk is full and compaction could free space.
+fn should_compact(tables: &Tables, reserve: Option<&Reserve>) -> bool {
+    reserve.is_some_and(Reserve::is_depleted) && tables.is_worth_compacting()
 }
 
-/// An error stays with the tables.
-fn settle(tables: &Tables, metrics: &StoreMetrics, frozen: &Memtable, start: Option<Start>) {
+/// Writes a checkpoint. An error is recorded in [`Tables::failed`].
+fn flush(tables: &Tables, metrics: &StoreMetrics, frozen: &Memtable, start: Option<JournalPosition>) {
     let started = now();
-    if tables.settle(frozen, start).is_ok() {
-        synced(metrics, SYNCS_A_CHECKPOINT, started);
+    if tables.flush(frozen, start).is_ok() {
+        synced(metrics, SYNCS_PER_CHECKPOINT, started);
     } else {
         metrics.failures.inc();
     }
@@ -219,23 +223,23 @@ fn synced(metrics: &StoreMetrics, times: u64, started: Instant) {
     let took = started.elapsed();
     metrics.sync_seconds.observe(took.as_secs_f64());
     if took >= SLOW {
-        tracing::warn!(?took, "the disk is slow: elections, locks and logs wait for it");
+        tracing::warn!(?took, "the disk is slow, which delays elections, locks and logs");
     }
 }
 
 impl Drop for Writer {
-    /// However it ended: nobody may wait for it any more.
+    /// Releases waiting callers, even if the thread panicked.
     fn drop(&mut self) {
         self.queue.abandon();
-        // Nor may the files be in use any more: they may be opened again.
+        // Wait for the checkpoint to release the files, since they may be reopened next.
         if let Some(checkpoint) = self.checkpoint.take() {
             let _ = checkpoint.join();
         }
     }
 }
 
-/// The writer has a thread of its own, and nothing it decides depends on what time it is.
-#[allow(clippy::disallowed_methods, reason = "it measures, and puts off writes that nobody waits for")]
+/// Returns the real time. The writer has its own thread, and time only affects its scheduling and metrics.
+#[allow(clippy::disallowed_methods, reason = "only used for metrics and to schedule background writes")]
 pub(super) fn now() -> Instant {
     Instant::now()
 }

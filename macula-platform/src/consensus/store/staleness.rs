@@ -1,14 +1,12 @@
-//! Whether a store may be an old copy of itself: a backup, a golden image, a directory that was copied back.
+//! Detection of a store that may be a stale copy of itself, such as a backup or a machine image.
 //!
-//! ```text
-//!   made, or opened ──▶ the file's birth and stamp are noted in it ── opened: one is not what was noted ──▶ each group in it is doubted
-//!                                                                                                           │ until it is forgotten,
-//!                                                                                                           ▼ or trusted
-//! ```
+//! Each time the store is opened, it records the file's creation time and the current stamp (see `stamp.rs`).
+//! If either does not match on the next open, every group in the store is marked as suspect until it is
+//! forgotten or [trusted](super::LogStore::trust).
 //!
-//! A copy is a file of its own, which the file system says was made when it was copied; or the content of an older file, whose stamp tells
-//! of it (`stamp.rs`). A file that is renamed or moved within its file system stays the same. Who cannot tell when a file was made doubts
-//! nothing but stores that lack what their stamp tells of.
+//! A copy into a new file has a different creation time, and a copy over an existing file is revealed by the
+//! stamp. Renaming or moving a file within its file system changes neither. On file systems without creation
+//! times, only the stamp is checked.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,46 +18,51 @@ use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction,
 };
 
-use super::file::Home;
-use super::journal::Start;
-use super::stamp::{self, Known, Stamp, Stamper};
+use super::file::StoreLocation;
+use super::journal::JournalPosition;
+use super::stamp::{self, AcceptedStamps, Stamp, Stamper};
 use super::tables::{Tables, failure, found, single};
 use super::{GroupId, StoreError};
 
-/// When the file was made, in nanoseconds since 1970.
+/// Creation time of the file, in nanoseconds since the Unix epoch.
 const BIRTH: TableDefinition<'static, (), u64> = TableDefinition::new("birth");
 
-/// Which [`Stamp`]s the file has: the three numbers of the one that was there before, and the opening and the journal of all later ones.
+/// The [`Stamp`]s that this file accepts, as encoded by [`AcceptedStamps::numbers`].
 const STAMPS: TableDefinition<'static, (), [u64; 5]> = TableDefinition::new("stamps");
 
-/// The groups that are doubted, and why.
+/// Suspect groups, each with the reason.
 const DOUBTS: TableDefinition<'static, u128, &'static str> = TableDefinition::new("doubts");
 
-/// The groups of which a store may lack something that was acknowledged.
+/// The groups whose stored data may lack acknowledged writes.
 #[derive(Debug, Default)]
-pub(super) struct Doubts(Mutex<BTreeMap<GroupId, Arc<str>>>);
+pub(super) struct SuspectGroups(Mutex<BTreeMap<GroupId, Arc<str>>>);
 
-impl Doubts {
-    /// Of a store that was opened just now, and whose journal ends so; notes those that are new. Whoever writes to the store has to stamp it.
-    #[allow(clippy::disallowed_methods, reason = "nothing is decided by it but what belongs together")]
-    pub(super) fn find(tables: &Tables, home: &Home, end: Start) -> Result<(Self, Stamper), StoreError> {
+impl SuspectGroups {
+    /// Checks a newly opened store whose journal ends at `end`, and records any new suspect groups. The
+    /// writer must use the returned [`Stamper`].
+    #[allow(clippy::disallowed_methods, reason = "the random number is only an identifier")]
+    pub(super) fn find(
+        tables: &Tables,
+        location: &StoreLocation,
+        end: JournalPosition,
+    ) -> Result<(Self, Stamper), StoreError> {
         let database = tables.database()?;
-        let noted = read(&database)?;
-        let birth = birth(&home.file);
-        let stamp = stamp::find(&home.path);
-        // A store of the first release says nothing about its birth.
-        let is_other_file = birth.is_some() && noted.birth.is_some() && birth != noted.birth;
-        let is_behind = stamp.is_some_and(|stamp| !noted.stamps.covers(&stamp, end));
-        let mut doubts = noted.doubts;
-        if (is_other_file || is_behind) && !home.is_own {
+        let metadata = read(&database)?;
+        let birth = birth(&location.file);
+        let stamp = stamp::find(&location.path);
+        // Stores from the first release have no recorded creation time.
+        let is_other_file = birth.is_some() && metadata.birth.is_some() && birth != metadata.birth;
+        let is_behind = stamp.is_some_and(|stamp| !metadata.stamps.covers(&stamp, end));
+        let mut doubts = metadata.doubts;
+        if (is_other_file || is_behind) && !location.is_own {
             let copied = if is_other_file { "is a copy" } else { "was copied over newer files" };
-            let path = home.path.display();
+            let path = location.path.display();
             let why: Arc<str> =
                 format!("{path} {copied}, and may lack entries that this node acknowledged").into();
             doubts.extend(tables.groups()?.into_iter().map(|(group, _)| (group, why.clone())));
         }
         let before = stamp.map_or_else(Stamp::default, |found| found.stamp);
-        let stamps = Known { before, opening: rand::random(), journal: end.journal };
+        let stamps = AcceptedStamps { before, opening: rand::random(), journal: end.journal };
         write(&database, |transaction| {
             let mut table = transaction.open_table(DOUBTS).map_err(failure)?;
             for (group, why) in &doubts {
@@ -68,14 +71,14 @@ impl Doubts {
             transaction.open_table(STAMPS).map_err(failure)?.insert((), stamps.numbers()).map_err(failure)?;
             note(transaction, birth)
         })?;
-        Ok((Self(Mutex::new(doubts)), Stamper::new(&home.path, stamps.opening)))
+        Ok((Self(Mutex::new(doubts)), Stamper::new(&location.path, stamps.opening)))
     }
 
     pub(super) fn of(&self, group: GroupId) -> Option<Arc<str>> {
         self.0.lock().get(&group).cloned()
     }
 
-    /// Nothing is left of the group, or will be soon.
+    /// Clears the in-memory mark of a group.
     pub(super) fn forget(&self, group: GroupId) {
         self.0.lock().remove(&group);
     }
@@ -88,13 +91,14 @@ impl Doubts {
     }
 }
 
-/// Removes what is noted of a group.
+/// Clears the stored mark of a group.
 pub(super) fn remove(transaction: &WriteTransaction, group: GroupId) -> Result<(), StoreError> {
     transaction.open_table(DOUBTS).map_err(failure)?.remove(group.0).map(drop).map_err(failure)
 }
 
-/// Notes in a file that this process has written when it was made: before it gets its name, or it would seem to be a copy after a crash.
-pub(super) fn note_birth(file: &Path, database: &Database) -> Result<(), StoreError> {
+/// Records the creation time in a file that this process wrote. This must precede the final rename, or the
+/// file would look like a copy after a crash.
+pub(super) fn record_birth(file: &Path, database: &Database) -> Result<(), StoreError> {
     write(database, |transaction| note(transaction, birth(file)))
 }
 
@@ -107,17 +111,17 @@ fn birth(file: &Path) -> Option<u64> {
     stamp::birth(&fs::metadata(file).ok()?)
 }
 
-/// What a store says of itself.
-struct Noted {
+/// The metadata recorded in a store.
+struct StoreMetadata {
     birth: Option<u64>,
-    stamps: Known,
+    stamps: AcceptedStamps,
     doubts: BTreeMap<GroupId, Arc<str>>,
 }
 
-fn read(database: &Database) -> Result<Noted, StoreError> {
+fn read(database: &Database) -> Result<StoreMetadata, StoreError> {
     let transaction = database.begin_read().map_err(failure)?;
     let birth = single(&transaction, BIRTH)?;
-    let stamps = single(&transaction, STAMPS)?.map(Known::of);
+    let stamps = single(&transaction, STAMPS)?.map(AcceptedStamps::of);
     let mut doubts = BTreeMap::new();
     if let Some(table) = found(transaction.open_table(DOUBTS))? {
         for row in table.iter().map_err(failure)? {
@@ -125,7 +129,7 @@ fn read(database: &Database) -> Result<Noted, StoreError> {
             doubts.insert(GroupId(group.value()), why.value().into());
         }
     }
-    Ok(Noted { birth, stamps: stamps.unwrap_or_default(), doubts })
+    Ok(StoreMetadata { birth, stamps: stamps.unwrap_or_default(), doubts })
 }
 
 fn write(

@@ -1,0 +1,211 @@
+//! Non-generic wrappers for the types of [`crate::consensus`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use macula_proto::{Events, Frame, NodeId, Realm};
+use macula_transport::{QuicRx, QuicTransport, QuicTx};
+use tokio_util::sync::CancellationToken;
+
+use crate::consensus::{
+    self, CallbackId, CandidateInfo, CoordinationConfig, CoordinationEnvironment, CoordinationError,
+    ElectionInfo, ElectionName, ElectionView, FencingToken, GroupId, GroupMetrics, GroupStatus, Leader,
+    LockInfo, LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, LogPage, Manage, RealmStatus,
+    Recovered, RedbStore, RequestInfo, Retention, SessionId, SessionInfo, Standing, StoreError,
+};
+
+type Outcome<T> = Result<T, CoordinationError>;
+
+/// See [`consensus::Coordination`].
+#[derive(Clone)]
+pub struct Coordination(consensus::Coordination<QuicTransport, RedbStore>);
+
+impl Coordination {
+    pub fn new(
+        environment: CoordinationEnvironment<QuicTransport, RedbStore>,
+        realms: Vec<Realm>,
+        config: &CoordinationConfig,
+    ) -> Self {
+        Self(consensus::Coordination::new(environment, realms, config))
+    }
+
+    /// Returns the wrapped value, for tests that also use other instantiations.
+    #[cfg(feature = "testing")]
+    pub fn generic(&self) -> consensus::Coordination<QuicTransport, RedbStore> {
+        self.0.clone()
+    }
+
+    pub fn election(&self, realm: &Realm, name: ElectionName) -> Outcome<Election> {
+        self.0.election(realm, name).map(Election)
+    }
+
+    pub fn lock(&self, realm: &Realm, name: LockName) -> Outcome<Lock> {
+        self.0.lock(realm, name).map(Lock)
+    }
+
+    pub fn log(&self, realm: &Realm, name: LogName) -> Outcome<Log> {
+        self.0.log(realm, name).map(Log)
+    }
+
+    pub fn return_to_mesh(&self) {
+        self.0.return_to_mesh();
+    }
+
+    forward! {
+        events() -> &Events;
+        has_left(realm: &Realm) -> bool;
+        has_part(realm: &Realm) -> bool;
+        is_disk_full() -> bool;
+        metrics() -> &GroupMetrics;
+        misses_group(realm: &Realm) -> bool;
+        part_at_rest(realm: &Realm) -> Option<GroupStatus>;
+        status() -> Vec<RealmStatus>;
+        troubles() -> Vec<(Realm, StoreError)>;
+    }
+
+    forward_async! {
+        abandon(realm: &'a Realm) -> Outcome<GroupId>;
+        elections(realm: &'a Realm, after: Option<ElectionName>) -> Outcome<Vec<ElectionInfo>>;
+        leave_mesh() -> ();
+        locks(realm: &'a Realm, after: Option<LockName>) -> Outcome<Vec<LockInfo>>;
+        logs(realm: &'a Realm, after: Option<LogName>) -> Outcome<Vec<LogInfo>>;
+        manage(realm: &'a Realm, change: Manage) -> Outcome<()>;
+        on_stream(from: NodeId, first: Frame, tx: QuicTx, rx: QuicRx) -> ();
+        recover(realm: &'a Realm, force: bool) -> Outcome<Recovered>;
+        run(stop: CancellationToken) -> ();
+        sessions(realm: &'a Realm, after: Option<SessionId>) -> Outcome<Vec<SessionInfo>>;
+        status_asked() -> Vec<RealmStatus>;
+    }
+}
+
+/// See [`consensus::Election`].
+#[derive(Clone)]
+pub struct Election(consensus::Election<QuicTransport, RedbStore>);
+
+impl Election {
+    pub fn changes(&self) -> ElectionChanges {
+        ElectionChanges(self.0.changes())
+    }
+
+    pub fn register_callback(&self, callback: Box<dyn FnMut(ElectionView) + Send>) -> CallbackId {
+        self.0.register_callback(callback)
+    }
+
+    /// The returned future does not borrow the election.
+    pub fn resigned(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.0.resigned())
+    }
+
+    forward! {
+        is_candidate() -> bool;
+        is_leader() -> bool;
+        name() -> &ElectionName;
+        token() -> Option<FencingToken>;
+        unregister_callback(id: CallbackId) -> bool;
+        valid_for() -> Duration;
+        view() -> ElectionView;
+    }
+
+    forward_async! {
+        campaign(value: Bytes) -> Outcome<Standing>;
+        get_leader() -> Outcome<Option<Leader>>;
+        get_members() -> Outcome<Vec<CandidateInfo>>;
+        resign() -> Outcome<()>;
+    }
+}
+
+/// See [`consensus::ElectionChanges`].
+pub struct ElectionChanges(consensus::ElectionChanges<QuicTransport, RedbStore>);
+
+impl ElectionChanges {
+    pub fn next_view(&mut self) -> BoxFuture<'_, ElectionView> {
+        Box::pin(self.0.next())
+    }
+}
+
+/// See [`consensus::Lock`].
+#[derive(Clone)]
+pub struct Lock(consensus::Lock<QuicTransport, RedbStore>);
+
+impl Lock {
+    pub fn acquire(&self, timeout: Duration) -> BoxFuture<'_, Outcome<LockGuard>> {
+        Box::pin(async move { self.0.acquire(timeout).await.map(LockGuard::new) })
+    }
+
+    pub fn acquire_shared(&self, timeout: Duration) -> BoxFuture<'_, Outcome<LockGuard>> {
+        Box::pin(async move { self.0.acquire_shared(timeout).await.map(LockGuard::new) })
+    }
+
+    pub fn try_lock(&self, mode: LockMode) -> BoxFuture<'_, Outcome<LockGuard>> {
+        Box::pin(async move { self.0.try_lock(mode).await.map(LockGuard::new) })
+    }
+
+    forward_async! {
+        requests() -> Outcome<Vec<RequestInfo>>;
+    }
+}
+
+/// See [`consensus::LockGuard`].
+// The `Arc` is never cloned. Its drop code is compiled once, which keeps the code that releases a lock out of
+// other crates.
+pub struct LockGuard(Arc<consensus::LockGuard<QuicTransport, RedbStore>>);
+
+impl LockGuard {
+    fn new(guard: consensus::LockGuard<QuicTransport, RedbStore>) -> Self {
+        Self(Arc::new(guard))
+    }
+
+    /// Releases the lock in the same way as dropping the guard.
+    pub fn give_back(self) {
+        drop(self.0);
+    }
+
+    pub fn release(self) -> BoxFuture<'static, Outcome<()>> {
+        let guard = Arc::into_inner(self.0).expect("the guard is never cloned");
+        Box::pin(guard.release())
+    }
+
+    forward! {
+        is_held() -> bool;
+        token() -> FencingToken;
+        valid_for() -> Duration;
+    }
+
+    forward_async! {
+        lost() -> ();
+    }
+}
+
+/// See [`consensus::Log`].
+#[derive(Clone)]
+pub struct Log(consensus::Log<QuicTransport, RedbStore>);
+
+impl Log {
+    pub fn tail(&self, from: LogOffset) -> LogTail {
+        LogTail(self.0.tail(from))
+    }
+
+    forward_async! {
+        append_all(entries: Vec<Bytes>) -> Outcome<LogOffset>;
+        append_all_fenced(token: FencingToken, entries: Vec<Bytes>) -> Outcome<LogOffset>;
+        delete() -> Outcome<()>;
+        info() -> Outcome<Option<LogInfo>>;
+        read(from: LogOffset) -> Outcome<LogPage>;
+        retain(retention: Retention) -> Outcome<()>;
+    }
+}
+
+/// See [`consensus::LogTail`].
+pub struct LogTail(consensus::LogTail<QuicTransport, RedbStore>);
+
+impl LogTail {
+    pub fn next_entry(&mut self) -> BoxFuture<'_, Outcome<LogEntry>> {
+        Box::pin(self.0.next())
+    }
+
+    forward! {
+        position() -> LogOffset;
+    }
+}

@@ -1,0 +1,82 @@
+//! Non-generic wrappers for the types of [`crate::state`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use macula_proto::{Events, Frame, Name, NodeId, Realm, UnixMillis};
+use macula_transport::{PeerEvent, QuicTransport};
+use prometheus_client::registry::Registry;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::state::{
+    self, Edit, HandoverError, Kind, ObjectId, ObjectInfo, Proofs, SealedValue, StateConfig,
+    StateEnvironment, StateError, StateMetrics, StateStatus, View, Written,
+};
+
+/// See [`state::SharedState`].
+#[derive(Clone)]
+pub struct SharedState(state::SharedState<QuicTransport>);
+
+impl SharedState {
+    pub fn new(
+        environment: StateEnvironment<QuicTransport>,
+        realms: Vec<Realm>,
+        config: &StateConfig,
+    ) -> Self {
+        Self(state::SharedState::new(environment, realms, config))
+    }
+
+    /// Takes `realm` by value so that the future does not borrow it.
+    pub fn open(&self, realm: Realm, id: ObjectId) -> BoxFuture<'_, Result<SharedObject, StateError>> {
+        Box::pin(async move { Ok(SharedObject(Arc::new(self.0.open(&realm, id).await?))) })
+    }
+
+    forward! {
+        events() -> &Events;
+        end_handover() -> ();
+        is_sealed_ahead(at: UnixMillis) -> bool;
+        has_other_sealed_replicas(realm: &Realm, name: &Name) -> bool;
+        lost(node: &NodeId) -> ();
+        metrics() -> &StateMetrics;
+        on_frame(from: NodeId, frame: &Frame) -> bool;
+        on_frame_of_many(from: NodeId, frame: &Frame) -> bool;
+        on_pause() -> bool;
+        on_peer(event: &PeerEvent) -> ();
+        register_metrics(registry: &mut Registry) -> ();
+        say_goodbye() -> ();
+        status(realm: &Realm) -> Result<StateStatus, StateError>;
+        with_proofs(proofs: Arc<dyn Proofs>) -> ();
+    }
+
+    forward_async! {
+        all_sealed(realm: &'a Realm, prefix: &'a str, with_over: bool) -> Result<(Vec<SealedValue>, usize), StateError>;
+        close_store() -> ();
+        hand_over(within: Duration) -> Result<(), HandoverError>;
+        objects(realm: &'a Realm, prefix: &'a str, content_max: usize) -> Result<Vec<ObjectInfo>, StateError>;
+        run(stop: CancellationToken) -> ();
+        seal(realm: &'a Realm, name: &'a Name, value: Bytes, written: Written) -> Result<usize, StateError>;
+        sealed(realm: &'a Realm, name: &'a Name) -> Result<(Option<SealedValue>, bool), StateError>;
+    }
+}
+
+/// See [`state::SharedObject`].
+#[derive(Clone)]
+pub struct SharedObject(Arc<state::SharedObject<QuicTransport>>);
+
+impl SharedObject {
+    forward! {
+        changes() -> watch::Receiver<()>;
+        contains(path: &[(String, Kind)], element: &[u8]) -> bool;
+        exists(path: &[(String, Kind)]) -> bool;
+        id() -> &ObjectId;
+        view(path: &[(String, Kind)]) -> View;
+    }
+
+    forward_async! {
+        delete(copies: usize) -> Result<(), StateError>;
+        edit(edit: Edit, copies: usize) -> Result<(), StateError>;
+    }
+}
