@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use macula_config::data_dir::BaseDirs;
 use macula_diagnostics::startup::{self, FileSetting, StartupFinding};
 use macula_diagnostics::{Finding, Severity};
 use macula_transport::{BindError, Identity, IdentityError, TrustError};
@@ -10,7 +11,6 @@ use crate::StartError;
 use crate::authorization::Policy;
 use crate::config::{Config, ConfigError, ConfigErrors, Entry, KEYS, RawConfig};
 use crate::credentials::CredentialFiles;
-use crate::data_dir::Places;
 use crate::mesh::{MeshError, MeshFiles, read_passphrase};
 
 /// The errors and warnings found by [`RawConfig::check`].
@@ -51,7 +51,7 @@ impl RawConfig {
             checker.fail("security.passphrase_file", &error);
         }
         checker.policy();
-        if let Err(error) = Places::from_environment().admin_socket(&config) {
+        if let Err(error) = BaseDirs::from_environment().admin_socket(&config) {
             checker.fail("admin.socket", &error);
         }
         checker.findings
@@ -65,7 +65,7 @@ struct ConfigChecker<'a> {
 
 impl ConfigChecker<'_> {
     fn data_dir(&mut self) {
-        let path = match Places::from_environment().data_dir(self.config) {
+        let path = match BaseDirs::from_environment().data_dir(self.config) {
             Ok(path) => path,
             Err(error) => return self.fail("node.data_dir", &error),
         };
@@ -107,7 +107,7 @@ impl ConfigChecker<'_> {
     /// Loads the node's key and certificate, if the key exists.
     fn identity(&mut self, files: &CredentialFiles) -> Option<Identity> {
         let config = self.config;
-        let default_path = || Some(Places::from_environment().data_dir(config).ok()?.join("node.key"));
+        let default_path = || Some(BaseDirs::from_environment().data_dir(config).ok()?.join("node.key"));
         let path = config.quic.key_file.clone().or_else(default_path)?;
         if !path.exists() {
             // Fixing the other errors may change the path, so warn only if there are none.

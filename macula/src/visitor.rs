@@ -120,7 +120,7 @@ impl Visitor {
     pub async fn members(&self, addr: &str) -> Result<Vec<Member>, Error> {
         let request = async {
             let peer = self.connect(addr).await?;
-            let members = macula_membership::look(&self.transport, peer.id, &Ed25519Verifier).await;
+            let members = macula_membership::fetch_members(&self.transport, peer.id, &Ed25519Verifier).await;
             members.map_err(|cause| JoinError::Sync { addr: addr.into(), cause: cause.to_string() })
         };
         let members = with_timeout(addr, request).await?;

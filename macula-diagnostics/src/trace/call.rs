@@ -67,7 +67,7 @@ impl<T: Transport, D: Directory> Tracer<'_, T, D> {
 
     async fn call(&mut self, request: CallRequest) -> CallResult {
         let started = Instant::now();
-        let result = self.service.rpc.call_followed(request).await;
+        let result = self.service.rpc.call_with_provider(request).await;
         let (node, outcome) = match &result {
             Ok((provider, reply)) => {
                 (Some(*provider), Ok(format!("answered with {} bytes", reply.payload.len())))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula_proto::{NodeId, Realm};
-use macula_pubsub::{CopyOutcome, Filter, FollowedCopy, KnownSubscriber, MissReason, Pattern, Payload};
+use macula_pubsub::{CopyOutcome, Filter, KnownSubscriber, MissReason, Pattern, Payload, TracedCopy};
 use macula_rpc::{Attempt, CallError, Cause, Reply};
 
 use super::query::TraceTarget;
@@ -93,7 +93,7 @@ pub(super) fn mark_unresponsive(nodes: &mut [TracedNode]) {
 /// Marks the entries of nodes to which every attempted delivery failed.
 pub(super) fn mark_undelivered(
     nodes: &mut [TracedNode],
-    deliveries: &[FollowedCopy],
+    deliveries: &[TracedCopy],
     findings: &[TraceFinding],
 ) {
     for node in nodes {
@@ -133,9 +133,9 @@ pub(super) fn message(
     evidence: &Evidence<'_>,
     nodes: &[TracedNode],
     subscribers: &[KnownSubscriber],
-    deliveries: Option<&[FollowedCopy]>,
+    deliveries: Option<&[TracedCopy]>,
 ) -> Conclusion {
-    let is_accepted = |delivery: &&FollowedCopy| delivery.outcome == CopyOutcome::Taken;
+    let is_accepted = |delivery: &&TracedCopy| delivery.outcome == CopyOutcome::Taken;
     let recipients: BTreeSet<NodeId> = match deliveries {
         Some(deliveries) => {
             deliveries.iter().filter(is_accepted).filter_map(|delivery| delivery.node).collect()
@@ -208,7 +208,7 @@ fn skipped(evidence: &Evidence<'_>, subscriber: &KnownSubscriber) -> Option<Trac
 fn failed_delivery(
     evidence: &Evidence<'_>,
     nodes: &[TracedNode],
-    delivery: &FollowedCopy,
+    delivery: &TracedCopy,
 ) -> Option<TraceFinding> {
     let Some(id) = delivery.node else {
         let group = delivery.group.as_ref().map(ToString::to_string).unwrap_or_default();

@@ -4,9 +4,7 @@ use std::time::{Duration, Instant};
 
 use macula_dht::Directory;
 use macula_proto::{Name, Realm};
-use macula_pubsub::{
-    CopyOutcome, FollowedCopy, KnownSubscriber, Payload, PublishError, PublishOptions, Want,
-};
+use macula_pubsub::{CopyOutcome, KnownSubscriber, Payload, PublishError, PublishOptions, TracedCopy, Want};
 use macula_transport::Transport;
 
 use super::evaluate::{self, Evidence};
@@ -100,11 +98,10 @@ impl<T: Transport, D: Directory> Tracer<'_, T, D> {
         message: TracedMessage,
         nodes: &[TracedNode],
         timeout: Duration,
-    ) -> Result<Vec<FollowedCopy>, PublishError> {
+    ) -> Result<Vec<TracedCopy>, PublishError> {
         let started = Instant::now();
         let TracedMessage { realm, topic, payload, options } = message;
-        let published =
-            self.service.pubsub.publish_followed(&realm, &topic, payload, options, timeout).await?;
+        let published = self.service.pubsub.publish_traced(&realm, &topic, payload, options, timeout).await?;
         let sent = started + published.looked_up;
         let mut deliveries = published.copies;
         deliveries.retain(|delivery| {

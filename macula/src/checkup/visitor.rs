@@ -42,8 +42,9 @@ impl Visitor {
             return into_checks(findings);
         };
 
-        let members =
-            macula_membership::look(&self.transport, seed, &Ed25519Verifier).await.unwrap_or_default();
+        let members = macula_membership::fetch_members(&self.transport, seed, &Ed25519Verifier)
+            .await
+            .unwrap_or_default();
         members.iter().for_each(|member| self.names.learn(member));
         let others = members.iter().filter(|member| member.id() != seed).map(|member| {
             (display_name(&self.names, member.id()), Target::Contact((*member.contact).clone()))
