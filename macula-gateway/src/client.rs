@@ -1,4 +1,4 @@
-//! A client that signed in, and all of them.
+//! Authenticated clients and the registry of all connected clients.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -17,41 +17,41 @@ use crate::error::{Forbidden, Revocation};
 use crate::metrics::{Protocol, Traffic};
 use crate::quota::Charge;
 use crate::throttle::{Rate, Requesters};
-use crate::users::{ClientChain, Credential, Hashed, Rights};
+use crate::users::{ClientChain, Credential, PasswordHash, Rights};
 
-/// Who needs no password. In a policy it is `user:anonymous`.
+/// User name of clients without credentials. Policies refer to it as `user:anonymous`.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 
-/// How a client proved who it is.
-pub(crate) enum Proof {
-    /// It is nobody in particular.
-    Nothing { is_local: bool },
-    /// With a password that was compared with this.
-    Password(Arc<Hashed>),
-    /// With a certificate.
+/// The method by which a client authenticated.
+pub(crate) enum Authentication {
+    /// No credentials were presented.
+    Anonymous { is_local: bool },
+    /// A password that matched this hash.
+    Password(Arc<PasswordHash>),
+    /// A verified client certificate.
     Certificate(ClientChain),
 }
 
-impl Proof {
-    /// Returns what a session stores of this proof.
+impl Authentication {
+    /// Returns the form of this authentication that is stored with a session.
     pub(crate) fn credential(&self) -> Credential {
         match self {
-            Self::Nothing { is_local } => Credential::Anonymous { is_local: *is_local },
+            Self::Anonymous { is_local } => Credential::Anonymous { is_local: *is_local },
             Self::Password(hashed) => Credential::Password { digest: hashed.digest() },
             Self::Certificate(..) => Credential::Certificate,
         }
     }
 }
 
-/// A connection whose user is known. It counts as connected until its last clone is dropped.
+/// An authenticated connection. It counts as connected until the last reference is dropped.
 pub(crate) struct Client {
     number: u64,
-    /// What it calls itself: MQTT's client id.
+    /// MQTT client identifier; empty for other protocols.
     pub(crate) id: Box<str>,
     pub(crate) from: IpAddr,
     pub(crate) protocol: Protocol,
-    pub(crate) proof: Proof,
-    /// The origin of its web page, if it depends on `gateway.origins`.
+    pub(crate) proof: Authentication,
+    /// Origin of the client's web page, if its access depends on `gateway.origins`.
     pub(crate) origin: Option<Arc<str>>,
     rights: Arc<Rights>,
     since: UnixMillis,
@@ -67,17 +67,19 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Its name in the policy, without `user:`.
+    /// Returns the user name without the policy's `user:` prefix.
     pub(crate) fn user(&self) -> &Arc<str> {
         self.rights.user()
     }
 
-    /// What its user may do. They outlive the connection.
+    /// Returns the user's rights, which can outlive the connection.
     pub(crate) fn rights(&self) -> &Arc<Rights> {
         &self.rights
     }
 
-    /// Whether it has a right to a name, or to all names that a pattern matches. The answer is remembered until the policy changes.
+    /// Checks that the client holds `right` for a name, or for every name that a pattern matches.
+    ///
+    /// Decisions are cached until the policy changes.
     pub(crate) fn may(&self, right: Right, name: &str) -> Result<(), Forbidden> {
         self.check_access(right, name)?;
         self.rights.check(right, name)
@@ -102,52 +104,53 @@ impl Client {
         self.revocation.get().copied()
     }
 
-    /// Cancelled when it has to go: an operator or the gateway's end says so, or its password does not count any more.
+    /// Returns a token that is cancelled when an operator disconnects the client, its access is revoked or
+    /// the gateway shuts down.
     pub(crate) fn ended(&self) -> &CancellationToken {
         &self.ended
     }
 
-    /// Counts a message that it published.
+    /// Counts a message published by the client.
     pub(crate) fn count_in(&self, bytes: usize) {
         self.received.fetch_add(1, Relaxed);
         self.traffic.received.inc();
         self.traffic.received_bytes.inc_by(bytes as u64);
     }
 
-    /// Counts a message that it got.
+    /// Counts a message delivered to the client.
     pub(crate) fn count_out(&self, bytes: usize) {
         self.sent.fetch_add(1, Relaxed);
         self.traffic.sent.inc();
         self.traffic.sent_bytes.inc_by(bytes as u64);
     }
 
-    /// Counts a message that the gateway or the mesh did not take.
+    /// Counts a message that the gateway or the mesh rejected.
     pub(crate) fn count_refusal(&self) {
         self.refused.fetch_add(1, Relaxed);
         self.traffic.refused.inc();
     }
 
-    /// What it may send in a second.
+    /// Returns the client's current rate limit.
     pub(crate) fn rate(&self) -> Rate {
         *self.all.rate.read()
     }
 
-    /// Counts a time for which nothing is taken from it, as it sent too much.
+    /// Records time spent throttled, and logs the first occurrence.
     pub(crate) fn count_pause(&self, wait: Duration) {
         self.traffic.paused_seconds.inc_by(wait.as_secs_f64());
         if self.paused_ms.fetch_add(wait.as_millis() as u64, Relaxed) == 0 {
             let user = self.user().escape_debug();
             let client = self.id.escape_debug();
-            tracing::info!(%user, %client, from = %self.from, "a client sends more than `gateway.rate_messages_max` or `gateway.rate_bytes_max` allows: it is read more slowly");
+            tracing::info!(%user, %client, from = %self.from, "throttling a client that sends more than `gateway.rate_messages_max` or `gateway.rate_bytes_max` allows");
         }
     }
 
-    /// Without what its session knows.
+    /// Returns the connection's statistics. Session fields keep their defaults.
     fn info(&self) -> ClientInfo {
         ClientInfo {
             user: self.user().to_string(),
             client: self.id.to_string(),
-            protocol: self.protocol.word(),
+            protocol: self.protocol.label(),
             from: Some(self.from),
             since: self.since,
             received: self.received.load(Relaxed),
@@ -164,28 +167,28 @@ impl Drop for Client {
         let mut connected = self.all.connected.lock();
         connected.remove(&self.number);
         if connected.is_empty() {
-            self.all.nobody.notify_waiters();
+            self.all.emptied.notify_waiters();
         }
     }
 }
 
-/// Who is connected.
+/// Registry of connected clients.
 pub(crate) struct Clients {
     connected: Mutex<HashMap<u64, Weak<Client>>>,
     count: AtomicU64,
-    /// Notified when the last one has gone.
-    nobody: Notify,
+    /// Notified when the last client disconnects.
+    emptied: Notify,
     clock: SystemClock,
     rate: RwLock<Rate>,
     pub(crate) requesters: Requesters,
 }
 
-/// A client that is about to be one.
-pub(crate) struct Newcomer {
+/// Parameters for registering a client with [`Clients::add`].
+pub(crate) struct NewClient {
     pub(crate) id: Box<str>,
     pub(crate) from: IpAddr,
     pub(crate) protocol: Protocol,
-    pub(crate) proof: Proof,
+    pub(crate) proof: Authentication,
     pub(crate) origin: Option<Arc<str>>,
     pub(crate) rights: Arc<Rights>,
     pub(crate) traffic: Traffic,
@@ -193,25 +196,30 @@ pub(crate) struct Newcomer {
 }
 
 impl Clients {
-    /// Nobody yet. Each may send so much.
+    /// Creates an empty registry that limits each client to `rate`.
     pub(crate) fn new(rate: Rate) -> Arc<Self> {
-        let (connected, count, nobody, clock, requesters) = Default::default();
-        Arc::new(Self { connected, count, nobody, clock, rate: rate.into(), requesters })
+        Arc::new(Self {
+            connected: Mutex::default(),
+            count: AtomicU64::new(0),
+            emptied: Notify::new(),
+            clock: SystemClock::default(),
+            rate: rate.into(),
+            requesters: Requesters::default(),
+        })
     }
 
-    /// From now on, each may send so much.
+    /// Sets the rate limit for current and future clients.
     pub(crate) fn allow(&self, rate: Rate) {
         *self.rate.write() = rate;
     }
 
     /// Registers a client, which holds `connection` until it is dropped.
-    pub(crate) fn add(self: &Arc<Self>, new: Newcomer, connection: Charge) -> Arc<Client> {
+    pub(crate) fn add(self: &Arc<Self>, new: NewClient, connection: Charge) -> Arc<Client> {
         let mut connected = self.connected.lock();
         let number = self.count.fetch_add(1, Relaxed);
-        let Newcomer { id, from, protocol, proof, origin, rights, traffic, ended } = new;
+        let NewClient { id, from, protocol, proof, origin, rights, traffic, ended } = new;
         let since = self.clock.unix();
         let all = self.clone();
-        let (received, sent, refused, paused_ms) = Default::default();
         let client = Arc::new(Client {
             number,
             id,
@@ -221,10 +229,10 @@ impl Clients {
             origin,
             rights,
             since,
-            received,
-            sent,
-            refused,
-            paused_ms,
+            received: AtomicU64::new(0),
+            sent: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+            paused_ms: AtomicU64::new(0),
             traffic,
             ended,
             revocation: OnceLock::new(),
@@ -236,12 +244,12 @@ impl Clients {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
-        // The last clone of a client may be dropped here, which takes the lock.
+        // Upgrade outside the lock: dropping the last reference to a client takes the same lock.
         let connected: Vec<Weak<Client>> = self.connected.lock().values().cloned().collect();
         connected.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Leaves out revoked clients, whose connections are only waiting to be closed.
+    /// Returns statistics for all clients except revoked ones, whose connections are about to close.
     pub(crate) fn infos(&self) -> Vec<ClientInfo> {
         self.all().iter().filter(|client| client.revocation().is_none()).map(|client| client.info()).collect()
     }
@@ -250,15 +258,15 @@ impl Clients {
         self.all().iter().filter(|client| client.protocol == protocol).count()
     }
 
-    /// Returns once nobody is connected.
-    pub(crate) async fn gone(&self) {
+    /// Waits until no client is connected.
+    pub(crate) async fn wait_until_empty(&self) {
         loop {
-            let mut gone = std::pin::pin!(self.nobody.notified());
-            gone.as_mut().enable();
+            let mut wait_until_empty = std::pin::pin!(self.emptied.notified());
+            wait_until_empty.as_mut().enable();
             if self.connected.lock().is_empty() {
                 return;
             }
-            gone.await;
+            wait_until_empty.await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Why the gateway does not open, and why it does not let somebody in or have them do something.
+//! Errors for gateway startup, authentication and authorization.
 
 use std::fmt;
 use std::io;
@@ -9,68 +9,71 @@ use macula::authorization::Right;
 
 use crate::quota::Exceeded;
 
-/// Why the gateway did not open.
+/// An error that prevents the gateway from starting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GatewayError {
-    /// A configured port cannot be opened.
+    /// A configured listener cannot be bound.
     #[error("`{key}`: {addr}: {cause}")]
     Listen {
-        /// The configuration key that names the port.
+        /// The configuration key of the listener.
         key: &'static str,
-        /// The address.
+        /// The address that could not be bound.
         addr: SocketAddr,
-        /// What the system said.
+        /// The underlying I/O error.
         cause: io::Error,
     },
     /// A certificate, key or CA file cannot be used.
     #[error("`{key}`: {cause}")]
     Certificate {
-        /// The configuration key that names the file, or the port that needs it.
+        /// The configuration key of the file, or of the listener that needs it.
         key: &'static str,
-        /// What is wrong with the files.
+        /// A description of the problem.
         cause: String,
     },
-    /// The node has a gateway already.
-    #[error("the node has a gateway already")]
+    /// The node already has a gateway.
+    #[error("the node already has a gateway")]
     Twice,
-    /// The system could not create the gateway's thread.
+    /// The gateway's thread or runtime could not be started.
     #[error("the gateway could not start: {0}")]
     Thread(io::Error),
     /// The users file is missing or cannot be read.
     #[error("`gateway.users_file`: {cause}")]
     UsersFile {
-        /// The path, and what is wrong with it.
+        /// The file's path and a description of the problem.
         cause: String,
     },
 }
 
 impl GatewayError {
-    /// Advice on how to fix the error.
+    /// Returns advice on how to fix the error.
     pub fn hint(&self) -> &'static str {
         if matches!(self, Self::Certificate { key: "gateway.client_ca_file", .. }) {
-            return "name a file with the certificates of the CAs that sign clients' certificates";
+            return "specify a file with the CA certificates that sign client certificates";
         }
         if let Self::UsersFile { .. } = self {
             return "correct the path, or let the node's user read the file; `macula_ctl user add NAME --file PATH` creates one";
         }
         let Self::Listen { cause, .. } = self else {
-            return "name a certificate and its key, in PEM or DER: `gateway.cert_file`, and `gateway.key_file` if that is another file";
+            return "set `gateway.cert_file` to a certificate in PEM or DER, and `gateway.key_file` if the key is in a separate file";
         };
         match cause.kind() {
-            io::ErrorKind::AddrInUse => "choose another port, or end the program that has this one",
-            io::ErrorKind::PermissionDenied => "choose a port from 1024 on: the others are the system's",
+            io::ErrorKind::AddrInUse => "choose another port, or stop the program that is using this one",
+            io::ErrorKind::PermissionDenied => {
+                "choose a port of 1024 or higher; lower ports require privileges"
+            }
             _ => "choose an address of this machine",
         }
     }
 
-    /// Whether another program has the port.
+    /// Returns whether binding failed because the address is already in use.
     pub fn is_in_use(&self) -> bool {
         matches!(self, Self::Listen { cause, .. } if cause.kind() == io::ErrorKind::AddrInUse)
     }
 }
 
-/// Whether the policy forbids something to the node itself: its clients may do no more than it may.
+/// Returns whether the policy denied an operation to the node itself. Clients never have more rights than
+/// their node.
 pub(crate) fn is_forbidden(error: &macula::Error) -> bool {
     matches!(
         error,
@@ -80,76 +83,76 @@ pub(crate) fn is_forbidden(error: &macula::Error) -> bool {
     )
 }
 
-/// Why a client's certificate does not count, and what helps.
+/// The reason a client certificate was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unfit {
+pub(crate) enum CertificateRejection {
     VersionOne,
     Expired,
-    TooEarly,
-    Stranger,
+    NotYetValid,
+    UnknownIssuer,
     Purpose,
-    Nameless,
+    NoCommonName,
     Unreadable,
 }
 
-impl Unfit {
+impl CertificateRejection {
     pub(crate) const fn why(self) -> &'static str {
         match self {
             Self::VersionOne => {
-                "it is of X.509 version 1, which has no extensions: sign it anew with one, as in \
+                "it uses X.509 version 1, which has no extensions: reissue it with an extension, for example with \
                  `openssl x509 -req … -extfile <(echo basicConstraints=critical,CA:FALSE)`"
             }
-            Self::Expired => "it has expired: sign a new one",
-            Self::TooEarly => "it is not valid yet: check the clocks of both machines",
-            Self::Stranger => "no authority of `gateway.client_ca_file` signed it",
+            Self::Expired => "it has expired: issue a new one",
+            Self::NotYetValid => "it is not valid yet: check the clocks of both machines",
+            Self::UnknownIssuer => "it is not signed by a CA in `gateway.client_ca_file`",
             Self::Purpose => {
-                "its extended key usage does not include `clientAuth`: sign one that has it, or has none"
+                "its extended key usage does not include `clientAuth`: reissue it with `clientAuth` or without that extension"
             }
-            Self::Nameless => {
-                "its subject has no common name, which is the user: sign one with `-subj /CN=NAME`"
+            Self::NoCommonName => {
+                "its subject has no common name, which is needed as the user name: reissue it with `-subj /CN=NAME`"
             }
-            Self::Unreadable => "it is damaged, or its signature is of a kind that is not known here",
+            Self::Unreadable => "it is malformed or uses an unsupported signature algorithm",
         }
     }
 }
 
-impl fmt::Display for Unfit {
+impl fmt::Display for CertificateRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.why())
     }
 }
 
-/// Why a client is not let in.
+/// The reason a client failed to sign in.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SignInError {
-    /// It gave no name, and `gateway.anonymous` does not let it in without one.
+    /// The client sent no user name, and `gateway.anonymous` does not allow anonymous access.
     #[error("a user name and a password are needed")]
     PasswordNeeded,
-    /// It would be anonymous, but its request names a host that may belong to a web page.
+    /// An anonymous request has an unknown `Host`, which may be a DNS rebinding attack by a web page.
     #[error(
         "this node is not known by the host name in the request: add the name to `admin.http_names`, or sign in as a user"
     )]
     UnknownHost,
-    /// It gave no name, and its certificate does not count.
-    #[error("the certificate does not count: {0}")]
-    Certificate(Unfit),
-    /// There is no such user, or the password is another one. Which of the two is nobody's business.
+    /// The client sent no user name, and its certificate was rejected.
+    #[error("the client certificate was rejected: {0}")]
+    Certificate(CertificateRejection),
+    /// The user is unknown or the password is wrong. The two cases are deliberately indistinguishable.
     #[error("the user name or the password is wrong")]
     Wrong,
-    /// There were too many failed attempts from its address.
-    #[error("there were too many failed attempts to sign in from this address: wait a minute")]
+    /// The client's address has had too many failed attempts.
+    #[error("too many failed attempts to sign in from this address: wait a minute")]
     TooManyAttempts,
     /// The gateway or the user has too many connections.
-    #[error("there is no room for another client: {0}")]
+    #[error("connection limit reached: {0}")]
     Full(Exceeded),
     /// The users file is missing or cannot be read.
-    #[error("the gateway cannot read its users file: its operator finds the cause in `macula_ctl health`")]
+    #[error("the gateway cannot read its users file: an operator can see the cause with `macula_ctl health`")]
     UsersFile,
-    /// Too many other clients are signing in.
+    /// Too many password checks are already queued.
     #[error("the gateway cannot check passwords at this moment: try again later")]
     Unavailable,
-    /// The sessions of the gateway's last run would miss what the client publishes.
-    #[error("the gateway is still restoring the subscriptions of its last run: try again later")]
+    /// Stored sessions are still being restored and would miss the client's messages.
+    #[error("the gateway is still restoring the subscriptions of its previous run: try again later")]
     Starting,
 }
 
@@ -181,14 +184,14 @@ impl fmt::Display for Revocation {
     }
 }
 
-/// A client lacks the right to do something.
+/// An operation that the client is not authorized to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Forbidden {
     pub(crate) user: Arc<str>,
     pub(crate) right: Right,
-    /// A name, or a pattern of names.
+    /// The name or pattern that was requested.
     pub(crate) name: String,
-    /// Set if the client lost its access altogether. Otherwise the policy refuses.
+    /// Set if the client's access was revoked; `None` if the policy denied the operation.
     pub(crate) revocation: Option<Revocation>,
 }
 

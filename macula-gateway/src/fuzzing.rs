@@ -1,6 +1,7 @@
-//! Private decoders, as fuzzing calls them.
+//! Fuzzing entry points for private decoders.
 
-/// Each of its functions panics if a law is broken, and returns whether the input was accepted. They stand beside their decoders, in the
-/// modules called `fuzzing`.
+/// Namespace for the fuzz targets, which are defined in the `fuzzing` module next to each decoder.
+///
+/// Each target returns whether the input was accepted, and panics if an invariant is violated.
 #[derive(Debug)]
 pub struct Decoders;

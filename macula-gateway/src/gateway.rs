@@ -1,4 +1,4 @@
-//! Opens the gateway beside a node, and closes it with that.
+//! Starts the gateway for a node and stops it when the node shuts down.
 
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -10,18 +10,18 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::GatewayError;
-use crate::front::Front;
+use crate::control::GatewayControl;
 use crate::hub::Hub;
 use crate::listen::Ports;
 
-/// How long clients may take to go when the gateway closes.
-const GOODBYE: Duration = Duration::from_millis(1_500);
+/// Time allowed for clients to disconnect during shutdown.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How long their wills may take then.
-const WILLS: Duration = Duration::from_secs(1);
+/// Additional time allowed for publishing their will messages.
+const WILL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Lets a program's node serve MQTT, HTTP and WebSocket clients, on the ports that the section `[gateway]` of
-/// its configuration names.
+/// Extension trait that makes a node serve MQTT, HTTP and WebSocket clients on the listeners configured in
+/// its `[gateway]` section.
 ///
 /// ```
 /// use macula::Node;
@@ -49,12 +49,14 @@ impl WithGateway for NodeBuilder {
     }
 }
 
-/// Opens the ports that the node's configuration names, and follows changes of it until the node stops. The
-/// gateway runs on its own thread, however busy the program is. [`Node::doors`] lists the open ports.
+/// Binds the configured listeners and applies configuration changes until the node stops.
+///
+/// The gateway runs on a dedicated thread, so a busy application runtime does not delay it. [`Node::doors`]
+/// lists the open listeners.
 ///
 /// # Errors
-/// [`GatewayError`] if a port cannot be opened or lacks its certificate, if the configured users file is missing,
-/// or if the node already has a gateway. No port is opened then.
+/// Returns a [`GatewayError`] if a listener cannot be bound or lacks its certificate, if the configured users
+/// file is missing, or if the node already has a gateway. No listener stays open in that case.
 pub fn open(node: &Node) -> Result<(), GatewayError> {
     let (opened, is_open) = mpsc::sync_channel(1);
     let weak = node.downgrade();
@@ -62,11 +64,11 @@ pub fn open(node: &Node) -> Result<(), GatewayError> {
     let runtime = runtime.map_err(GatewayError::Thread)?;
     let body = move || runtime.block_on(serve(&weak, &opened));
     thread::Builder::new().name("macula-gateway".into()).spawn(body).map_err(GatewayError::Thread)?;
-    let died = || Err(GatewayError::Thread(io::Error::other("its thread died")));
+    let died = || Err(GatewayError::Thread(io::Error::other("the gateway thread exited unexpectedly")));
     is_open.recv().unwrap_or_else(|_| died())
 }
 
-/// Says whether the gateway is open, and serves clients until it closes.
+/// Reports the startup result through `opened`, then serves clients until the gateway is stopped.
 async fn serve(node: &WeakNode, opened: &mpsc::SyncSender<Result<(), GatewayError>>) {
     let Some(node) = node.upgrade() else { return };
     let hub = Hub::new(node);
@@ -77,18 +79,18 @@ async fn serve(node: &WeakNode, opened: &mpsc::SyncSender<Result<(), GatewayErro
         Err(error) => Err(error),
     };
     let is_open = match started {
-        Ok(()) if hub.node.opens_doors(Front::new(&hub, &ports, &over)) => Ok(()),
+        Ok(()) if hub.node.opens_doors(GatewayControl::new(&hub, &ports, &over)) => Ok(()),
         Ok(()) => Err(GatewayError::Twice),
         Err(error) => Err(error),
     };
-    let goes_on = is_open.is_ok();
-    // Whoever opened the gateway waits for this.
+    let is_serving = is_open.is_ok();
+    // `open` is blocked on this result.
     let _ = opened.send(is_open);
-    if goes_on {
+    if is_serving {
         ports.run().await;
-        // Those who do not go are cut off.
-        let _ = timeout(GOODBYE, hub.clients.gone()).await;
-        let _ = timeout(WILLS, hub.sessions.wills_are_out()).await;
+        // Clients that are still connected after the timeout are dropped.
+        let _ = timeout(DISCONNECT_TIMEOUT, hub.clients.wait_until_empty()).await;
+        let _ = timeout(WILL_TIMEOUT, hub.sessions.wills_are_out()).await;
         hub.sessions.close().await;
     }
     over.cancel();

@@ -1,17 +1,17 @@
-//! [`Hub`]: what all doors share, and where clients sign in.
+//! State shared by all listeners, and client authentication.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use macula::Node;
 use macula::config::Anonymous;
 use macula_http::Line;
 use macula_proto::{Events, report};
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::client::{ANONYMOUS, Client, Clients, Newcomer, Proof};
+use crate::client::{ANONYMOUS, Authentication, Client, Clients, NewClient};
 use crate::error::{Revocation, SignInError};
 use crate::links::Links;
 use crate::metrics::{Metrics, Protocol};
@@ -21,12 +21,12 @@ use crate::session::Sessions;
 use crate::throttle::Rate;
 use crate::users::{Access, Users};
 
-/// How long a client waits for the sessions of the gateway's last run. Many give up after 15 s.
-const RESTORED_WITHIN: Duration = Duration::from_secs(10);
+/// Time for which a sign-in waits for stored sessions to be restored. Many clients time out after 15 s.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What all doors share.
+/// State shared by all listeners and connections.
 pub(crate) struct Hub {
-    /// It does not keep the node running.
+    /// A handle that does not keep the node running.
     pub(crate) node: Node,
     pub(crate) users: Users,
     pub(crate) clients: Arc<Clients>,
@@ -36,9 +36,10 @@ pub(crate) struct Hub {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) events: Events,
     pub(crate) quotas: Arc<Quotas>,
-    /// Locked during [`follow`](Self::follow), so that no caller returns while another one is still applying a change.
+    /// Locked during [`refresh`](Self::refresh), so that no caller returns while another is still applying a
+    /// change.
     enforced: Mutex<Enforced>,
-    pub(crate) began: Instant,
+    pub(crate) started: Instant,
     /// Cancelled when the gateway closes.
     pub(crate) stop: CancellationToken,
 }
@@ -52,14 +53,14 @@ struct Enforced {
     deferrals: usize,
 }
 
-/// What a client says of itself.
+/// The identity that a client claims.
 pub(crate) struct Login<'a> {
     pub(crate) name: Option<&'a str>,
     pub(crate) password: Option<&'a [u8]>,
-    /// How it came.
+    /// The connection on which the client arrived.
     pub(crate) line: &'a Line,
     pub(crate) protocol: Protocol,
-    /// What it calls itself, if the protocol has a name for that. It proves nothing.
+    /// MQTT client identifier, or empty. It is not authenticated.
     pub(crate) client_id: &'a str,
 }
 
@@ -82,25 +83,26 @@ impl Hub {
             events,
             quotas,
             enforced: Mutex::default(),
-            began: Instant::now(),
+            started: Instant::now(),
             stop,
         });
-        // Users and the policy may have changed while the node was stopped. The restored sessions' tasks have not run yet.
-        hub.follow();
+        // Users and the policy may have changed while the node was stopped. Apply them before the tasks of
+        // the restored sessions first run.
+        hub.refresh();
         hub
     }
 
-    /// Finds out who a client is.
+    /// Authenticates a client and registers its connection.
     pub(crate) async fn sign_in(&self, login: Login<'_>) -> Result<Arc<Client>, SignInError> {
         let client = self.admit(&login).await;
         match &client {
-            // Each request may be a client of its own.
+            // Every HTTP request signs in separately, so logging them would be too noisy.
             Ok(client) if client.protocol == Protocol::Http => {}
             Ok(client) => {
                 let user = client.user().escape_debug();
                 let id = client.id.escape_debug();
                 let from = client.from;
-                let protocol = client.protocol.word();
+                let protocol = client.protocol.label();
                 report!(
                     self.events,
                     Debug,
@@ -121,19 +123,19 @@ impl Hub {
     }
 
     async fn admit(&self, login: &Login<'_>) -> Result<Arc<Client>, SignInError> {
-        timeout(RESTORED_WITHIN, self.sessions.restored()).await.map_err(|_| SignInError::Starting)?;
+        timeout(RESTORE_TIMEOUT, self.sessions.restored()).await.map_err(|_| SignInError::Starting)?;
         if login.name.is_some() {
             self.users.reload();
         }
         let (user, proof) = self.identify(login).await?;
         // Any web page can make its own host name resolve to this machine, and send any user name.
-        if login.line.has_unknown_host() && matches!(proof, Proof::Nothing { .. }) {
+        if login.line.has_unknown_host() && matches!(proof, Authentication::Anonymous { .. }) {
             return Err(SignInError::UnknownHost);
         }
         let rights = self.users.rights(&user);
         let connection =
             self.quotas.connections.user(rights.user()).try_charge(1).map_err(SignInError::Full)?;
-        let new = Newcomer {
+        let new = NewClient {
             id: login.client_id.into(),
             from: login.line.from,
             protocol: login.protocol,
@@ -144,63 +146,64 @@ impl Hub {
             ended: self.stop.child_token(),
         };
         let client = self.clients.add(new, connection);
-        // The password may have changed while it was being hashed. From here on, `follow` sees the client.
-        if matches!(client.proof, Proof::Password(_)) && !self.counts(&user, &client.proof) {
+        // The password may have changed while it was being hashed. From here on, `refresh` sees the client.
+        if matches!(client.proof, Authentication::Password(_)) && !self.is_still_valid(&user, &client.proof) {
             return Err(SignInError::Wrong);
         }
         Ok(client)
     }
 
-    /// The user, and what proves that. A certificate says more than a name.
-    async fn identify(&self, login: &Login<'_>) -> Result<(String, Proof), SignInError> {
+    /// Determines the client's user. A valid certificate takes precedence over a user name.
+    async fn identify(&self, login: &Login<'_>) -> Result<(String, Authentication), SignInError> {
         let line = login.line;
-        let unfit = match self.users.authorities.sign_in(&line.chain) {
-            Ok(Some((user, chain))) => return Ok((user, Proof::Certificate(chain))),
+        let rejection = match self.users.authorities.sign_in(&line.chain) {
+            Ok(Some((user, chain))) => return Ok((user, Authentication::Certificate(chain))),
             Ok(None) => None,
-            Err(unfit) => Some(unfit),
+            Err(rejection) => Some(rejection),
         };
-        if let Some(why) = unfit {
-            self.users.authorities.complain(line.from, why);
+        if let Some(why) = rejection {
+            self.users.authorities.log_rejection(line.from, why);
         }
-        let nothing = Proof::Nothing { is_local: line.is_local };
+        let anonymous = Authentication::Anonymous { is_local: line.is_local };
         match login.name.filter(|name| !name.is_empty()) {
-            None if self.counts(ANONYMOUS, &nothing) => Ok((ANONYMOUS.into(), nothing)),
-            None => Err(unfit.map_or(SignInError::PasswordNeeded, SignInError::Certificate)),
-            // As with mosquitto: devices that were given a name and a password get in where nobody has one.
-            Some(_) if !self.users.are_known() && self.counts(ANONYMOUS, &nothing) => {
-                Ok((ANONYMOUS.into(), nothing))
+            None if self.is_still_valid(ANONYMOUS, &anonymous) => Ok((ANONYMOUS.into(), anonymous)),
+            None => Err(rejection.map_or(SignInError::PasswordNeeded, SignInError::Certificate)),
+            // Like mosquitto, ignore the credentials of a device if no users are configured.
+            Some(_) if !self.users.has_file() && self.is_still_valid(ANONYMOUS, &anonymous) => {
+                Ok((ANONYMOUS.into(), anonymous))
             }
             Some(name) => {
                 let password = login.password.unwrap_or_default();
                 let hashed = self.users.check(name, password, line.from).await?;
-                Ok((name.into(), Proof::Password(hashed)))
+                Ok((name.into(), Authentication::Password(hashed)))
             }
         }
     }
 
-    /// Whether a proof is still good.
-    fn counts(&self, user: &str, proof: &Proof) -> bool {
+    /// Returns whether an earlier authentication is still valid.
+    fn is_still_valid(&self, user: &str, proof: &Authentication) -> bool {
         match proof {
-            Proof::Nothing { is_local } => match self.node.config().gateway.anonymous {
+            Authentication::Anonymous { is_local } => match self.node.config().gateway.anonymous {
                 Anonymous::Always => true,
                 Anonymous::Local => *is_local,
                 _ => false,
             },
-            Proof::Password(hashed) => self.users.get(user).is_some_and(|now| now == *hashed),
-            Proof::Certificate(chain) => self.users.authorities.still_trusts(chain),
+            Authentication::Password(hashed) => self.users.get(user).is_some_and(|now| now == *hashed),
+            Authentication::Certificate(chain) => self.users.authorities.still_trusts(chain),
         }
     }
 
-    /// Applies changes of the limits, the users and the policy to connections and sessions. They are in force when this returns.
-    pub(crate) fn follow(&self) {
+    /// Applies changes to limits, users and the policy to all connections and sessions before returning.
+    pub(crate) fn refresh(&self) {
         self.enforce(&mut self.enforced.lock());
     }
 
-    /// Like [`follow`](Self::follow), but only rereads the files between [`defer`](Self::defer) and [`resume`](Self::resume).
-    pub(crate) fn follow_unless_deferred(&self) {
+    /// Like [`refresh`](Self::refresh), except that it only reloads the files between [`defer`](Self::defer)
+    /// and [`resume`](Self::resume).
+    pub(crate) fn refresh_unless_deferred(&self) {
         let mut enforced = self.enforced.lock();
         if enforced.deferrals > 0 {
-            self.users.follow();
+            self.users.refresh();
         } else {
             self.enforce(&mut enforced);
         }
@@ -221,16 +224,16 @@ impl Hub {
     fn enforce(&self, enforced: &mut Enforced) {
         let config = self.node.config();
         self.clients.allow(Rate::of(&config.gateway));
-        self.users.follow();
+        self.users.refresh();
         let access = self.users.access();
         let has_several_users = access.users().nth(1).is_some() || config.gateway.client_ca_file.is_some();
         self.quotas.configure(&config.gateway, has_several_users);
-        // Connections come first: a client whose session is deleted must already know the reason.
+        // Revoke connections first, so that a client has its close reason before its session is deleted.
         for client in self.clients.all() {
             // A client stops being local when its address becomes that of a trusted proxy.
             let is_proxy = config.security.trusted_proxies.iter().any(|proxy| proxy.contains(client.from));
-            let remote = Proof::Nothing { is_local: false };
-            let proof = if is_proxy && matches!(client.proof, Proof::Nothing { .. }) {
+            let remote = Authentication::Anonymous { is_local: false };
+            let proof = if is_proxy && matches!(client.proof, Authentication::Anonymous { .. }) {
                 &remote
             } else {
                 &client.proof
@@ -238,7 +241,7 @@ impl Hub {
             if client.revocation().is_some() {
                 continue;
             }
-            if !self.counts(client.user(), proof) {
+            if !self.is_still_valid(client.user(), proof) {
                 self.revoke(&client, self.why_rejected(&client));
             } else if client.origin.as_ref().is_some_and(|origin| !config.gateway.allows_origin(origin)) {
                 self.revoke(&client, Revocation::OriginRemoved);
@@ -260,13 +263,15 @@ impl Hub {
         }
     }
 
-    /// Returns why a client's proof is no longer accepted.
+    /// Returns why a client's authentication is no longer valid.
     fn why_rejected(&self, client: &Client) -> Revocation {
         match &client.proof {
-            Proof::Nothing { .. } => Revocation::AnonymousDisabled,
-            Proof::Password(_) if self.users.get(client.user()).is_some() => Revocation::PasswordChanged,
-            Proof::Password(_) => Revocation::UserRemoved,
-            Proof::Certificate(..) => Revocation::AuthoritiesChanged,
+            Authentication::Anonymous { .. } => Revocation::AnonymousDisabled,
+            Authentication::Password(_) if self.users.get(client.user()).is_some() => {
+                Revocation::PasswordChanged
+            }
+            Authentication::Password(_) => Revocation::UserRemoved,
+            Authentication::Certificate(..) => Revocation::AuthoritiesChanged,
         }
     }
 
@@ -278,7 +283,7 @@ impl Hub {
             self.events,
             Info,
             "client_ended",
-            "ended a client's connection, as it would not get in any more",
+            "disconnected a client whose access was revoked",
             user = user,
             from = client.from,
             reason = reason

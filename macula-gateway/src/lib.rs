@@ -1,20 +1,21 @@
-//! Doors of a Macula mesh for clients that are no nodes: MQTT, HTTP and WebSocket.
+//! A gateway that connects MQTT, HTTP and WebSocket clients to a Macula mesh.
 //!
 //! ```text
 //!   gateway.mqtt ──► listen ── a connection ──► mqtt ─┐
 //!   gateway.http ──►   │                  └───► http ─┤
-//!                      │ TLS, places                  │ who is it? what may it do?
+//!                      │ TLS, connection limits       │ authentication, authorization
 //!                                                     └──► hub ── users, rights, clients ──► macula::Node
-//!   gateway.links_file ──► links: to the doors of other meshes ─────────────────────────────────────┘
+//!   gateway.links_file ──► links: to the gateways of other meshes ──────────────────────────────────┘
 //! ```
 //!
-//! All of it runs on a thread of its own, with a current-thread runtime, however busy the program is.
+//! The gateway runs on a dedicated thread with a current-thread runtime, so a busy application does not delay
+//! it.
 //!
-//! This crate must not know Raft, SWIM or the command line.
+//! This crate must not depend on Raft, SWIM or the command line.
 
 mod client;
+mod control;
 mod error;
-mod front;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzzing;

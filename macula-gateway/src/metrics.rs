@@ -1,4 +1,4 @@
-//! What the gateway counts.
+//! Prometheus metrics for clients.
 
 use std::sync::atomic::AtomicU64;
 
@@ -10,7 +10,7 @@ use prometheus_client::registry::Registry;
 
 use crate::error::SignInError;
 
-/// How a client talks to the gateway.
+/// The protocol that a client uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Protocol {
     Mqtt,
@@ -21,7 +21,7 @@ pub(crate) enum Protocol {
 impl Protocol {
     const ALL: [Self; 3] = [Self::Mqtt, Self::Http, Self::WebSocket];
 
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn label(self) -> &'static str {
         match self {
             Self::Mqtt => "mqtt",
             Self::Http => "http",
@@ -31,7 +31,7 @@ impl Protocol {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Of {
+struct Labels {
     protocol: &'static str,
 }
 
@@ -42,15 +42,15 @@ struct Refused {
 
 type Seconds = Counter<f64, AtomicU64>;
 
-/// What all clients sent and got, and what they were refused.
+/// Traffic and refusal counters of all clients.
 #[derive(Default)]
 pub(crate) struct Metrics {
-    received: Family<Of, Counter>,
-    received_bytes: Family<Of, Counter>,
-    sent: Family<Of, Counter>,
-    sent_bytes: Family<Of, Counter>,
-    not_taken: Family<Of, Counter>,
-    paused_seconds: Family<Of, Seconds>,
+    received: Family<Labels, Counter>,
+    received_bytes: Family<Labels, Counter>,
+    sent: Family<Labels, Counter>,
+    sent_bytes: Family<Labels, Counter>,
+    not_taken: Family<Labels, Counter>,
+    paused_seconds: Family<Labels, Seconds>,
     refused: Family<Refused, Counter>,
     pub(crate) password_hashes: Counter,
 }
@@ -68,19 +68,20 @@ pub(crate) struct Traffic {
 
 impl Metrics {
     pub(crate) fn traffic(&self, protocol: Protocol) -> Traffic {
-        let of =
-            |family: &Family<Of, Counter>| family.get_or_create(&Of { protocol: protocol.word() }).clone();
+        let of = |family: &Family<Labels, Counter>| {
+            family.get_or_create(&Labels { protocol: protocol.label() }).clone()
+        };
         Traffic {
             received: of(&self.received),
             received_bytes: of(&self.received_bytes),
             sent: of(&self.sent),
             sent_bytes: of(&self.sent_bytes),
             refused: of(&self.not_taken),
-            paused_seconds: self.paused_seconds.get_or_create(&Of { protocol: protocol.word() }).clone(),
+            paused_seconds: self.paused_seconds.get_or_create(&Labels { protocol: protocol.label() }).clone(),
         }
     }
 
-    /// A client was not let in.
+    /// Counts a failed sign-in.
     pub(crate) fn note_refusal(&self, error: &SignInError) {
         self.note(match error {
             SignInError::PasswordNeeded | SignInError::UnknownHost => "no_password",
@@ -92,12 +93,12 @@ impl Metrics {
         });
     }
 
-    /// A client had no right to do something.
+    /// Counts an operation that the policy denied.
     pub(crate) fn note_forbidden(&self) {
         self.note("forbidden");
     }
 
-    /// A client sent more requests than it may.
+    /// Counts a rate-limited request.
     pub(crate) fn note_too_fast(&self) {
         self.note("too_fast");
     }
@@ -106,27 +107,28 @@ impl Metrics {
         self.refused.get_or_create(&Refused { reason }).inc();
     }
 
-    /// `connected` tells how many clients a protocol has, `dropped` how many messages found no room.
+    /// Registers all metrics. `connected` returns a protocol's client count, and `dropped` is the number of
+    /// messages lost to full queues.
     pub(crate) fn register(
         &self,
         registry: &mut Registry,
         connected: impl Fn(Protocol) -> usize,
         dropped: u64,
     ) {
-        let clients = Family::<Of, Gauge>::default();
+        let clients = Family::<Labels, Gauge>::default();
         for protocol in Protocol::ALL {
             let count = i64::try_from(connected(protocol)).unwrap_or(i64::MAX);
-            clients.get_or_create(&Of { protocol: protocol.word() }).set(count);
+            clients.get_or_create(&Labels { protocol: protocol.label() }).set(count);
         }
-        registry.register("gateway_clients", "Clients that are no nodes and are connected", clients);
+        registry.register("gateway_clients", "Connected gateway clients", clients);
         for (name, help, family) in [
-            ("gateway_received", "Messages that clients published", &self.received),
-            ("gateway_received_bytes", "Size of the messages that clients published", &self.received_bytes),
-            ("gateway_sent", "Messages that clients got", &self.sent),
-            ("gateway_sent_bytes", "Size of the messages that clients got", &self.sent_bytes),
+            ("gateway_received", "Messages published by clients", &self.received),
+            ("gateway_received_bytes", "Payload bytes published by clients", &self.received_bytes),
+            ("gateway_sent", "Messages delivered to clients", &self.sent),
+            ("gateway_sent_bytes", "Payload bytes delivered to clients", &self.sent_bytes),
             (
                 "gateway_not_taken",
-                "Messages of clients that were refused: too large, say, or forbidden",
+                "Client messages that were rejected, for example as too large or forbidden",
                 &self.not_taken,
             ),
         ] {
@@ -134,18 +136,13 @@ impl Metrics {
         }
         registry.register(
             "gateway_paused_seconds",
-            "Time for which clients were not read from, as they sent more than they may",
+            "Time for which clients were throttled for exceeding their rate limit",
             self.paused_seconds.clone(),
         );
         let lost: Counter = Counter::default();
         lost.inc_by(dropped);
-        registry.register(
-            "gateway_dropped",
-            "Messages that clients did not get, as too many waited for them",
-            lost,
-        );
-        let help =
-            "What was refused to clients, by reason: a way in, or something that the policy does not allow";
+        registry.register("gateway_dropped", "Messages dropped because a client's queue was full", lost);
+        let help = "Refused sign-ins and requests, by reason";
         registry.register("gateway_refused", help, self.refused.clone());
         let help = "Passwords that were hashed because no cached result applied";
         registry.register("gateway_password_hashes", help, self.password_hashes.clone());

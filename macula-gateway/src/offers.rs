@@ -1,4 +1,4 @@
-//! Procedures that clients answer. The node offers each once, however many of its clients answer it.
+//! Procedures served by clients. The node registers each procedure once, however many clients serve it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -14,22 +14,23 @@ use crate::client::Client;
 use crate::error::Forbidden;
 use crate::users::Rights;
 
-/// Most procedures that one connection answers.
+/// Maximum number of procedures that one connection may serve.
 pub(crate) const PROCEDURES_MAX: usize = 256;
 
-/// A call that a client is to answer.
+/// A call for a client or link to answer.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct IncomingCall {
     pub(crate) call: Call,
-    /// Dropped without an answer, it tells the caller that the handler was stopped. Closed: nobody waits any more.
+    /// Reply channel. Dropping it reports a stopped handler to the caller, and it is closed if the caller
+    /// cancels.
     pub(crate) answer: oneshot::Sender<Result<Reply, HandlerError>>,
 }
 
-/// All procedures that clients of this gateway answer.
+/// All procedures that this gateway's clients serve.
 #[derive(Default)]
 pub(crate) struct Offers(tokio::sync::Mutex<BTreeMap<(Realm, Name), Weak<Offered>>>);
 
-/// A client's part in answering a procedure; it ends when this is dropped.
+/// One client's registration for a procedure. Dropping it unregisters the client.
 pub(crate) struct Offer {
     offered: Arc<Offered>,
     number: usize,
@@ -40,7 +41,7 @@ struct Offered {
     _registration: Registration,
 }
 
-/// The clients that answer one procedure, in turns.
+/// The clients that serve one procedure, in round-robin order.
 #[derive(Default)]
 struct Servers {
     clients: Mutex<BTreeMap<usize, Server>>,
@@ -48,46 +49,47 @@ struct Servers {
     turn: AtomicUsize,
 }
 
-/// A client that answers calls.
+/// A client or link that serves a procedure.
 struct Server {
-    /// `None`: it was asked for its rights elsewhere.
+    /// `None` for links, which check their rights themselves.
     rights: Option<Arc<Rights>>,
     /// Cancelled when the client is being disconnected.
     ended: CancellationToken,
-    calls: mpsc::Sender<Asked>,
+    calls: mpsc::Sender<IncomingCall>,
 }
 
-/// Why a client cannot answer a procedure.
+/// The reason a client cannot serve a procedure.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OfferError {
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
-    /// The node does not offer it: a program of its own does, or it stops.
+    /// Registration failed, for example because the application provides the procedure or the node is
+    /// shutting down.
     #[error(transparent)]
     Mesh(#[from] Error),
 }
 
 impl Offers {
-    /// Has a client answer calls. Returns once callers find the procedure.
+    /// Registers a client as a provider. Returns once callers can discover the procedure.
     pub(crate) async fn serve(
         &self,
         node: &Node,
         client: &Client,
         procedure: Name,
-        calls: mpsc::Sender<Asked>,
+        calls: mpsc::Sender<IncomingCall>,
     ) -> Result<Offer, OfferError> {
         client.may(Right::Register, procedure.as_str())?;
         let server = Server { rights: Some(client.rights().clone()), ended: client.ended().clone(), calls };
         Ok(self.add(node, &node.realm(), &procedure, server).await?)
     }
 
-    /// The same for whoever has that right in a realm.
+    /// Registers a provider in `realm`. The caller is responsible for authorization.
     pub(crate) async fn offer(
         &self,
         node: &Node,
         realm: &Realm,
         procedure: &Name,
-        calls: mpsc::Sender<Asked>,
+        calls: mpsc::Sender<IncomingCall>,
     ) -> Result<Offer, Error> {
         self.add(node, realm, procedure, Server { rights: None, ended: CancellationToken::new(), calls })
             .await
@@ -102,23 +104,23 @@ impl Offers {
     ) -> Result<Offer, Error> {
         let mut known = self.0.lock().await;
         known.retain(|_, offered| offered.strong_count() > 0);
-        let place = (realm.clone(), procedure.clone());
-        if let Some(offered) = known.get(&place).and_then(Weak::upgrade) {
+        let key = (realm.clone(), procedure.clone());
+        if let Some(offered) = known.get(&key).and_then(Weak::upgrade) {
             let number = offered.servers.add(server);
             return Ok(Offer { offered, number });
         }
         let servers = Arc::<Servers>::default();
-        // The first calls may come before this node has announced the procedure.
+        // Add the provider first, since calls can arrive before registration returns.
         let number = servers.add(server);
-        let asked = servers.clone();
+        let shared = servers.clone();
         let handler = move |call: Call| {
-            let asked = asked.clone();
-            async move { asked.ask(call).await }
+            let servers = shared.clone();
+            async move { servers.call(call).await }
         };
         let registered =
             node.register_in(realm.clone(), procedure.as_str(), RegisterOptions::default(), handler);
         let offered = Arc::new(Offered { servers, _registration: registered.await? });
-        known.insert(place, Arc::downgrade(&offered));
+        known.insert(key, Arc::downgrade(&offered));
         Ok(Offer { offered, number })
     }
 }
@@ -130,35 +132,36 @@ impl Drop for Offer {
 }
 
 impl Servers {
-    /// Returns its number.
+    /// Adds a provider and returns its key.
     fn add(&self, server: Server) -> usize {
         let number = self.last_number.fetch_add(1, Relaxed);
         self.clients.lock().insert(number, server);
         number
     }
 
-    async fn ask(&self, call: Call) -> Result<Reply, HandlerError> {
+    async fn call(&self, call: Call) -> Result<Reply, HandlerError> {
         let (answer, answered) = oneshot::channel();
-        self.pass_on(Asked { call, answer })?;
+        self.dispatch(IncomingCall { call, answer })?;
         answered.await.unwrap_or_else(|_| Err(HandlerError::stopped()))
     }
 
-    /// Gives the call to the next client that may answer it, and has room for it.
-    fn pass_on(&self, mut asked: Asked) -> Result<(), HandlerError> {
+    /// Hands the call to the next provider that is authorized and has queue capacity.
+    fn dispatch(&self, mut incoming: IncomingCall) -> Result<(), HandlerError> {
         let clients = self.clients.lock();
         let turn = self.turn.fetch_add(1, Relaxed) % clients.len().max(1);
         for client in clients.values().cycle().skip(turn).take(clients.len()) {
-            // There may be another policy since it offered to.
-            let may =
-                |rights: &Arc<Rights>| rights.check(Right::Register, asked.call.procedure.as_str()).is_ok();
+            // The policy may have changed since registration.
+            let may = |rights: &Arc<Rights>| {
+                rights.check(Right::Register, incoming.call.procedure.as_str()).is_ok()
+            };
             if client.ended.is_cancelled() || !client.rights.as_ref().is_none_or(may) {
                 continue;
             }
-            match client.calls.try_send(asked) {
+            match client.calls.try_send(incoming) {
                 Ok(()) => return Ok(()),
-                Err(refused) => asked = refused.into_inner(),
+                Err(refused) => incoming = refused.into_inner(),
             }
         }
-        Err(HandlerError::new("no client that may answer this has room for another call"))
+        Err(HandlerError::new("every client that may answer this call is busy or disconnected"))
     }
 }

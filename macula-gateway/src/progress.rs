@@ -1,4 +1,4 @@
-//! Liveness of a connection, measured in bytes: a peer that is still sending a large message is not silent.
+//! Byte-level liveness tracking, so that a peer in the middle of a large message does not appear idle.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -59,7 +59,8 @@ impl Progress {
     }
 }
 
-/// Returns a stream that calls `on_read` with the size of each read that is not empty. An error from it fails the read.
+/// Wraps `stream` to call `on_read` with the size of each non-empty read. An error from `on_read` fails the
+/// read.
 pub(crate) fn observe(
     stream: Box<dyn Stream>,
     on_read: impl Fn(usize) -> io::Result<()> + Send + Unpin + 'static,

@@ -1,4 +1,4 @@
-//! Publishing for clients.
+//! Publishes messages on behalf of clients and links.
 
 use std::sync::Weak;
 use std::time::{Duration, SystemTime};
@@ -15,29 +15,30 @@ use crate::router::QUALITY;
 use crate::session::{Quality, Session};
 use crate::users::Rights;
 
-/// How long a message that is to arrive waits for those who subscribe.
-const TAKEN_WITHIN: Duration = Duration::from_secs(10);
+/// Time for which a QoS 1 or 2 publish waits for subscribers to acknowledge.
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The header that says when a message has lost its use, in seconds since 1970.
+/// Header that holds a message's expiry as Unix time in seconds.
 pub(crate) const EXPIRES: &str = "mqtt-expires";
 
-/// A message of a client.
+/// A client's message, ready to publish.
 #[derive(Debug, Clone)]
 pub(crate) struct Outgoing {
     pub(crate) topic: Name,
     pub(crate) payload: Payload,
-    /// Have it kept as the topic's last value. Without content, the topic has no value any more.
+    /// Whether to retain the message. An empty payload clears the retained value.
     pub(crate) retain: bool,
-    /// How long it is the topic's last value; `None`: until it is replaced.
+    /// Lifetime of the retained value; `None` keeps it until it is replaced.
     pub(crate) lifetime: Option<Duration>,
-    /// If it is to arrive, publishing waits until all who subscribe have taken it, or 10 s are over.
+    /// Above QoS 0, publishing waits up to [`ACK_TIMEOUT`] for all subscribers to acknowledge.
     pub(crate) quality: Quality,
-    /// The session that publishes it: its subscriptions with `no_local` do not get it.
+    /// The publishing session, whose `no_local` subscriptions skip the message.
     pub(crate) session: Option<Weak<Session>>,
 }
 
 impl Outgoing {
-    /// A will, which was written long before it is published: its time begins now.
+    /// Starts the expiry interval now. Used for will messages, which are created long before they are
+    /// published.
     pub(crate) fn starting_now(mut self) -> Self {
         if let Some(lifetime) = self.lifetime {
             let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -47,31 +48,32 @@ impl Outgoing {
     }
 }
 
-/// How many got a message.
+/// The delivery counts of a published message.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Reached {
-    /// Nodes and queue groups that subscribe, and subscriptions of this node. Zero: nobody wants it.
-    pub(crate) takers: usize,
-    /// Those of them that did not take it in time, or had no room.
+    /// Number of subscribed nodes, queue groups and local subscriptions.
+    pub(crate) recipients: usize,
+    /// Number of recipients that timed out or had a full queue.
     pub(crate) missed: usize,
 }
 
-/// Why a message was not published.
+/// The reason a message was not published.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PublishFailure {
-    /// The client has no right to publish there.
+    /// The client may not publish to the topic.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
-    /// The mesh does not take it: it breaks a limit, this node has no right to it, or the node stops.
+    /// The mesh rejected the message: it exceeds a limit, the node lacks the right, or the node is shutting
+    /// down.
     #[error(transparent)]
     Mesh(#[from] Error),
-    /// The directory did not say in time who subscribes.
+    /// The directory lookup of the subscribers timed out.
     #[error("the subscribers could not be looked up, so the message was not sent")]
     Unresolved,
 }
 
 impl PublishFailure {
-    /// Whether nothing is wrong with the message: it may be taken later, or at another gateway.
+    /// Returns whether a retry may succeed, later or on another gateway.
     pub(crate) const fn is_temporary(&self) -> bool {
         matches!(
             self,
@@ -92,7 +94,7 @@ impl PublishFailure {
 }
 
 impl Hub {
-    /// Publishes a message of a client. Messages are in order if each is polled once before the next one.
+    /// Publishes a client's message. Order is preserved if each future is polled once before the next one.
     pub(crate) async fn publish(
         &self,
         client: &Client,
@@ -106,7 +108,7 @@ impl Hub {
     }
 }
 
-/// Publishes a message for a user.
+/// Publishes a message with a user's rights.
 pub(crate) async fn publish(
     node: &Node,
     rights: &Rights,
@@ -121,21 +123,22 @@ pub(crate) async fn publish(
     if is_cleared {
         node.clear_retained(node.realm(), topic.as_str()).await?;
     }
-    let is_kept = retain && !is_cleared;
-    // Whoever subscribes later does not see how a value was published, and a mesh knows no third quality.
+    let is_retained = retain && !is_cleared;
+    // Record the QoS in a header where it would be lost: retained values do not store it, and the mesh has no
+    // QoS 2.
     match quality {
-        Quality::AtLeastOnce if is_kept => payload = payload.header(QUALITY, "1"),
+        Quality::AtLeastOnce if is_retained => payload = payload.header(QUALITY, "1"),
         Quality::ExactlyOnce => payload = payload.header(QUALITY, "2"),
         Quality::AtMostOnce | Quality::AtLeastOnce => {}
     }
     let mut publish = Publish::to(topic, payload);
-    if let Some(lifetime) = lifetime.filter(|_| is_kept) {
+    if let Some(lifetime) = lifetime.filter(|_| is_retained) {
         publish = publish.retain_for(lifetime);
     }
-    send(node, publish, quality != Quality::AtMostOnce, is_kept).await
+    send(node, publish, quality != Quality::AtMostOnce, is_retained).await
 }
 
-/// Hands a message of a client or a link to the mesh. One that `is_awaited` goes to all who subscribe, or to none.
+/// Hands a message to the mesh. If `is_awaited` is set, it is sent to all subscribers or to none.
 pub(crate) async fn send(
     node: &Node,
     publish: Publish,
@@ -146,8 +149,8 @@ pub(crate) async fn send(
     Ok(match (is_awaited, is_retained) {
         (false, false) => node.publish_with(publish).await?.into(),
         (false, true) => node.publish_retained(publish).await?.published.into(),
-        (true, false) => node.publish_acknowledged(publish, TAKEN_WITHIN).await?.try_into()?,
-        (true, true) => node.publish_retained_acknowledged(publish, TAKEN_WITHIN).await?.try_into()?,
+        (true, false) => node.publish_acknowledged(publish, ACK_TIMEOUT).await?.try_into()?,
+        (true, true) => node.publish_retained_acknowledged(publish, ACK_TIMEOUT).await?.try_into()?,
     })
 }
 
@@ -155,7 +158,7 @@ impl From<Published> for Reached {
     fn from(published: Published) -> Self {
         let Published { peers, local, dropped, failed, groups, unserved, .. } = published;
         let missed = dropped + failed + unserved;
-        Self { takers: peers + local + groups + missed, missed }
+        Self { recipients: peers + local + groups + missed, missed }
     }
 }
 
@@ -168,7 +171,7 @@ impl TryFrom<Acknowledged> for Reached {
             return Err(PublishFailure::Unresolved);
         }
         let missed = missed.len() + unserved.len();
-        Ok(Self { takers: taken.len() + groups.len() + missed, missed })
+        Ok(Self { recipients: taken.len() + groups.len() + missed, missed })
     }
 }
 
@@ -177,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_look_up_does_not_mean_that_nobody_subscribes() {
+    fn failed_subscriber_lookup_is_a_temporary_error() {
         assert_eq!(Reached::try_from(Acknowledged::default()).unwrap(), Reached::default());
         let unsure = Reached::try_from(Acknowledged { unresolved: 1, ..Acknowledged::default() });
         assert!(unsure.unwrap_err().is_temporary());

@@ -1,14 +1,16 @@
-//! Limits on the resources that clients share: connections, sessions, subscriptions and memory for queued messages.
+//! Limits on the resources that clients share: connections, sessions, subscriptions and memory for queued
+//! messages.
 //!
-//! Each resource has a total. A user may take `gateway.user_share_percent` of what the other users leave of it, so a busy user can have
-//! most of the gateway, and there is still room for the next one. The addresses of one user divide its sessions by the same rule.
+//! Each resource has a total limit. A user may take `gateway.user_share_percent` of the capacity that other
+//! users leave free, so a busy user can use most of the gateway without locking out the next one. The same
+//! rule divides a user's sessions between its addresses.
 
 use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use macula::config::GatewaySection;
 use parking_lot::Mutex;
@@ -17,6 +19,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use tokio::time::Instant;
 
 /// Number of persistent sessions allowed for each of `gateway.clients_max`.
 const SESSIONS_PER_CLIENT: u64 = 10;
@@ -58,7 +61,7 @@ pub(crate) struct Account {
     used: AtomicU64,
 }
 
-/// An amount that is booked to an account until this is dropped.
+/// An amount charged to an account until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Charge {
     account: Arc<Account>,
@@ -110,9 +113,9 @@ impl Quotas {
         Arc::new(quotas)
     }
 
-    /// Applies the configured limits. Existing charges stay, even if they exceed the new limits.
+    /// Applies the configured limits. Existing charges remain, even if they exceed the new limits.
     ///
-    /// No connections are held back for other users unless `has_several_users`.
+    /// Connections are only reserved for other users if `has_several_users` is set.
     pub(crate) fn configure(&self, config: &GatewaySection, has_several_users: bool) {
         let share = config.user_share_percent as u64;
         let clients = config.clients_max as u64;
@@ -229,13 +232,13 @@ impl Quota {
 }
 
 impl Account {
-    /// Books `amount` if the limit allows it.
+    /// Charges `amount` if the limit allows it.
     pub(crate) fn try_charge(self: &Arc<Self>, amount: u64) -> Result<Charge, Exceeded> {
         self.check(amount, 100)?;
         Ok(self.charge(amount))
     }
 
-    /// Books `amount` regardless of the limit.
+    /// Charges `amount` regardless of the limit.
     pub(crate) fn charge(self: &Arc<Self>, amount: u64) -> Charge {
         let charge = Charge { account: self.clone(), amount: AtomicU64::new(0) };
         charge.add(amount);
@@ -248,7 +251,7 @@ impl Account {
         if self.used() + amount <= limit {
             return Ok(());
         }
-        // Name the widest account that is full, because that is the limit to raise.
+        // Report the outermost full account, because that is the limit to raise.
         let ancestors = std::iter::successors(self.parent.as_deref(), |account| account.parent.as_deref());
         let exceeded = match ancestors.filter(|account| account.used() + amount > account.limit()).last() {
             Some(account) => account.usage(account.limit()),
@@ -263,13 +266,14 @@ impl Account {
         Err(exceeded)
     }
 
-    /// Returns the usage. Shared messages can add up to more than the total, which then is the better bound.
+    /// Returns the usage, capped at the parent's. Shared messages can otherwise add up to more than the
+    /// total.
     pub(crate) fn used(&self) -> u64 {
         let used = self.used.load(Relaxed);
         self.parent.as_ref().map_or(used, |parent| used.min(parent.used()))
     }
 
-    /// Returns the holder's share of what the others leave of the parent's limit.
+    /// Returns the holder's share of the parent's limit, after subtracting the usage of other holders.
     fn limit(&self) -> u64 {
         let Some(parent) = &self.parent else { return self.pool.max.load(Relaxed) };
         let others = parent.used().saturating_sub(self.used());
@@ -282,7 +286,7 @@ impl Account {
         Exceeded { resource: self.pool.resource, holder: self.holder.clone(), used: self.used(), limit }
     }
 
-    /// Returns the accounts that a charge to this one is booked to.
+    /// Returns the accounts to which a charge on this one applies.
     fn booked(&self) -> impl Iterator<Item = &Self> {
         let adds_up = self.pool.resource != Resource::QueueBytes;
         std::iter::successors(Some(self), move |account| account.parent.as_deref().filter(|_| adds_up))
@@ -301,7 +305,7 @@ impl Charge {
         }
     }
 
-    /// Gives back a part of what was added.
+    /// Releases part of the charge.
     pub(crate) fn subtract(&self, amount: u64) {
         self.amount.fetch_sub(amount, Relaxed);
         for account in self.account.booked() {
@@ -329,9 +333,9 @@ impl Exceeded {
     /// Returns a summary for MQTT's reason string.
     pub(crate) const fn summary(&self) -> &'static str {
         match (self.resource, &self.holder) {
-            (Resource::Connections, Holder::Gateway) => "no room for another client",
+            (Resource::Connections, Holder::Gateway) => "the gateway has too many connections",
             (Resource::Connections, _) => "this user has too many connections",
-            (_, Holder::Gateway) => "no room for its session",
+            (_, Holder::Gateway) => "the gateway has too many persistent sessions",
             (_, Holder::User(_)) => "this user has too many persistent sessions",
             (_, Holder::Address(..)) => "this user has too many persistent sessions from this address",
         }
@@ -383,7 +387,8 @@ impl Resource {
         }
     }
 
-    /// Usage at which `health` warns. Long queues of offline clients stop growing at 75 %.
+    /// Returns the usage at which `health` warns. It is lower for queues because long offline queues stop
+    /// growing at 75 %.
     const fn warning_percent(self) -> u64 {
         match self {
             Self::QueueBytes => 60,
@@ -440,5 +445,14 @@ mod tests {
         assert!(charge.account().try_charge(19).is_err());
         drop(charge);
         assert!(quota.warning().unwrap().0.contains("in the last minute"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusal_is_reported_for_one_minute() {
+        let quota = quota(1);
+        assert!(quota.total().try_charge(2).is_err());
+        assert!(quota.warning().is_some());
+        tokio::time::advance(REFUSAL_REPORTED_FOR).await;
+        assert_eq!(quota.warning(), None);
     }
 }

@@ -1,30 +1,31 @@
-//! How much each client may send: so many messages and bytes a second, and more at once after a pause.
+//! Per-client rate limits on messages and bytes, with an allowance for bursts.
 //!
-//! Past that, nothing is read from its connection for a moment, which TCP passes on to it. Single requests by HTTP are refused instead.
+//! The gateway stops reading from a connection that exceeds its limit, which applies TCP backpressure. Plain
+//! HTTP requests are refused instead.
 
 use std::collections::HashMap;
 use std::future::pending;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use macula::config::GatewaySection;
 use parking_lot::Mutex;
-use tokio::time::{Sleep, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::client::Client;
 
-/// After a pause, a client may send at once what it may send in this time.
+/// Burst allowance, expressed as time at the full rate.
 const BURST: Duration = Duration::from_secs(5);
 
-/// Shortest time for which a connection is not read: timers are no finer than a millisecond, and each costs a wake-up.
+/// Minimum pause. Timers have millisecond resolution and each one costs a wake-up.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
-/// Beyond it, all clients by HTTP begin anew.
+/// Maximum number of tracked HTTP clients. The table is cleared when it is full.
 const REQUESTERS_MAX: usize = 65_536;
 
-/// What a client may send in a second.
+/// Messages and bytes allowed per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rate {
     messages: usize,
@@ -37,14 +38,14 @@ impl Rate {
     }
 }
 
-/// Until when a client would have been busy if it had sent all at the allowed rate.
+/// The times at which a client's traffic would have finished if sent at the allowed rate.
 #[derive(Clone, Copy, Debug, Default)]
-struct Spent {
+struct RateBudget {
     messages: Option<Instant>,
     bytes: Option<Instant>,
 }
 
-impl Spent {
+impl RateBudget {
     fn add(&mut self, rate: Rate, bytes: usize, now: Instant) {
         let add = |until: &mut Option<Instant>, count: usize, a_second: usize| {
             let took = Duration::from_secs(1).mul_f64(count as f64 / a_second as f64);
@@ -54,7 +55,7 @@ impl Spent {
         add(&mut self.bytes, bytes, rate.bytes);
     }
 
-    /// For how long the client may send nothing further; `None`: it may.
+    /// Returns the time for which the client must pause, if any.
     fn wait(&self, now: Instant) -> Option<Duration> {
         let until = self.messages.max(self.bytes)?;
         until.checked_duration_since(now + BURST).filter(|wait| !wait.is_zero())
@@ -65,30 +66,30 @@ impl Spent {
     }
 }
 
-/// Holds up one connection.
+/// The rate limiter of one connection.
 #[derive(Default)]
 pub(crate) struct Throttle {
-    spent: Spent,
+    spent: RateBudget,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl Throttle {
-    /// Counts a message that the client has sent. If that was too much, it [is paused](Self::is_paused).
+    /// Counts an incoming message, and [pauses](Self::is_paused) the connection if it exceeds the limit.
     pub(crate) fn count(&mut self, client: &Client, bytes: usize, now: Instant) {
         self.spent.add(client.rate(), bytes, now);
         if let Some(wait) = self.spent.wait(now) {
             let wait = wait.max(PAUSE_MIN);
             client.count_pause(wait);
-            self.pause = Some(Box::pin(sleep_until((now + wait).into())));
+            self.pause = Some(Box::pin(sleep_until(now + wait)));
         }
     }
 
-    /// Whether nothing is to be taken from the client until [`over`](Self::over) returns.
+    /// Returns whether reading must wait until [`over`](Self::over) completes.
     pub(crate) const fn is_paused(&self) -> bool {
         self.pause.is_some()
     }
 
-    /// Returns when the pause is over; never if there is none. Cancel-safe.
+    /// Waits for the pause to end. Never completes if there is no pause. Cancel-safe.
     pub(crate) async fn over(&mut self) {
         match &mut self.pause {
             Some(pause) => pause.await,
@@ -98,19 +99,19 @@ impl Throttle {
     }
 }
 
-/// Clients by HTTP. Each of their requests may be a connection of its own, so they are told apart by user and address.
+/// Rate limiters of HTTP clients, keyed by user and address because each request may use a new connection.
 #[derive(Default)]
-pub(crate) struct Requesters(Mutex<HashMap<(Arc<str>, IpAddr), Spent>>);
+pub(crate) struct Requesters(Mutex<HashMap<(Arc<str>, IpAddr), RateBudget>>);
 
 impl Requesters {
-    /// Says for how long a client has to wait if it has sent too much.
+    /// Fails with the time to wait if the client has exceeded its limit.
     pub(crate) fn check(&self, client: &Client, now: Instant) -> Result<(), Duration> {
         let requesters = self.0.lock();
-        let wait = requesters.get(&who(client)).and_then(|spent| spent.wait(now));
+        let wait = requesters.get(&requester_key(client)).and_then(|spent| spent.wait(now));
         wait.map_or(Ok(()), Err)
     }
 
-    /// Counts a request.
+    /// Charges a request with a body of `bytes` to the client's limit.
     pub(crate) fn count(&self, client: &Client, bytes: usize, now: Instant) {
         let mut requesters = self.0.lock();
         if requesters.len() >= REQUESTERS_MAX {
@@ -118,11 +119,11 @@ impl Requesters {
         } else if requesters.len().is_power_of_two() {
             requesters.retain(|_, spent| !spent.is_over(now));
         }
-        requesters.entry(who(client)).or_default().add(client.rate(), bytes, now);
+        requesters.entry(requester_key(client)).or_default().add(client.rate(), bytes, now);
     }
 }
 
-fn who(client: &Client) -> (Arc<str>, IpAddr) {
+fn requester_key(client: &Client) -> (Arc<str>, IpAddr) {
     (client.user().clone(), client.from)
 }
 
@@ -133,28 +134,28 @@ mod tests {
     const RATE: Rate = Rate { messages: 100, bytes: 10_000 };
 
     #[test]
-    fn a_burst_passes_and_then_the_rate_counts() {
-        let mut spent = Spent::default();
+    fn rate_applies_after_burst() {
+        let mut spent = RateBudget::default();
         let start = Instant::now();
         let mut sent = 0;
         while spent.wait(start).is_none() {
             spent.add(RATE, 1, start);
             sent += 1;
         }
-        assert_eq!(sent, 501, "5 s worth, and the one that was too much");
+        assert_eq!(sent, 501, "a 5 s burst, plus the message that exceeds it");
         let mut now = start;
         for _ in 0..300 {
             now += spent.wait(now).unwrap_or_default();
             spent.add(RATE, 1, now);
         }
         let took = (now - start).as_secs_f64();
-        assert!((2.9..3.1).contains(&took), "300 more take 3 s, and not {took}");
+        assert!((2.9..3.1).contains(&took), "300 more messages should take 3 s, but took {took}");
         assert!(spent.wait(now + BURST).is_none() && spent.is_over(now + 2 * BURST));
     }
 
     #[test]
-    fn bytes_count_by_themselves() {
-        let mut spent = Spent::default();
+    fn byte_limit_applies_independently() {
+        let mut spent = RateBudget::default();
         let now = Instant::now();
         spent.add(RATE, 50_000, now);
         assert_eq!(spent.wait(now), None);

@@ -1,4 +1,4 @@
-//! The content of messages and calls: as the body of a request or an answer, and in JSON documents.
+//! Conversion of payloads to and from HTTP bodies and JSON documents.
 
 use std::collections::BTreeMap;
 
@@ -17,16 +17,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
-/// Headers that begin like this belong to the message.
+/// Prefix of the HTTP headers that map to message headers.
 const PREFIX: &str = "macula-";
 
-/// What `curl -d` says of whatever it sends.
+/// The default content type of `curl -d`, which says nothing about the payload and is ignored.
 const FORM: &str = "application/x-www-form-urlencoded";
 
 const TEXT: &str = "text/plain";
 const BYTES: &str = "application/octet-stream";
 
-/// Content as it is.
+/// A payload carried verbatim as an HTTP body.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content(pub(super) Payload);
 
@@ -42,7 +42,7 @@ impl Input for Content {
             let Some(key) = name.as_str().strip_prefix(PREFIX) else { continue };
             if request.head.headers.get_all(name).iter().nth(1).is_some() {
                 return Err(Failure::invalid(format!(
-                    "the header `{name}` is repeated, and a message has one value for each"
+                    "the header `{name}` is repeated, but a message header can have only one value"
                 )));
             }
             payload = payload.header(key, Bytes::copy_from_slice(value.as_bytes()));
@@ -67,7 +67,7 @@ impl Answer for Content {
         let mut response = Response::new(Body::from(bytes));
         response.headers_mut().insert(CONTENT_TYPE, content_type);
         for (name, value) in headers.iter() {
-            // What HTTP cannot carry is left out.
+            // Skip headers that are not valid in HTTP.
             let name = HeaderName::try_from(format!("{PREFIX}{name}"));
             if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value)) {
                 response.headers_mut().append(name, value);
@@ -77,29 +77,32 @@ impl Answer for Content {
     }
 
     fn describe(operation: &mut Operation<'_>) {
-        operation.answers_anything("The content, with its own media type.");
+        operation.answers_anything("The payload, with its original media type.");
     }
 }
 
-/// Content in a JSON document that the gateway sends.
+/// A payload in a JSON document sent by the gateway.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
-pub(super) struct Shown {
-    /// How `payload` is to be read: as it stands, as text, or as base64 of the bytes.
+#[schemars(rename = "Shown")]
+pub(super) struct JsonPayload {
+    /// Encoding of `payload`: inline JSON, text, or base64.
     encoding: Encoding,
-    /// Any JSON, or a string.
+    /// A JSON value, or a string for the `text` and `base64` encodings.
     #[schemars(with = "Value")]
     payload: Box<RawValue>,
-    /// The media type, if it is not the usual one of the encoding.
+    /// The media type, omitted if it is the default for the encoding.
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<String>,
-    /// Headers, by name.
+    /// Message headers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     headers: BTreeMap<String, String>,
 }
 
-impl Shown {
-    /// Shows JSON as JSON, other text as text, and the rest as base64. Without a media type, as most devices send it, only objects and lists
-    /// are taken for JSON: a sensor's `21` is text as its `21.5 C` is.
+impl JsonPayload {
+    /// Encodes JSON inline, other UTF-8 as text, and anything else as base64.
+    ///
+    /// Most devices send no media type. In that case only objects and arrays are treated as JSON, so that the
+    /// readings `21` and `21.5 C` are both text.
     pub(super) fn new(bytes: &[u8], content_type: &str, headers: BTreeMap<String, String>) -> Self {
         let text = std::str::from_utf8(bytes).ok();
         let json = text.filter(|text| is_json(text, content_type)).and_then(written_json);
@@ -131,10 +134,10 @@ fn is_json(text: &str, content_type: &str) -> bool {
 }
 
 fn string(text: &str) -> Box<RawValue> {
-    to_raw_value(text).expect("any text can be written as JSON")
+    to_raw_value(text).expect("strings always serialize to JSON")
 }
 
-/// The media type that goes without saying.
+/// Returns the default media type of an encoding.
 const fn usual(encoding: Encoding) -> &'static str {
     match encoding {
         Encoding::Json => JSON,
@@ -143,12 +146,12 @@ const fn usual(encoding: Encoding) -> &'static str {
     }
 }
 
-/// Content in a JSON document that a client sends.
+/// A payload in a JSON document sent by a client.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Given<'a> {
+pub(super) struct PayloadFields<'a> {
     encoding: Option<Encoding>,
-    /// `null` is content as well.
+    /// An explicit `null` is a payload, unlike an absent field.
     #[serde(borrow, deserialize_with = "some")]
     payload: Option<&'a RawValue>,
     content_type: Option<String>,
@@ -159,23 +162,22 @@ fn some<'de: 'a, 'a, D: serde::Deserializer<'de>>(value: D) -> Result<Option<&'a
     <&RawValue>::deserialize(value).map(Some)
 }
 
-impl Given<'_> {
-    /// The names of its fields.
+impl PayloadFields<'_> {
+    /// Names of the JSON fields.
     pub(super) const FIELDS: [&'static str; 4] = ["encoding", "payload", "content_type", "headers"];
 
-    /// The bytes that are meant. Nothing is meant by no payload at all.
+    /// Decodes the payload. An absent `payload` field yields an empty one.
     pub(super) fn into_payload(self) -> Result<Payload, Failure> {
         let encoding = self.encoding.unwrap_or(Encoding::Json);
         let text = |json: &RawValue| serde_json::from_str::<String>(json.get());
-        let wrong =
-            |what: &str| Failure::invalid(format!("with this `encoding`, `payload` has to be {what}"));
+        let wrong = |what: &str| Failure::invalid(format!("with this `encoding`, `payload` must be {what}"));
         let (bytes, usual) = match (self.payload, encoding) {
             (None, _) => (Bytes::new(), ""),
             (Some(json), Encoding::Json) => (Bytes::copy_from_slice(json.get().as_bytes()), JSON),
             (Some(json), Encoding::Text) => (Bytes::from(text(json).map_err(|_| wrong("a string"))?), TEXT),
             (Some(json), Encoding::Base64) => {
                 let bytes = text(json).ok().and_then(|text| BASE64.decode(text.as_bytes()).ok());
-                (Bytes::from(bytes.ok_or_else(|| wrong("a string of base64"))?), BYTES)
+                (Bytes::from(bytes.ok_or_else(|| wrong("a base64 string"))?), BYTES)
             }
         };
         let payload = Payload::new(bytes).content_type(self.content_type.as_deref().unwrap_or(usual));
@@ -183,7 +185,7 @@ impl Given<'_> {
     }
 }
 
-/// The headers of a call, which are text.
+/// Converts a payload's headers to strings, as calls require. Invalid UTF-8 is replaced.
 pub(super) fn text_headers(payload: &Payload) -> BTreeMap<String, String> {
     let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
     payload.headers.iter().map(|(name, value)| (name.to_owned(), text(value))).collect()
@@ -196,33 +198,40 @@ mod tests {
     use super::*;
 
     fn shown(bytes: &[u8], content_type: &str) -> Value {
-        serde_json::to_value(Shown::new(bytes, content_type, BTreeMap::new())).unwrap()
+        serde_json::to_value(JsonPayload::new(bytes, content_type, BTreeMap::new())).unwrap()
     }
 
     #[test]
-    fn clients_see_json_as_json_and_the_rest_as_text_or_base64() {
+    fn payloads_are_encoded_as_json_text_or_base64() {
         assert_eq!(shown(b"21", JSON), json!({ "encoding": "json", "payload": 21 }));
-        assert_eq!(shown(b"21", ""), json!({ "encoding": "text", "payload": "21" }), "a sensor's text");
+        assert_eq!(
+            shown(b"21", ""),
+            json!({ "encoding": "text", "payload": "21" }),
+            "untyped scalars are text"
+        );
         assert_eq!(shown(b" {\"on\":\ntrue}", ""), json!({ "encoding": "json", "payload": { "on": true } }));
         assert_eq!(shown(b"{on}", ""), json!({ "encoding": "text", "payload": "{on}" }));
         assert_eq!(shown(b"", ""), json!({ "encoding": "text", "payload": "" }));
         assert_eq!(shown(b"\xff", ""), json!({ "encoding": "base64", "payload": "/w==" }));
         let html = json!({ "encoding": "text", "payload": "<p>", "content_type": "text/html" });
         assert_eq!(shown(b"<p>", "text/html"), html);
-        let long = serde_json::to_string(&Shown::new(
+        let long = serde_json::to_string(&JsonPayload::new(
             b"{\"b\":1.10,\n\"a\":12345678901234567890123}",
             JSON,
             BTreeMap::new(),
         ));
-        assert!(long.unwrap().contains(r#"{"b":1.10,"a":12345678901234567890123}"#), "as it was written");
+        assert!(
+            long.unwrap().contains(r#"{"b":1.10,"a":12345678901234567890123}"#),
+            "numbers and key order are preserved"
+        );
     }
 
     fn given(json: &str) -> Result<Payload, Failure> {
-        serde_json::from_str::<Given<'_>>(json).unwrap().into_payload()
+        serde_json::from_str::<PayloadFields<'_>>(json).unwrap().into_payload()
     }
 
     #[test]
-    fn what_clients_send_is_taken_letter_by_letter() {
+    fn client_payloads_are_decoded_verbatim() {
         for (json, bytes, content_type) in [
             (r#"{"payload":{"b":1.10, "a":null}}"#, &br#"{"b":1.10, "a":null}"#[..], JSON),
             (r#"{"payload":null}"#, b"null", JSON),

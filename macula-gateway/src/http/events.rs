@@ -1,7 +1,7 @@
-//! Subscriptions by server-sent events, which `curl` and browsers read: `GET /v1/topics/{pattern}` with `Accept: text/event-stream`.
+//! Subscriptions over server-sent events: `GET /v1/topics/{pattern}` with `Accept: text/event-stream`.
 //!
-//! Browsers connect again by themselves, and say which event was the last one: they get what came since, or a `gap` event if
-//! the gateway no longer has it.
+//! Browsers reconnect automatically and send `Last-Event-ID`. The gateway then replays the later messages, or
+//! sends a `gap` event if it no longer has them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -21,49 +21,49 @@ use tokio::time::timeout;
 
 use super::message::as_event;
 use super::request::{Request, pattern};
-use super::session::{self, Place, STAYS, Session};
-use super::topics::Value;
+use super::session::{self, ResumePoint, SESSION_EXPIRY, Session};
+use super::topics::TopicValue;
 use crate::client::Client;
 use crate::session::{Attached, Promise, Quality, RetainedWanted, Wanted};
 
-/// After this time without a message, there is a comment, so that both sides notice when they have lost contact.
-const QUIET_MAX: Duration = Duration::from_secs(20);
+/// Idle time after which a comment is sent, so that both sides detect a broken connection.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 
-/// Events that wait for the client; the session keeps the others.
+/// Maximum number of events buffered for writing. Further messages stay in the session's queue.
 const WAITING_MAX: usize = 64;
 
-/// Events that may be on their way when a connection breaks, and their bytes: systems keep that much of what a dead line does not take.
-const UNSURE_MAX: usize = 5_000;
-const UNSURE_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Limits of the replay window, sized to cover what socket buffers can hold when a connection breaks.
+const REPLAY_EVENTS_MAX: usize = 5_000;
+const REPLAY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// Patterns of one stream.
+/// Maximum number of patterns per stream.
 const PATTERNS_MAX: usize = 64;
 
-/// What may be said of a subscription.
+/// Query parameters of a subscription.
 #[derive(Debug, Default, PartialEq, Eq, JsonSchema)]
 #[schemars(rename = "SubscribeByEvents")]
 pub(super) struct Subscribe {
-    /// For events: further patterns, each with a parameter of its own.
+    /// Additional patterns for an event stream. Repeat the parameter for each one.
     also: BTreeSet<String>,
-    /// For events: whether they begin with the retained values that there are.
+    /// Whether an event stream starts with the current retained values.
     retained: bool,
 }
 
 impl Input for Subscribe {
     async fn read(request: &mut Received) -> Result<Self, Failure> {
-        let mut asked = Self::default();
+        let mut options = Self::default();
         for (what, value) in request.query::<Vec<(String, String)>>()? {
             match &*what {
-                "also" => _ = asked.also.insert(value),
-                "retained" if ["true", "false"].contains(&&*value) => asked.retained = value == "true",
-                "retained" => return Err(Failure::invalid("`retained` is `true` or `false`")),
+                "also" => _ = options.also.insert(value),
+                "retained" if ["true", "false"].contains(&&*value) => options.retained = value == "true",
+                "retained" => return Err(Failure::invalid("`retained` must be `true` or `false`")),
                 _ => {}
             }
         }
-        if asked.also.len() >= PATTERNS_MAX {
-            return Err(Failure::invalid(format!("a stream has at most {PATTERNS_MAX} patterns")));
+        if options.also.len() >= PATTERNS_MAX {
+            return Err(Failure::invalid(format!("a stream can have at most {PATTERNS_MAX} patterns")));
         }
-        Ok(asked)
+        Ok(options)
     }
 
     fn describe(operation: &mut Operation<'_>) {
@@ -71,13 +71,13 @@ impl Input for Subscribe {
     }
 }
 
-/// The data of an event.
-#[allow(dead_code, reason = "it describes what is put together from parts that clients share")]
+/// The `data` field of an event.
+#[allow(dead_code, reason = "only used for its schema; events are assembled from shared, pre-encoded parts")]
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Event {
     #[serde(flatten)]
-    message: Value,
-    /// Whether this is a retained value. Absent if not.
+    message: TopicValue,
+    /// Present and true if the message is a retained value.
     #[serde(skip_serializing_if = "Option::is_none")]
     retained: Option<bool>,
 }
@@ -85,15 +85,15 @@ pub(super) struct Event {
 pub(super) async fn subscribe(
     request: Request,
     first: &str,
-    asked: Subscribe,
+    options: Subscribe,
 ) -> Result<Events<Event>, Failure> {
     let client = request.client()?.clone();
-    let patterns: BTreeSet<&str> = asked.also.iter().map(String::as_str).chain([first]).collect();
+    let patterns: BTreeSet<&str> = options.also.iter().map(String::as_str).chain([first]).collect();
     let fingerprint = fingerprint(&patterns);
     let last_event_id = request.head.headers.get("last-event-id").filter(|id| !id.is_empty());
     let last = last_event_id.and_then(|id| Position::parse(id.to_str().ok()?));
     let last = last.filter(|last| last.fingerprint == fingerprint);
-    let place = last.as_ref().map(|last| Place { token: last.token.clone(), after: last.number });
+    let place = last.as_ref().map(|last| ResumePoint { token: last.token.clone(), after: last.number });
     let Session { token, attached, is_resumed } =
         session::resume(&request.hub, &client, place, Promise::Queued, u16::MAX).await?;
     if !is_resumed {
@@ -104,8 +104,8 @@ pub(super) async fn subscribe(
     let position =
         last.filter(|_| is_resumed).unwrap_or(Position { token, fingerprint, number: 0, dropped: 0 });
 
-    let retained = if asked.retained { RetainedWanted::IfNew } else { RetainedWanted::No };
-    for text in std::iter::once(first).chain(asked.also.iter().map(String::as_str)) {
+    let retained = if options.retained { RetainedWanted::IfNew } else { RetainedWanted::No };
+    for text in std::iter::once(first).chain(options.also.iter().map(String::as_str)) {
         let wanted = Wanted {
             pattern: pattern(text)?,
             group: None,
@@ -118,16 +118,17 @@ pub(super) async fn subscribe(
         };
         attached.subscribe(wanted).await?;
     }
-    attached.expire_after(STAYS);
-    let unsure = Unsure::new(&request.hub.node.config().gateway);
+    attached.expire_after(SESSION_EXPIRY);
+    let replay = ReplayWindow::new(&request.hub.node.config().gateway);
     Ok(Events(stream(request.hub.stop.clone(), WAITING_MAX, |events| async move {
-        let writer = Writer { client: client.clone(), attached: attached.clone(), position, unsure };
+        let writer = Writer { client: client.clone(), attached: attached.clone(), position, replay };
         let following = writer.run(is_session_lost, events.clone());
         until_refused(&client, &attached, &events, following).await
     })))
 }
 
-/// Runs a stream until the client is disconnected or loses a right. In the second case, the last event gives the reason.
+/// Runs a stream until the client is disconnected or loses a right. A lost right is reported in a final
+/// `error` event.
 async fn until_refused(
     client: &Client,
     attached: &Attached,
@@ -141,11 +142,11 @@ async fn until_refused(
         end = following => return end,
     };
     let data = json!({ "error": failure.into_info() });
-    // A client that is too far behind to take this learns the reason when it reconnects.
+    // If the buffer is full, the client learns the reason when it reconnects.
     events.try_send(format!("event: error\ndata: {data}\n\n").into()).ok()
 }
 
-/// Identifies a set of patterns. A session resumes only for the patterns that it has collected messages for.
+/// Hashes a set of patterns. A session can only be resumed with the patterns that it was created for.
 fn fingerprint(patterns: &BTreeSet<&str>) -> String {
     let hash =
         patterns.iter().fold(Sha256::new(), |hash, pattern| hash.chain_update(pattern).chain_update([0]));
@@ -156,10 +157,10 @@ fn fingerprint(patterns: &BTreeSet<&str>) -> String {
 struct Position {
     token: String,
     fingerprint: String,
-    /// The number of the last message that the client has, or knows that it missed.
+    /// Number of the last message that the client received or knows that it missed.
     number: u64,
-    /// Number of messages dropped from the full queue that the client knows of. As part of the id, it has the report
-    /// repeated if that was lost with the connection.
+    /// Number of queue overflows already reported to the client. It is part of the id so that a report lost
+    /// with the connection is repeated.
     dropped: u64,
 }
 
@@ -193,11 +194,11 @@ struct Writer {
     client: Arc<Client>,
     attached: Arc<Attached>,
     position: Position,
-    unsure: Unsure,
+    replay: ReplayWindow,
 }
 
 impl Writer {
-    /// Writes events until the client goes away, or another connection has its session.
+    /// Writes events until the client disconnects or another connection takes over the session.
     async fn run(mut self, is_session_lost: bool, events: LineSender<Event>) -> Option<()> {
         events.send(self.opening(is_session_lost).into()).await.ok()?;
         let mut deliveries = Vec::new();
@@ -205,7 +206,7 @@ impl Writer {
             if let Some(report) = self.dropped_messages() {
                 events.send(report.into()).await.ok()?;
             }
-            match timeout(QUIET_MAX, self.attached.next(&mut deliveries, WAITING_MAX)).await {
+            match timeout(KEEP_ALIVE_INTERVAL, self.attached.next(&mut deliveries, WAITING_MAX)).await {
                 Err(_) => events.send(": still there\n\n".into()).await.ok()?,
                 Ok(0) => return None,
                 Ok(_) => {}
@@ -216,13 +217,14 @@ impl Writer {
                 let text = format!("id: {}\ndata: {}\n\n", self.position, as_event(&delivery));
                 let bytes = text.len();
                 events.send(text.into()).await.ok()?;
-                self.unsure.add(delivery.number, bytes, &self.attached);
+                self.replay.add(delivery.number, bytes, &self.attached);
             }
         }
     }
 
-    /// Returns the first event. Its id lets the client resume before any message has arrived. It also reports what cannot
-    /// be replayed, so that no client gets the new id without the report.
+    /// Returns the first event, whose id lets the client resume before any message has arrived.
+    ///
+    /// Any gap is reported in the same event, so that a client cannot receive the new id without the report.
     fn opening(&mut self, is_session_lost: bool) -> String {
         let released = self.attached.last_taken();
         let report = if is_session_lost {
@@ -236,7 +238,7 @@ impl Writer {
         format!("id: {}\n: subscribed\n{report}\n", self.position)
     }
 
-    /// Returns an event if the session has dropped messages that the client does not know of.
+    /// Returns a `gap` event if the session has dropped messages since the last report.
     fn dropped_messages(&mut self) -> Option<String> {
         let dropped = self.attached.dropped();
         let lost = dropped.checked_sub(self.position.dropped).filter(|lost| *lost > 0)?;
@@ -245,20 +247,22 @@ impl Writer {
     }
 }
 
-/// The latest events. Nobody says whether they arrived, so the session has them until further ones are sent: if the connection breaks, its
-/// client gets what it lacks.
-struct Unsure {
+/// The most recently sent events.
+///
+/// Server-sent events have no acknowledgements, so the session retains these messages until newer ones
+/// displace them. They are replayed if the client reconnects.
+struct ReplayWindow {
     events: VecDeque<(u64, usize)>,
     bytes: usize,
     events_max: usize,
     bytes_max: usize,
 }
 
-impl Unsure {
-    /// They take up to half of the room that the session has for messages.
+impl ReplayWindow {
+    /// Creates a window that occupies at most half of the session's queue.
     fn new(config: &GatewaySection) -> Self {
-        let events_max = UNSURE_MAX.min(config.queue_messages_max / 2);
-        let bytes_max = UNSURE_BYTES_MAX.min(config.queue_bytes_max / 2);
+        let events_max = REPLAY_EVENTS_MAX.min(config.queue_messages_max / 2);
+        let bytes_max = REPLAY_BYTES_MAX.min(config.queue_bytes_max / 2);
         Self { events: VecDeque::new(), bytes: 0, events_max, bytes_max }
     }
 

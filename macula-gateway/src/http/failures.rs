@@ -1,4 +1,4 @@
-//! Refusals of the gateway as answers.
+//! Conversion of gateway errors to HTTP errors.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl From<Forbidden> for Failure {
         if error.revocation.is_some() {
             return Self::new(ErrorCode::Forbidden, error).status(StatusCode::UNAUTHORIZED);
         }
-        Self::new(ErrorCode::Forbidden, error).hint(Some("`macula_ctl authz explain` says why"))
+        Self::new(ErrorCode::Forbidden, error).hint(Some("run `macula_ctl authz explain` for the reason"))
     }
 }
 
@@ -75,12 +75,12 @@ impl From<OfferError> for Failure {
     }
 }
 
-/// A failed call. The usual advice names options of `macula_ctl`.
+/// Converts a call error, replacing hints about `macula_ctl` options with hints about request parameters.
 pub(super) fn of_call(error: Error) -> Failure {
     let advice = match &error {
-        Error::Call(macula::CallError::Deadline { .. }) => Some("`timeout_ms` waits longer"),
+        Error::Call(macula::CallError::Deadline { .. }) => Some("increase `timeout_ms` to wait longer"),
         Error::Call(macula::CallError::Lost { .. } | macula::CallError::Protocol { .. }) => {
-            Some("if the call may safely run twice, `idempotent` has it tried again at another provider")
+            Some("if the call may safely run twice, set `idempotent` to retry it on another provider")
         }
         _ => None,
     };

@@ -1,23 +1,25 @@
-//! What a client sees of a message.
+//! JSON encoding of delivered messages.
 
 use bytes::Bytes;
 
-use super::content::Shown;
-use super::topics::Value;
+use super::content::JsonPayload;
+use super::topics::TopicValue;
 use crate::router::{Form, Routed};
 use crate::session::Delivery;
 
-/// The fields of a message that all of its clients see, as JSON without braces. They are written once.
+/// Returns the JSON fields that are the same for all clients, without braces. They are encoded once per
+/// message.
 fn fields(message: &Routed) -> &str {
     let encode = |message: &Routed| {
-        let value = Value { topic: message.topic.to_string(), content: Shown::of(&message.payload) };
-        let json = serde_json::to_string(&value).expect("our documents have string keys only");
+        let value =
+            TopicValue { topic: message.topic.to_string(), content: JsonPayload::of(&message.payload) };
+        let json = serde_json::to_string(&value).expect("all map keys are strings");
         Bytes::from(json[1..json.len() - 1].to_owned())
     };
-    std::str::from_utf8(message.encoded(Form::Json, encode)).expect("it was written as text")
+    std::str::from_utf8(message.encoded(Form::Json, encode)).expect("JSON is valid UTF-8")
 }
 
-/// A delivery on a WebSocket.
+/// Encodes a delivery as a WebSocket message.
 pub(super) fn on_socket(delivery: &Delivery) -> String {
     let Delivery { number, identifiers, message, .. } = delivery;
     let fields = fields(message);
@@ -25,7 +27,7 @@ pub(super) fn on_socket(delivery: &Delivery) -> String {
     format!(r#"{{"message":{{"number":{number},"subscriptions":{identifiers:?},{fields}{retained}}}}}"#)
 }
 
-/// A delivery as the data of an event.
+/// Encodes a delivery as the data of a server-sent event.
 pub(super) fn as_event(delivery: &Delivery) -> String {
     format!("{{{}{}}}", fields(&delivery.message), retained(delivery))
 }

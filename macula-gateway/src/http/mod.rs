@@ -1,8 +1,8 @@
-//! HTTP and WebSocket: requests for what one request can do, and a connection for all of it.
+//! The HTTP and WebSocket API.
 //!
 //! ```text
-//!   serve ──► origin ── may this page ask? ──► routes ── who asks? ──┬─► topics, events, procedures, state
-//!                                                                    └─► socket ── hello ──► a session, calls, procedures
+//!   serve ──► origin (CORS) ──► routes (authentication) ──┬─► topics, events, procedures, state
+//!                                                         └─► socket ── hello ──► session, calls
 //! ```
 
 mod content;
@@ -30,12 +30,12 @@ use upgraded::Upgrades;
 
 pub(crate) use socket::{UNSENT_BYTES_MAX, WebSocket};
 
-/// Serves a connection of `gateway.http` until it ends.
+/// Serves a connection on the `gateway.http` listener until it closes.
 pub(crate) async fn serve(hub: Arc<Hub>, connection: Connection) {
     answer(routes::router(&hub), &hub, connection).await;
 }
 
-/// Serves a connection of `gateway.mqtt_ws`: MQTT in the messages of a WebSocket, whatever its path is.
+/// Serves a connection on the `gateway.mqtt_ws` listener, which speaks MQTT over WebSocket on every path.
 pub(crate) async fn serve_mqtt(hub: Arc<Hub>, connection: Connection) {
     answer(routes::mqtt_router(&hub), &hub, connection).await;
 }

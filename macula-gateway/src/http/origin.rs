@@ -1,4 +1,4 @@
-//! Pages of other sites, which may use the gateway if `gateway.origins` names them (CORS).
+//! Cross-origin access control (CORS). Only the origins in `gateway.origins` are allowed.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use macula_http::{Failure, Line};
 
 use crate::hub::Hub;
 
-/// How long a browser may remember, in seconds, what it was allowed.
-const REMEMBERED: &str = "600";
+/// Time for which a browser may cache a preflight response, in seconds.
+const PREFLIGHT_MAX_AGE: &str = "600";
 
-/// Refuses what pages of others send, unless the configuration names them, and marks requests for unknown hosts.
+/// Rejects requests from origins that are not allowed, and marks requests for unknown hosts.
 pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, next: Next) -> Response {
     let config = hub.node.config();
     let names = &config.admin.http_names;
@@ -37,10 +37,10 @@ pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, nex
         line.note_unknown_host();
     }
     let is_local = line.is_local;
-    let asks_first =
+    let is_preflight =
         request.method() == Method::OPTIONS && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
     let (page, mut response) = match page(&hub, request.headers(), is_local) {
-        Ok(page) if page.is_some() && asks_first => (page, allowed(request.headers())),
+        Ok(page) if page.is_some() && is_preflight => (page, allowed(request.headers())),
         Ok(page) => (page, next.run(request).await),
         Err(failure) => (None, failure.into_response()),
     };
@@ -58,7 +58,8 @@ pub(super) async fn guard(State(hub): State<Arc<Hub>>, mut request: Request, nex
     response
 }
 
-/// The site of the page that asks, if it is another one and may; `None`: no page of another site asks.
+/// Returns the request's origin if `gateway.origins` allows it, or `None` for a same-origin or non-browser
+/// request.
 fn page(hub: &Hub, headers: &HeaderMap, is_local: bool) -> Result<Option<HeaderValue>, Failure> {
     let Some(origin) = headers.get(ORIGIN) else { return Ok(None) };
     let config = hub.node.config();
@@ -68,22 +69,20 @@ fn page(hub: &Hub, headers: &HeaderMap, is_local: bool) -> Result<Option<HeaderV
     }
     let checked = check_origin(headers, &config.admin.http_names);
     checked.map_err(|failure| {
-        failure.hint(Some(
-            "the key `gateway.origins` lists the sites whose pages may, as in https://example.org",
-        ))
+        failure.hint(Some("add the page's origin to `gateway.origins`, for example https://example.org"))
     })?;
     check_page(headers, &config.admin.http_names, is_local)?;
     Ok(None)
 }
 
-/// What a browser asks before it sends a request that a form could not send.
-fn allowed(asked: &HeaderMap) -> Response {
+/// Builds the response to a preflight request.
+fn allowed(request_headers: &HeaderMap) -> Response {
     let mut response = StatusCode::NO_CONTENT.into_response();
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, DELETE"));
-    if let Some(names) = asked.get(ACCESS_CONTROL_REQUEST_HEADERS) {
+    if let Some(names) = request_headers.get(ACCESS_CONTROL_REQUEST_HEADERS) {
         headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
     }
-    headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static(REMEMBERED));
+    headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static(PREFLIGHT_MAX_AGE));
     response
 }

@@ -1,4 +1,4 @@
-//! Calls by plain requests. The caller that goes away stops the handler.
+//! Procedure calls over HTTP. The call is cancelled if the client disconnects.
 
 use std::time::Duration;
 
@@ -15,19 +15,20 @@ use super::request::{Request, name};
 use crate::client::Client;
 use crate::hub::Hub;
 
-/// How a procedure is called.
+/// Options of a procedure call.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct How {
-    /// How long to wait for the answer, in milliseconds; 5 s if absent and the node's configuration says nothing else.
+#[schemars(rename = "How")]
+pub(super) struct CallOptions {
+    /// Timeout in milliseconds. Defaults to the node's call timeout, which is 5 s unless configured.
     #[serde(deserialize_with = "whole_if_any")]
     timeout_ms: Option<u64>,
-    /// Whether it does no harm if the procedure runs twice: the call may then be tried again at another provider.
+    /// Whether the procedure may safely run twice, which allows a retry on another provider.
     idempotent: bool,
 }
 
-impl How {
-    /// Calls a procedure for a client.
+impl CallOptions {
+    /// Calls a procedure on behalf of `client`.
     pub(super) async fn call(
         self,
         hub: &Hub,
@@ -48,11 +49,11 @@ impl How {
 pub(super) async fn call(
     request: Request,
     Path(procedure): Path<String>,
-    Query(how): Query<How>,
+    Query(options): Query<CallOptions>,
     Content(payload): Content,
 ) -> Result<Content, Failure> {
     request.cancel_if_client_leaves();
-    let reply = how.call(&request.hub, request.client()?, &procedure, payload).await?;
+    let reply = options.call(&request.hub, request.client()?, &procedure, payload).await?;
     let content = Payload::new(reply.payload).content_type(&reply.content_type);
     let headers = reply.headers.into_iter();
     Ok(Content(headers.fold(content, |content, (name, value)| content.header(&name, value))))

@@ -1,8 +1,8 @@
-//! A request to the gateway, and who sent it.
+//! Authentication and size limits of HTTP requests.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::extract;
 use axum::http::header::CONTENT_LENGTH;
@@ -11,40 +11,41 @@ use data_encoding::BASE64;
 use macula::{Error, Name, Pattern};
 use macula_http::headers::credentials;
 use macula_http::{ErrorCode, Failure, Line, Received};
+use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::SignInError;
 use crate::hub::{Hub, Login};
 use crate::metrics::Protocol;
 
-/// Longest content, and so longest body.
+/// Maximum size of a payload, and therefore of a request body.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
 
-/// Longest body of somebody who is not signed in.
-const STRANGERS_BYTES_MAX: usize = 4_096;
+/// Maximum body size on routes that need no authentication.
+const UNAUTHENTICATED_BYTES_MAX: usize = 4_096;
 
-/// Who may use a route.
+/// Access level of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Users {
-    /// Clients of the gateway; what they may do is the policy's.
+    /// Authenticated clients, subject to the policy.
     Clients,
     Anybody,
 }
 
 impl Users {
-    /// For people; `None`: anybody.
-    pub(super) const fn word(self) -> Option<&'static str> {
+    /// Returns the text for the OpenAPI description, or `None` for a public route.
+    pub(super) const fn description(self) -> Option<&'static str> {
         match self {
-            Self::Clients => Some("clients of the gateway, as the policy allows"),
+            Self::Clients => Some("gateway clients, subject to the policy"),
             Self::Anybody => None,
         }
     }
 }
 
-/// A request, and what its handler may use.
+/// A received request and the context for its handler.
 pub(super) struct Request {
     pub(super) hub: Arc<Hub>,
-    /// `None` where the route is for anybody.
+    /// `None` on public routes.
     client: Option<Arc<Client>>,
     received: Received,
 }
@@ -64,7 +65,7 @@ impl DerefMut for Request {
 }
 
 impl Request {
-    /// Finds out who asks, and takes all of the request.
+    /// Authenticates the client if the route requires it, and reads the whole body.
     pub(super) async fn receive(
         hub: Arc<Hub>,
         request: extract::Request,
@@ -83,10 +84,10 @@ impl Request {
         let length =
             request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         if length.is_some_and(|length: usize| length > PAYLOAD_BYTES_MAX) {
-            let why = format!("content has at most {PAYLOAD_BYTES_MAX} bytes");
+            let why = format!("the payload exceeds the limit of {PAYLOAD_BYTES_MAX} bytes");
             return Err(Failure::invalid(why).status(StatusCode::PAYLOAD_TOO_LARGE));
         }
-        let bytes_max = client.is_none().then_some(STRANGERS_BYTES_MAX);
+        let bytes_max = client.is_none().then_some(UNAUTHENTICATED_BYTES_MAX);
         let received = Received::all(request, bytes_max).await?;
         if let Some(client) = &client {
             hub.clients.requesters.count(client, received.body.len(), Instant::now());
@@ -94,20 +95,20 @@ impl Request {
         Ok(Self { hub, client, received })
     }
 
-    /// Who asks.
+    /// Returns the authenticated client.
     pub(super) fn client(&self) -> Result<&Arc<Client>, Failure> {
         self.client.as_ref().ok_or_else(|| SignInError::PasswordNeeded.into())
     }
 }
 
-/// Refuses a request of a client that has sent too many, or too much.
+/// Counts a rate-limited request and returns its 429 response.
 fn too_fast(hub: &Hub, wait: Duration) -> Failure {
     hub.metrics.note_too_fast();
     let why = "this client sends more than `gateway.rate_messages_max` or `gateway.rate_bytes_max` allows";
     Failure::new(ErrorCode::Overloaded, why).status(StatusCode::TOO_MANY_REQUESTS).retry_after(wait)
 }
 
-/// A user's name and password.
+/// A user name and password sent by a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Credentials {
     pub(super) user: Option<String>,
@@ -115,22 +116,22 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    /// Those of the header `Authorization`, if it is there.
+    /// Parses the `Authorization` header. Returns empty credentials if it is absent.
     pub(super) fn of(headers: &HeaderMap) -> Result<Self, Failure> {
         let Some(sent) = headers.get("authorization") else { return Ok(Self::default()) };
         let sent = sent.to_str().unwrap_or_default();
         let decoded = credentials(sent, "basic").and_then(|sent| BASE64.decode(sent.trim().as_bytes()).ok());
         let decoded = decoded.and_then(|sent| String::from_utf8(sent).ok());
         let (user, password) = decoded.as_deref().and_then(|sent| sent.split_once(':')).ok_or_else(|| {
-            Failure::invalid("the header `Authorization` has no user and password").hint(Some(
-                "`curl -u anna` asks for the password of anna, and sends both as `Authorization: Basic …`",
+            Failure::invalid("the `Authorization` header does not contain a user name and password").hint(Some(
+                "`curl -u anna` prompts for the password and sends the credentials as `Authorization: Basic …`",
             ))
         })?;
         Ok(Self { user: Some(user.into()), password: Some(password.into()) })
     }
 }
 
-/// Has the gateway find out who a client is.
+/// Authenticates a client with `given`, or with the certificate of its connection.
 pub(super) async fn sign_in(
     hub: &Hub,
     line: &Line,
@@ -142,7 +143,7 @@ pub(super) async fn sign_in(
     Ok(hub.sign_in(login).await?)
 }
 
-/// The name of a topic or procedure.
+/// Parses a topic or procedure name.
 pub(super) fn name(text: &str) -> Result<Name, Failure> {
     text.parse().map_err(|error| Error::Name(error).into())
 }
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_may_have_colons_and_nothing_else_than_basic_is_taken() {
+    fn only_basic_auth_is_accepted_and_passwords_may_contain_colons() {
         let of = |sent: &str| {
             let mut headers = HeaderMap::new();
             headers.insert("authorization", sent.parse().unwrap());

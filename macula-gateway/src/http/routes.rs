@@ -1,4 +1,4 @@
-//! All routes of the HTTP port: path, who may use it, who answers, and what it does.
+//! The route table of the HTTP API, from which the router and the OpenAPI description are built.
 
 use std::sync::{Arc, OnceLock};
 
@@ -24,14 +24,14 @@ fn sections() -> Vec<Section> {
             "/v1/topics/{topic}",
             Users::Clients,
             topics::publish,
-            "Publishes what is sent, as it is. Headers `Macula-NAME` become headers of the message.",
+            "Publishes the request body unchanged. `Macula-NAME` headers become message headers.",
         ),
         get(
             "/v1/topics/{topic}",
             Users::Clients,
             topics::read,
-            "Shows the retained value of a topic as it was published, or those of all topics that a pattern matches. \
-             With `Accept: text/event-stream`: messages as they come.",
+            "Returns the retained value of a topic, or the retained values of all topics that match a pattern. \
+             With `Accept: text/event-stream`, streams messages as they are published.",
         ),
         delete("/v1/topics/{topic}", Users::Clients, topics::clear, "Clears the retained value of a topic."),
     ];
@@ -39,28 +39,28 @@ fn sections() -> Vec<Section> {
         "/v1/procedures/{procedure}",
         Users::Clients,
         procedures::call,
-        "Calls a procedure with what is sent, and answers with its result as it is.",
+        "Calls a procedure with the request body and returns its reply unchanged.",
     )];
     let state = vec![
-        get("/v1/state/{name}", Users::Clients, state::read, "Shows an object of the shared state."),
+        get("/v1/state/{name}", Users::Clients, state::read, "Returns a shared state object."),
         post(
             "/v1/state/{name}",
             Users::Clients,
             state::change,
-            "Changes it: the content is what is written, added, removed or counted.",
+            "Updates a shared state object. The request body is the value, set element or increment.",
         ),
-        delete("/v1/state/{name}", Users::Clients, state::delete, "Deletes it."),
+        delete("/v1/state/{name}", Users::Clients, state::delete, "Deletes a shared state object."),
     ];
     let connections = vec![
         get(
             "/v1/socket",
             Users::Anybody,
             socket::open,
-            "Opens a WebSocket, which can do all of this and more.",
+            "Opens a WebSocket for publishing, subscribing, and calling and serving procedures.",
         ),
-        get("/v1/link", Users::Anybody, socket::open_link, "Links another mesh, which dials, to this one."),
+        get("/v1/link", Users::Anybody, socket::open_link, "Accepts a link from another mesh."),
         get("/mqtt", Users::Anybody, socket::open_mqtt, "Opens a WebSocket for MQTT."),
-        get("/openapi.json", Users::Anybody, describe, "Describes this API."),
+        get("/openapi.json", Users::Anybody, describe, "Returns the OpenAPI description of this API."),
     ];
     vec![
         Section { name: "topics", routes: topics },
@@ -80,45 +80,45 @@ pub(super) fn router(hub: &Arc<Hub>) -> Router {
         .layer(from_fn_with_state(hub.clone(), guard))
 }
 
-/// Where all paths lead to MQTT.
+/// Returns a router that upgrades every path to MQTT over WebSocket.
 pub(super) fn mqtt_router(hub: &Arc<Hub>) -> Router {
     let admitting = hub.clone();
     let open = move |request: HttpRequest| {
         let received = Request::receive(admitting.clone(), request, Users::Anybody);
-        async move { socket::open_mqtt(received.await?).await.map(|Switched(response)| response) }
+        async move { socket::open_mqtt(received.await?).await.map(|UpgradeResponse(response)| response) }
     };
     Router::new().fallback(open).layer(from_fn_with_state(hub.clone(), guard))
 }
 
 async fn unknown() -> Failure {
-    Failure::not_found("the gateway has no such page")
-        .hint(Some("GET /openapi.json lists those that there are"))
+    Failure::not_found("the gateway has no such route")
+        .hint(Some("GET /openapi.json lists the available routes"))
 }
 
-/// The description is the same for all gateways of a process.
+/// Returns the OpenAPI description, which is built once per process.
 async fn describe(_: Request) -> Document<&'static Value> {
     static DESCRIPTION: OnceLock<Value> = OnceLock::new();
     document(DESCRIPTION.get_or_init(|| {
         let password = json!({ "type": "http", "scheme": "basic", "description": "A user of the gateway." });
         let about = About {
             title: "Macula gateway",
-            description: "Topics and procedures of a Macula mesh for programs that are no nodes.",
+            description: "HTTP access to the topics, procedures and shared state of a Macula mesh.",
             security: &[("password", password)],
-            users: |users: &Users| users.word(),
+            users: |users: &Users| users.description(),
         };
         description(&about, &sections())
     }))
 }
 
-/// An answer that switches to another protocol.
-pub(super) struct Switched(pub(super) axum::response::Response);
+/// A response that upgrades the connection to a WebSocket.
+pub(super) struct UpgradeResponse(pub(super) axum::response::Response);
 
-impl macula_http::answer::Answer for Switched {
+impl macula_http::answer::Answer for UpgradeResponse {
     fn respond(self) -> axum::response::Response {
         self.0
     }
 
     fn describe(operation: &mut Operation<'_>) {
-        operation.switches("The connection is a WebSocket from now on.");
+        operation.switches("The connection is upgraded to a WebSocket.");
     }
 }

@@ -1,4 +1,4 @@
-//! Sessions of clients by HTTP: each has a token, by which a client that lost its connection finds it again.
+//! Sessions of HTTP and WebSocket clients. A client resumes its session by presenting a token.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,48 +11,56 @@ use crate::client::Client;
 use crate::hub::Hub;
 use crate::session::{Attached, Promise, SessionName, SessionOptions};
 
-/// How long a session waits for its client.
-pub(super) const STAYS: Duration = Duration::from_secs(60);
+/// Time for which a session is retained after its client disconnects.
+pub(super) const SESSION_EXPIRY: Duration = Duration::from_secs(60);
 
-/// Where a client was when it lost its connection.
+/// The point from which a client wants to resume its session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct ResumePoint {
     pub(super) token: String,
-    /// The number of the last message that it is done with.
+    /// Number of the last message that the client has processed.
     pub(super) after: u64,
 }
 
-/// A session that a connection has.
+/// A session attached to a connection.
 pub(super) struct Session {
     pub(super) token: String,
     pub(super) attached: Arc<Attached>,
-    /// It was there before, with its subscriptions.
+    /// Whether an existing session was resumed with its subscriptions.
     pub(super) is_resumed: bool,
 }
 
-/// Gives a client its session back, or another one if that is over. `promise` says when its messages count as taken, `in_flight_max` how many
-/// it gets at most before it confirms one.
+/// Resumes the client's session, or creates a new one if it has expired.
+///
+/// `promise` determines when a message counts as delivered. `in_flight_max` limits the number of
+/// unacknowledged messages.
 pub(super) async fn resume(
     hub: &Hub,
     client: &Arc<Client>,
-    place: Option<Place>,
+    place: Option<ResumePoint>,
     promise: Promise,
     in_flight_max: u16,
 ) -> Result<Session, Failure> {
     let place = place.filter(|place| is_token(&place.token));
     let attach = |token: &str| {
         let name = SessionName { user: client.user().clone(), id: session_id(token).into() };
-        let options =
-            SessionOptions { starts_clean: false, expires_after: STAYS, promise, in_flight_max, will: None };
+        let options = SessionOptions {
+            starts_clean: false,
+            expires_after: SESSION_EXPIRY,
+            promise,
+            in_flight_max,
+            will: None,
+        };
         hub.sessions.attach(client, name, options)
     };
-    if let Some(Place { token, after }) = place {
+    if let Some(ResumePoint { token, after }) = place {
         let (attached, resumed) = attach(&token).await?;
         if resumed.was_there {
             attached.taken_up_to(after);
             return Ok(Session { token, attached: Arc::new(attached), is_resumed: true });
         }
-        // A new session must not have the old token: a client that missed the answer would resume it and never learn of the gap.
+        // Never reuse the token for a new session. A client that missed the response would resume it without
+        // learning of the gap.
         attached.expire_after(Duration::ZERO);
     }
     let token = new_token();
@@ -60,12 +68,12 @@ pub(super) async fn resume(
     Ok(Session { token, attached: Arc::new(attached), is_resumed: false })
 }
 
-/// Derives the id that client lists and logs show. The token itself would let their readers take the session over.
+/// Derives the session id shown in client lists and logs. Showing the token would allow session hijacking.
 fn session_id(token: &str) -> String {
     BASE64URL_NOPAD.encode(&Sha256::digest(token)[..16])
 }
 
-/// Nobody guesses it.
+/// Generates an unguessable 128-bit token.
 fn new_token() -> String {
     BASE64URL_NOPAD.encode(&rand::random::<[u8; 16]>())
 }

@@ -1,4 +1,4 @@
-//! Shared state by plain requests.
+//! HTTP access to shared state.
 
 use std::time::Duration;
 
@@ -14,42 +14,43 @@ use serde::Deserialize;
 use super::content::Content;
 use super::request::Request;
 
-/// What is done with the content that is sent.
+/// The operation to apply with the request body.
 #[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Change {
-    /// It is the value from now on.
+    /// Sets the value.
     #[default]
     Set,
-    /// It becomes an element of a set.
+    /// Adds an element to a set.
     Add,
-    /// It is no element of a set any more.
+    /// Removes an element from a set.
     Remove,
-    /// It is a number, by which a counter is counted up.
+    /// Adds an integer to a counter.
     Incr,
 }
 
-/// How an object is changed.
+/// Options for updating an object.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct How {
-    /// `set` if absent.
+#[schemars(rename = "How")]
+pub(super) struct ChangeOptions {
+    /// The operation. Defaults to `set`.
     change: Change,
-    /// With `set`: after how many milliseconds there is no value any more.
+    /// Lifetime of the value in milliseconds. Only valid with `set`.
     #[serde(deserialize_with = "whole_if_any")]
     for_ms: Option<u64>,
-    /// `lww`, `mv`, `counter`, `set` or `map`. Needed only where several objects have this name.
+    /// `lww`, `mv`, `counter`, `set` or `map`. Required only if several objects share the name.
     kind: Option<String>,
 }
 
 /// Selects one of several objects that share a name.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct WhichKind {
-    /// `lww`, `mv`, `counter`, `set` or `map`. Needed only where several objects have this name.
+    /// `lww`, `mv`, `counter`, `set` or `map`. Required only if several objects share the name.
     kind: Option<String>,
 }
 
-/// The object that a request is about, if its client may use it.
+/// Checks that the client may access the object, and returns its address.
 fn place(request: &Request, name: String, kind: Option<String>) -> Result<StatePlace, Failure> {
     request.client()?.may(Right::State, &name)?;
     Ok(StatePlace { name, kind, ..StatePlace::default() })
@@ -67,15 +68,15 @@ pub(super) async fn read(
 pub(super) async fn change(
     request: Request,
     Path(name): Path<String>,
-    Query(how): Query<How>,
+    Query(options): Query<ChangeOptions>,
     Content(payload): Content,
 ) -> Document<StateChanged> {
-    let place = place(&request, name, how.kind)?;
+    let place = place(&request, name, options.kind)?;
     if let Some((name, _)) = payload.headers.iter().next() {
         return Err(Failure::invalid(format!("shared state has no headers: leave out `Macula-{name}`")));
     }
     let bytes = payload.bytes;
-    let (kinds, edit): (&[Kind], _) = match (how.change, how.for_ms) {
+    let (kinds, edit): (&[Kind], _) = match (options.change, options.for_ms) {
         (Change::Set, None) => (&[Kind::Lww, Kind::Mv], Edit::Write(bytes)),
         (Change::Set, Some(millis)) => (&[Kind::Lww], Edit::WriteFor(bytes, Duration::from_millis(millis))),
         (_, Some(_)) => return Err(Failure::invalid("`for_ms` applies only to `change=set`")),
@@ -83,7 +84,8 @@ pub(super) async fn change(
         (Change::Remove, None) => (&[Kind::Set], Edit::Remove(vec![bytes])),
         (Change::Incr, None) => {
             let by = std::str::from_utf8(&bytes).ok().and_then(|text| text.trim().parse().ok());
-            let by = by.ok_or_else(|| Failure::invalid("a counter takes a whole number, as in `-1`"))?;
+            let by =
+                by.ok_or_else(|| Failure::invalid("a counter increment must be an integer, such as `-1`"))?;
             (&[Kind::Counter], Edit::Count(by))
         }
     };

@@ -1,4 +1,4 @@
-//! Topics by plain requests: publishing, retained values, and messages as they come.
+//! HTTP access to topics: publishing, reading retained values and subscribing.
 
 use std::time::Duration;
 
@@ -12,43 +12,45 @@ use macula_http::{Failure, Operation, whole_if_any};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::content::{Content, Shown};
+use super::content::{Content, JsonPayload};
 use super::events::{self, Subscribe};
 use super::request::{Request, name, pattern};
 use crate::publish::{Outgoing, Reached};
 use crate::router::is_shown;
 use crate::session::Quality;
 
-/// How a message is published.
+/// Options for publishing a message.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct How {
-    /// Whether later subscribers get it, too, until another one takes its place. Without content, it clears the one that there is.
+#[schemars(rename = "How")]
+pub(super) struct PublishOptions {
+    /// Whether to retain the message for later subscribers. An empty payload clears the retained value.
     pub(super) retain: bool,
-    /// For how long, in milliseconds; for ever if absent.
+    /// Lifetime of the retained value in milliseconds. Unlimited by default.
     #[serde(deserialize_with = "whole_if_any")]
     pub(super) for_ms: Option<u64>,
-    /// Whether to answer only when all who subscribe have taken it, or after 10 s.
+    /// Whether to wait up to 10 s for all subscribers to acknowledge the message.
     pub(super) acknowledged: bool,
 }
 
-/// Whom a message reached.
+/// The delivery result of a published message.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(super) struct Sent {
-    /// The number of those who subscribe: other nodes, queue groups, and subscriptions of this node.
+#[schemars(rename = "Sent")]
+pub(super) struct PublishResult {
+    /// Number of recipients: other nodes, queue groups and local subscriptions.
     reached: usize,
-    /// Of these, those that did not get it. Who waits for them to take it learns more.
+    /// Number of recipients that did not receive the message. More accurate with `acknowledged`.
     missed: usize,
 }
 
-impl From<Reached> for Sent {
+impl From<Reached> for PublishResult {
     fn from(reached: Reached) -> Self {
-        Self { reached: reached.takers, missed: reached.missed }
+        Self { reached: reached.recipients, missed: reached.missed }
     }
 }
 
-impl How {
-    /// The message to publish.
+impl PublishOptions {
+    /// Validates the options and builds the message.
     pub(super) fn message(&self, topic: &str, payload: Payload) -> Result<Outgoing, Failure> {
         if self.for_ms.is_some() && !self.retain {
             return Err(Failure::invalid("`for_ms` applies only to retained messages")
@@ -64,31 +66,32 @@ impl How {
 pub(super) async fn publish(
     request: Request,
     Path(topic): Path<String>,
-    Query(how): Query<How>,
+    Query(options): Query<PublishOptions>,
     Content(payload): Content,
-) -> Document<Sent> {
-    let message = how.message(&topic, payload)?;
+) -> Document<PublishResult> {
+    let message = options.message(&topic, payload)?;
     json(request.hub.publish(request.client()?, message).await?.into())
 }
 
-pub(super) async fn clear(request: Request, Path(topic): Path<String>) -> Document<Sent> {
-    let how = How { retain: true, ..How::default() };
-    let message = how.message(&topic, Payload::default())?;
+pub(super) async fn clear(request: Request, Path(topic): Path<String>) -> Document<PublishResult> {
+    let options = PublishOptions { retain: true, ..PublishOptions::default() };
+    let message = options.message(&topic, Payload::default())?;
     json(request.hub.publish(request.client()?, message).await?.into())
 }
 
 /// The retained value of a topic.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(super) struct Value {
+#[schemars(rename = "Value")]
+pub(super) struct TopicValue {
     pub(super) topic: String,
     #[serde(flatten)]
-    pub(super) content: Shown,
+    pub(super) content: JsonPayload,
 }
 
-/// What is known of a topic, or of those that a pattern matches.
+/// The response to a `GET` of a topic or pattern.
 pub(super) enum Read {
     One(Content),
-    All(Vec<Value>),
+    All(Vec<TopicValue>),
     Messages(Events<events::Event>),
 }
 
@@ -103,7 +106,7 @@ impl Answer for Read {
 
     fn describe(operation: &mut Operation<'_>) {
         Content::describe(operation);
-        axum::Json::<Vec<Value>>::describe(operation);
+        axum::Json::<Vec<TopicValue>>::describe(operation);
         Events::<events::Event>::describe(operation);
     }
 }
@@ -128,9 +131,9 @@ pub(super) async fn read(
     let node = &request.hub.node;
     let mut values = node.retained(node.realm(), pattern.as_str()).await?.values;
     if name(&topic).is_err() {
-        let shown = |value: macula::RetainedMessage| Value {
+        let shown = |value: macula::RetainedMessage| TopicValue {
             topic: value.topic.to_string(),
-            content: Shown::of(&visible(value.payload)),
+            content: JsonPayload::of(&visible(value.payload)),
         };
         return Ok(Read::All(values.into_iter().map(shown).collect()));
     }
@@ -138,7 +141,7 @@ pub(super) async fn read(
     Ok(Read::One(Content(visible(value.payload))))
 }
 
-/// Without headers that are there for nodes alone.
+/// Removes internal headers.
 fn visible(payload: Payload) -> Payload {
     if payload.headers.iter().all(|(name, _)| is_shown(name)) {
         return payload;

@@ -1,4 +1,4 @@
-//! The WebSocket that a connection has become: it ends when whoever serves the connection stops, and strangers may send little.
+//! Tracks WebSocket upgrades so that they end with their connection, and limits input before authentication.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -11,10 +11,11 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use crate::listen::Stream;
 use crate::progress::observe;
 
-/// What a client may send on a WebSocket before anybody knows who it is, in bytes: a message is gathered in memory until it is whole.
-const STRANGERS_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of bytes read before authentication. WebSocket messages are buffered in memory until
+/// complete.
+const UNAUTHENTICATED_BYTES_MAX: usize = 64 * 1024;
 
-/// What one connection was upgraded to, if to anything.
+/// The upgrade state of one HTTP connection.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Upgrades {
     running: TaskTracker,
@@ -22,25 +23,25 @@ pub(super) struct Upgrades {
     allowance: Allowance,
 }
 
-/// An upgrade, from its beginning on.
+/// A handle that keeps the connection open while its upgrade is being served.
 pub(super) struct Upgraded {
     _running: TaskTrackerToken,
     end: CancellationToken,
     allowance: Allowance,
 }
 
-/// How much may still be read of a connection.
+/// The number of bytes that may still be read from a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Allowance(Arc<AtomicUsize>);
 
 impl Upgrades {
-    /// Has them keep to what strangers may send.
+    /// Wraps `stream` so that reads fail once the allowance is exhausted.
     pub(super) fn limit(&self, stream: Box<dyn Stream>) -> Box<dyn Stream> {
         let allowance = self.allowance.clone();
         observe(stream, move |bytes| allowance.use_up(bytes))
     }
 
-    /// Dropped, it ends them.
+    /// Returns a guard that cancels the upgrades when dropped.
     pub(super) fn ends(&self) -> DropGuard {
         self.end.clone().drop_guard()
     }
@@ -49,7 +50,7 @@ impl Upgrades {
         Upgraded { _running: self.running.token(), end: self.end.clone(), allowance: self.allowance.clone() }
     }
 
-    /// Returns once none is left.
+    /// Waits until all upgrades have finished.
     pub(super) async fn over(&self) {
         self.running.close();
         self.running.wait().await;
@@ -57,13 +58,14 @@ impl Upgrades {
 }
 
 impl Upgraded {
-    /// For a protocol that has to find out who the client is: little may be read until the allowance is lifted.
-    pub(super) fn of_stranger(&self) -> Allowance {
-        self.allowance.0.store(STRANGERS_BYTES_MAX, Relaxed);
+    /// Limits reading until the returned allowance is lifted. Used by protocols that authenticate after the
+    /// upgrade.
+    pub(super) fn unauthenticated_allowance(&self) -> Allowance {
+        self.allowance.0.store(UNAUTHENTICATED_BYTES_MAX, Relaxed);
         self.allowance.clone()
     }
 
-    /// Serves the client until it goes, or has to.
+    /// Runs `serve` until it finishes or the connection is cancelled.
     pub(super) async fn run(self, serve: impl Future<Output = ()>) {
         self.end.run_until_cancelled(serve).await;
     }
@@ -76,7 +78,7 @@ impl Default for Allowance {
 }
 
 impl Allowance {
-    /// The client is known, and may send as much as it likes.
+    /// Removes the limit after the client has authenticated.
     pub(super) fn lift(&self) {
         self.0.store(usize::MAX, Relaxed);
     }
@@ -87,7 +89,8 @@ impl Allowance {
             return Ok(());
         }
         let left = left.checked_sub(bytes);
-        let left = left.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "too much from a stranger"))?;
+        let left = left
+            .ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "too much data before authentication"))?;
         self.0.store(left, Relaxed);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The end of a link that was dialled from another mesh: who dials is a client, and the policy says what it may do.
+//! Accepts links from other meshes. The dialling side signs in as a client and is subject to the policy.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::calls::Procedures;
-use super::end::{End, Passing, SIGNED_OUT};
+use super::endpoint::{LinkEndpoint, LinkScope, SIGNED_OUT};
 use super::frame::{Frame, Hello};
 use super::permit::Permit;
 use super::status::Status;
@@ -20,57 +20,57 @@ use crate::http::WebSocket;
 use crate::hub::Hub;
 use crate::progress::Progress;
 
-/// How long the other end may take to say what it wants.
-const HELLO_MAX: Duration = Duration::from_secs(15);
+/// Time allowed for the dialling side to send its hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long messages are kept for a link that has lost its connection.
-const STAYS: Duration = Duration::from_secs(60);
+/// Time for which messages are queued for a disconnected link.
+const SESSION_EXPIRY: Duration = Duration::from_secs(60);
 
-/// Links that others may have here, those that lost their connection included.
+/// Maximum number of accepted links, including disconnected ones.
 const LINKS_MAX: usize = 256;
 
-/// Patterns or procedures of one kind that a link may have.
+/// Maximum number of patterns or procedures in each list of a link.
 pub(super) const NAMES_MAX: usize = 256;
 
-/// What the names of procedures begin with that gateways call among themselves.
+/// Prefix of the internal procedures that gateways call on each other (an escaped `$`).
 const INNER: &str = "-_24";
 
-/// The links that others dialled, by user and [run](Hello::run).
+/// Accepted links, keyed by user and [run](Hello::run).
 #[derive(Default)]
-pub(super) struct Accepted(Mutex<HashMap<(Arc<str>, u64), Known>>);
+pub(super) struct Accepted(Mutex<HashMap<(Arc<str>, u64), AcceptedLink>>);
 
-struct Known {
-    arrivals: mpsc::Sender<Arrival>,
+struct AcceptedLink {
+    arrivals: mpsc::Sender<IncomingConnection>,
     status: Arc<Status>,
 }
 
-/// A connection for a link.
-struct Arrival {
+/// A new connection for an accepted link.
+struct IncomingConnection {
     client: Arc<Client>,
-    /// The other end's.
+    /// The peer's run id.
     run: u64,
     wire: Wire,
-    /// Dropped once the connection is over; closed if it has to be.
+    /// Dropped when the connection ends. Its receiver is dropped to force a close.
     over: oneshot::Sender<()>,
 }
 
-/// What the other end asks for.
-struct Wanted {
+/// The validated contents of a hello.
+struct LinkRequest {
     realm: Realm,
-    passing: Passing,
+    scope: LinkScope,
     permit: Arc<Permit>,
 }
 
-/// Serves a connection of a link until it is over.
+/// Serves one connection of a link until it closes.
 pub(crate) async fn accept(hub: Arc<Hub>, client: Arc<Client>, socket: WebSocket, progress: Progress) {
     let mut wire = Wire::new(socket, progress);
-    let Ok(Ok(Frame { hello: Some(hello), .. })) = timeout(HELLO_MAX, wire.reader.next()).await else {
+    let Ok(Ok(Frame { hello: Some(hello), .. })) = timeout(HELLO_TIMEOUT, wire.reader.next()).await else {
         return;
     };
-    let wanted = Wanted::read(&hub.node, &hello, client.user());
-    let wanted = wanted.and_then(|wanted| wanted.permit.check().map(|()| wanted));
-    let wanted = match wanted {
-        Ok(wanted) => wanted,
+    let request = LinkRequest::read(&hub.node, &hello, client.user());
+    let request = request.and_then(|request| request.permit.check().map(|()| request));
+    let request = match request {
+        Ok(request) => request,
         Err(why) => {
             hub.metrics.note_forbidden();
             wire.writer.refuse(why).await;
@@ -78,17 +78,22 @@ pub(crate) async fn accept(hub: Arc<Hub>, client: Arc<Client>, socket: WebSocket
         }
     };
     let (over, is_over) = oneshot::channel();
-    let arrival = Arrival { client, run: hello.run, wire, over };
-    if let Err((mut wire, why)) = hub.links.accepted.pass_on(&hub, wanted, arrival).await {
+    let arrival = IncomingConnection { client, run: hello.run, wire, over };
+    if let Err((mut wire, why)) = hub.links.accepted.attach(&hub, request, arrival).await {
         wire.writer.refuse(why).await;
     }
-    // Its sender is dropped.
+    // Completes when the link drops the sender.
     let _ = is_over.await;
 }
 
 impl Accepted {
-    /// Gives a connection to its link, which may have had others before.
-    async fn pass_on(&self, hub: &Arc<Hub>, wanted: Wanted, arrival: Arrival) -> Result<(), (Wire, String)> {
+    /// Hands a connection to its existing link, or creates the link.
+    async fn attach(
+        &self,
+        hub: &Arc<Hub>,
+        request: LinkRequest,
+        arrival: IncomingConnection,
+    ) -> Result<(), (Wire, String)> {
         let user = arrival.client.user().clone();
         let run = arrival.run;
         let known = self.0.lock().get(&(user.clone(), run)).map(|known| known.arrivals.clone());
@@ -100,19 +105,20 @@ impl Accepted {
             },
         };
         let status = Arc::new(Status::new(&user, arrival.client.from.to_string()));
-        let end = End::open(hub, &wanted.realm, wanted.passing, wanted.permit, status.clone()).await;
+        let end =
+            LinkEndpoint::open(hub, &request.realm, request.scope, request.permit, status.clone()).await;
         let end = match end {
             Ok(end) => end,
-            Err(error) => return Err((arrival.wire, format!("the node there refuses: {error}"))),
+            Err(error) => return Err((arrival.wire, format!("the remote node refused the link: {error}"))),
         };
         let (arrivals, arriving) = mpsc::channel(1);
         {
             let mut all = self.0.lock();
             all.retain(|_, known| !known.arrivals.is_closed());
             if all.len() >= LINKS_MAX {
-                return Err((arrival.wire, format!("there are {LINKS_MAX} links already")));
+                return Err((arrival.wire, format!("the limit of {LINKS_MAX} links has been reached")));
             }
-            all.insert((user, run), Known { arrivals, status });
+            all.insert((user, run), AcceptedLink { arrivals, status });
         }
         tokio::spawn(serve(end, arrival, arriving));
         Ok(())
@@ -123,22 +129,26 @@ impl Accepted {
         self.0.lock().retain(|(owner, _), _| &**owner != user);
     }
 
-    /// How those fare that are not over.
+    /// Returns the status of every link that has not expired.
     pub(super) fn all(&self) -> Vec<Arc<Status>> {
         let all = self.0.lock();
         all.values().filter(|known| !known.arrivals.is_closed()).map(|known| known.status.clone()).collect()
     }
 }
 
-/// Serves a link until it has had no connection for a while.
-async fn serve(mut end: End, first: Arrival, mut arriving: mpsc::Receiver<Arrival>) {
+/// Serves a link across reconnections, until it has been disconnected for [`SESSION_EXPIRY`].
+async fn serve(
+    mut end: LinkEndpoint,
+    first: IncomingConnection,
+    mut arriving: mpsc::Receiver<IncomingConnection>,
+) {
     let mut next = Some(first);
-    while let Some(Arrival { client, run, mut wire, mut over }) = next.take() {
+    while let Some(IncomingConnection { client, run, mut wire, mut over }) = next.take() {
         let hello = Hello { run: end.run, ..Hello::default() };
         let mut hello = Frame { hello: Some(hello), ..Frame::default() };
         let talking = async {
             match wire.writer.write(&mut hello).await {
-                Ok(()) => end.talk(&mut wire, run, client.ended()).await,
+                Ok(()) => end.exchange(&mut wire, run, client.ended()).await,
                 Err(why) => why,
             }
         };
@@ -148,7 +158,7 @@ async fn serve(mut end: End, first: Arrival, mut arriving: mpsc::Receiver<Arriva
             () = over.closed() => "the port was closed".into(),
             newer = arriving.recv() => {
                 next = newer;
-                "it came again".into()
+                "replaced by a new connection".into()
             }
             why = talking => why,
         };
@@ -159,28 +169,28 @@ async fn serve(mut end: End, first: Arrival, mut arriving: mpsc::Receiver<Arriva
         end.status.down(&why);
         drop((wire, client, over));
         if next.is_none() {
-            next = end.outbox.while_away(timeout(STAYS, arriving.recv())).await.ok().flatten();
+            next = end.outbox.while_away(timeout(SESSION_EXPIRY, arriving.recv())).await.ok().flatten();
         }
     }
 }
 
-impl Wanted {
+impl LinkRequest {
     fn read(node: &Node, hello: &Hello, user: &str) -> Result<Self, String> {
         let realm = if hello.realm.is_empty() { Ok(node.realm()) } else { hello.realm.parse() };
         let realm = realm.map_err(|error| error.to_string())?;
         if !node.realms().contains(&realm) {
-            return Err(format!("the node there is not in the realm `{realm}`"));
+            return Err(format!("the remote node is not in the realm `{realm}`"));
         }
         let Hello { receives, sends, offers, calls, .. } = hello;
         if [receives, sends, offers, calls].iter().any(|names| names.len() > NAMES_MAX) {
-            return Err(format!("a link has at most {NAMES_MAX} patterns or procedures of a kind"));
+            return Err(format!("a link can have at most {NAMES_MAX} patterns or procedures in each list"));
         }
         let patterns = |texts: &[String]| {
             let patterns = texts.iter().map(|text| text.parse::<Pattern>());
             patterns.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())
         };
         if let Some(inner) = offers.iter().chain(calls).find(|name| name.starts_with(INNER)) {
-            return Err(format!("`{inner}` is a procedure of nodes among themselves"));
+            return Err(format!("`{inner}` is an internal procedure"));
         }
         let names = |texts: &[String]| {
             let names = texts.iter().map(|text| text.parse::<Name>().map(|name| (name, text.clone())));
@@ -188,13 +198,13 @@ impl Wanted {
         };
         let used = names(offers)?.into_iter().collect();
         let open = names(calls)?.into_iter().map(|(name, text)| (text, name)).collect();
-        let passing = Passing {
+        let scope = LinkScope {
             sent: patterns(receives)?,
             received: patterns(sends)?,
             procedures: Procedures { used, open },
-            ..Passing::default()
+            ..LinkScope::default()
         };
-        let permit = Arc::new(Permit::new(node, &realm, &passing, Some(user)));
-        Ok(Self { realm, passing, permit })
+        let permit = Arc::new(Permit::new(node, &realm, &scope, Some(user)));
+        Ok(Self { realm, scope, permit })
     }
 }

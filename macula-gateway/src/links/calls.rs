@@ -1,4 +1,4 @@
-//! [`Calls`]: procedures of one mesh that the other may call. Each call goes over one link, once.
+//! Forwards procedure calls over a link. A call uses a single link and is never retried.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -8,56 +8,56 @@ use macula::{Call, CallRequest, Error, HandlerError, Name, Node, Realm, Reply};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::frame::{Answered, Called, Failed, Frame};
-use super::path::{self, Home, Mark, Path};
+use super::frame::{Frame, LinkCall, LinkFailure, LinkReply};
+use super::path::{self, LocalMarks, Mark, Path};
 use super::status::Status;
 use crate::hub::Hub;
-use crate::offers::{Asked, Offer};
+use crate::offers::{IncomingCall, Offer};
 
-/// Calls that the other end may have under way here. Further ones are refused.
+/// Maximum number of concurrent calls from the peer. Further ones are refused.
 const RUNNING_MAX: usize = 1_024;
 
-/// Calls for the other end that wait until it reads.
+/// Maximum number of outgoing calls queued for the link.
 const WAITING_MAX: usize = 64;
 
 type Outcome = Result<Reply, HandlerError>;
 
-/// Which procedures a link has to do with.
+/// The procedures that a link forwards.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Procedures {
-    /// Those of the other mesh that can be called here: their names here and there.
+    /// Remote procedures that can be called locally, mapped from local name to remote name.
     pub(super) used: BTreeMap<Name, String>,
-    /// Those of this mesh that can be called there: their names there and here.
+    /// Local procedures that the peer may call, mapped from remote name to local name.
     pub(super) open: BTreeMap<String, Name>,
 }
 
-/// The calls of one connection. Dropped, it stops those that run here, and tells the callers of others that they were stopped.
+/// The calls of one connection. Dropping it aborts incoming calls and fails outgoing ones as stopped.
 pub(super) struct Calls {
     node: Node,
     realm: Realm,
-    home: Home,
+    home: LocalMarks,
     procedures: Procedures,
-    asked: mpsc::Receiver<Asked>,
+    incoming: mpsc::Receiver<IncomingCall>,
     _offers: Vec<Offer>,
     last: u64,
-    /// Calls for the other end, until it answers.
+    /// Outgoing calls that await a reply.
     pending: HashMap<u64, oneshot::Sender<Outcome>>,
-    /// Their callers: each ends with its number if it does not wait any more.
+    /// One task per outgoing call, which returns the call's number if the caller cancels.
     callers: JoinSet<Option<u64>>,
-    running: JoinSet<Answered>,
+    running: JoinSet<LinkReply>,
     handles: HashMap<u64, AbortHandle>,
     status: Arc<Status>,
 }
 
 impl Calls {
-    /// Offers the procedures of the other mesh here.
+    /// Registers the remote procedures in the local mesh.
     pub(super) async fn open(
         hub: &Hub,
         realm: &Realm,
         procedures: &Procedures,
         status: &Arc<Status>,
     ) -> Result<Self, Error> {
-        let (calls, asked) = mpsc::channel(WAITING_MAX);
+        let (calls, incoming) = mpsc::channel(WAITING_MAX);
         let mut offers = Vec::new();
         for procedure in procedures.used.keys() {
             offers.push(hub.offers.offer(&hub.node, realm, procedure, calls.clone()).await?);
@@ -65,9 +65,9 @@ impl Calls {
         Ok(Self {
             node: hub.node.clone(),
             realm: realm.clone(),
-            home: Home::new(&hub.node, realm),
+            home: LocalMarks::new(&hub.node, realm),
             procedures: procedures.clone(),
-            asked,
+            incoming,
             _offers: offers,
             last: 0,
             pending: HashMap::new(),
@@ -78,32 +78,32 @@ impl Calls {
         })
     }
 
-    /// What there is to say next. Cancel-safe.
+    /// Returns a frame with the next call, reply or cancellation to send. Cancel-safe.
     pub(super) async fn next(&mut self) -> Frame {
-        let mut said = Frame::default();
+        let mut outgoing = Frame::default();
         tokio::select! {
-            Some(asked) = self.asked.recv() => said.calls.extend(self.pass_on(asked)),
+            Some(incoming) = self.incoming.recv() => outgoing.calls.extend(self.forward(incoming)),
             Some(caller) = self.callers.join_next() => {
                 let gone = caller.ok().flatten().filter(|number| self.pending.remove(number).is_some());
-                said.cancelled.extend(gone);
+                outgoing.cancelled.extend(gone);
             }
-            // One that was cancelled has no answer.
+            // A cancelled call gets no reply.
             Some(answer) = self.running.join_next() => if let Ok(answer) = answer {
                 self.handles.remove(&answer.number);
-                said.answers.push(answer);
+                outgoing.answers.push(answer);
             },
             else => std::future::pending().await,
         }
-        said
+        outgoing
     }
 
-    /// A call of this mesh for the other.
-    fn pass_on(&mut self, Asked { call, mut answer }: Asked) -> Option<Called> {
+    /// Converts a local call for forwarding, or fails it if it has crossed too many links.
+    fn forward(&mut self, IncomingCall { call, mut answer }: IncomingCall) -> Option<LinkCall> {
         let path =
             call.headers.get(path::HEADER).map(|header| Path::read(header.as_bytes())).unwrap_or_default();
         let path = path.and(Mark::of(&call.caller, &self.realm));
         let Some((procedure, path)) = self.procedures.used.get(&call.procedure).zip(path) else {
-            let _ = answer.send(Err(HandlerError::new("the call went over too many links")));
+            let _ = answer.send(Err(HandlerError::new("the call crossed too many links")));
             return None;
         };
         self.status.called();
@@ -114,7 +114,7 @@ impl Calls {
         self.callers.spawn(async move {
             tokio::select! {
                 outcome = replied => {
-                    // Without an outcome, the link was lost: the caller hears that the handler was stopped.
+                    // If the link was lost, dropping `answer` reports a stopped handler to the caller.
                     if let Ok(outcome) = outcome {
                         let _ = answer.send(outcome);
                     }
@@ -126,16 +126,16 @@ impl Calls {
         let timeout_ms = u64::try_from(call.remaining().as_millis()).unwrap_or(u64::MAX);
         let Call { payload, content_type, mut headers, .. } = call;
         headers.insert(path::HEADER.into(), path.header());
-        Some(Called { number, procedure: procedure.clone(), payload, content_type, headers, timeout_ms })
+        Some(LinkCall { number, procedure: procedure.clone(), payload, content_type, headers, timeout_ms })
     }
 
-    /// The other end's answer to a call. Its caller may be gone.
-    pub(super) fn answered(&mut self, answer: Answered) {
+    /// Relays the peer's reply, unless the caller has cancelled.
+    pub(super) fn answered(&mut self, answer: LinkReply) {
         let Some(pending) = self.pending.remove(&answer.number) else { return };
-        let Answered { payload, content_type, headers, failure, .. } = answer;
+        let LinkReply { payload, content_type, headers, failure, .. } = answer;
         let _ = pending.send(match failure {
-            Some(Failed { text, code: 0 }) => Err(HandlerError::new(text)),
-            Some(Failed { text, code }) => Err(HandlerError::new(text).code(code)),
+            Some(LinkFailure { text, code: 0 }) => Err(HandlerError::new(text)),
+            Some(LinkFailure { text, code }) => Err(HandlerError::new(text).code(code)),
             None => {
                 let reply = Reply::new(payload).content_type(content_type);
                 Ok(headers.into_iter().fold(reply, |reply, (name, value)| reply.header(name, value)))
@@ -143,25 +143,25 @@ impl Calls {
         });
     }
 
-    /// Makes a call of the other mesh here, or says why not.
-    pub(super) fn called(&mut self, called: Called) -> Result<(), Answered> {
+    /// Starts a call from the peer in the local mesh, or returns the failure to send back.
+    pub(super) fn called(&mut self, called: LinkCall) -> Result<(), LinkReply> {
         let number = called.number;
         let refused = |why: &str| {
-            let failure = Some(Failed { text: why.into(), code: 0 });
-            Err(Answered { number, failure, ..Answered::default() })
+            let failure = Some(LinkFailure { text: why.into(), code: 0 });
+            Err(LinkReply { number, failure, ..LinkReply::default() })
         };
         let Some(procedure) = self.procedures.open.get(&called.procedure) else {
             self.status.refused();
-            return refused("the link does not pass calls of this procedure");
+            return refused("the link does not forward calls to this procedure");
         };
         if self.running.len() >= RUNNING_MAX {
-            return refused("too many calls are under way over the link");
+            return refused("too many calls are in flight on the link");
         }
         let path =
             called.headers.get(path::HEADER).map(|header| Path::read(header.as_bytes())).unwrap_or_default();
         if self.home.has_seen(&path) {
             return refused(
-                "the call came back to the mesh that it is from: nobody else offers the procedure",
+                "the call looped back to its own mesh because no other mesh provides the procedure",
             );
         }
         self.status.called();
@@ -175,7 +175,7 @@ impl Calls {
         Ok(())
     }
 
-    /// Nobody waits for a call of the other mesh any more.
+    /// Aborts a call that the peer has cancelled.
     pub(super) fn cancelled(&mut self, number: u64) {
         if let Some(handle) = self.handles.remove(&number) {
             handle.abort();
@@ -183,18 +183,18 @@ impl Calls {
     }
 }
 
-fn answer(number: u64, outcome: Result<Reply, Error>) -> Answered {
+fn answer(number: u64, outcome: Result<Reply, Error>) -> LinkReply {
     match outcome {
         Ok(Reply { payload, content_type, headers, .. }) => {
-            Answered { number, payload, content_type, headers, failure: None }
+            LinkReply { number, payload, content_type, headers, failure: None }
         }
         Err(Error::Call(macula::CallError::Handler(HandlerError { text, code, .. }))) => {
-            let failure = Some(Failed { text, code: code.unwrap_or(0) });
-            Answered { number, failure, ..Answered::default() }
+            let failure = Some(LinkFailure { text, code: code.unwrap_or(0) });
+            LinkReply { number, failure, ..LinkReply::default() }
         }
         Err(error) => {
-            let failure = Some(Failed { text: error.to_string(), code: 0 });
-            Answered { number, failure, ..Answered::default() }
+            let failure = Some(LinkFailure { text: error.to_string(), code: 0 });
+            LinkReply { number, failure, ..LinkReply::default() }
         }
     }
 }

@@ -1,14 +1,14 @@
-//! Dialling the door of another mesh, and again when the connection is lost.
+//! Dials the gateway of another mesh and reconnects with backoff.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use data_encoding::BASE64;
 use macula_http::{ErrorBody, Stream};
 use macula_proto::report;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_tungstenite::client_async_with_config;
 use tokio_tungstenite::tungstenite::Error as SocketError;
@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::http::{HeaderValue, header::AUTHORIZATION};
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_util::sync::CancellationToken;
 
-use super::end::End;
+use super::endpoint::LinkEndpoint;
 use super::file::Link;
 use super::frame::{Frame, Hello};
 use super::permit::Permit;
@@ -28,49 +28,50 @@ use crate::http::UNSENT_BYTES_MAX;
 use crate::hub::Hub;
 use crate::progress::Progress;
 
-/// How long a door may take until it lets a link in.
-const DIALLING_MAX: Duration = Duration::from_secs(15);
+/// Timeout for connecting and exchanging hellos.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long the first dial waits for the node to join its own mesh.
-const JOINING_MAX: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pauses between two tries double from the first to the second.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Bounds of the exponential backoff between attempts.
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// Keeps a link up until this is dropped.
-pub(super) async fn keep(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
-    let permit = Arc::new(Permit::new(&hub.node, &link.realm, &link.passing, None));
+/// Keeps a link connected until the future is dropped.
+pub(super) async fn maintain(hub: Arc<Hub>, link: Link, status: Arc<Status>) {
+    let permit = Arc::new(Permit::new(&hub.node, &link.realm, &link.scope, None));
     let mut end = loop {
-        match End::open(&hub, &link.realm, link.passing.clone(), permit.clone(), status.clone()).await {
+        match LinkEndpoint::open(&hub, &link.realm, link.scope.clone(), permit.clone(), status.clone()).await
+        {
             Ok(end) => break end,
             Err(error) => {
-                note(&hub, &link, &status, &format!("this node may not do what the link needs: {error}"));
+                note(&hub, &link, &status, &format!("this node lacks a right that the link needs: {error}"));
             }
         }
-        sleep(PAUSE_MAX).await;
+        sleep(BACKOFF_MAX).await;
     };
-    // What comes before the node has joined would reach nobody else.
-    let _ = end.outbox.while_away(timeout(JOINING_MAX, hub.node.arrived())).await;
-    let mut pause = PAUSE_MIN;
+    // Messages received before the node has joined would not reach the rest of the mesh.
+    let _ = end.outbox.while_away(timeout(JOIN_TIMEOUT, hub.node.arrived())).await;
+    let mut pause = BACKOFF_MIN;
     loop {
         let began = Instant::now();
         let hello = link.hello(end.run);
         let why = match end.outbox.while_away(dial(&link, &permit, hello)).await {
-            Ok((mut wire, run)) => end.talk(&mut wire, run, &CancellationToken::new()).await,
+            Ok((mut wire, run)) => end.exchange(&mut wire, run, &CancellationToken::new()).await,
             Err(why) => why,
         };
         note(&hub, &link, &status, &why);
-        if began.elapsed() > PAUSE_MAX {
-            pause = PAUSE_MIN;
+        if began.elapsed() > BACKOFF_MAX {
+            pause = BACKOFF_MIN;
         }
-        // Those whose links broke at the same time do not all come back at the same time.
+        // Jitter keeps links that failed together from reconnecting together.
         end.outbox.while_away(sleep(pause.mul_f64(rand::random_range(0.5..1.0)))).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(BACKOFF_MAX);
     }
 }
 
-/// The link is down; the log says it once.
+/// Marks the link as down, and logs the reason if it has changed.
 fn note(hub: &Hub, link: &Link, status: &Status, why: &str) {
     if status.down(why) {
         let link = &link.name;
@@ -79,14 +80,14 @@ fn note(hub: &Hub, link: &Link, status: &Status, why: &str) {
             hub.events,
             Warn,
             "link_down",
-            "a link to another mesh is down; will keep trying silently",
+            "a link to another mesh is down; retrying without further log messages",
             link = link,
             error = why
         );
     }
 }
 
-/// Connects, and says what the link is for. Returns the other end's run.
+/// Connects and exchanges hellos. Returns the connection and the peer's run id.
 async fn dial(link: &Link, permit: &Permit, hello: Hello) -> Result<(Wire, u64), String> {
     permit.check()?;
     let dialling = async {
@@ -95,10 +96,10 @@ async fn dial(link: &Link, permit: &Permit, hello: Hello) -> Result<(Wire, u64),
         match wire.reader.next().await?.hello {
             Some(Hello { run, refusal, .. }) if refusal.is_empty() => Ok((wire, run)),
             Some(Hello { refusal, .. }) => Err(refusal),
-            None => Err("the other end does not speak the link's protocol".into()),
+            None => Err("the other end does not speak the link protocol".into()),
         }
     };
-    timeout(DIALLING_MAX, dialling).await.map_err(|_| format!("no answer within {DIALLING_MAX:?}"))?
+    timeout(DIAL_TIMEOUT, dialling).await.map_err(|_| format!("no answer within {DIAL_TIMEOUT:?}"))?
 }
 
 async fn connect(link: &Link) -> Result<Wire, String> {
@@ -107,7 +108,8 @@ async fn connect(link: &Link) -> Result<Wire, String> {
     let unreachable = |error: std::io::Error| format!("{host}:{port} cannot be reached: {error}");
     let stream = TcpStream::connect((host, port)).await.map_err(unreachable)?;
     stream.set_nodelay(true).map_err(unreachable)?;
-    // The kernel goes on sending its backlog after the link is removed or narrowed, so that must be small.
+    // The kernel keeps sending buffered data after a link is removed or restricted, so keep that buffer
+    // small.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 * 1024);
     let stream: Box<dyn Stream> = match &link.tls {
@@ -131,12 +133,12 @@ async fn connect(link: &Link) -> Result<Wire, String> {
     Ok(Wire::new(socket, progress))
 }
 
-/// Why the door did not let the link in, in its own words if it has some.
+/// Describes a failed WebSocket handshake, using the remote gateway's error message if there is one.
 fn refusal(error: &SocketError) -> String {
-    let SocketError::Http(answer) = error else { return format!("no WebSocket there: {error}") };
+    let SocketError::Http(answer) = error else { return format!("WebSocket handshake failed: {error}") };
     let body = answer.body().as_deref().and_then(|body| serde_json::from_slice::<ErrorBody>(body).ok());
     match body {
         Some(body) => format!("refused: {}", body.error.message),
-        None => format!("refused: the door answered with status {}", answer.status()),
+        None => format!("refused: the remote gateway responded with status {}", answer.status()),
     }
 }

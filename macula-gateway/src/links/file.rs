@@ -1,7 +1,7 @@
-//! The file that `gateway.links_file` names: a table for each link that this node dials.
+//! Parses `gateway.links_file`, which has one TOML table for each link that this node dials.
 //!
-//! Errors go to the log and to viewers of the node's health, and people type passwords into the wrong places. So an error names its line,
-//! and quotes only text that cannot be a password.
+//! Errors appear in logs and health reports, and users sometimes put passwords in the wrong field. Errors
+//! therefore give a line number and only quote text that cannot be a password.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -19,11 +19,11 @@ use toml::de::{DeTable, DeValue};
 
 use super::accept::NAMES_MAX;
 use super::calls::Procedures;
-use super::end::Passing;
+use super::endpoint::LinkScope;
 use super::frame::Hello;
 use super::tls;
 
-/// Links of a file.
+/// Maximum number of links in the file.
 const LINKS_MAX: usize = 64;
 
 /// Maximum size of the links file and of a password file.
@@ -36,22 +36,22 @@ pub(super) struct Link {
     pub(super) host: String,
     pub(super) port: u16,
     pub(super) tls: Option<Arc<ClientConfig>>,
-    /// The user's name and password there; `None`: nobody in particular.
+    /// User name and password on the remote gateway; `None` for anonymous access.
     pub(super) login: Option<(String, String)>,
     pub(super) realm: Realm,
     realm_there: String,
-    pub(super) passing: Passing,
-    /// The files that it needs.
+    pub(super) scope: LinkScope,
+    /// The password and certificate files that the link refers to.
     pub(super) files: Vec<PathBuf>,
-    /// All that it is made of: as long as that is the same, so is the link.
-    made_of: Vec<String>,
+    /// All settings and file contents, for detecting changes.
+    fingerprint: Vec<String>,
 }
 
 fn names(each: Rule) -> Kind {
     Kind::List { each, items_min: 0, items_max: NAMES_MAX }
 }
 
-/// What a link may have, in the order of the manual.
+/// Returns the keys of a link, in the order of the manual.
 fn keys() -> [(&'static str, Kind); 12] {
     [
         ("url", Kind::Text(URL)),
@@ -70,8 +70,8 @@ fn keys() -> [(&'static str, Kind); 12] {
 }
 
 const URL: Rule = Rule {
-    expects: "the address of a port that `gateway.http` or `gateway.http_tls` opens there, as in `https://garden.example.org:8443`",
-    check: |text| match place(text) {
+    expects: "the address of a port that the remote node opens with `gateway.http` or `gateway.http_tls`, such as `https://garden.example.org:8443`",
+    check: |text| match parse_url(text) {
         Some(_) => Ok(()),
         None if text.contains('@') => Err("user and password belong in `user` and `password_file`".into()),
         None => Err("it must have a scheme, a host and a port from 1 to 65535, and no path".into()),
@@ -79,7 +79,7 @@ const URL: Rule = Rule {
 };
 
 const USER: Rule = Rule {
-    expects: "the name of a user there, without a colon",
+    expects: "a user name on the remote gateway, without a colon",
     check: |text| {
         if text.is_empty() || text.contains(':') {
             Err("the password belongs in `password_file`".into())
@@ -105,12 +105,12 @@ const PROCEDURE: Rule = Rule {
 };
 
 const PREFIX: Rule = Rule {
-    expects: "the beginning of topics, as in `garden`",
+    expects: "a topic prefix, such as `garden`",
     check: |text| text.parse::<Name>().map(drop).map_err(|error| error.to_string()),
 };
 
-/// Host, port, and whether it is encrypted.
-fn place(url: &str) -> Option<(String, u16, bool)> {
+/// Parses a URL into its host, its port and whether it uses TLS.
+fn parse_url(url: &str) -> Option<(String, u16, bool)> {
     let (scheme, rest) = url.split_once("://")?;
     let is_encrypted = match scheme {
         "https" | "wss" => true,
@@ -130,31 +130,32 @@ fn place(url: &str) -> Option<(String, u16, bool)> {
     is_host.then(|| (host.into(), port, is_encrypted))
 }
 
-/// Whether a text may hold `user:password`, a URL, or further lines of the file after a missing quote.
+/// Returns whether `text` may contain `user:password`, a URL, or later lines of the file after a missing
+/// quote.
 fn may_hold_password(text: &str) -> bool {
     text.contains([':', '@', '=', '\n'])
 }
 
-/// Whether the value of `password_file` is evidently a path, and not the password itself.
+/// Returns whether the value of `password_file` is clearly a path rather than the password itself.
 fn is_evidently_a_path(written: &str, path: &Path) -> bool {
     let has_directory = written.contains('/') && path.parent().is_some_and(Path::is_dir);
     let ending = written.rsplit(['.', '-', '_']).next().unwrap_or_default();
     path.exists() || has_directory || ["password", "passwd", "pass", "pw", "secret", "txt"].contains(&ending)
 }
 
-/// The links of a file, or what is wrong with it, with the line.
+/// Reads and parses a links file. Parse errors include the line number.
 pub(super) fn read(path: &Path, here: &Realm) -> Result<Vec<Link>, String> {
     parse(&text_of(path)?, path, here)
 }
 
-/// The same of the file's text.
+/// Parses the contents of the links file at `path`.
 pub(super) fn parse(text: &str, path: &Path, here: &Realm) -> Result<Vec<Link>, String> {
     let line = |at: usize| 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
     let failed = |at: usize, why: &str| format!("{}:{}: {why}", path.display(), line(at));
     let table = DeTable::parse(text);
     let table = table.map_err(|error| failed(error.span().map_or(0, |span| span.start), error.message()))?;
     if table.get_ref().len() > LINKS_MAX {
-        return Err(failed(0, &format!("there may be {LINKS_MAX} links")));
+        return Err(failed(0, &format!("at most {LINKS_MAX} links are allowed")));
     }
     let mut links = Vec::new();
     for (name, content) in table.get_ref() {
@@ -191,7 +192,7 @@ fn text_of(path: &Path) -> Result<String, String> {
     decoded(&bytes).map(Cow::into_owned).map_err(|error| failed(&error))
 }
 
-/// A key that there is, and its value if that keeps the rule.
+/// Validates one key and its value.
 fn field(key: &str, value: &Spanned<DeValue<'_>>) -> Result<(&'static str, Value), String> {
     let Some((key, kind)) = keys().into_iter().find(|(known, _)| *known == key) else {
         let known: Vec<&str> = keys().iter().map(|(key, _)| *key).collect();
@@ -209,7 +210,7 @@ fn field(key: &str, value: &Spanned<DeValue<'_>>) -> Result<(&'static str, Value
     };
     let raw = raw.ok_or_else(|| format!("`{key}`: expected {}", kind.rule()))?;
     kind.read(&raw).map(|value| (key, value)).map_err(|rule| match (key, &raw) {
-        // Their rules quote nothing.
+        // The validation errors of these keys never quote the value.
         ("url" | "user" | "password_file", _) => format!("`{key}`: {rule}"),
         (_, Raw::Text(text)) if !may_hold_password(text) => format!("`{key}` is {raw}: {rule}"),
         (_, Raw::List(items)) if !items.iter().any(|item| may_hold_password(item)) => {
@@ -226,7 +227,7 @@ impl Values {
         if let Some(Value::Text(text)) = self.0.get(key) { Some(text) } else { None }
     }
 
-    /// The items of a list, which keep its rule.
+    /// Returns the items of a list, which were validated when it was read.
     fn all<T: std::str::FromStr>(&self, key: &str) -> Vec<T> {
         let Some(Value::List(items)) = self.0.get(key) else { return Vec::new() };
         items.iter().filter_map(|item| item.parse().ok()).collect()
@@ -251,7 +252,7 @@ impl Values {
         Ok(Some(path))
     }
 
-    /// A prefix with the dot behind it.
+    /// Returns a prefix with its trailing dot, or an empty string.
     fn prefix(&self, key: &str) -> String {
         self.text(key).map(|prefix| format!("{prefix}.")).unwrap_or_default()
     }
@@ -269,7 +270,7 @@ fn read_password(path: &Path) -> Result<String, String> {
 impl Link {
     fn new(name: &str, values: Values, file: &Path, here: &Realm) -> Result<Self, String> {
         let url = values.text("url").ok_or("`url` is missing")?;
-        let (host, port, is_encrypted) = place(url).ok_or("`url` is none")?;
+        let (host, port, is_encrypted) = parse_url(url).ok_or("`url` is invalid")?;
         match (values.text("certificate_file"), is_encrypted) {
             (Some(_), false) => {
                 return Err("`certificate_file` has no effect without TLS: begin `url` with https://, or remove the key".into());
@@ -296,7 +297,7 @@ impl Link {
         let login = match (values.text("user"), password) {
             (None, None) => None,
             (Some(user), Some(password)) => Some((user.to_owned(), password)),
-            _ => return Err("`user` and `password_file` belong together".into()),
+            _ => return Err("`user` and `password_file` must be set together".into()),
         };
         let prefix_here = values.prefix("prefix");
         let prefix_there = values.prefix("prefix_there");
@@ -309,29 +310,29 @@ impl Link {
         let procedures = Procedures { used: used.collect::<Result<_, _>>()?, open: offered.collect() };
         let sent = values.all("send");
         let received = values.all("receive");
-        let made_of = vec![format!("{:?}", values.0), format!("{login:?}"), format!("{certificates:?}")];
-        let passing = Passing { sent, received, prefix_here, prefix_there, procedures };
+        let fingerprint = vec![format!("{:?}", values.0), format!("{login:?}"), format!("{certificates:?}")];
+        let scope = LinkScope { sent, received, prefix_here, prefix_there, procedures };
         let realm = values.text("realm").and_then(|realm| realm.parse().ok()).unwrap_or_else(|| here.clone());
         let realm_there = values.text("realm_there").unwrap_or_default().to_owned();
-        Ok(Self { name: name.into(), host, port, tls, login, realm, realm_there, passing, files, made_of })
+        Ok(Self { name: name.into(), host, port, tls, login, realm, realm_there, scope, files, fingerprint })
     }
 
-    /// Whether nothing has changed.
+    /// Returns whether both links have the same configuration.
     pub(super) fn is(&self, other: &Self) -> bool {
-        (&self.name, &self.realm, &self.made_of) == (&other.name, &other.realm, &other.made_of)
+        (&self.name, &self.realm, &self.fingerprint) == (&other.name, &other.realm, &other.fingerprint)
     }
 
-    /// The path of the other end, for its WebSocket.
+    /// Returns the WebSocket URL of the remote gateway.
     pub(super) fn url(&self) -> String {
         let scheme = if self.tls.is_some() { "wss" } else { "ws" };
         let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
         format!("{scheme}://{host}:{}/v1/link", self.port)
     }
 
-    /// What it says first.
+    /// Builds the hello that opens a connection.
     pub(super) fn hello(&self, run: u64) -> Hello {
-        let Passing { sent, received, prefix_there, procedures: Procedures { used, open }, .. } =
-            &self.passing;
+        let LinkScope { sent, received, prefix_there, procedures: Procedures { used, open }, .. } =
+            &self.scope;
         Hello {
             run,
             refusal: String::new(),
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_a_table() {
+    fn table_parses_into_link() {
         let text = "\u{feff}[garden]\r\nurl = \"http://[::1]:8081/\"\r\nuser = \"house\"\r\npassword_file = \"password\"\r\n\
                     send = [\"home.*\"]\r\nreceive = \"#\"\r\nprefix = \"garden\"\r\nprefix_there = \"house\"\r\ncall = [\"pump.start\"]\r\n";
         let links = links(text).unwrap();
@@ -366,12 +367,12 @@ mod tests {
         assert_eq!(link.login, Some(("house".into(), "secret".into())));
         let hello = link.hello(7);
         assert_eq!((hello.sends, hello.receives), (vec!["house.home.*".into()], vec!["#".into()]));
-        let here: Vec<String> = link.passing.procedures.used.keys().map(Name::to_string).collect();
+        let here: Vec<String> = link.scope.procedures.used.keys().map(Name::to_string).collect();
         assert_eq!((here, hello.calls), (vec!["garden.pump.start".into()], vec!["pump.start".into()]));
     }
 
     #[test]
-    fn mistakes_are_named_with_their_line() {
+    fn errors_include_line_numbers() {
         let url = "url = \"http://127.0.0.1:1\"";
         for (text, expected) in [
             (
@@ -381,7 +382,7 @@ mod tests {
             (format!("[a]\n{url}\nsent = 1"), "links.toml:3: unknown key `sent`: a link may have url, user"),
             (
                 format!("[a]\n{url}\nuser = \"x\""),
-                "links.toml:1: [a]: `user` and `password_file` belong together",
+                "links.toml:1: [a]: `user` and `password_file` must be set together",
             ),
             ("\n[a]\nsend = \"a\"".into(), "links.toml:2: [a]: `url` is missing"),
             ("[a]\nurl = \"garden\"".into(), "links.toml:2: `url`: expected the address of a port"),
@@ -437,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_file_is_read_as_editors_save_it() {
+    fn password_file_accepts_common_editor_encodings() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("password");
         let utf16: Vec<u8> = "\u{feff}Zoë 1\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();

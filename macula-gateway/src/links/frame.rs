@@ -1,5 +1,6 @@
-//! What the two ends of a link tell each other: each message of their WebSocket is a [`Frame`] in Protocol Buffers. Fields are added as the
-//! protocol grows, and unknown ones are skipped.
+//! The link protocol. Each WebSocket message is a [`Frame`] encoded as Protocol Buffers.
+//!
+//! Unknown fields are skipped, so that later versions can add fields.
 
 use std::collections::BTreeMap;
 
@@ -7,67 +8,70 @@ use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{DecodeError, Message as _};
 
-/// Most fields of a frame, with those of its hello, messages, calls and answers. A field of 2 bytes may take some 300 in memory. The fullest
-/// frame that a node sends, 511 messages with all the headers that they may have, has a third of this.
+/// Maximum number of fields in a frame, including those of its hello, messages, calls and replies.
+///
+/// A 2-byte field can take about 300 bytes once decoded. The largest frame that a node sends (511 messages
+/// with the maximum number of headers) uses a third of this limit.
 const FIELDS_MAX: usize = 65_536;
 
-/// The fields of a [`Frame`] that are messages themselves.
+/// Tags of the [`Frame`] fields that are nested messages.
 const PARTS: [u32; 4] = [1, 2, 5, 6];
 
-/// Whatever there is to say at the moment; most fields are empty.
+/// A batch of everything that is ready to send. Most fields are usually empty.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Frame {
-    /// What both ends say first.
+    /// Sent by both ends in their first frame.
     #[prost(message, optional, tag = "1")]
     pub(super) hello: Option<Hello>,
-    /// In the order in which they were published.
+    /// Messages in publication order.
     #[prost(message, repeated, tag = "2")]
-    pub(super) messages: Vec<Passed>,
-    /// Numbers of messages that have reached all who want them.
+    pub(super) messages: Vec<LinkMessage>,
+    /// Numbers of the messages that reached all subscribers.
     #[prost(uint64, repeated, tag = "3")]
     pub(super) taken: Vec<u64>,
-    /// Numbers of messages that somebody who wants them did not get.
+    /// Numbers of the messages that at least one subscriber missed.
     #[prost(uint64, repeated, tag = "4")]
     pub(super) missed: Vec<u64>,
     #[prost(message, repeated, tag = "5")]
-    pub(super) calls: Vec<Called>,
+    pub(super) calls: Vec<LinkCall>,
     #[prost(message, repeated, tag = "6")]
-    pub(super) answers: Vec<Answered>,
-    /// Numbers of calls whose callers do not wait any more.
+    pub(super) answers: Vec<LinkReply>,
+    /// Numbers of the calls that were cancelled.
     #[prost(uint64, repeated, tag = "7")]
     pub(super) cancelled: Vec<u64>,
 }
 
-/// Who dials says all of this; who lets it in answers with `run` or `refusal`.
+/// The link handshake. The dialling side states what it needs, and the accepting side replies with `run` or
+/// `refusal`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Hello {
-    /// Names the count of this end's messages: it goes on from connection to connection, and ends with the process.
+    /// Id of the sender's message numbering. It persists across reconnections but not restarts.
     #[prost(uint64, tag = "1")]
     pub(super) run: u64,
-    /// Why there is no link.
+    /// Reason for refusing or closing the link.
     #[prost(string, tag = "2")]
     pub(super) refusal: String,
-    /// The realm there that is joined; empty: the door's first one.
+    /// Realm to join on the accepting side; empty for its default realm.
     #[prost(string, tag = "3")]
     pub(super) realm: String,
-    /// Patterns of the messages that are to come from there.
+    /// Patterns that the dialling side wants to receive.
     #[prost(string, repeated, tag = "4")]
     pub(super) receives: Vec<String>,
-    /// Patterns of the messages that will come.
+    /// Patterns that the dialling side will send.
     #[prost(string, repeated, tag = "5")]
     pub(super) sends: Vec<String>,
-    /// Procedures that it answers.
+    /// Procedures that the dialling side provides.
     #[prost(string, repeated, tag = "6")]
     pub(super) offers: Vec<String>,
-    /// Procedures that it will call.
+    /// Procedures that the dialling side will call.
     #[prost(string, repeated, tag = "7")]
     pub(super) calls: Vec<String>,
 }
 
-/// A message of one mesh for the other.
+/// A message forwarded over a link.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Passed {
-    /// Counts from 1 on in each [run](Hello::run).
+pub(super) struct LinkMessage {
+    /// Sequence number, starting at 1 in each [run](Hello::run).
     #[prost(uint64, tag = "1")]
     pub(super) number: u64,
     #[prost(string, tag = "2")]
@@ -76,19 +80,19 @@ pub(super) struct Passed {
     pub(super) payload: Bytes,
     #[prost(string, tag = "4")]
     pub(super) content_type: String,
-    /// With the message's id, and where it has been.
+    /// Headers, including the message id and the path.
     #[prost(message, repeated, tag = "5")]
     pub(super) headers: Vec<Header>,
-    /// Its publisher waits until all who want it have it.
+    /// Whether the publisher waits for all subscribers to acknowledge.
     #[prost(bool, tag = "6")]
     pub(super) is_awaited: bool,
-    /// It is the last value of its topic.
+    /// Whether the message is retained.
     #[prost(bool, tag = "7")]
     pub(super) is_retained: bool,
-    /// The same, and it was looked up: it may be older than what the other mesh has.
+    /// Whether this retained value came from a lookup, and so may be older than the other mesh's value.
     #[prost(bool, tag = "8")]
     pub(super) is_value: bool,
-    /// The topic has no value any more.
+    /// Whether the topic's retained value was cleared.
     #[prost(bool, tag = "9")]
     pub(super) is_cleared: bool,
 }
@@ -101,9 +105,9 @@ pub(super) struct Header {
     pub(super) value: Bytes,
 }
 
-/// A call of one mesh that the other is to answer.
+/// A call forwarded over a link.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Called {
+pub(super) struct LinkCall {
     #[prost(uint64, tag = "1")]
     pub(super) number: u64,
     #[prost(string, tag = "2")]
@@ -112,16 +116,16 @@ pub(super) struct Called {
     pub(super) payload: Bytes,
     #[prost(string, tag = "4")]
     pub(super) content_type: String,
-    /// With where it has been.
+    /// Headers, including the path.
     #[prost(btree_map = "string, string", tag = "5")]
     pub(super) headers: BTreeMap<String, String>,
-    /// How much longer its caller waits.
+    /// Time remaining until the caller's deadline.
     #[prost(uint64, tag = "6")]
     pub(super) timeout_ms: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Answered {
+pub(super) struct LinkReply {
     #[prost(uint64, tag = "1")]
     pub(super) number: u64,
     #[prost(bytes = "bytes", tag = "2")]
@@ -130,22 +134,22 @@ pub(super) struct Answered {
     pub(super) content_type: String,
     #[prost(btree_map = "string, string", tag = "4")]
     pub(super) headers: BTreeMap<String, String>,
-    /// There is no answer, for this reason.
+    /// Set if the call failed.
     #[prost(message, optional, tag = "5")]
-    pub(super) failure: Option<Failed>,
+    pub(super) failure: Option<LinkFailure>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Failed {
+pub(super) struct LinkFailure {
     #[prost(string, tag = "1")]
     pub(super) text: String,
-    /// The application's own number; 0: none.
+    /// Application error code, or 0 if there is none.
     #[prost(uint32, tag = "2")]
     pub(super) code: u32,
 }
 
 impl Frame {
-    /// Reads what the other end sent, or says what is wrong with it. Fields are counted before memory is taken for them.
+    /// Decodes a frame. Fields are counted first, to bound the allocation.
     pub(super) fn read(bytes: Bytes) -> Result<Self, String> {
         let fields = count_fields(&bytes, &PARTS).map_err(|error| error.to_string())?;
         if fields > FIELDS_MAX {
@@ -154,17 +158,17 @@ impl Frame {
         Self::decode(bytes).map_err(|error| error.to_string())
     }
 
-    /// Whether there is something to say.
+    /// Returns whether there is nothing to send.
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// That there is no link, or none any more, for this reason.
+    /// Returns a frame that refuses or closes the link.
     pub(super) fn refusal(why: &str) -> Self {
         Self { hello: Some(Hello { refusal: why.into(), ..Hello::default() }), ..Self::default() }
     }
 
-    /// Adds what there is to say about calls.
+    /// Appends the calls, replies and cancellations of another frame.
     pub(super) fn add(&mut self, Self { calls, answers, cancelled, .. }: Self) {
         self.calls.extend(calls);
         self.answers.extend(answers);
@@ -172,7 +176,7 @@ impl Frame {
     }
 }
 
-/// Counts the fields of a message, and those of its fields with the tags `nested`.
+/// Counts the fields of a message, descending one level into the fields whose tags are in `nested`.
 fn count_fields(mut message: &[u8], nested: &[u32]) -> Result<usize, DecodeError> {
     let mut count = 0;
     while !message.is_empty() {
@@ -197,24 +201,32 @@ mod tests {
     }
 
     #[test]
-    fn the_fullest_frame_of_a_node_is_read() {
+    fn largest_valid_frame_is_decoded() {
         let headers = vec![Header { name: "a".into(), value: "b".into() }; 34];
-        let message =
-            Passed { number: 1, topic: "a".into(), payload: "b".into(), headers, ..Passed::default() };
+        let message = LinkMessage {
+            number: 1,
+            topic: "a".into(),
+            payload: "b".into(),
+            headers,
+            ..LinkMessage::default()
+        };
         let frame = Frame { messages: vec![message; 511], taken: (0..100_000).collect(), ..Frame::default() };
         assert_eq!(read(&frame), Ok(frame));
     }
 
     #[test]
-    fn too_many_fields_are_refused_wherever_they_are() {
+    fn field_limit_covers_nested_messages() {
         let headers = vec![Header::default(); FIELDS_MAX];
         let named: BTreeMap<_, _> = (0..FIELDS_MAX).map(|n| (n.to_string(), String::new())).collect();
         let hello = Hello { sends: vec![String::new(); FIELDS_MAX], ..Hello::default() };
         for frame in [
-            Frame { messages: vec![Passed::default(); FIELDS_MAX + 1], ..Frame::default() },
-            Frame { messages: vec![Passed { headers, ..Passed::default() }], ..Frame::default() },
-            Frame { calls: vec![Called { headers: named.clone(), ..Called::default() }], ..Frame::default() },
-            Frame { answers: vec![Answered { headers: named, ..Answered::default() }], ..Frame::default() },
+            Frame { messages: vec![LinkMessage::default(); FIELDS_MAX + 1], ..Frame::default() },
+            Frame { messages: vec![LinkMessage { headers, ..LinkMessage::default() }], ..Frame::default() },
+            Frame {
+                calls: vec![LinkCall { headers: named.clone(), ..LinkCall::default() }],
+                ..Frame::default()
+            },
+            Frame { answers: vec![LinkReply { headers: named, ..LinkReply::default() }], ..Frame::default() },
             Frame { hello: Some(hello), ..Frame::default() },
         ] {
             assert!(read(&frame).is_err_and(|why| why.contains("65537 fields")));

@@ -1,4 +1,4 @@
-//! The decoders of links, as fuzzing calls them.
+//! Fuzz targets for link frames and the links file.
 
 use bytes::Bytes;
 use macula::Realm;
@@ -10,7 +10,7 @@ use super::path::Path;
 use crate::fuzzing::Decoders;
 
 impl Decoders {
-    /// What the other end of a link sends is the same after it is written and read again.
+    /// Decodes a frame, and checks that it and its paths survive a round trip.
     pub fn link_frame(input: &[u8]) -> bool {
         let Ok(frame) = Frame::read(Bytes::copy_from_slice(input)) else { return false };
         for header in frame.messages.iter().flat_map(|message| &message.headers) {
@@ -21,7 +21,7 @@ impl Decoders {
         true
     }
 
-    /// The file of links. A text that may name another file is left out, so that nothing is read from the disk.
+    /// Parses a links file. Input that might refer to another file is skipped, to avoid disk access.
     pub fn links_file(text: &str) -> bool {
         let may_name_a_file = text.contains("_file") || text.contains('\\');
         !may_name_a_file && file::parse(text, "links.toml".as_ref(), &Realm::default()).is_ok()

@@ -10,8 +10,8 @@ use macula::{Error, Name, Node, Pattern, Payload, Publish, Realm};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-use super::frame::Passed;
-use super::path::{self, Home, Path};
+use super::frame::LinkMessage;
+use super::path::{self, LocalMarks, Path};
 use super::status::Status;
 use crate::publish::{PublishFailure, send};
 
@@ -25,7 +25,7 @@ pub(super) type Outcome = (u64, bool);
 pub(super) struct Inbox {
     node: Node,
     realm: Realm,
-    home: Home,
+    home: LocalMarks,
     /// What may come, as it is called there.
     patterns: Vec<Pattern>,
     /// Goes in front of topics here.
@@ -52,7 +52,7 @@ impl Inbox {
         Self {
             node: node.clone(),
             realm: realm.clone(),
-            home: Home::new(node, realm),
+            home: LocalMarks::new(node, realm),
             patterns,
             prefix: prefix.into(),
             run: 0,
@@ -77,7 +77,7 @@ impl Inbox {
     }
 
     /// Publishes a message. Returns what became of it, if that is known at once. `came` is told where it has been.
-    pub(super) fn take(&mut self, passed: Passed, came: impl FnOnce(&Path)) -> Option<Outcome> {
+    pub(super) fn take(&mut self, passed: LinkMessage, came: impl FnOnce(&Path)) -> Option<Outcome> {
         let number = passed.number;
         if number <= self.last {
             // It was sent again.
@@ -161,8 +161,14 @@ impl Inbox {
 }
 
 /// Returns whether all who want it have it, as far as its publisher cares.
-async fn publish(node: &Node, realm: Realm, topic: Name, passed: Passed) -> Result<bool, PublishFailure> {
-    let Passed { payload, content_type, headers, is_awaited, is_retained, is_value, is_cleared, .. } = passed;
+async fn publish(
+    node: &Node,
+    realm: Realm,
+    topic: Name,
+    passed: LinkMessage,
+) -> Result<bool, PublishFailure> {
+    let LinkMessage { payload, content_type, headers, is_awaited, is_retained, is_value, is_cleared, .. } =
+        passed;
     // The frame that it came in may be much larger.
     let payload = Payload::new(Bytes::copy_from_slice(&payload)).content_type(&content_type);
     let payload =

@@ -1,19 +1,20 @@
-//! Links: two meshes as one, as far as their owners want it.
+//! Links, which forward selected topics and procedures between two meshes.
 //!
 //! ```text
-//!   this mesh                                                                                      the other mesh
-//!   feed ──► outbox ──┐                                                                        ┌──► inbox ──► publish
-//!                     ├─ end ── wire ◄── frames over a WebSocket ──► wire ── end ──────────────┤
-//!   publish ◄── inbox ┘   dial: keeps it up                accept: what may this user do?      └──► outbox ◄── feed
+//!   local mesh                                                       remote mesh
+//!   feed ──► outbox ──┐                                         ┌──► inbox ──► publish
+//!                     ├─ endpoint ◄── WebSocket ──► endpoint ───┤
+//!   publish ◄── inbox ┘   (dial)                    (accept)    └─── outbox ◄── feed
 //! ```
 //!
-//! Who dials is a client of the other mesh. Both ends do the same: `outbox` has what is published here, `inbox` publishes what comes, `calls`
-//! are answered where they are not made. `path` knows where a message has been, so that nothing goes round in circles.
+//! The dialling side is a client of the other mesh. Once connected, both ends behave alike: `outbox` queues
+//! local messages, `inbox` publishes remote ones, and `calls` forwards calls. `path` records the nodes that a
+//! message has passed, to prevent loops.
 
 mod accept;
 mod calls;
 mod dial;
-mod end;
+mod endpoint;
 mod file;
 mod frame;
 #[cfg(feature = "testing")]
@@ -42,7 +43,7 @@ use self::accept::Accepted;
 use self::file::Link;
 use self::status::Status;
 use crate::hub::Hub;
-use crate::users::Stamp;
+use crate::users::FileStamp;
 
 /// All links of a gateway.
 #[derive(Default)]
@@ -53,63 +54,67 @@ pub(crate) struct Links {
 
 #[derive(Default)]
 struct Dialled {
-    links: BTreeMap<String, Kept>,
-    /// Of the files when they were last read.
-    stamps: Vec<Stamp>,
-    /// What is wrong with the file.
+    links: BTreeMap<String, DialledLink>,
+    /// Stamps of the files when they were last read.
+    stamps: Vec<FileStamp>,
+    /// The error from the last read of the links file.
     trouble: Option<String>,
 }
 
-/// A link that is kept up until this is dropped.
-struct Kept {
+/// A link that stays connected until this is dropped.
+struct DialledLink {
     link: Link,
     status: Arc<Status>,
     _task: JoinSet<()>,
 }
 
 impl Links {
-    /// How they fare: those that this node dials, and those that were dialled from elsewhere.
+    /// Returns the status of all dialled and accepted links.
     pub(crate) fn all(&self) -> Vec<MeshLink> {
         let dialled = self.dialled.lock();
-        let dialled = dialled.links.values().map(|kept| kept.status.info());
+        let dialled = dialled.links.values().map(|entry| entry.status.info());
         dialled.chain(self.accepted.all().iter().map(|status| status.info())).collect()
     }
 
-    /// Ends the links of a user that was removed.
+    /// Closes the accepted links of a removed user.
     pub(crate) fn end(&self, user: &str) {
         self.accepted.end(user);
     }
 
-    /// Adds their metrics.
+    /// Registers the metrics of all links.
     pub(crate) fn register(&self, registry: &mut Registry) {
         metrics::register(&self.all(), registry);
     }
 
-    /// What does not work, and what helps.
+    /// Returns a message and a fix for an invalid links file and for each dialled link that is down.
     pub(crate) fn troubles(&self) -> Vec<(String, String)> {
         let dialled = self.dialled.lock();
-        let file =
-            dialled.trouble.clone().map(|trouble| (trouble, "correct the file; it is read again".into()));
-        let down = dialled.links.values().filter_map(|kept| {
-            let MeshLink { name, with, trouble, .. } = kept.status.info();
+        let file = dialled
+            .trouble
+            .clone()
+            .map(|trouble| (trouble, "correct the file; it is reloaded automatically".into()));
+        let down = dialled.links.values().filter_map(|entry| {
+            let MeshLink { name, with, trouble, .. } = entry.status.info();
             let trouble = trouble?;
             Some((
                 format!("the link `{name}` to {with} is down: {trouble}"),
-                "`macula_ctl links` shows all".into(),
+                "run `macula_ctl links` for details".into(),
             ))
         });
         file.into_iter().chain(down).collect()
     }
 }
 
-/// Takes over what has changed in the file of the links. If it cannot be used, they go on as they were. Call it on the gateway's runtime.
-pub(crate) fn follow(hub: &Arc<Hub>) -> Result<(), String> {
+/// Applies changes to the links file. If the file is invalid, the current links keep running.
+///
+/// Must be called on the gateway's runtime.
+pub(crate) fn refresh(hub: &Arc<Hub>) -> Result<(), String> {
     let configured = hub.node.config().gateway.links_file.clone();
     let own = || Some(hub.node.data_dir()?.join("links.toml")).filter(|path| path.exists());
     let file = configured.or_else(own);
     let mut dialled = hub.links.dialled.lock();
-    let needed = dialled.links.values().flat_map(|kept| &kept.link.files);
-    let stamps: Vec<Stamp> = file.iter().chain(needed).map(|path| Stamp::of(path)).collect();
+    let needed = dialled.links.values().flat_map(|entry| &entry.link.files);
+    let stamps: Vec<FileStamp> = file.iter().chain(needed).map(|path| FileStamp::of(path)).collect();
     if stamps == dialled.stamps && dialled.trouble.is_none() {
         return Ok(());
     }
@@ -122,15 +127,16 @@ pub(crate) fn follow(hub: &Arc<Hub>) -> Result<(), String> {
             return Err(trouble);
         }
     };
-    (dialled.trouble, dialled.stamps) = (None, stamps);
-    let is_as_before = |kept: &Kept| links.iter().any(|link| link.is(&kept.link));
-    dialled.links.retain(|_, kept| is_as_before(kept));
+    dialled.trouble = None;
+    dialled.stamps = stamps;
+    let is_unchanged = |entry: &DialledLink| links.iter().any(|link| link.is(&entry.link));
+    dialled.links.retain(|_, entry| is_unchanged(entry));
     for link in links {
         dialled.links.entry(link.name.clone()).or_insert_with(|| {
             let status = Arc::new(Status::new(&link.name, link.url()));
             let mut task = JoinSet::new();
-            task.spawn(dial::keep(hub.clone(), link.clone(), status.clone()));
-            Kept { link, status, _task: task }
+            task.spawn(dial::maintain(hub.clone(), link.clone(), status.clone()));
+            DialledLink { link, status, _task: task }
         });
     }
     Ok(())

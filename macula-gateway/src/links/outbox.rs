@@ -13,7 +13,7 @@ use std::sync::Arc;
 use macula::{Error, Feed, FeedInterest, MESSAGE_ID, Message, Node, Pattern, Realm, SubscribeOptions};
 use tokio::task::JoinHandle;
 
-use super::frame::{Header, Passed};
+use super::frame::{Header, LinkMessage};
 use super::path::{self, Mark, Path};
 use super::permit::Permit;
 use super::status::Status;
@@ -145,7 +145,7 @@ impl Outbox {
     }
 
     /// The next messages for the other end. Waits while it has as many as it may have. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Vec<Passed> {
+    pub(super) async fn next(&mut self) -> Vec<LinkMessage> {
         if let Some(first) = self.again.take() {
             let again: Vec<(&u64, &Held)> = self.sent.range(first..).take(BATCH).collect();
             self.again = again.last().map(|(number, _)| **number + 1).filter(|next| *next <= self.last);
@@ -168,7 +168,7 @@ impl Outbox {
                 break;
             }
             let is_cleared = may_clear && self.has_no_value().await;
-            passed.extend(self.send_next().map(|next| Passed { is_cleared, ..next }));
+            passed.extend(self.send_next().map(|next| LinkMessage { is_cleared, ..next }));
         }
         self.status.sent(passed.len() as u64);
         self.note();
@@ -214,7 +214,7 @@ impl Outbox {
     }
 
     /// The message that has waited longest, unless it has been there or has taken too many links.
-    fn send_next(&mut self) -> Option<Passed> {
+    fn send_next(&mut self) -> Option<LinkMessage> {
         let held = self.waiting.pop_front()?;
         let bytes = held.message.payload.len();
         self.waiting_bytes -= bytes;
@@ -229,7 +229,7 @@ impl Outbox {
     }
 
     /// As the other end gets it.
-    fn passed(&self, number: u64, Held { message, is_awaited }: &Held, path: &Path) -> Passed {
+    fn passed(&self, number: u64, Held { message, is_awaited }: &Held, path: &Path) -> LinkMessage {
         let header = |name: &str, value| Header { name: name.into(), value };
         let others = message.headers.iter().filter(|(name, _)| *name != path::HEADER);
         let mut headers: Vec<Header> = others.map(|(name, value)| header(name, value.clone())).collect();
@@ -240,7 +240,7 @@ impl Outbox {
             let id = format!("{publisher}.{:x}.{:x}", message.epoch, message.sequence);
             headers.push(header(MESSAGE_ID, id.into()));
         }
-        Passed {
+        LinkMessage {
             number,
             topic: format!("{}{}", self.prefix, message.topic),
             payload: message.payload.clone(),

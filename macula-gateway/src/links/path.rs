@@ -1,6 +1,6 @@
-//! Where a message or call has been, so that it does not come back: a mark for each node that published it in a mesh.
+//! Loop detection. Messages and calls carry a mark for each node that published them in a mesh.
 //!
-//! Marks are hashes, so nobody learns who the nodes of another mesh are. Each mesh knows its own.
+//! Marks are hashes, so they do not reveal the node ids of another mesh. Each mesh can recognize its own.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -10,20 +10,20 @@ use macula::{Member, Node, NodeId, Realm};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
-/// The header that has it.
+/// The header that carries the path.
 pub(crate) const HEADER: &str = "macula-link";
 
-/// Links that a message may take one after the other.
+/// Maximum number of links that a message may cross.
 const LINKS_MAX: usize = 8;
 
-/// Marks that are remembered of nodes that are gone.
+/// Size at which the cache of marks, which includes departed nodes, is cleared.
 const MARKS_MAX: usize = 65_536;
 
-/// Stands for a node in a realm.
+/// A hash of a node id and a realm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Mark(u64);
 
-/// See the module.
+/// The marks that a message or call has collected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Path(Vec<Mark>);
 
@@ -41,14 +41,14 @@ impl fmt::Display for Mark {
 }
 
 impl Path {
-    /// That of a header. What is no mark is left out.
+    /// Parses a header value, ignoring invalid marks.
     pub(super) fn read(header: &[u8]) -> Self {
         let text = std::str::from_utf8(header).unwrap_or_default();
         let marks = text.split(' ').take(LINKS_MAX).filter_map(|mark| u64::from_str_radix(mark, 16).ok());
         Self(marks.map(Mark).collect())
     }
 
-    /// With another mark; `None` if it has taken as many links as it may.
+    /// Appends a mark. Returns `None` if the path would exceed [`LINKS_MAX`].
     pub(super) fn and(mut self, mark: Mark) -> Option<Self> {
         self.0.push(mark);
         (self.0.len() <= LINKS_MAX).then_some(self)
@@ -64,36 +64,36 @@ impl Path {
     }
 }
 
-/// The marks of this mesh, in one realm.
-pub(super) struct Home {
+/// The marks of the local mesh in one realm.
+pub(super) struct LocalMarks {
     node: Node,
     realm: Realm,
-    known: Mutex<Known>,
+    cache: Mutex<MarkCache>,
 }
 
 #[derive(Default)]
-struct Known {
+struct MarkCache {
     members: Option<Arc<[Member]>>,
     marks: HashSet<Mark>,
 }
 
-impl Home {
+impl LocalMarks {
     pub(super) fn new(node: &Node, realm: &Realm) -> Self {
-        Self { node: node.clone(), realm: realm.clone(), known: Mutex::default() }
+        Self { node: node.clone(), realm: realm.clone(), cache: Mutex::default() }
     }
 
-    /// Whether something has been here.
+    /// Returns whether `path` contains a node of the local mesh.
     pub(super) fn has_seen(&self, path: &Path) -> bool {
         let members = self.node.members();
-        let mut known = self.known.lock();
-        if !known.members.as_ref().is_some_and(|before| Arc::ptr_eq(before, &members)) {
-            if known.marks.len() > MARKS_MAX {
-                known.marks.clear();
+        let mut cache = self.cache.lock();
+        if !cache.members.as_ref().is_some_and(|before| Arc::ptr_eq(before, &members)) {
+            if cache.marks.len() > MARKS_MAX {
+                cache.marks.clear();
             }
-            known.marks.extend(members.iter().map(|member| Mark::of(&member.id(), &self.realm)));
-            known.members = Some(members);
+            cache.marks.extend(members.iter().map(|member| Mark::of(&member.id(), &self.realm)));
+            cache.members = Some(members);
         }
-        path.marks().iter().any(|mark| known.marks.contains(mark))
+        path.marks().iter().any(|mark| cache.marks.contains(mark))
     }
 }
 
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_a_short_header() {
+    fn path_round_trips_through_header() {
         let realm = Realm::default();
         let mark = |byte| Mark::of(&NodeId::from_bytes([byte; 32]), &realm);
         let path = Path::default().and(mark(1)).and_then(|path| path.and(mark(2))).unwrap();
@@ -110,7 +110,7 @@ mod tests {
         assert_ne!(
             mark(1),
             Mark::of(&NodeId::from_bytes([1; 32]), &"home".parse().unwrap()),
-            "another realm"
+            "marks depend on the realm"
         );
         for odd in [&b""[..], b"x", b"\xff", b" "] {
             assert_eq!(Path::read(odd), Path::default(), "{odd:?}");
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_ends_after_eight_links() {
+    fn path_is_limited_to_eight_links() {
         let mark = Mark::of(&NodeId::from_bytes([1; 32]), &Realm::default());
         let longest = (0..LINKS_MAX).try_fold(Path::default(), |path, _| path.and(mark)).unwrap();
         assert_eq!(Path::read(longest.header().as_bytes()), longest);

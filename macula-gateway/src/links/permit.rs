@@ -1,4 +1,4 @@
-//! [`Permit`]: the rights that a link needs. They are checked for every frame, so that a new policy applies at once.
+//! Authorization of links. Rights are checked for every frame, so that a new policy applies immediately.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -8,13 +8,13 @@ use macula::authorization::{Principal, Right};
 use macula::{Name, Node, Realm};
 
 use super::calls::Procedures;
-use super::end::Passing;
+use super::endpoint::LinkScope;
 
 /// The rights that one end of a link needs.
 pub(super) struct Permit {
     node: Node,
     realm: Realm,
-    passing: Passing,
+    scope: LinkScope,
     /// The user that the other end signed in as; `None` at the end that dials.
     user: Option<String>,
     /// The latest generation of the policy that is known to grant everything. Generation 0 has no policy.
@@ -22,17 +22,17 @@ pub(super) struct Permit {
 }
 
 impl Permit {
-    pub(super) fn new(node: &Node, realm: &Realm, passing: &Passing, user: Option<&str>) -> Self {
+    pub(super) fn new(node: &Node, realm: &Realm, scope: &LinkScope, user: Option<&str>) -> Self {
         Self {
             node: node.clone(),
             realm: realm.clone(),
-            passing: passing.clone(),
+            scope: scope.clone(),
             user: user.map(String::from),
             granted: AtomicU64::new(0),
         }
     }
 
-    /// Returns an error that names a missing right. This is cheap while the policy is unchanged and grants all of them.
+    /// Fails with a description of the first missing right. A success is cached until the policy changes.
     pub(super) fn check(&self) -> Result<(), String> {
         let generation = self.node.policy_generation();
         if self.granted.load(Relaxed) != generation {
@@ -53,9 +53,9 @@ impl Permit {
         .await
     }
 
-    /// Whether a message on this topic may be queued for the other end, even if the link lacks another right.
+    /// Returns whether a message on `topic` may be queued for the peer, even if the link lacks another right.
     pub(super) fn may_queue(&self, topic: &Name) -> bool {
-        let allows = |who| self.node.allows(&who, &self.realm, Right::Subscribe, topic.as_str());
+        let allows = |principal| self.node.allows(&principal, &self.realm, Right::Subscribe, topic.as_str());
         self.granted.load(Relaxed) == self.node.policy_generation()
             || allows(Principal::Node(self.node.node_id()))
                 && self.user.as_deref().is_none_or(|user| allows(Principal::User(user.into())))
@@ -63,13 +63,13 @@ impl Permit {
 
     fn check_user(&self) -> Result<(), String> {
         let Some(user) = self.user.as_deref() else { return Ok(()) };
-        let who = Principal::User(user.into());
-        let Passing { sent, received, procedures: Procedures { used, open }, .. } = &self.passing;
-        let asked = sent.iter().map(|pattern| (Right::Subscribe, pattern.as_str()));
-        let asked = asked.chain(received.iter().map(|pattern| (Right::Publish, pattern.as_str())));
-        let asked = asked.chain(used.keys().map(|procedure| (Right::Register, procedure.as_str())));
-        let mut asked = asked.chain(open.values().map(|procedure| (Right::Call, procedure.as_str())));
-        match asked.find(|(right, name)| !self.node.allows(&who, &self.realm, *right, name)) {
+        let principal = Principal::User(user.into());
+        let LinkScope { sent, received, procedures: Procedures { used, open }, .. } = &self.scope;
+        let required = sent.iter().map(|pattern| (Right::Subscribe, pattern.as_str()));
+        let required = required.chain(received.iter().map(|pattern| (Right::Publish, pattern.as_str())));
+        let required = required.chain(used.keys().map(|procedure| (Right::Register, procedure.as_str())));
+        let mut required = required.chain(open.values().map(|procedure| (Right::Call, procedure.as_str())));
+        match required.find(|(right, name)| !self.node.allows(&principal, &self.realm, *right, name)) {
             None => Ok(()),
             Some((right, name)) => {
                 Err(format!("the policy there does not allow the user `{user}` to {} `{name}`", right.key()))
@@ -77,11 +77,14 @@ impl Permit {
         }
     }
 
-    /// The node checks its own right to each message that it publishes and to each call, but not to messages that the link has queued.
+    /// Checks the node's right to subscribe. The node authorizes each publish and call itself, but not
+    /// messages that the link has already queued.
     fn check_node(&self) -> Result<(), String> {
-        let who = Principal::Node(self.node.node_id());
-        let mut sent = self.passing.sent.iter();
-        match sent.find(|pattern| !self.node.allows(&who, &self.realm, Right::Subscribe, pattern.as_str())) {
+        let principal = Principal::Node(self.node.node_id());
+        let mut sent = self.scope.sent.iter();
+        match sent
+            .find(|pattern| !self.node.allows(&principal, &self.realm, Right::Subscribe, pattern.as_str()))
+        {
             None => Ok(()),
             Some(pattern) => {
                 let place = if self.user.is_some() { "there" } else { "here" };

@@ -1,21 +1,21 @@
-//! How a link fares, for its operators.
+//! Link status and counters for operators.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Instant;
 
 use macula::MeshLink;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
-/// See the module.
+/// The connection state and counters of one link.
 pub(super) struct Status {
     name: String,
-    /// The door that it dials, or who dialled.
+    /// The dialled URL, or the address of the dialling side.
     with: String,
     state: Mutex<State>,
     sent: AtomicU64,
     received: AtomicU64,
     dropped: AtomicU64,
-    /// Dropped by the feed before that.
+    /// Messages that the feed dropped before they reached the outbox.
     lagged: AtomicU64,
     refused: AtomicU64,
     calls: AtomicU64,
@@ -24,12 +24,12 @@ pub(super) struct Status {
 
 struct State {
     since: Instant,
-    /// Why there is no connection; `None`: there is one.
+    /// The reason the link is down, or `None` while it is connected.
     trouble: Option<String>,
 }
 
 impl Status {
-    /// Not connected yet.
+    /// Creates the status of a link that has not connected yet.
     pub(super) fn new(name: &str, with: String) -> Self {
         let state = State { since: Instant::now(), trouble: Some("not connected yet".into()) };
         let [sent, received, dropped, lagged, refused, calls, waiting] = Default::default();
@@ -41,12 +41,12 @@ impl Status {
         &self.name
     }
 
-    /// There is a connection.
+    /// Marks the link as connected.
     pub(super) fn up(&self) {
         *self.state.lock() = State { since: Instant::now(), trouble: None };
     }
 
-    /// There is none, for this reason. Returns whether that is news.
+    /// Marks the link as down. Returns whether the reason has changed.
     pub(super) fn down(&self, trouble: &str) -> bool {
         let mut state = self.state.lock();
         if state.trouble.as_deref() == Some(trouble) {
@@ -69,12 +69,12 @@ impl Status {
         self.dropped.fetch_add(count, Relaxed);
     }
 
-    /// Something came that may not pass.
+    /// Counts a message or call that was not allowed to cross.
     pub(super) fn refused(&self) {
         self.refused.fetch_add(1, Relaxed);
     }
 
-    /// A call went or came.
+    /// Counts a call in either direction.
     pub(super) fn called(&self) {
         self.calls.fetch_add(1, Relaxed);
     }

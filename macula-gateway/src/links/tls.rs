@@ -1,4 +1,4 @@
-//! How a link verifies the other side: by the public key of a pinned certificate, or by a trusted CA.
+//! Server verification for links, by a pinned public key or a trusted CA.
 
 use std::io;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, Uni
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-/// Accepts a server that has a pinned key, whatever the names and dates of its current certificate are. Any other server needs a
-/// certificate for its name from one of the authorities.
+/// Accepts a server with a pinned key, regardless of its certificate's names and dates. Any other server
+/// needs a valid certificate from a trusted CA.
 #[derive(Debug)]
 struct Verifier {
     pinned: Vec<SubjectPublicKeyInfoDer<'static>>,
@@ -24,7 +24,8 @@ pub(super) fn config(certificates: &[CertificateDer<'static>]) -> Result<Arc<Cli
     for certificate in certificates {
         roots.add(certificate.clone())?;
     }
-    // A root of X.509 version 1 cannot be parsed like this, but it cannot be a server's certificate either.
+    // An X.509 version 1 root cannot be parsed here. It cannot be a server certificate either, so it needs no
+    // pin.
     let pinned = certificates.iter().filter_map(|certificate| public_key(certificate).ok()).collect();
     let provider = Arc::new(default_provider());
     let authorities = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
@@ -34,15 +35,15 @@ pub(super) fn config(certificates: &[CertificateDer<'static>]) -> Result<Arc<Cli
     Ok(Arc::new(config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))
 }
 
-/// Explains a failed handshake.
+/// Describes a failed TLS handshake.
 pub(super) fn failure(error: &io::Error) -> String {
     match error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) {
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-            "no TLS connection: the other side's certificate has neither a key nor an issuer from `certificate_file`; if its key \
+            "TLS handshake failed: the other side's certificate has neither a key nor an issuer from `certificate_file`; if its key \
              was replaced, copy its certificate again"
                 .into()
         }
-        _ => format!("no TLS connection: {error}"),
+        _ => format!("TLS handshake failed: {error}"),
     }
 }
 

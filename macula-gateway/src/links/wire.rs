@@ -1,4 +1,4 @@
-//! [`Wire`]: frames from and to the other end, whichever of the two dialled.
+//! Reads and writes link frames over a WebSocket.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
@@ -16,16 +16,16 @@ use super::frame::Frame;
 use crate::http::WebSocket;
 use crate::progress::Progress;
 
-/// Both ends say something at least this often.
+/// Interval at which both ends send a heartbeat.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
 
-/// After this time without a byte, the other end is gone.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// Time without any incoming byte after which the connection is considered lost.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// About the size of what is written at once: a frame ends with the message that exceeds it.
+/// Soft limit on a frame's payload bytes. The message that exceeds it is the last in its frame.
 const FRAME_BYTES: usize = 256 * 1024;
 
-/// A connection between two ends.
+/// One connection of a link.
 pub(super) struct Wire {
     pub(super) reader: Reader,
     pub(super) writer: Writer,
@@ -42,7 +42,7 @@ pub(super) struct Writer {
 }
 
 impl Wire {
-    /// Speaks over a WebSocket whose reads are recorded in `progress`.
+    /// Wraps a WebSocket whose reads are recorded in `progress`.
     pub(super) fn new(socket: WebSocket, progress: Progress) -> Self {
         let (sink, stream) = socket.split();
         Self {
@@ -53,44 +53,43 @@ impl Wire {
 }
 
 impl Reader {
-    /// What the other end says next, or why the connection is over. Cancel-safe.
+    /// Returns the next frame, or the reason the connection ended. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Frame, String> {
         let bytes = loop {
-            match self.progress.unless_idle(SILENCE_MAX, self.frames.next()).await {
+            match self.progress.unless_idle(IDLE_TIMEOUT, self.frames.next()).await {
                 Some(Some(Ok(Message::Binary(bytes)))) => break bytes,
                 Some(Some(Ok(_))) => {}
                 Some(Some(Err(error))) => return Err(error.to_string()),
                 Some(None) => return Err("the other end closed the connection".into()),
-                None => return Err(format!("the other end has been silent for {SILENCE_MAX:?}")),
+                None => return Err(format!("the other end has been silent for {IDLE_TIMEOUT:?}")),
             }
         };
-        Frame::read(bytes)
-            .map_err(|error| format!("the other end does not speak the link's protocol: {error}"))
+        Frame::read(bytes).map_err(|error| format!("the other end does not speak the link protocol: {error}"))
     }
 }
 
 impl Writer {
-    /// Whether all has left that was written.
+    /// Returns whether all written frames have been flushed.
     pub(super) const fn is_flushed(&self) -> bool {
         self.is_flushed
     }
 
-    /// Writes a part of what there is to say, and returns once that has left. Cancel-safe.
-    pub(super) async fn write(&mut self, said: &mut Frame) -> Result<(), String> {
-        poll_fn(|context| self.poll_write(said, context)).await.map_err(|error| error.to_string())
+    /// Moves up to one frame's worth out of `outgoing`, then writes and flushes it. Cancel-safe.
+    pub(super) async fn write(&mut self, outgoing: &mut Frame) -> Result<(), String> {
+        poll_fn(|context| self.poll_write(outgoing, context)).await.map_err(|error| error.to_string())
     }
 
-    /// Tells the other end why the connection ends, and returns that.
+    /// Sends the close reason to the peer and returns it.
     pub(super) async fn refuse(&mut self, why: String) -> String {
-        // It may be gone.
+        // Best effort, since the peer may have disconnected.
         let _ = timeout(LAST_WORDS, self.write(&mut Frame::refusal(&why))).await;
         why
     }
 
-    fn poll_write(&mut self, said: &mut Frame, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        if !said.is_empty() {
+    fn poll_write(&mut self, outgoing: &mut Frame, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        if !outgoing.is_empty() {
             ready!(self.frames.poll_ready_unpin(context))?;
-            let frame = Bytes::from(next_part(said).encode_to_vec());
+            let frame = Bytes::from(next_part(outgoing).encode_to_vec());
             self.frames.start_send_unpin(Message::Binary(frame))?;
             self.is_flushed = false;
         }
@@ -100,20 +99,20 @@ impl Writer {
     }
 }
 
-/// As much as is written at once.
-fn next_part(said: &mut Frame) -> Frame {
+/// Splits off the next frame to write.
+fn next_part(outgoing: &mut Frame) -> Frame {
     let mut room = FRAME_BYTES;
-    let messages = first(&mut said.messages, &mut room, |message| message.payload.len());
-    let calls = first(&mut said.calls, &mut room, |call| call.payload.len());
-    let answers = first(&mut said.answers, &mut room, |answer| answer.payload.len());
-    let hello = said.hello.take();
-    let cancelled = std::mem::take(&mut said.cancelled);
-    let taken = std::mem::take(&mut said.taken);
-    let missed = std::mem::take(&mut said.missed);
+    let messages = first(&mut outgoing.messages, &mut room, |message| message.payload.len());
+    let calls = first(&mut outgoing.calls, &mut room, |call| call.payload.len());
+    let answers = first(&mut outgoing.answers, &mut room, |answer| answer.payload.len());
+    let hello = outgoing.hello.take();
+    let cancelled = std::mem::take(&mut outgoing.cancelled);
+    let taken = std::mem::take(&mut outgoing.taken);
+    let missed = std::mem::take(&mut outgoing.missed);
     Frame { hello, messages, taken, missed, calls, answers, cancelled }
 }
 
-/// Takes the first ones, until there is no room left.
+/// Removes leading items until `room` is used up.
 fn first<T>(all: &mut Vec<T>, room: &mut usize, bytes: fn(&T) -> usize) -> Vec<T> {
     let mut count = 0;
     while *room > 0 && count < all.len() {
@@ -133,7 +132,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn part_of_a_frame_is_a_sign_of_life_and_silence_is_not() {
+    async fn partial_frame_resets_idle_timeout() {
         let (near, mut far) = duplex(1024);
         let progress = Progress::default();
         let socket = WebSocket::from_raw_socket(progress.watch(Box::new(near)), Role::Client, None).await;
@@ -143,15 +142,15 @@ mod tests {
         let message = [&[0x82, encoded.len() as u8][..], &encoded].concat();
         let (last, others) = message.split_last().unwrap();
         for byte in others {
-            progress.backdate(SILENCE_MAX * 2);
+            progress.backdate(IDLE_TIMEOUT * 2);
             far.write_all(&[*byte]).await.unwrap();
             assert!(reader.next().now_or_never().is_none());
-            assert!(progress.last_read().elapsed() < SILENCE_MAX);
+            assert!(progress.last_read().elapsed() < IDLE_TIMEOUT);
         }
         far.write_all(&[*last]).await.unwrap();
         assert_eq!(reader.next().await, Ok(frame));
 
-        progress.backdate(SILENCE_MAX);
+        progress.backdate(IDLE_TIMEOUT);
         assert_eq!(reader.next().await, Err("the other end has been silent for 20s".into()));
     }
 }

@@ -1,24 +1,24 @@
-//! Where clients come in: ports that follow the configuration.
+//! TCP listeners that track the configuration.
 //!
-//! A connection ends when one of these is cancelled, each by somebody else:
+//! The following cancellation tokens close listeners and connections:
 //!
 //! ```text
-//!   Hub::stop               the gateway closes
-//!     ├ Client::ended       an operator disconnects the client, or it would not get in any more
-//!     └ Open::stop          the port closes; whoever is in stays
-//!   Ports::ends             the configuration names the port no longer: whoever came in by it goes
-//!   Attachment::displaced   another connection has the session
-//!   Upgrades::end           the connection under a WebSocket is not served any more
+//!   Hub::stop               the gateway shuts down
+//!     ├ Client::ended       an operator disconnects the client, or its access is revoked
+//!     └ Listener::stop      the listener closes; established connections stay open
+//!   Ports::ends             the listener is removed from the configuration; its connections close
+//!   Attachment::displaced   another connection takes over the session
+//!   Upgrades::end           the HTTP connection under a WebSocket is no longer served
 //! ```
 
-mod door;
+mod kind;
 mod ports;
 
 pub(crate) use macula_http::{Line, Stream};
 
 pub(crate) use ports::Ports;
 
-/// A connection that a protocol is to serve.
+/// An accepted connection, ready for a protocol handler.
 pub(crate) struct Connection {
     pub(crate) stream: Box<dyn Stream>,
     pub(crate) line: Line,

@@ -1,4 +1,4 @@
-//! [`Ports`]: opened and closed as the configuration says.
+//! Opens, moves and closes listeners as the configuration changes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,48 +17,49 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::Connection;
-use super::door::Door;
+use super::kind::ListenerKind;
 use crate::GatewayError;
 use crate::hub::Hub;
 use crate::links;
 
-/// How often it is looked whether configuration, users or certificates have changed.
-const LOOK: Duration = Duration::from_secs(2);
+/// Interval between checks for changed configuration, users and certificates.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Connections that the system keeps until they are let in. After a break, all clients come at once.
+/// Accept backlog. It is large because all clients reconnect at once after an outage.
 const BACKLOG: u32 = 1_024;
 
-/// Connections that have not signed in, or are about to go, beside the clients that there may be.
-const FURTHER_MAX: usize = 1_000;
+/// Connections allowed beyond `gateway.clients_max`, for clients that are signing in or disconnecting.
+const EXTRA_CONNECTIONS_MAX: usize = 1_000;
 
-/// An open port.
-struct Open {
-    door: Door,
-    /// What the configuration said.
+/// A bound listener and its accept task.
+struct Listener {
+    kind: ListenerKind,
+    /// The configured address, whose port may be 0.
     wanted: SocketAddr,
     at: SocketAddr,
-    /// Lets nobody in any more.
+    /// Stops the accept task.
     stop: CancellationToken,
     accepting: JoinHandle<()>,
 }
 
-/// All ports of the gateway.
+/// All listeners of the gateway.
 pub(crate) struct Ports {
     hub: Arc<Hub>,
     places: Places,
     http_tls: Arc<Tls>,
     mqtt_tls: Arc<Tls>,
-    open: Mutex<Vec<Open>>,
-    /// Each ends the connections that came in through a [`Door`], whatever port that had then.
-    ends: Mutex<[CancellationToken; Door::ALL.len()]>,
-    /// What does not work, and what helps.
+    open: Mutex<Vec<Listener>>,
+    /// One token per [`ListenerKind`] that closes its connections, including those accepted at an earlier
+    /// address.
+    ends: Mutex<[CancellationToken; ListenerKind::ALL.len()]>,
+    /// Current problems, each as a message and a fix.
     troubles: Mutex<Vec<(String, String)>>,
-    /// Held while ports are opened and closed.
+    /// Held while listeners are opened and closed.
     changing: tokio::sync::Mutex<()>,
 }
 
 impl Ports {
-    /// Closed. Call it on the gateway's runtime.
+    /// Creates the set with no listener open. Must be called on the gateway's runtime.
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
         let places = places(&hub.node);
         let node = hub.node.clone();
@@ -69,70 +70,84 @@ impl Ports {
         };
         let http_tls = tls(&[b"http/1.1"]);
         let mqtt_tls = tls(&[]);
-        let (open, ends, troubles, changing) = Default::default();
-        Self { hub, places, http_tls, mqtt_tls, open, ends, troubles, changing }
+        Self {
+            hub,
+            places,
+            http_tls,
+            mqtt_tls,
+            open: Mutex::default(),
+            ends: Mutex::default(),
+            troubles: Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+        }
     }
 
-    /// Returns the connection limits that all ports share.
+    /// Returns the connection limits that all listeners share.
     pub(crate) const fn places(&self) -> &Places {
         &self.places
     }
 
-    /// The open ones.
+    /// Returns the open listeners, sorted by configuration key.
     pub(crate) fn open(&self) -> Vec<OpenDoor> {
         let open = self.open.lock();
         let mut doors: Vec<OpenDoor> =
-            open.iter().map(|open| OpenDoor::new(open.door.key(), open.at)).collect();
-        doors.sort_by_key(|door| door.key);
+            open.iter().map(|open| OpenDoor::new(open.kind.key(), open.at)).collect();
+        doors.sort_by_key(|kind| kind.key);
         doors
     }
 
-    /// What does not work, and what helps.
+    /// Returns the current problems, each as a message and a fix.
     pub(crate) fn troubles(&self) -> Vec<(String, String)> {
         self.troubles.lock().clone()
     }
 
-    /// Opens all that the configuration names, or says which one cannot be opened.
+    /// Opens all configured listeners, stopping at the first error.
     pub(crate) async fn start(&self) -> Result<(), GatewayError> {
         let config = self.hub.node.config();
         check_files(&config.gateway)?;
-        for door in Door::ALL {
-            self.adjust(door, door.wanted(&config.gateway)).await?;
+        for kind in ListenerKind::ALL {
+            self.adjust(kind, kind.wanted(&config.gateway)).await?;
         }
-        // What is wrong with their file is in the log, and in the node's health.
-        let _ = links::follow(&self.hub);
+        // Errors in the links file are logged and reported by the health check.
+        let _ = links::refresh(&self.hub);
         Ok(())
     }
 
-    /// Follows configuration, users and certificates until the gateway closes.
+    /// Periodically applies changes to the configuration, users and certificates until the gateway stops.
     pub(crate) async fn run(&self) {
-        let mut told = Vec::new();
-        while self.hub.stop.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
-            // It is in the log, and in the node's health.
-            let _ = self.follow().await;
+        let mut reported = Vec::new();
+        while self.hub.stop.run_until_cancelled(tokio::time::sleep(RELOAD_INTERVAL)).await.is_some() {
+            // Errors are logged and reported by the health check.
+            let _ = self.refresh().await;
             let now = self.troubles();
-            now.iter().filter(|trouble| !told.contains(*trouble)).for_each(|trouble| self.report(trouble));
-            told = now;
+            now.iter()
+                .filter(|trouble| !reported.contains(*trouble))
+                .for_each(|trouble| self.report(trouble));
+            reported = now;
         }
         for open in self.open.lock().drain(..) {
             open.stop.cancel();
         }
     }
 
-    /// Takes over what has changed, or says what does not work any more. That is tried again the next time.
-    pub(crate) async fn follow(&self) -> Result<(), String> {
+    /// Applies configuration changes, and returns the first new error. Failed changes are retried on the next
+    /// call.
+    pub(crate) async fn refresh(&self) -> Result<(), String> {
         let _one_at_a_time = self.changing.lock().await;
-        self.hub.follow_unless_deferred();
+        self.hub.refresh_unless_deferred();
         let config = self.hub.node.config();
-        let (max, of_one) = room(&self.hub.node);
+        let (max, of_one) = connection_limits(&self.hub.node);
         self.places.resize(max, of_one);
         let mut troubles = Vec::new();
-        for door in Door::ALL {
-            troubles.extend(self.adjust(door, door.wanted(&config.gateway)).await.err());
+        for kind in ListenerKind::ALL {
+            troubles.extend(self.adjust(kind, kind.wanted(&config.gateway)).await.err());
         }
-        for (tls, key) in [(&self.http_tls, Door::HttpTls.key()), (&self.mqtt_tls, Door::MqttTls.key())] {
+        for (tls, key) in
+            [(&self.http_tls, ListenerKind::HttpTls.key()), (&self.mqtt_tls, ListenerKind::MqttTls.key())]
+        {
             if !self.open.lock().is_empty() {
-                // A certificate without its key may be the first of two changes. Health reports it.
+                // The key may be configured right after its certificate. The health check reports the error
+                // until then.
                 let _ = tls.load_configured();
             }
             troubles.extend(tls.follow().err().map(|cause| GatewayError::Certificate { key, cause }));
@@ -141,7 +156,7 @@ impl Ports {
         let known = std::mem::replace(&mut *self.troubles.lock(), now);
         let is_new = |error: &&GatewayError| !known.iter().any(|(known, _)| *known == error.to_string());
         let new = troubles.iter().find(is_new).map_or(Ok(()), |error| Err(error.to_string()));
-        new.and(links::follow(&self.hub))
+        new.and(links::refresh(&self.hub))
     }
 
     fn report(&self, (error, mend): &(String, String)) {
@@ -149,29 +164,29 @@ impl Ports {
             self.hub.events,
             Warn,
             "door_closed",
-            "a port for clients does not work as configured; will keep trying silently",
+            "a client listener does not work as configured; retrying without further log messages",
             error = error,
             mend = mend
         );
     }
 
-    /// Opens, moves or closes one port. While it cannot be opened at another place, clients find it where it was.
-    async fn adjust(&self, door: Door, wanted: Option<SocketAddr>) -> Result<(), GatewayError> {
+    /// Opens, moves or closes one listener. If a new port cannot be bound, the old one stays open.
+    async fn adjust(&self, kind: ListenerKind, wanted: Option<SocketAddr>) -> Result<(), GatewayError> {
         if wanted.is_none() {
-            std::mem::take(&mut self.ends.lock()[door as usize]).cancel();
+            std::mem::take(&mut self.ends.lock()[kind as usize]).cancel();
         }
         let before =
-            self.open.lock().iter().find(|open| open.door == door).map(|open| (open.wanted, open.at));
+            self.open.lock().iter().find(|open| open.kind == kind).map(|open| (open.wanted, open.at));
         if before.map(|(wanted, _)| wanted) == wanted {
             return Ok(());
         }
-        // One port cannot be open for all addresses and for one of them at the same time.
-        let is_in_the_way = before.zip(wanted).is_some_and(|((_, at), wanted)| at.port() == wanted.port());
-        if is_in_the_way {
-            self.close(door).await;
+        // A port cannot be bound to the wildcard address and a specific address at once.
+        let is_same_port = before.zip(wanted).is_some_and(|((_, at), wanted)| at.port() == wanted.port());
+        if is_same_port {
+            self.close(kind).await;
         }
-        let opened = wanted.map(|addr| self.listen(door, addr)).transpose()?;
-        self.close(door).await;
+        let opened = wanted.map(|addr| self.listen(kind, addr)).transpose()?;
+        self.close(kind).await;
         if opened.is_some() {
             self.hub.sessions.expect_clients();
         }
@@ -179,26 +194,26 @@ impl Ports {
         Ok(())
     }
 
-    /// Lets nobody in through a port any more.
-    async fn close(&self, door: Door) {
+    /// Stops accepting connections on a listener.
+    async fn close(&self, kind: ListenerKind) {
         let found = {
             let mut open = self.open.lock();
-            let at = open.iter().position(|open| open.door == door);
+            let at = open.iter().position(|open| open.kind == kind);
             at.map(|at| open.swap_remove(at))
         };
         if let Some(open) = found {
             open.stop.cancel();
-            // The next one may have the same port.
+            // Wait for the socket to close, since its replacement may use the same port.
             let _ = open.accepting.await;
         }
     }
 
-    fn listen(&self, door: Door, addr: SocketAddr) -> Result<Open, GatewayError> {
-        let key = door.key();
+    fn listen(&self, kind: ListenerKind, addr: SocketAddr) -> Result<Listener, GatewayError> {
+        let key = kind.key();
         let hub = self.hub.clone();
-        let tls = if door.speaks_http() { &self.http_tls } else { &self.mqtt_tls };
-        if door.plain() == Plain::Nobody {
-            // What is wrong with the certificate is to be known now, and not at the first client.
+        let tls = if kind.speaks_http() { &self.http_tls } else { &self.mqtt_tls };
+        if kind.plain() == Plain::Nobody {
+            // Report certificate errors now rather than on the first connection.
             tls.config().map_err(|cause| GatewayError::Certificate { key, cause })?;
         } else {
             // Plain listeners accept TLS too.
@@ -207,22 +222,22 @@ impl Ports {
         let listener = bind(addr).map_err(|cause| GatewayError::Listen { key, addr, cause })?;
         let at = listener.local_addr().map_err(|cause| GatewayError::Listen { key, addr, cause })?;
         let stop = hub.stop.child_token();
-        let ended = self.ends.lock()[door as usize].clone();
+        let ended = self.ends.lock()[kind as usize].clone();
         let port = Port {
             name: "the gateway",
-            plain: door.plain(),
+            plain: kind.plain(),
             tls: tls.clone(),
             places: self.places.clone(),
             stop: stop.clone(),
         };
-        report!(hub.events, Info, "door_opened", "clients are served", at = at, key = key);
+        report!(hub.events, Info, "door_opened", "listening for clients", at = at, key = key);
         let accepting = tokio::spawn(port.run(listener, move |stream, line| {
             let hub = hub.clone();
             let ended = ended.clone();
             let connection = Connection { stream, line };
-            async move { _ = ended.run_until_cancelled(door.serve(hub, connection)).await }
+            async move { _ = ended.run_until_cancelled(kind.serve(hub, connection)).await }
         }));
-        Ok(Open { door, wanted: addr, at, stop, accepting })
+        Ok(Listener { kind, wanted: addr, at, stop, accepting })
     }
 }
 
@@ -252,17 +267,17 @@ fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
 }
 
 fn places(node: &Node) -> Places {
-    let (max, of_one) = room(node);
+    let (max, of_one) = connection_limits(node);
     Places::new(max, of_one).with_trusted_proxies(node)
 }
 
-/// How many connections there may be, and how many from one other machine or proxy.
-fn room(node: &Node) -> (usize, usize) {
-    let max = node.config().gateway.clients_max + FURTHER_MAX;
+/// Returns the connection limits: in total, and per remote address or proxy.
+fn connection_limits(node: &Node) -> (usize, usize) {
+    let max = node.config().gateway.clients_max + EXTRA_CONNECTIONS_MAX;
     (max, max / 2)
 }
 
-/// Those of the gateway, or else of the web console.
+/// Returns the gateway's TLS files, falling back to those of the web console.
 fn certificates(node: &Node, authorities: Vec<Vec<u8>>, protocols: &'static [&'static [u8]]) -> Certificates {
     let config = node.config();
     let (certificate, key) = match &config.gateway.cert_file {

@@ -1,4 +1,5 @@
-//! Procedures by way of MQTT 5: `$call/…` calls one, and who subscribes to `$serve/…` answers calls.
+//! Procedure calls over MQTT 5. Clients publish to `$call/…` to call a procedure, and subscribe to `$serve/…`
+//! to serve one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,41 +15,41 @@ use super::payload::{CORRELATION_DATA, RESPONSE_TOPIC, is_special};
 use super::topics;
 use crate::client::Client;
 use crate::hub::Hub;
-use crate::offers::{Asked, Offer, OfferError, PROCEDURES_MAX};
+use crate::offers::{IncomingCall, Offer, OfferError, PROCEDURES_MAX};
 
-/// Most calls of one client that wait for their answers, and most that it has not answered.
+/// Maximum number of pending calls per client in each direction.
 const CALLS_MAX: usize = 64;
 
-/// The user property that says why a call has no result.
+/// The user property that carries the error of a failed call.
 const ERROR: &str = "error";
 
-/// A message for the client alone.
-pub(super) type Letter = (Name, Payload);
+/// A message addressed to a single client.
+pub(super) type DirectMessage = (Name, Payload);
 
-/// The calls of one client, in both directions.
+/// The incoming and outgoing calls of one client.
 pub(super) struct Calls {
-    /// Those that it makes: what it is answered.
-    made: JoinSet<Option<Letter>>,
+    /// Outgoing calls. Each task returns the response to deliver.
+    outgoing: JoinSet<Option<DirectMessage>>,
     offers: BTreeMap<Name, Offer>,
-    asked: mpsc::Receiver<Asked>,
-    ask: mpsc::Sender<Asked>,
-    /// Those that it is to answer.
+    incoming: mpsc::Receiver<IncomingCall>,
+    sender: mpsc::Sender<IncomingCall>,
+    /// Incoming calls that await the client's reply.
     open: BTreeMap<u64, oneshot::Sender<Result<Reply, HandlerError>>>,
     last_number: u64,
 }
 
 impl Default for Calls {
     fn default() -> Self {
-        let (ask, asked) = mpsc::channel(CALLS_MAX);
-        let made = JoinSet::new();
+        let (sender, incoming) = mpsc::channel(CALLS_MAX);
+        let outgoing = JoinSet::new();
         let offers = BTreeMap::new();
         let open = BTreeMap::new();
-        Self { made, offers, asked, ask, open, last_number: 0 }
+        Self { outgoing, offers, incoming, sender, open, last_number: 0 }
     }
 }
 
 impl Calls {
-    /// Calls a procedure. The answer goes to the message's response topic, and to this client alone.
+    /// Starts a call. The reply is delivered on the request's Response Topic, to this client only.
     pub(super) fn call(
         &mut self,
         hub: &Hub,
@@ -58,14 +59,16 @@ impl Calls {
         timeout: Option<Duration>,
     ) -> Reason {
         if let Err(error) = client.may(Right::Call, procedure.as_str()) {
-            tracing::info!(%error, "a client's call is refused");
+            tracing::info!(%error, "refused a client's call");
             return Reason::NotAuthorized;
         }
-        if self.made.len() >= CALLS_MAX {
+        if self.outgoing.len() >= CALLS_MAX {
             return Reason::QuotaExceeded;
         }
-        let answer_to = request.headers.get(RESPONSE_TOPIC).and_then(|topic| str::from_utf8(topic).ok());
-        let Ok(answer_to) = answer_to.map(topics::name).transpose() else { return Reason::TopicInvalid };
+        let response_topic = request.headers.get(RESPONSE_TOPIC).and_then(|topic| str::from_utf8(topic).ok());
+        let Ok(response_topic) = response_topic.map(topics::name).transpose() else {
+            return Reason::TopicInvalid;
+        };
         let correlation = request.headers.get(CORRELATION_DATA).cloned();
         let mut call = CallRequest::new(procedure).realm(hub.node.realm()).payload(request.bytes.clone());
         call = call.content_type(&*request.content_type);
@@ -76,21 +79,21 @@ impl Calls {
             call = call.timeout(timeout);
         }
         let node = hub.node.clone();
-        self.made.spawn(async move {
+        self.outgoing.spawn(async move {
             let result = node.call_with(call).await;
-            answer_to.map(|topic| (topic, answer(result, correlation)))
+            response_topic.map(|topic| (topic, answer(result, correlation)))
         });
         Reason::Success
     }
 
-    /// Has the client answer calls of a procedure.
+    /// Registers the client as a provider of `procedure`.
     pub(super) async fn serve(&mut self, hub: &Hub, client: &Client, procedure: Name) -> Result<(), Reason> {
         if self.offers.len() >= PROCEDURES_MAX && !self.offers.contains_key(&procedure) {
             return Err(Reason::QuotaExceeded);
         }
-        let offered = hub.offers.serve(&hub.node, client, procedure.clone(), self.ask.clone()).await;
+        let offered = hub.offers.serve(&hub.node, client, procedure.clone(), self.sender.clone()).await;
         let offer = offered.map_err(|error| {
-            tracing::info!(%procedure, %error, "a client may not answer calls");
+            tracing::info!(%procedure, %error, "refused a client's request to serve a procedure");
             match error {
                 OfferError::Forbidden(_) => Reason::NotAuthorized,
                 OfferError::Mesh(_) => Reason::Unspecified,
@@ -100,12 +103,12 @@ impl Calls {
         Ok(())
     }
 
-    /// Ends that. Returns whether it did answer them.
+    /// Stops serving `procedure`. Returns whether it was being served.
     pub(super) fn stop_serving(&mut self, procedure: &Name) -> bool {
         self.offers.remove(procedure).is_some()
     }
 
-    /// The client answers a call.
+    /// Completes an incoming call with the client's reply.
     pub(super) fn answer(&mut self, number: u64, payload: &Payload) -> Reason {
         let Some(answer) = self.open.remove(&number) else { return Reason::NoMatchingSubscribers };
         let reply = match payload.headers.get(ERROR) {
@@ -117,34 +120,35 @@ impl Calls {
                     .fold(reply, |reply, (name, value)| reply.header(name, String::from_utf8_lossy(value))))
             }
         };
-        // An error: the caller does not wait any more.
+        // The caller may have cancelled.
         let _ = answer.send(reply);
         Reason::Success
     }
 
-    /// The next message about calls for the client. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Letter {
+    /// Returns the next reply or incoming call to deliver. Cancel-safe.
+    pub(super) async fn next(&mut self) -> DirectMessage {
         loop {
             tokio::select! {
-                Some(answered) = self.made.join_next() => {
-                    // An error: the call's task panicked, or the program ends.
+                Some(answered) = self.outgoing.join_next() => {
+                    // A join error means that the task panicked or the runtime is shutting down.
                     if let Ok(Some(answer)) = answered {
                         return answer;
                     }
                 }
-                Some(asked) = self.asked.recv() => {
-                    if let Some(question) = self.ask_client(asked) {
-                        return question;
+                Some(incoming) = self.incoming.recv() => {
+                    if let Some(message) = self.deliver_call(incoming) {
+                        return message;
                     }
                 }
             }
         }
     }
 
-    /// The message that asks the client. `None`: it has too many open already, and the caller is told that the handler was stopped.
-    fn ask_client(&mut self, asked: Asked) -> Option<Letter> {
+    /// Builds the message that delivers a call. Returns `None` if too many are pending, and the caller then
+    /// sees a stopped handler.
+    fn deliver_call(&mut self, incoming: IncomingCall) -> Option<DirectMessage> {
         self.open.retain(|_, answer| !answer.is_closed());
-        let Asked { call, answer } = asked;
+        let IncomingCall { call, answer } = incoming;
         if self.open.len() >= CALLS_MAX {
             return None;
         }
@@ -159,7 +163,7 @@ impl Calls {
 }
 
 fn answer(result: Result<Reply, Error>, correlation: Option<Bytes>) -> Payload {
-    // It stands first, so that it counts whichever headers the reply has.
+    // Correlation Data goes first, so that it takes precedence over a reply header of the same name.
     let payload =
         correlation.into_iter().fold(Payload::default(), |it, data| it.header(CORRELATION_DATA, data));
     match result {

@@ -1,28 +1,28 @@
-//! The decoders of MQTT, as fuzzing calls them.
+//! Fuzz targets for the MQTT codec and the topic mapping.
 
 use std::sync::Arc;
 use std::task::{Context, Waker};
-use std::time::Instant;
 
 use bytes::BytesMut;
 use macula::{NodeId, Pattern};
+use tokio::time::Instant;
 
 use super::codec::{Connect, Fault, Frame, Framer, Incoming, Outbox, Version};
-use super::machine::{Destination, Machine, Message, Opening, Request};
+use super::machine::{ConnectOptions, Destination, Machine, Message, Request};
 use super::topics;
 use crate::fuzzing::Decoders;
 use crate::router::{Origin, Routed};
 use crate::session::{Delivery, Quality};
 
-/// Small, so that fuzzing finds packets that are longer.
+/// Kept small so that the fuzzer reaches the oversized-packet paths.
 const PACKET_BYTES_MAX: usize = 300;
 
-/// Seconds since 1970.
+/// Unix time in seconds.
 const NOW: u64 = 1_800_000_000;
 
 impl Decoders {
-    /// All that a client sends on a connection. It yields the same packets however it is cut, and a subscriber gets a valid packet for each
-    /// message.
+    /// Processes the input of a whole connection. Checks that framing is independent of read boundaries, and
+    /// that each message can be delivered as a valid packet.
     pub fn mqtt(input: &[u8]) -> bool {
         let (frames, end) = packets(input, input.len().max(1), PACKET_BYTES_MAX);
         assert_eq!(packets(input, 1, PACKET_BYTES_MAX), (frames.clone(), end), "byte by byte");
@@ -37,13 +37,15 @@ impl Decoders {
             }
             _ => Ok(()),
         };
-        Opening::of(&connect).is_ok() && frames[1..].iter().all(|frame| read(frame).is_ok())
+        ConnectOptions::of(&connect).is_ok() && frames[1..].iter().all(|frame| read(frame).is_ok())
     }
 
-    /// A topic comes back from the mesh as it was, and as a filter it means itself alone.
+    /// Checks that a topic survives the mapping to a mesh name, and matches only itself when used as a
+    /// filter.
     pub fn mqtt_topic(text: &str) -> bool {
-        let (filter, _) = (topics::filter(text), topics::topic(text));
-        // No packet brings this character.
+        let filter = topics::filter(text);
+        let _ = topics::topic(text);
+        // The codec rejects U+0000, so it never reaches the mapping.
         let Some(name) = topics::name(text).ok().filter(|_| !text.contains('\0')) else {
             return filter.is_ok();
         };
@@ -55,7 +57,7 @@ impl Decoders {
     }
 }
 
-/// The packets in `input`, and the fault that ends them.
+/// Splits `input` into packets, and returns them with the error that stopped framing, if any.
 fn packets(input: &[u8], chunk_bytes: usize, bytes_max: usize) -> (Vec<Frame>, Option<Fault>) {
     let mut framer = Framer::default();
     let mut pending = BytesMut::new();
@@ -73,7 +75,7 @@ fn packets(input: &[u8], chunk_bytes: usize, bytes_max: usize) -> (Vec<Frame>, O
     (frames, None)
 }
 
-/// Delivers a client's message to the client itself.
+/// Encodes a client's message as a delivery to the same client, and checks the result.
 fn echo(machine: &mut Machine, version: Version, Message { to, payload, retain, .. }: Message) {
     let Destination::Topic(topic) = to else { return };
     let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 0, sequence: 0 };

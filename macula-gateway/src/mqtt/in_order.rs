@@ -1,4 +1,4 @@
-//! Work that goes on at the same time, and ends in the order in which it began.
+//! Runs futures concurrently and yields their results in submission order.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 type Running<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// See the module.
+/// A queue of concurrently running futures.
 pub(super) struct InOrder<T>(VecDeque<Work<T>>);
 
 enum Work<T> {
@@ -30,10 +30,10 @@ impl<T> InOrder<T> {
         self.0.is_empty()
     }
 
-    /// Begins something at once. Returns its result if nothing before it is still under way, and it did not have to wait.
+    /// Polls `work` once. Returns its result if it is ready and the queue is empty, and queues it otherwise.
     pub(super) fn begin(&mut self, work: impl Future<Output = T> + Send + 'static) -> Option<T> {
         let mut work: Running<T> = Box::pin(work);
-        // Whoever waits for `next` polls it again.
+        // A no-op waker is enough, because `next` polls again with a real one.
         match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(done) if self.0.is_empty() => return Some(done),
             Poll::Ready(done) => self.0.push_back(Work::Done(done)),
@@ -42,7 +42,7 @@ impl<T> InOrder<T> {
         None
     }
 
-    /// The result of what began first. Waits for ever if there is nothing. Cancel-safe.
+    /// Returns the result of the oldest future. Never completes if the queue is empty. Cancel-safe.
     pub(super) async fn next(&mut self) -> T {
         poll_fn(|context| self.poll_next(context)).await
     }
@@ -73,14 +73,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn results_come_in_the_order_of_the_beginnings() {
+    async fn results_are_yielded_in_submission_order() {
         let mut work = InOrder::default();
-        assert_eq!(work.begin(async { 0 }), Some(0), "it need not wait");
+        assert_eq!(work.begin(async { 0 }), Some(0), "a ready future completes immediately");
         let (first, slow) = oneshot::channel();
         let (second, quick) = oneshot::channel();
         assert_eq!(work.begin(async { slow.await.unwrap() }), None);
         assert_eq!(work.begin(async { quick.await.unwrap() }), None);
-        assert_eq!(work.begin(async { 3 }), None, "others are before it");
+        assert_eq!(work.begin(async { 3 }), None, "earlier futures are still pending");
         second.send(2).unwrap();
         tokio::select! {
             biased;

@@ -1,8 +1,8 @@
-//! MQTT 3.1, 3.1.1 and 5.
+//! The server side of MQTT 3.1, 3.1.1 and 5.
 //!
 //! ```text
-//!   client ◄──► link ◄── frames, bytes ──► machine ◄── requests, deliveries ──► serve ◄──► session, mesh
-//!                            codec                           topics, payload
+//!   client ◄──► transport ◄── frames ──► machine ◄── requests, deliveries ──► serve ◄──► session, mesh
+//!                             codec                    topics, payload
 //! ```
 
 mod calls;
@@ -10,88 +10,94 @@ mod codec;
 #[cfg(feature = "testing")]
 mod fuzzing;
 mod in_order;
-mod link;
 mod machine;
 mod open;
-mod pace;
 mod payload;
+mod retained_order;
 mod serve;
 mod statistics;
 mod topics;
+mod transport;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use codec::{Fault, Reason};
-use link::Link;
 use tokio::time::timeout;
+use transport::Transport;
 
 use crate::hub::Hub;
 use crate::listen::Connection;
 use crate::progress::Progress;
 
-/// How long a client may take until it has said who it is and is let in.
-const OPENING_MAX: Duration = Duration::from_secs(15);
+/// Time allowed from accepting a connection to sending its CONNACK.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Why a connection ended.
+/// The reason a connection was closed.
 #[derive(Debug)]
-enum Ended {
-    /// The client is gone without a word.
-    Gone(io::Error),
-    /// The client did what it must not do.
+enum CloseReason {
+    /// The connection failed or was closed without DISCONNECT.
+    Io(io::Error),
+    /// The client violated the protocol or was refused.
     Fault(Fault),
-    /// The gateway ended it.
-    Told(Reason),
-    /// The client said goodbye.
+    /// The gateway closed the connection.
+    Server(Reason),
+    /// The client sent DISCONNECT.
     Left,
 }
 
-impl Ended {
-    /// What the client is told.
+impl CloseReason {
+    /// Returns the Reason Code to send to the client, if any.
     fn reason(&self) -> Option<Reason> {
         match self {
             Self::Fault(fault) => Some(fault.reason),
-            Self::Told(reason) => Some(*reason),
-            Self::Gone(_) | Self::Left => None,
+            Self::Server(reason) => Some(*reason),
+            Self::Io(_) | Self::Left => None,
         }
     }
 }
 
-impl From<io::Error> for Ended {
+impl From<io::Error> for CloseReason {
     fn from(error: io::Error) -> Self {
-        Self::Gone(error)
+        Self::Io(error)
     }
 }
 
-impl From<Fault> for Ended {
+impl From<Fault> for CloseReason {
     fn from(fault: Fault) -> Self {
         Self::Fault(fault)
     }
 }
 
-/// Serves a connection until it ends.
+/// Serves an MQTT connection until it closes.
 pub(crate) fn serve(hub: Arc<Hub>, connection: Connection) -> impl Future<Output = ()> {
     serve_with(hub, connection, Progress::default())
 }
 
-/// Serves a connection whose stream holds bytes back, as a WebSocket does, and records their arrival in `progress`.
+/// Serves a connection whose stream buffers partial messages, as a WebSocket does, and records their arrival
+/// in `progress`.
 pub(crate) async fn serve_with(hub: Arc<Hub>, connection: Connection, progress: Progress) {
     let Connection { stream, line } = connection;
-    // In a box of its own, so that a connection costs no room for it afterwards.
-    let opening = Box::pin(timeout(OPENING_MAX, open::open(&hub, Link::new(stream, progress), &line)));
+    // Boxed so that the handshake's state is freed once the connection is established.
+    let opening =
+        Box::pin(timeout(CONNECT_TIMEOUT, open::open(&hub, Transport::new(stream, progress), &line)));
     let ended = match opening.await {
         Ok(Ok(served)) => served.run().await,
         Ok(Err(ended)) => ended,
-        Err(_) => Ended::Told(Reason::KeepAliveTimeout),
+        Err(_) => CloseReason::Server(Reason::KeepAliveTimeout),
     };
     match ended {
-        Ended::Fault(Fault { reason, why }) => {
-            tracing::info!(from = %line.from, ?reason, why, "an MQTT client is disconnected");
+        CloseReason::Fault(Fault { reason, why }) => {
+            tracing::info!(from = %line.from, ?reason, why, "disconnected an MQTT client");
         }
-        Ended::Gone(error) => tracing::debug!(from = %line.from, %error, "an MQTT client is gone"),
-        Ended::Told(reason) => tracing::debug!(from = %line.from, ?reason, "ended an MQTT connection"),
-        Ended::Left => {}
+        CloseReason::Io(error) => {
+            tracing::debug!(from = %line.from, %error, "lost the connection to an MQTT client");
+        }
+        CloseReason::Server(reason) => {
+            tracing::debug!(from = %line.from, ?reason, "closed an MQTT connection");
+        }
+        CloseReason::Left => {}
     }
 }
 
@@ -99,13 +105,13 @@ pub(crate) async fn serve_with(hub: Arc<Hub>, connection: Connection, progress: 
 mod tests {
     use super::*;
 
-    /// That of what a function returns, in bytes.
+    /// Returns the size in bytes of a function's return type.
     fn size_of_result<A, B, R>(_: impl FnOnce(A, B) -> R) -> usize {
         size_of::<R>()
     }
 
     #[test]
-    fn an_idle_client_takes_little_memory() {
+    fn connection_future_is_small() {
         let bytes = size_of_result(serve);
         assert!(bytes <= 2 * 1024, "{bytes} bytes for each connection");
     }

@@ -1,13 +1,14 @@
-//! From the first byte of a connection to its CONNACK.
+//! The MQTT handshake, from the first byte to CONNACK.
 
 use std::sync::Arc;
-use std::time::Instant;
 
-use super::Ended;
+use tokio::time::Instant;
+
+use super::CloseReason;
 use super::codec::{Accepted, Connect, Fault, Reason, Version};
-use super::link::Link;
-use super::machine::{Machine, Opening, RECEIVE_MAXIMUM, TOPIC_ALIAS_MAXIMUM};
-use super::serve::Served;
+use super::machine::{ConnectOptions, Machine, RECEIVE_MAXIMUM, TOPIC_ALIAS_MAXIMUM};
+use super::serve::ClientConnection;
+use super::transport::Transport;
 use crate::client::Client;
 use crate::error::SignInError;
 use crate::hub::{Hub, Login};
@@ -18,41 +19,46 @@ use crate::session::{AttachError, Promise, SessionName, SessionOptions};
 /// The first byte of a CONNECT.
 const CONNECT: u8 = 0x10;
 
-/// Longest CONNECT, in bytes: whoever sends it has not said yet who it is.
+/// Maximum size of a CONNECT, which is read before authentication.
 const CONNECT_BYTES_MAX: usize = 256 * 1024;
 
-/// Longest packet that says why a client is not let in, in bytes.
+/// Upper bound on the size of a CONNACK with a Reason String.
 const REASON_BYTES_MAX: u32 = 512;
 
-/// Lets a client in, or tells it why not.
-pub(super) async fn open(hub: &Arc<Hub>, mut link: Link, line: &Line) -> Result<Box<Served>, Ended> {
+/// Reads CONNECT, authenticates the client, attaches its session and responds with CONNACK.
+pub(super) async fn open(
+    hub: &Arc<Hub>,
+    mut transport: Transport,
+    line: &Line,
+) -> Result<Box<ClientConnection>, CloseReason> {
     let frame = loop {
-        if !link.may_begin_with(CONNECT) {
-            return Err(Fault::protocol("the first packet is no CONNECT").into());
+        if !transport.may_begin_with(CONNECT) {
+            return Err(Fault::protocol("the first packet must be CONNECT").into());
         }
-        match link.frame(CONNECT_BYTES_MAX)? {
+        match transport.frame(CONNECT_BYTES_MAX)? {
             Some(frame) => break frame,
-            None => link.turn(true).await?,
+            None => transport.turn(true).await?,
         }
     };
     let connect = match Connect::read(&frame) {
         Ok(connect) => connect,
-        Err(fault) => return refuse(link, Connect::version(&frame), fault, false).await,
+        Err(fault) => return refuse(transport, Connect::version(&frame), fault, false).await,
     };
     let version = connect.version;
-    // Whoever takes short packets alone is not told why (section 3.2.2.3.9).
+    // The Reason String must be omitted if it could exceed the client's Maximum Packet Size (section
+    // 3.2.2.3.9).
     let takes_reasons = connect.properties.maximum_packet_size.is_none_or(|bytes| bytes > REASON_BYTES_MAX);
     let assigned = connect.client_id.is_empty().then(fresh_id);
     let id = assigned.as_deref().unwrap_or(connect.client_id);
     let (opening, client) = match sign_in(hub, &connect, id, line).await {
         Ok(signed_in) => signed_in,
-        Err(fault) => return refuse(link, version, fault, takes_reasons).await,
+        Err(fault) => return refuse(transport, version, fault, takes_reasons).await,
     };
     let expires_after = opening.expires_after;
     let options = SessionOptions {
         starts_clean: connect.starts_clean,
         expires_after,
-        // Publishers need not wait for a client where nothing would be left of its session anyway.
+        // Publishers need not wait for a client whose session ends with its connection.
         promise: if expires_after.is_zero() { Promise::Queued } else { Promise::Written },
         in_flight_max: opening.in_flight_max,
         will: opening.will,
@@ -62,16 +68,16 @@ pub(super) async fn open(hub: &Arc<Hub>, mut link: Link, line: &Line) -> Result<
         Ok(attached) => attached,
         Err(error) => {
             let fault = match &error {
-                // The quota logs it, once a minute.
+                // The quota already logs this once a minute.
                 AttachError::Full(exceeded) => {
                     Fault { reason: Reason::QuotaExceeded, why: exceeded.summary() }
                 }
                 AttachError::Unsure => {
-                    tracing::warn!(client = id, %error, "a client gets no session");
-                    Fault { reason: Reason::ServerUnavailable, why: "its session cannot be looked up" }
+                    tracing::warn!(client = id, %error, "cannot attach a client to its session");
+                    Fault { reason: Reason::ServerUnavailable, why: "the session cannot be looked up" }
                 }
             };
-            return refuse(link, version, fault, takes_reasons).await;
+            return refuse(transport, version, fault, takes_reasons).await;
         }
     };
     let expiry_max = hub.node.config().gateway.session_expiry_max;
@@ -83,15 +89,19 @@ pub(super) async fn open(hub: &Arc<Hub>, mut link: Link, line: &Line) -> Result<
             .then(|| u32::try_from(expiry_max.as_secs()).unwrap_or(u32::MAX)),
         receive_maximum: RECEIVE_MAXIMUM,
     };
-    link.out.accept(version, accepted);
-    if connect.properties.maximum_packet_size.is_some_and(|bytes_max| link.out.len() > bytes_max as usize) {
+    transport.out.accept(version, accepted);
+    if connect
+        .properties
+        .maximum_packet_size
+        .is_some_and(|bytes_max| transport.out.len() > bytes_max as usize)
+    {
         attached.drop_will();
-        let why = "the client takes no packet as long as a CONNACK";
+        let why = "CONNACK exceeds the client's maximum packet size";
         return Err(Fault { reason: Reason::PacketTooLarge, why }.into());
     }
     let machine = Machine::new(&connect, &resumed.received, Instant::now());
-    machine.resume(&mut link.out);
-    Ok(Box::new(Served::new(hub.clone(), client, attached, machine, link)))
+    machine.resume(&mut transport.out);
+    Ok(Box::new(ClientConnection::new(hub.clone(), client, attached, machine, transport)))
 }
 
 async fn sign_in(
@@ -99,14 +109,14 @@ async fn sign_in(
     connect: &Connect<'_>,
     client_id: &str,
     line: &Line,
-) -> Result<(Opening, Arc<Client>), Fault> {
-    let opening = Opening::of(connect)?;
+) -> Result<(ConnectOptions, Arc<Client>), Fault> {
+    let opening = ConnectOptions::of(connect)?;
     let login =
         Login { name: connect.user, password: connect.password, line, protocol: Protocol::Mqtt, client_id };
     let client = hub.sign_in(login).await.map_err(|error| match error {
         SignInError::PasswordNeeded => Fault { reason: Reason::NotAuthorized, why: "no user name" },
         SignInError::UnknownHost => Fault { reason: Reason::NotAuthorized, why: "unknown host name" },
-        SignInError::Certificate(unfit) => Fault { reason: Reason::NotAuthorized, why: unfit.why() },
+        SignInError::Certificate(rejection) => Fault { reason: Reason::NotAuthorized, why: rejection.why() },
         SignInError::Wrong => Fault { reason: Reason::NotAuthorized, why: "wrong user name or password" },
         SignInError::TooManyAttempts => {
             Fault { reason: Reason::ConnectionRate, why: "too many failed attempts" }
@@ -123,19 +133,19 @@ async fn sign_in(
     Ok((opening, client))
 }
 
-/// A name for a client that has none. As mosquitto's.
+/// Generates an Assigned Client Identifier in mosquitto's format.
 fn fresh_id() -> String {
     let id = format!("{:032x}", rand::random::<u128>());
     format!("auto-{}-{}-{}-{}-{}", &id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..])
 }
 
 async fn refuse(
-    mut link: Link,
+    mut transport: Transport,
     version: Version,
     fault: Fault,
     takes_reason: bool,
-) -> Result<Box<Served>, Ended> {
-    link.out.refuse(version, fault.reason, if takes_reason { fault.why } else { "" });
-    link.flush().await?;
+) -> Result<Box<ClientConnection>, CloseReason> {
+    transport.out.refuse(version, fault.reason, if takes_reason { fault.why } else { "" });
+    transport.flush().await?;
     Err(fault.into())
 }

@@ -1,6 +1,6 @@
-//! What MQTT says of a message, as content type and headers of the mesh, and back.
+//! Mapping between MQTT message properties and a payload's content type and headers.
 //!
-//! User properties are headers. What else MQTT 5 knows of a message has a header of its own.
+//! User Properties map directly to headers. Every other property has a dedicated header.
 
 use bytes::Bytes;
 use macula::Payload;
@@ -10,29 +10,29 @@ use super::topics;
 use crate::publish::EXPIRES;
 use crate::router::{Form, Routed};
 
-/// Where an answer is expected: a topic of MQTT.
+/// Header for the Response Topic, in MQTT syntax.
 pub(crate) const RESPONSE_TOPIC: &str = "mqtt-response-topic";
-/// What an answer repeats.
+/// Header for the Correlation Data.
 pub(crate) const CORRELATION_DATA: &str = "mqtt-correlation-data";
-/// `1`: the payload is text.
+/// Header for the Payload Format Indicator; `1` means UTF-8.
 const PAYLOAD_FORMAT: &str = "mqtt-payload-format";
 
-/// Whether a header has a meaning of its own in MQTT.
+/// Returns whether a header maps to a dedicated MQTT property.
 pub(crate) fn is_special(header: &str) -> bool {
     matches!(header, RESPONSE_TOPIC | CORRELATION_DATA | PAYLOAD_FORMAT | EXPIRES)
 }
 
-/// A client's message for the mesh. `now` is in seconds since 1970.
+/// Converts an MQTT message to a payload. `now` is Unix time in seconds.
 pub(crate) fn payload(bytes: Bytes, properties: &Properties<'_>, now: u64) -> Payload {
-    let payload = lasting(bytes, properties);
+    let payload = without_expiry(bytes, properties);
     match properties.message_expiry {
         Some(seconds) => payload.header(EXPIRES, (now + u64::from(seconds)).to_string()),
         None => payload,
     }
 }
 
-/// The same without the end of its time.
-pub(crate) fn lasting(bytes: Bytes, properties: &Properties<'_>) -> Payload {
+/// Converts an MQTT message to a payload, ignoring its Message Expiry Interval.
+pub(crate) fn without_expiry(bytes: Bytes, properties: &Properties<'_>) -> Payload {
     let mut payload = Payload::new(bytes);
     if let Some(content_type) = properties.content_type {
         payload = payload.content_type(content_type);
@@ -49,12 +49,13 @@ pub(crate) fn lasting(bytes: Bytes, properties: &Properties<'_>) -> Payload {
     properties.user.iter().fold(payload, |payload, (name, value)| payload.header(name, (*value).to_owned()))
 }
 
-/// When a message has lost its use, in seconds since 1970.
+/// Returns a message's expiry as Unix time in seconds.
 pub(crate) fn expires(payload: &Payload) -> Option<u64> {
     str::from_utf8(payload.headers.get(EXPIRES)?).ok()?.parse().ok()
 }
 
-/// A message's topic with its length, and its properties: what all clients get alike. It is encoded once.
+/// Returns the length-prefixed Topic Name and the properties that all clients share. They are encoded once
+/// per message.
 pub(crate) fn head(message: &Routed, version: Version) -> (&[u8], &[u8]) {
     let head = match version {
         Version::V5 => message.encoded(Form::Mqtt5, |message| {
@@ -74,10 +75,11 @@ fn topic(message: &Routed) -> Vec<u8> {
     field
 }
 
-/// Writes what can be a property: names and values of headers that are no text cannot.
+/// Encodes headers as properties, skipping any that are not valid MQTT strings.
 ///
-/// Any publisher can set any header. A subscriber has to end its connection at a second response topic or correlation data, and at a
-/// response topic that is no topic (section 3.3.2.3). So the first header of each of these names counts, and only if it is valid.
+/// Publishers can set arbitrary headers, but a subscriber must disconnect on a duplicate Response Topic or
+/// Correlation Data, or an invalid Response Topic (section 3.3.2.3). Only the first header of each name is
+/// therefore used, and only if it is valid.
 fn put_properties(into: &mut Vec<u8>, payload: &Payload) {
     if payload.headers.get(PAYLOAD_FORMAT).is_some() {
         into.extend([id::PAYLOAD_FORMAT, 1]);
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn no_header_makes_a_property_at_which_a_subscriber_has_to_disconnect() {
+    fn headers_never_produce_invalid_properties() {
         assert_eq!(properties(&[(RESPONSE_TOPIC, "a"), (RESPONSE_TOPIC, "b")]), b"\x08\0\x01a");
         assert_eq!(properties(&[(CORRELATION_DATA, "a"), (CORRELATION_DATA, "b")]), b"\x09\0\x01a");
         for no_topic in ["", "a/+", "#"] {

@@ -1,25 +1,25 @@
-//! A connection whose client has been let in.
+//! The event loop of an established MQTT connection.
 
 use std::convert::Infallible;
 use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use macula::{MESSAGE_ID, Name};
 use tokio::task::coop::consume_budget;
-use tokio::time::{sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::Ended;
-use super::calls::{Calls, Letter};
+use super::CloseReason;
+use super::calls::{Calls, DirectMessage};
 use super::codec::Reason;
 use super::in_order::InOrder;
-use super::link::{Link, PACKET_BYTES_MAX};
 use super::machine::{
     Destination, Machine, Message, Publishing, Refused, Request, Subscription, Subscriptions, Unsubscription,
 };
-use super::pace::Pace;
+use super::retained_order::RetainedOrder;
 use super::statistics;
+use super::transport::{PACKET_BYTES_MAX, Transport};
 use crate::client::Client;
 use crate::error::is_forbidden;
 use crate::hub::Hub;
@@ -28,59 +28,59 @@ use crate::router::{Origin, Routed, hash};
 use crate::session::{Attached, Begun, Delivery, Exchange, Quality, Session, SubscribeError, Wanted};
 use crate::throttle::Throttle;
 
-/// Most messages of a client that are on their way into the mesh. It is not read from meanwhile.
+/// Maximum number of a client's messages being published concurrently. Reading pauses at this limit.
 const WORK_MAX: usize = 64;
 
-/// Most deliveries that are taken from the session at once.
+/// Maximum number of deliveries taken from the session at once.
 const DELIVERIES_MAX: usize = 64;
 
-/// How often the log says that a client's messages are refused.
-const COMPLAINT_EVERY: Duration = Duration::from_secs(60);
+/// Minimum interval between log lines about a client's rejected messages.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a subscription waits for what its client has published before.
-const SETTLING_MAX: Duration = Duration::from_secs(1);
+/// Time for which a SUBSCRIBE waits for the client's earlier messages to be published.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a message that is to arrive waits for the node to join its mesh.
-const JOINING_MAX: Duration = Duration::from_secs(10);
+/// Time for which a QoS 1 or 2 message waits for the node to join its mesh.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a client may take to read why its connection ends.
-const FAREWELL_MAX: Duration = Duration::from_secs(2);
+/// Time allowed for flushing the final packets.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// See the module.
-pub(super) struct Served {
+/// An established connection with its session and in-flight work.
+pub(super) struct ClientConnection {
     hub: Arc<Hub>,
     client: Arc<Client>,
     attached: Arc<Attached>,
     machine: Machine,
-    link: Link,
-    /// Messages on their way into the mesh.
+    transport: Transport,
+    /// Messages being published.
     work: InOrder<Published>,
-    pace: Pace,
+    retained_order: RetainedOrder,
     throttle: Throttle,
-    /// Deliveries of which the session notes that the client has them, by their packet identifiers.
+    /// PUBRECs being recorded in the session, each yielding its Packet Identifier.
     received: InOrder<u16>,
-    /// Packet identifiers of which the session notes that the client may use them again; `None`: another connection has the session.
+    /// PUBRELs being recorded in the session. `None` means that the session was taken over.
     released: InOrder<Option<u16>>,
-    /// Few clients have calls.
+    /// Allocated on first use, since few clients make or serve calls.
     calls: Option<Box<Calls>>,
-    /// When the log last said that a message is refused.
-    complained: Option<Instant>,
-    /// The mesh could not take a message for the time being. Neither that one nor a later one is answered, and the connection ends: only
-    /// then does a client send them again.
+    /// Time of the last log line about a rejected message.
+    last_logged: Option<Instant>,
+    /// Set when publishing fails temporarily. That message and all later ones stay unacknowledged and the
+    /// connection is closed, because clients only resend after reconnecting.
     is_stalled: bool,
-    /// The node is known to have joined its mesh, or to have none to join.
-    has_arrived: bool,
+    /// Whether the node is known to have joined its mesh, or to have none to join.
+    has_joined: bool,
 }
 
-/// What became of a client's message.
+/// The result of publishing a client's message.
 #[derive(Debug)]
 struct Published {
-    /// The topic, if it was retained: others wait for it.
+    /// The topic of a retained message, on which later messages may be waiting.
     retained: Option<Name>,
     qos: Quality,
     packet_id: u16,
     reason: Reason,
-    /// Why it is refused, for the log.
+    /// Description of the rejection, for the log.
     why: Option<String>,
 }
 
@@ -89,132 +89,132 @@ impl Published {
         Self { retained: None, qos, packet_id, reason, why: None }
     }
 
-    /// Whether the client is to send it again.
+    /// Returns whether the client must resend the message.
     fn is_stalled(&self) -> bool {
         self.reason == Reason::ServerBusy && self.qos != Quality::AtMostOnce
     }
 }
 
-impl Served {
+impl ClientConnection {
     pub(super) fn new(
         hub: Arc<Hub>,
         client: Arc<Client>,
         attached: Attached,
         machine: Machine,
-        link: Link,
+        transport: Transport,
     ) -> Self {
-        let (work, pace, throttle, received, released) = Default::default();
         Self {
             hub,
             client,
             attached: Arc::new(attached),
             machine,
-            link,
-            work,
-            pace,
-            throttle,
-            received,
-            released,
+            transport,
+            work: InOrder::default(),
+            retained_order: RetainedOrder::default(),
+            throttle: Throttle::default(),
+            received: InOrder::default(),
+            released: InOrder::default(),
             calls: None,
-            complained: None,
+            last_logged: None,
             is_stalled: false,
-            has_arrived: false,
+            has_joined: false,
         }
     }
 
-    /// Serves the client until its connection ends, and then finishes what it began.
-    pub(super) async fn run(mut self: Box<Self>) -> Ended {
+    /// Serves the client until the connection closes, then finishes publishing its in-flight messages.
+    pub(super) async fn run(mut self: Box<Self>) -> CloseReason {
         let Err(mut ended) = self.serve().await;
         if self.client.revocation().is_some() {
             self.attached.drop_will();
-            ended = Ended::Told(Reason::NotAuthorized);
+            ended = CloseReason::Server(Reason::NotAuthorized);
         }
         if let Some(reason) = ended.reason() {
-            self.machine.disconnect(reason, &mut self.link.out);
+            self.machine.disconnect(reason, &mut self.transport.out);
         }
-        // An error: the client is gone already.
-        let _ = timeout(FAREWELL_MAX, self.link.flush()).await;
-        let Self { mut work, link, attached, received, released, calls, client, .. } = *self;
-        // The session is free for the client's next connection.
-        drop((attached, received, released, calls, link));
+        // Best effort, since the client may have disconnected.
+        let _ = timeout(CLOSE_TIMEOUT, self.transport.flush()).await;
+        let Self { mut work, transport, attached, received, released, calls, client, .. } = *self;
+        // Release the session first, so that the client can reconnect meanwhile.
+        drop((attached, received, released, calls, transport));
         while !work.is_empty() && !work.next().await.is_stalled() {}
         drop(client);
         ended
     }
 
-    async fn serve(&mut self) -> Result<Infallible, Ended> {
+    async fn serve(&mut self) -> Result<Infallible, CloseReason> {
         let client = self.client.clone();
-        let mut told_to_go = pin!(client.ended().cancelled());
+        let mut cancelled = pin!(client.ended().cancelled());
         let first = self.machine.deadline().unwrap_or_else(Instant::now);
-        let mut silence = pin!(sleep_until(first.into()));
+        let mut silence = pin!(sleep_until(first));
         loop {
             self.take_packets().await?;
             if self.is_stalled {
-                return Err(Ended::Told(Reason::ServerBusy));
+                return Err(CloseReason::Server(Reason::ServerBusy));
             }
-            // Without room, the client's messages stay in its session.
-            let has_room = self.link.has_room();
-            let may_read = self.is_idle_enough();
+            // During a write backlog, deliveries stay queued in the session.
+            let has_room = self.transport.has_room();
+            let may_read = self.can_accept_packets();
             let mut deliveries = Vec::new();
             tokio::select! {
                 biased;
-                () = &mut told_to_go => return Err(Ended::Told(self.why_told())),
+                () = &mut cancelled => return Err(CloseReason::Server(self.disconnect_reason())),
                 published = self.work.next() => self.answer(published),
-                packet_id = self.received.next() => self.machine.received(packet_id, &mut self.link.out),
+                packet_id = self.received.next() => self.machine.received(packet_id, &mut self.transport.out),
                 packet_id = self.released.next() => self.release(packet_id),
                 count = self.attached.next(&mut deliveries, DELIVERIES_MAX), if has_room => {
                     if count == 0 {
-                        return Err(Ended::Told(Reason::SessionTakenOver));
+                        return Err(CloseReason::Server(Reason::SessionTakenOver));
                     }
                     self.deliver(&deliveries);
                 }
                 () = self.throttle.over() => {}
                 message = next_call(&mut self.calls), if has_room => self.deliver_once(message, false),
-                turned = self.link.turn(may_read) => turned?,
+                turned = self.transport.turn(may_read) => turned?,
                 () = &mut silence, if self.machine.deadline().is_some() => {
                     let now = Instant::now();
-                    // Any byte counts, and a client that is not being read cannot be heard.
-                    let is_read = may_read && self.link.can_read();
-                    self.machine.hear(if is_read { self.link.last_read() } else { now });
+                    // Any incoming byte counts as activity. The Keep Alive cannot expire while reading is
+                    // paused.
+                    let is_read = may_read && self.transport.can_read();
+                    self.machine.record_activity(if is_read { self.transport.last_read() } else { now });
                     match self.machine.deadline() {
-                        Some(deadline) if deadline > now => silence.as_mut().reset(deadline.into()),
-                        _ => return Err(Ended::Told(Reason::KeepAliveTimeout)),
+                        Some(deadline) if deadline > now => silence.as_mut().reset(deadline),
+                        _ => return Err(CloseReason::Server(Reason::KeepAliveTimeout)),
                     }
                 }
             }
         }
     }
 
-    fn is_idle_enough(&self) -> bool {
+    fn can_accept_packets(&self) -> bool {
         !self.is_stalled
             && self.client.revocation().is_none()
             && !self.throttle.is_paused()
             && [self.work.len(), self.received.len(), self.released.len()].iter().all(|len| *len < WORK_MAX)
     }
 
-    fn why_told(&self) -> Reason {
+    fn disconnect_reason(&self) -> Reason {
         if self.hub.stop.is_cancelled() { Reason::ShuttingDown } else { Reason::Administrative }
     }
 
-    /// Handles what has come, as far as there is room for the consequences.
-    async fn take_packets(&mut self) -> Result<(), Ended> {
-        while self.is_idle_enough() && self.link.has_room() {
-            let Some(frame) = self.link.frame(PACKET_BYTES_MAX)? else { return Ok(()) };
+    /// Handles buffered packets until none is left or backpressure applies.
+    async fn take_packets(&mut self) -> Result<(), CloseReason> {
+        while self.can_accept_packets() && self.transport.has_room() {
+            let Some(frame) = self.transport.frame(PACKET_BYTES_MAX)? else { return Ok(()) };
             let now = Instant::now();
-            if let Some(request) = self.machine.read(&frame, now, unix(), &mut self.link.out)? {
-                // Confirmations of what it got are no messages of the client.
+            if let Some(request) = self.machine.read(&frame, now, unix(), &mut self.transport.out)? {
+                // Acknowledgements do not count towards the rate limit.
                 if let Request::Publish(_) | Request::Subscribe(_) | Request::Unsubscribe { .. } = &request {
                     self.throttle.count(&self.client, frame.bytes(), now);
                 }
                 self.handle(request).await?;
             }
-            // A client that sends without end always has a packet: others have their turn as well.
+            // Yield periodically so that a client that sends continuously cannot starve the others.
             consume_budget().await;
         }
         Ok(())
     }
 
-    async fn handle(&mut self, request: Request) -> Result<(), Ended> {
+    async fn handle(&mut self, request: Request) -> Result<(), CloseReason> {
         match request {
             Request::Publish(publishing) => self.publish(*publishing).await,
             Request::Release(packet_id) => {
@@ -231,19 +231,19 @@ impl Served {
                     packet_id
                 };
                 if let Some(packet_id) = self.received.begin(noting) {
-                    self.machine.received(packet_id, &mut self.link.out);
+                    self.machine.received(packet_id, &mut self.transport.out);
                 }
             }
             Request::Taken(number) => {
                 self.attached.taken(number);
             }
-            // Rare, and large.
+            // Boxed because the future is large and rarely needed.
             Request::Subscribe(subscriptions) => Box::pin(self.subscribe(subscriptions)).await,
             Request::Unsubscribe { packet_id, filters } => {
                 let results: Vec<Reason> =
                     filters.into_iter().map(|filter| self.unsubscribe(filter)).collect();
                 self.attached.remembered().await;
-                self.machine.unsubscribed(packet_id, &results, &mut self.link.out);
+                self.machine.unsubscribed(packet_id, &results, &mut self.transport.out);
             }
             Request::Leave { with_will, session_expiry } => {
                 if let Some(session_expiry) = session_expiry {
@@ -252,23 +252,23 @@ impl Served {
                 if !with_will {
                     self.attached.drop_will();
                 }
-                return Err(Ended::Left);
+                return Err(CloseReason::Left);
             }
         }
         Ok(())
     }
 
-    /// The client may use a packet identifier again.
+    /// Sends PUBCOMP, unless the session was taken over.
     fn release(&mut self, packet_id: Option<u16>) {
         if let Some(packet_id) = packet_id {
-            self.machine.released(packet_id, &mut self.link.out);
+            self.machine.released(packet_id, &mut self.transport.out);
         }
     }
 
     async fn publish(&mut self, publishing: Publishing) {
         let Publishing { message, qos, packet_id, is_repeated } = publishing;
-        if qos != Quality::AtMostOnce && !self.has_arrived {
-            // Large, and needed once.
+        if qos != Quality::AtMostOnce && !self.has_joined {
+            // Boxed because the future is large and only needed once.
             Box::pin(self.arrive()).await;
         }
         if self.is_stalled {
@@ -277,9 +277,9 @@ impl Served {
         let mut exchange = None;
         if qos == Quality::ExactlyOnce && message.is_ok() {
             exchange = match self.attached.begin(packet_id, is_repeated) {
-                // Another connection has the session. The client sends the message there.
+                // The session was taken over. The client will resend on its new connection.
                 None => return,
-                // It was published when it came for the first time.
+                // A duplicate of a message that was already published.
                 Some(Begun::Known) => {
                     return self.begin(ready(Published::new(qos, packet_id, Reason::Success)));
                 }
@@ -298,14 +298,14 @@ impl Served {
                     let content = hash(&[topic.as_str().as_bytes(), &[0], &payload.bytes]);
                     payload = payload.id(&exchange.id(content));
                 }
-                let is_to_come = |until: &Instant| *until > Instant::now();
-                while let Some(until) = self.pace.waits_until(&topic).filter(is_to_come) {
-                    if let Ok(published) = timeout_at(until.into(), self.work.next()).await {
+                let is_future = |until: &Instant| *until > Instant::now();
+                while let Some(until) = self.retained_order.waits_until(&topic).filter(is_future) {
+                    if let Ok(published) = timeout_at(until, self.work.next()).await {
                         self.answer(published);
                     }
                 }
                 let retained = retain.then(|| topic.clone());
-                retained.iter().for_each(|topic| self.pace.begin(topic.clone(), Instant::now()));
+                retained.iter().for_each(|topic| self.retained_order.begin(topic.clone(), Instant::now()));
                 let session = self.attached.session();
                 let attached = Arc::downgrade(&self.attached);
                 let outgoing = Outgoing {
@@ -327,7 +327,7 @@ impl Served {
                 });
             }
             Ok(Message { to: Destination::Procedure(procedure), payload, lifetime, .. }) => {
-                // Nobody would recognise a second one.
+                // A repeated call could not be deduplicated, so mark it as published before it starts.
                 exchange.iter().for_each(|exchange| self.attached.published(exchange));
                 let calls = self.calls.get_or_insert_default();
                 calls.call(&self.hub, &self.client, procedure, payload, lifetime)
@@ -339,18 +339,20 @@ impl Served {
         self.begin(ready(Published::new(qos, packet_id, reason)));
     }
 
-    /// Waits until the node has joined. Messages that each waited for that by themselves would go on in any order.
+    /// Waits for the node to join its mesh. If each message waited separately, they could resume in any
+    /// order.
     async fn arrive(&mut self) {
-        self.has_arrived = timeout(JOINING_MAX, self.hub.node.arrived()).await.is_ok();
-        if !self.has_arrived {
-            self.complain("this node has not joined its mesh yet");
+        self.has_joined = timeout(JOIN_TIMEOUT, self.hub.node.arrived()).await.is_ok();
+        if !self.has_joined {
+            self.log_rejection("this node has not joined its mesh yet");
             self.stall();
         }
     }
 
-    /// Gives up what is under way: it would overtake what the client sends again.
+    /// Abandons the in-flight messages, which would otherwise overtake those that the client resends.
     fn stall(&mut self) {
-        (self.is_stalled, self.work) = (true, InOrder::default());
+        self.is_stalled = true;
+        self.work = InOrder::default();
     }
 
     fn begin(&mut self, work: impl Future<Output = Published> + Send + 'static) {
@@ -361,12 +363,12 @@ impl Served {
         }
     }
 
-    /// Says once a minute why messages of this client are refused.
-    fn complain(&mut self, why: &str) {
-        if self.complained.is_some_and(|last| last.elapsed() < COMPLAINT_EVERY) {
+    /// Logs a rejected message, at info level at most once a minute.
+    fn log_rejection(&mut self, why: &str) {
+        if self.last_logged.is_some_and(|last| last.elapsed() < LOG_INTERVAL) {
             return tracing::debug!(why, "refused a client's message");
         }
-        self.complained = Some(Instant::now());
+        self.last_logged = Some(Instant::now());
         let user = self.client.user().escape_debug();
         let id = self.client.id.escape_debug();
         tracing::info!(%user, client = %id, why, "refused a client's message; further ones are not logged for a minute");
@@ -376,21 +378,22 @@ impl Served {
         let is_stalled = published.is_stalled();
         let Published { retained, qos, packet_id, reason, why } = published;
         if let Some(why) = why {
-            self.complain(&why);
+            self.log_rejection(&why);
         }
         if let Some(topic) = retained {
-            self.pace.published(&topic);
+            self.retained_order.published(&topic);
         }
         if is_stalled {
             return self.stall();
         }
-        self.machine.answer(qos, packet_id, reason, &mut self.link.out);
+        self.machine.answer(qos, packet_id, reason, &mut self.transport.out);
     }
 
-    /// Subscribes to all at the same time. The client gets nothing meanwhile: the answer has to come before the first message.
+    /// Makes the subscriptions concurrently. Deliveries pause meanwhile, because SUBACK must precede the
+    /// first message.
     async fn subscribe(&mut self, subscriptions: Subscriptions) {
-        // What the client has published before counts as published before: retained messages, say.
-        let _ = timeout(SETTLING_MAX, self.settle()).await;
+        // Finish the client's earlier publishes first, so that the subscription sees its retained messages.
+        let _ = timeout(SETTLE_TIMEOUT, self.settle()).await;
         let Subscriptions { packet_id, wanted } = subscriptions;
         let count = wanted.len();
         let mut results = Vec::new();
@@ -418,7 +421,7 @@ impl Served {
         while results.len() < count {
             results.push(work.next().await);
         }
-        self.machine.subscribed(packet_id, &results, &mut self.link.out);
+        self.machine.subscribed(packet_id, &results, &mut self.transport.out);
         for (index, statistic) in statistics {
             if results[index].is_ok() {
                 self.deliver_once(statistic, true);
@@ -449,7 +452,7 @@ impl Served {
     fn deliver(&mut self, deliveries: &[Delivery]) {
         let now = unix();
         for delivery in deliveries {
-            if self.machine.deliver(delivery, now, &mut self.link.out) {
+            if self.machine.deliver(delivery, now, &mut self.transport.out) {
                 self.client.count_out(delivery.message.payload.bytes.len());
             } else if delivery.quality != Quality::AtMostOnce {
                 self.attached.taken(delivery.number);
@@ -457,8 +460,8 @@ impl Served {
         }
     }
 
-    /// Sends a message that is for this connection alone.
-    fn deliver_once(&mut self, (topic, payload): Letter, retain: bool) {
+    /// Sends a QoS 0 message directly to this connection, bypassing the session.
+    fn deliver_once(&mut self, (topic, payload): DirectMessage, retain: bool) {
         let origin = Origin { publisher: self.hub.node.node_id(), epoch: 0, sequence: 0 };
         self.deliver(&[Delivery {
             number: 0,
@@ -471,7 +474,7 @@ impl Served {
     }
 }
 
-async fn next_call(calls: &mut Option<Box<Calls>>) -> Letter {
+async fn next_call(calls: &mut Option<Box<Calls>>) -> DirectMessage {
     match calls {
         Some(calls) => calls.next().await,
         None => pending().await,
@@ -481,7 +484,7 @@ async fn next_call(calls: &mut Option<Box<Calls>>) -> Letter {
 async fn subscribe(attached: &Attached, wanted: Wanted) -> Result<(), Reason> {
     let pattern = wanted.pattern.clone();
     attached.subscribe(wanted).await.map_err(|error| {
-        tracing::info!(%pattern, %error, "a client's subscription is refused");
+        tracing::info!(%pattern, %error, "refused a client's subscription");
         match error {
             SubscribeError::Forbidden(_) => Reason::NotAuthorized,
             SubscribeError::Mesh(error) if is_forbidden(&error) => Reason::NotAuthorized,
@@ -492,14 +495,15 @@ async fn subscribe(attached: &Attached, wanted: Wanted) -> Result<(), Reason> {
 }
 
 async fn publish(hub: &Hub, client: &Client, outgoing: Outgoing) -> (Reason, Option<String>) {
-    // What is to come exactly once is refused or received; whoever wants it is another matter.
-    let counts_takers = outgoing.quality != Quality::ExactlyOnce;
+    // PUBREC only reports acceptance or rejection, never No Matching Subscribers.
+    let counts_recipients = outgoing.quality != Quality::ExactlyOnce;
     match hub.publish(client, outgoing).await {
-        Ok(reached) if counts_takers && reached.takers == 0 => (Reason::NoMatchingSubscribers, None),
+        Ok(reached) if counts_recipients && reached.recipients == 0 => (Reason::NoMatchingSubscribers, None),
         Ok(_) => (Reason::Success, None),
         Err(error) => {
             let reason = match &error {
-                // The connection is ending. Leave the message unacknowledged, because MQTT 3.1.1 cannot refuse it.
+                // The connection is closing. Leave the message unacknowledged, because MQTT 3.1.1 has no
+                // negative acknowledgement.
                 PublishFailure::Forbidden(error) if error.revocation.is_some() => Reason::ServerBusy,
                 PublishFailure::Forbidden(_) => Reason::NotAuthorized,
                 PublishFailure::Mesh(error) if is_forbidden(error) => Reason::NotAuthorized,
@@ -511,19 +515,19 @@ async fn publish(hub: &Hub, client: &Client, outgoing: Outgoing) -> (Reason, Opt
     }
 }
 
-/// Notes what became of a message that is to be taken exactly once, before the client hears of it.
+/// Records the outcome of a QoS 2 message in the session. This must happen before the client is acknowledged.
 async fn settle(exchange: &Exchange, reason: Reason, session: &Weak<Session>, attached: &Weak<Attached>) {
     if !reason.is_error() {
         session.upgrade().iter().for_each(|session| session.published(exchange));
     } else if reason != Reason::ServerBusy
         && let Some(attached) = attached.upgrade()
     {
-        // The client may use the identifier for another message.
+        // After a rejection, the client may reuse the Packet Identifier.
         attached.released(exchange.packet()).await;
     }
 }
 
-/// Seconds since 1970.
+/// Returns the current Unix time in seconds.
 pub(super) fn unix() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

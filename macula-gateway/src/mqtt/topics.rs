@@ -1,66 +1,70 @@
-//! Topics of MQTT as topics of the mesh, and back: `home/light` is `home.light`, and `+` is `*`.
+//! Mapping between MQTT topics and mesh topics: `home/light` becomes `home.light`, and `+` becomes `*`.
 //!
-//! What a segment of the mesh cannot hold is escaped: another byte is `-_` and two hexadecimal digits, an empty level is `-_`. So
-//! `spBv1.0/été` is `spBv1-_2e0.-_c3-_a9t-_c3-_a9`.
+//! A byte that is not allowed in a mesh segment is escaped as `-_` and two hexadecimal digits, and an empty
+//! level as `-_`. For example, `spBv1.0/été` becomes `spBv1-_2e0.-_c3-_a9t-_c3-_a9`.
 
 use macula::{Name, Pattern};
 
 use super::codec::{Fault, Reason};
 
-/// What a client subscribes to.
+/// A parsed Topic Filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Filter<'a> {
     pub(crate) pattern: Pattern,
-    /// Of `$share/GROUP/FILTER`.
+    /// The share name of `$share/GROUP/FILTER`.
     pub(crate) group: Option<&'a str>,
 }
 
-/// Why a topic or filter cannot be used.
+/// The reason a Topic Name or Topic Filter is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unusable {
-    /// The specification forbids it: the connection ends.
+pub(crate) enum TopicError {
+    /// It violates the specification, which closes the connection.
     Malformed(Fault),
-    /// The mesh has no such long names: the client is told so.
+    /// It exceeds the mesh's limits on names. The connection stays open.
     TooLong,
-    /// It has another use.
+    /// It is reserved for another purpose.
     Reserved,
 }
 
-impl Unusable {
+impl TopicError {
     const fn malformed(why: &'static str) -> Self {
         Self::Malformed(Fault::malformed(why))
     }
 }
 
-/// The mesh's name of a topic.
-pub(crate) fn name(topic: &str) -> Result<Name, Unusable> {
+/// Converts a Topic Name to a mesh name.
+pub(crate) fn name(topic: &str) -> Result<Name, TopicError> {
     if topic.is_empty() {
-        return Err(Unusable::Malformed(Fault::protocol("an empty topic")));
+        return Err(TopicError::Malformed(Fault::protocol("topic name is empty")));
     }
     if topic.contains(['+', '#']) {
-        return Err(Unusable::Malformed(Fault {
+        return Err(TopicError::Malformed(Fault {
             reason: Reason::TopicInvalid,
-            why: "a wildcard in a topic",
+            why: "topic name contains a wildcard",
         }));
     }
     let mut name = String::with_capacity(topic.len());
     escape(topic, &mut name);
-    name.parse().map_err(|_| Unusable::TooLong)
+    name.parse().map_err(|_| TopicError::TooLong)
 }
 
-/// The mesh's pattern of a filter.
-pub(crate) fn filter(filter: &str) -> Result<Filter<'_>, Unusable> {
+/// Converts a Topic Filter to a mesh pattern.
+pub(crate) fn filter(filter: &str) -> Result<Filter<'_>, TopicError> {
     let (group, filter) = match filter.strip_prefix("$share/") {
         Some(shared) => match shared.split_once('/') {
             Some((group, filter)) if !group.is_empty() && !group.contains(['+', '#']) => {
                 (Some(group), filter)
             }
-            _ => return Err(Unusable::malformed("a shared subscription is `$share/GROUP/FILTER`")),
+            _ => {
+                return Err(TopicError::malformed(
+                    "a shared subscription must have the form `$share/GROUP/FILTER`",
+                ));
+            }
         },
         None => (None, filter),
     };
     if filter.is_empty() {
-        return Err(Unusable::malformed("an empty filter"));
+        return Err(TopicError::malformed("topic filter is empty"));
     }
     let mut pattern = String::with_capacity(filter.len());
     let mut levels = filter.split('/').peekable();
@@ -69,7 +73,7 @@ pub(crate) fn filter(filter: &str) -> Result<Filter<'_>, Unusable> {
             "+" => pattern.push('*'),
             "#" if levels.peek().is_none() => pattern.push('#'),
             level if level.contains(['+', '#']) => {
-                return Err(Unusable::malformed("a wildcard in the wrong place"));
+                return Err(TopicError::malformed("misplaced wildcard in a topic filter"));
             }
             level => escape_level(level, &mut pattern),
         }
@@ -77,10 +81,10 @@ pub(crate) fn filter(filter: &str) -> Result<Filter<'_>, Unusable> {
             pattern.push('.');
         }
     }
-    Ok(Filter { pattern: pattern.parse().map_err(|_| Unusable::TooLong)?, group })
+    Ok(Filter { pattern: pattern.parse().map_err(|_| TopicError::TooLong)?, group })
 }
 
-/// The topic whose name in the mesh this is. Names that no topic has stay as they are.
+/// Converts a mesh name to a Topic Name. Segments with invalid escapes are left unchanged.
 pub(crate) fn topic(name: &str) -> String {
     if !name.contains("-_") {
         return name.replace('.', "/");
@@ -124,7 +128,7 @@ fn escape_level(level: &str, into: &mut String) {
     }
 }
 
-/// `None`: nothing is escaped to this.
+/// Reverses [`escape_level`]. Returns `None` if no valid level escapes to `segment`.
 fn unescape(segment: &str) -> Option<String> {
     if segment == "-_" {
         return Some(String::new());
@@ -150,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn topics_look_as_one_expects() {
+    fn topics_map_to_mesh_names() {
         for (mqtt, mesh) in [
             ("home/kitchen/light", "home.kitchen.light"),
             ("spBv1.0/été", "spBv1-_2e0.-_c3-_a9t-_c3-_a9"),
@@ -164,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_no_topic_has_stay_as_they_are() {
+    fn invalid_escapes_are_left_unchanged() {
         for mesh in ["a.-_zz", "-_4", "-_41", "-_2f", "-_ff", "-_C3-_A9"] {
             assert_eq!(topic(mesh), mesh.replace('.', "/"));
         }
@@ -184,26 +188,26 @@ mod tests {
     }
 
     #[test]
-    fn what_the_specification_forbids_is_refused() {
+    fn specification_violations_are_rejected() {
         for bad in
             ["", "a/#/b", "a#", "a/b+", "+a/b", "$share/a", "$share//a", "$share/a/", "$share/+/a", "##"]
         {
-            assert!(matches!(filter(bad), Err(Unusable::Malformed(_))), "{bad}");
+            assert!(matches!(filter(bad), Err(TopicError::Malformed(_))), "{bad}");
         }
         for bad in ["", "a/+", "#"] {
-            assert!(matches!(name(bad), Err(Unusable::Malformed(_))), "{bad}");
+            assert!(matches!(name(bad), Err(TopicError::Malformed(_))), "{bad}");
         }
     }
 
     #[test]
-    fn what_the_mesh_has_no_room_for_is_told_apart() {
+    fn overlong_topics_are_reported_as_too_long() {
         for long in ["a".repeat(256), ["a"; 17].join("/"), "é".repeat(40)] {
-            assert_eq!(name(&long), Err(Unusable::TooLong));
-            assert_eq!(filter(&long), Err(Unusable::TooLong));
+            assert_eq!(name(&long), Err(TopicError::TooLong));
+            assert_eq!(filter(&long), Err(TopicError::TooLong));
         }
     }
 
-    /// By section 4.7, as its text says it.
+    /// Reference implementation of the matching rules in section 4.7.
     fn matches(filter: &[&str], topic: &[&str]) -> bool {
         match (filter, topic) {
             (["#"], _) | ([], []) => true,
@@ -222,7 +226,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_topic_comes_back(text in "\\PC{1,60}") {
+        fn topics_round_trip(text in "\\PC{1,60}") {
             prop_assume!(!text.contains(['+', '#']));
             if let Ok(name) = name(&text) {
                 prop_assert_eq!(topic(name.as_str()), text);
@@ -230,14 +234,14 @@ mod tests {
         }
 
         #[test]
-        fn look_alikes_of_escapes_come_back(text in levels("[-_2da./]{0,7}")) {
+        fn topics_that_resemble_escapes_round_trip(text in levels("[-_2da./]{0,7}")) {
             if let Ok(name) = name(&text) {
                 prop_assert_eq!(topic(name.as_str()), text);
             }
         }
 
         #[test]
-        fn a_filter_matches_here_what_it_matches_there(
+        fn pattern_matches_the_same_topics_as_its_filter(
             wanted in levels("[+a-]|_|b?"), is_open in any::<bool>(), text in levels("[ab-]|_?"),
         ) {
             let wanted = if is_open { wanted + "/#" } else { wanted };

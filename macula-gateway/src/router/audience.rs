@@ -1,4 +1,4 @@
-//! Which sessions get the messages of a topic.
+//! Matches topics to the sessions that subscribe to them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -8,24 +8,24 @@ use macula::{Message, Name, Pattern, Trie};
 use super::Routed;
 use crate::session::{Incoming, Quality, Session, SessionId, Wanted};
 
-/// Most topics of which the audience is remembered.
+/// Maximum number of topics whose recipients are cached.
 const TOPICS_MAX: usize = 10_000;
 
-/// How an escaped `$` begins: see docs/MQTT.md.
+/// The escaped form of `$`; see docs/MQTT.md.
 const DOLLAR: &str = "-_24";
 
 /// The subscriptions of all sessions.
 #[derive(Default)]
 pub(super) struct Audiences {
     trie: Trie<SessionId, (Arc<Session>, Arc<Wanted>)>,
-    /// Those that were asked for since the last change.
-    known: HashMap<Name, Arc<[Taker]>>,
+    /// Recipients by topic, cleared whenever a subscription changes.
+    known: HashMap<Name, Arc<[Recipient]>>,
 }
 
-/// A session that gets the messages of a topic, and how.
-pub(crate) struct Taker {
+/// A session that receives a topic, with the merged options of its matching subscriptions.
+pub(crate) struct Recipient {
     pub(crate) session: Arc<Session>,
-    /// Only what it does not publish itself.
+    /// Whether the session's own messages are skipped.
     pub(crate) no_local: bool,
     quality: Quality,
     raises_quality: bool,
@@ -44,36 +44,37 @@ impl Audiences {
         self.known.clear();
     }
 
-    /// Who gets the messages of a topic: each session once.
-    pub(super) fn of(&mut self, topic: &Name) -> Arc<[Taker]> {
+    /// Returns the recipients of `topic`, with each session listed once.
+    pub(super) fn of(&mut self, topic: &Name) -> Arc<[Recipient]> {
         if let Some(known) = self.known.get(topic) {
             return known.clone();
         }
-        let mut takers: BTreeMap<SessionId, Taker> = BTreeMap::new();
+        let mut recipients: BTreeMap<SessionId, Recipient> = BTreeMap::new();
         self.trie.matching(topic, |id, (session, wanted)| {
             if is_hidden(topic, &wanted.pattern) {
                 return;
             }
-            match takers.get_mut(id) {
-                Some(taker) => taker.add(wanted),
-                None => _ = takers.insert(*id, Taker::new(session.clone(), wanted)),
+            match recipients.get_mut(id) {
+                Some(recipient) => recipient.add(wanted),
+                None => _ = recipients.insert(*id, Recipient::new(session.clone(), wanted)),
             }
         });
-        let takers: Arc<[Taker]> = takers.into_values().collect();
+        let recipients: Arc<[Recipient]> = recipients.into_values().collect();
         if self.known.len() >= TOPICS_MAX {
             self.known.clear();
         }
-        self.known.insert(topic.clone(), takers.clone());
-        takers
+        self.known.insert(topic.clone(), recipients.clone());
+        recipients
     }
 }
 
-/// Whether a wildcard at the beginning of a pattern hides a topic with `$` from it, as MQTT wants it (section 4.7.2).
+/// Returns whether `topic` starts with `$` and `pattern` with a wildcard, in which case they must not match
+/// (MQTT 5, section 4.7.2).
 pub(super) fn is_hidden(topic: &Name, pattern: &Pattern) -> bool {
     topic.as_str().starts_with(DOLLAR) && pattern.as_str().starts_with(['*', '#'])
 }
 
-impl Taker {
+impl Recipient {
     pub(super) fn new(session: Arc<Session>, wanted: &Wanted) -> Self {
         Self {
             session,
@@ -85,7 +86,7 @@ impl Taker {
         }
     }
 
-    /// Another subscription of the session matches as well.
+    /// Merges in another matching subscription of the same session.
     fn add(&mut self, wanted: &Wanted) {
         self.no_local &= wanted.no_local;
         self.quality = self.quality.max(wanted.quality);
@@ -96,7 +97,7 @@ impl Taker {
         self.identifiers = identifiers.into();
     }
 
-    /// With which quality this session gets a message of this one.
+    /// Returns the QoS at which this session receives a message published at `published`.
     pub(super) fn quality_of(&self, published: Quality) -> Quality {
         if self.raises_quality { self.quality } else { self.quality.min(published) }
     }
@@ -105,7 +106,7 @@ impl Taker {
         self.identifiers.clone()
     }
 
-    /// A message as this session gets it.
+    /// Prepares a message for this session's queue.
     pub(super) fn incoming(&self, message: &Arc<Routed>, published: Quality, of: &Message) -> Incoming {
         Incoming {
             message: message.clone(),

@@ -1,6 +1,7 @@
-//! Shared subscriptions: of all members, at whatever node, one gets each message.
+//! Shared subscriptions, in which each message goes to one member across all nodes.
 //!
-//! The mesh's queue groups pick a node, and this picks one of the sessions there: one that is connected and has room, before others.
+//! A mesh queue group selects the node. This module then selects a local session, preferring those that are
+//! connected and have queue capacity.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -14,13 +15,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::audience::is_hidden;
 use super::routed::hash;
-use super::{Routed, Taker};
+use super::{Recipient, Routed};
 use crate::session::{Delivery, Incoming, Session, SessionId, Wanted};
 
-/// Bytes of a hash that tell apart the groups of a realm.
+/// Number of hash bytes in the name of a queue group.
 const HASH_BYTES: usize = 20;
 
-/// A group's name and its pattern: two groups of one name and different patterns have nothing to do with each other.
+/// A share name and a pattern. Groups with the same name but different patterns are independent.
 type Key = (Arc<str>, Pattern);
 
 /// The shared subscriptions of this node's sessions.
@@ -31,23 +32,23 @@ pub(super) struct Groups {
 
 #[derive(Default)]
 pub(super) struct Group {
-    /// Tells it from all others.
+    /// Hash of the group's name and pattern.
     key: u64,
     members: Mutex<Members>,
-    /// Gives the members what the mesh sends.
+    /// The task that distributes the mesh subscription's messages.
     task: OnceCell<AbortOnDropHandle<()>>,
 }
 
 #[derive(Default)]
 struct Members {
-    /// With the number of the subscription: a session may replace its own.
-    takers: BTreeMap<SessionId, (u64, Taker)>,
+    /// Members with their subscription number, which changes when a session resubscribes.
+    recipients: BTreeMap<SessionId, (u64, Recipient)>,
     last_number: u64,
-    /// Who got the last message.
+    /// The recipient of the previous message, for round-robin selection.
     last: Option<SessionId>,
 }
 
-/// Dropping it leaves the group.
+/// A session's membership of a group. Dropping it leaves the group.
 pub(crate) struct Membership {
     group: Arc<Group>,
     session: SessionId,
@@ -66,7 +67,7 @@ impl Groups {
         wanted: &Wanted,
     ) -> Result<Membership, macula::Error> {
         let group = self.group((name.clone(), wanted.pattern.clone()));
-        let number = group.members.lock().add(Taker::new(session.clone(), wanted));
+        let number = group.members.lock().add(Recipient::new(session.clone(), wanted));
         let membership = Membership { group: group.clone(), session: session.id, number };
         let begin = || async {
             let options = SubscribeOptions::default().group(&mesh_group(name, &wanted.pattern))?;
@@ -92,7 +93,7 @@ impl Groups {
     }
 }
 
-/// The name of the mesh's queue group.
+/// Returns the name of the mesh queue group for a shared subscription.
 fn mesh_group(name: &str, pattern: &Pattern) -> String {
     let digest =
         Sha256::new().chain_update(name).chain_update([0_u8]).chain_update(pattern.as_str()).finalize();
@@ -109,55 +110,57 @@ async fn serve(group: Weak<Group>, mut subscription: Subscription) {
     }
 }
 
-/// Gives another member what one has not confirmed whose session is over. Without another one at this node, it is lost.
-pub(crate) fn pass_on(delivery: &Delivery) {
+/// Redelivers an unacknowledged message of an ended session to another local member. The message is lost if
+/// there is none.
+pub(crate) fn redeliver(delivery: &Delivery) {
     let Some(group) = delivery.message.group.as_ref().and_then(Weak::upgrade) else { return };
-    if let Some(taker) = group.members.lock().choose() {
+    if let Some(recipient) = group.members.lock().choose() {
         let Delivery { message, retain, .. } = delivery;
         let message = message.clone();
-        let quality = taker.quality_of(delivery.quality);
-        taker.session.inherit(Incoming {
+        let quality = recipient.quality_of(delivery.quality);
+        recipient.session.inherit(Incoming {
             message,
             quality,
             retain: *retain,
-            identifiers: taker.identifiers(),
+            identifiers: recipient.identifiers(),
         });
     }
 }
 
 impl Members {
-    fn add(&mut self, taker: Taker) -> u64 {
+    fn add(&mut self, recipient: Recipient) -> u64 {
         self.last_number += 1;
-        self.takers.insert(taker.session.id, (self.last_number, taker));
+        self.recipients.insert(recipient.session.id, (self.last_number, recipient));
         self.last_number
     }
 
-    /// The member that suits best; those that are as good take turns.
-    fn choose(&mut self) -> Option<&Taker> {
+    /// Selects the least loaded member, breaking ties round-robin.
+    fn choose(&mut self) -> Option<&Recipient> {
         let after = |id: &SessionId| self.last.is_some_and(|last| *id <= last);
-        let best = self.takers.iter().min_by_key(|(id, (_, taker))| (taker.session.load(), after(id)));
-        let (id, (_, taker)) = best?;
+        let best =
+            self.recipients.iter().min_by_key(|(id, (_, recipient))| (recipient.session.load(), after(id)));
+        let (id, (_, recipient)) = best?;
         self.last = Some(*id);
-        Some(taker)
+        Some(recipient)
     }
 
     fn give(&mut self, message: &Message, group: &Arc<Group>) {
-        let Some(taker) = self.choose() else {
-            // It has just left: another node's member may take it.
+        let Some(recipient) = self.choose() else {
+            // The last local member has just left, so let another node take the message.
             return message.clone().decline();
         };
         let (routed, quality) = Routed::of(message);
         let mut routed = routed.shared(group.key);
         routed.group = Some(Arc::downgrade(group));
-        taker.session.push(taker, taker.incoming(&Arc::new(routed), quality, message), message);
+        recipient.session.push(recipient, recipient.incoming(&Arc::new(routed), quality, message), message);
     }
 }
 
 impl Drop for Membership {
     fn drop(&mut self) {
         let mut members = self.group.members.lock();
-        if members.takers.get(&self.session).is_some_and(|(number, _)| *number == self.number) {
-            members.takers.remove(&self.session);
+        if members.recipients.get(&self.session).is_some_and(|(number, _)| *number == self.number) {
+            members.recipients.remove(&self.session);
         }
     }
 }

@@ -1,18 +1,18 @@
-//! From the mesh to sessions: who gets a message, and as what.
+//! Routes messages from the mesh to the sessions that subscribe to them.
 //!
 //! ```text
 //!   feed: all patterns of all clients ──► audience of the topic ──► queue of each session
-//!   groups.rs: a subscription for each shared one ──► one of its members
-//!   retained.rs: what is looked up for new subscriptions
+//!   groups.rs: one mesh subscription per shared subscription ──► one member
+//!   retained.rs: retained values for new subscriptions
 //! ```
 //!
-//! A message that several patterns of a session match comes to it once.
+//! A session receives a message once, even if several of its patterns match.
 
-mod alike;
 mod audience;
 mod groups;
 mod retained;
 mod routed;
+mod similar;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -23,21 +23,21 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::task::yield_now;
 
-pub(crate) use audience::Taker;
-pub(crate) use groups::pass_on;
-pub(crate) use retained::Found;
+pub(crate) use audience::Recipient;
+pub(crate) use groups::redeliver;
+pub(crate) use retained::RetainedValues;
 pub(crate) use routed::{Form, Origin, QUALITY, Routed, hash, is_shown};
 
-use self::alike::Alike;
 use self::audience::Audiences;
 use self::groups::{Groups, Membership};
 use self::retained::LookUps;
+use self::similar::SimilarPatterns;
 use crate::session::{Session, Wanted};
 
-/// Messages that are routed at once, before connections may write.
+/// Number of messages routed before yielding to the connections.
 const BATCH: usize = 256;
 
-/// Room for messages that are not routed yet.
+/// Queue limits for messages that await routing.
 const FEED: SubscribeOptions = SubscribeOptions {
     filter: None,
     group: None,
@@ -46,19 +46,19 @@ const FEED: SubscribeOptions = SubscribeOptions {
     lag: macula::LagPolicy::DropOldest,
 };
 
-/// From the mesh to sessions.
+/// Maintains the mesh subscriptions of all sessions and distributes their messages.
 pub(crate) struct Router {
     node: Node,
     feed: FeedHandle,
     audiences: Mutex<Audiences>,
-    /// The patterns that the feed has, each once.
+    /// The feed's subscriptions, one per distinct pattern.
     interests: Mutex<BTreeMap<Pattern, Weak<OnceCell<FeedInterest>>>>,
-    alike: Mutex<Alike>,
+    similar: Mutex<SimilarPatterns>,
     groups: Arc<Groups>,
     look_ups: LookUps,
 }
 
-/// Has the mesh send what a subscription wants, until it is dropped.
+/// Keeps a mesh subscription alive until it is dropped.
 pub(crate) enum Interest {
     /// Shared by all sessions with this pattern.
     Plain {
@@ -71,14 +71,14 @@ pub(crate) enum Interest {
 }
 
 impl Router {
-    /// Without subscriptions yet. Call it on the gateway's runtime.
+    /// Creates a router and spawns its task. Must be called on the gateway's runtime.
     pub(crate) fn new(node: Node) -> Arc<Self> {
         let feed = node.feed(&FEED);
         let router = Arc::new(Self {
             feed: feed.handle().clone(),
             audiences: Mutex::default(),
             interests: Mutex::default(),
-            alike: Mutex::default(),
+            similar: Mutex::default(),
             groups: Arc::new(Groups::new(node.clone())),
             look_ups: LookUps::default(),
             node,
@@ -91,7 +91,7 @@ impl Router {
         let mut messages = Vec::with_capacity(BATCH);
         while feed.recv_many(&mut messages, BATCH).await > 0 {
             messages.drain(..).for_each(|message| self.route(&message));
-            // However many more there are, clients get these first.
+            // Let the connections write this batch before routing more.
             yield_now().await;
         }
     }
@@ -103,12 +103,13 @@ impl Router {
         }
         let (routed, quality) = Routed::of(message);
         let routed = Arc::new(routed);
-        for taker in &*audience {
-            taker.session.push(taker, taker.incoming(&routed, quality, message), message);
+        for recipient in &*audience {
+            recipient.session.push(recipient, recipient.incoming(&routed, quality, message), message);
         }
     }
 
-    /// Has a session get what it wants, in place of what it wanted of the same pattern before. Returns once the mesh knows.
+    /// Subscribes a session, replacing its earlier subscription to the same pattern. Returns once the mesh
+    /// subscription is active.
     pub(crate) async fn subscribe(
         &self,
         session: &Arc<Session>,
@@ -118,21 +119,21 @@ impl Router {
             let membership = self.groups.join(group, session, wanted).await?;
             return Ok(Interest::Group { _membership: membership });
         }
-        let wider = self.alike.lock().wider(&wanted.pattern);
+        let wider = self.similar.lock().wider(&wanted.pattern);
         let interest = match wider {
-            // The node itself may have no right to so much.
-            Some(wider) => match self.ask_for(&wider).await {
+            // The node may not be authorized for the wider pattern.
+            Some(wider) => match self.subscribe_feed(&wider).await {
                 Ok(interest) => interest,
-                Err(_) => self.ask_for(&wanted.pattern).await?,
+                Err(_) => self.subscribe_feed(&wanted.pattern).await?,
             },
-            None => self.ask_for(&wanted.pattern).await?,
+            None => self.subscribe_feed(&wanted.pattern).await?,
         };
         self.put(session, wanted);
         Ok(interest)
     }
 
-    /// Has the mesh send what a pattern matches, if it does not yet.
-    async fn ask_for(&self, pattern: &Pattern) -> Result<Interest, macula::Error> {
+    /// Subscribes the feed to `pattern` unless it is already subscribed.
+    async fn subscribe_feed(&self, pattern: &Pattern) -> Result<Interest, macula::Error> {
         let cell = self.interest(pattern);
         let begin = || self.node.subscribe_into(&self.feed, self.node.realm(), pattern.as_str());
         let subscribed = cell.get_or_try_init(begin).await.map(drop);
@@ -144,14 +145,14 @@ impl Router {
         Ok(Interest::Plain { pattern: pattern.clone(), cell })
     }
 
-    /// Has a session get what the feed brings of a pattern, as it wants it.
+    /// Routes the feed's matching messages to a session, without subscribing in the mesh.
     pub(crate) fn put(&self, session: &Arc<Session>, wanted: &Arc<Wanted>) {
         if wanted.group.is_none() {
             self.audiences.lock().add(session, wanted);
         }
     }
 
-    /// The one that all sessions share.
+    /// Returns the shared cell that holds the feed's subscription to `pattern`.
     fn interest(&self, pattern: &Pattern) -> Arc<OnceCell<FeedInterest>> {
         let mut interests = self.interests.lock();
         if let Some(known) = interests.get(pattern).and_then(Weak::upgrade) {
@@ -159,12 +160,12 @@ impl Router {
         }
         let new = Arc::default();
         if interests.insert(pattern.clone(), Arc::downgrade(&new)).is_none() {
-            self.alike.lock().add(pattern);
+            self.similar.lock().add(pattern);
         }
         new
     }
 
-    /// Ends that.
+    /// Removes a session's subscription.
     pub(crate) fn unsubscribe(&self, session: &Session, wanted: &Wanted, interest: Option<Interest>) {
         if wanted.group.is_some() {
             return;
@@ -176,17 +177,17 @@ impl Router {
         }
     }
 
-    /// Forgets a pattern that nobody wants.
+    /// Removes the entry for `pattern` if no session uses it.
     fn forget(&self, pattern: &Pattern) {
         let mut interests = self.interests.lock();
         if interests.get(pattern).is_some_and(|interest| interest.strong_count() == 0) {
             interests.remove(pattern);
-            self.alike.lock().remove(pattern);
+            self.similar.lock().remove(pattern);
         }
     }
 
-    /// The retained values of a pattern for a subscription that stands.
-    pub(crate) async fn retained(&self, pattern: &Pattern) -> Result<Arc<Found>, macula::Error> {
+    /// Looks up the retained values for an active subscription.
+    pub(crate) async fn retained(&self, pattern: &Pattern) -> Result<Arc<RetainedValues>, macula::Error> {
         let look_up = || self.node.retained_for(&self.feed, self.node.realm(), pattern.as_str());
         self.look_ups.find(pattern, look_up).await
     }

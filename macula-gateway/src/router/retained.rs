@@ -1,4 +1,4 @@
-//! Looking up retained values for new subscriptions: once for all that begin at the same time.
+//! Looks up retained values for new subscriptions. Concurrent requests for one pattern share a lookup.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,33 +12,33 @@ use super::Routed;
 use super::audience::is_hidden;
 use crate::session::Quality;
 
-/// Retained values, in order of topic.
+/// Retained values, sorted by topic.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
-    /// With the quality with which they were published.
+pub(crate) struct RetainedValues {
+    /// Each value and the QoS at which it was published.
     pub(crate) values: Vec<(Arc<Routed>, Quality)>,
-    /// The same without their content, to compare messages with.
+    /// The same messages without payloads, for comparison with live messages.
     pub(crate) marks: Arc<[Message]>,
 }
 
-/// The look-ups that are under way, by pattern.
+/// Lookups in progress, by pattern.
 #[derive(Default)]
-pub(super) struct LookUps(Mutex<BTreeMap<Pattern, Arc<Turns>>>);
+pub(super) struct LookUps(Mutex<BTreeMap<Pattern, Arc<LookupQueue>>>);
 
 #[derive(Default)]
-struct Turns {
+struct LookupQueue {
     running: tokio::sync::Mutex<()>,
-    /// The look-up that has not begun. Who asks while one runs needs this one: the other may miss what has changed.
-    next: Mutex<Arc<OnceCell<Arc<Found>>>>,
+    /// The next lookup. New requests join this one, because the running lookup may miss recent changes.
+    next: Mutex<Arc<OnceCell<Arc<RetainedValues>>>>,
 }
 
 impl LookUps {
-    /// The values as of a moment after this call.
+    /// Returns the retained values from a lookup that starts after this call.
     pub(super) async fn find(
         &self,
         pattern: &Pattern,
         look_up: impl FnOnce() -> Answer<(Vec<Message>, usize)>,
-    ) -> Result<Arc<Found>, macula::Error> {
+    ) -> Result<Arc<RetainedValues>, macula::Error> {
         let turns = self.0.lock().entry(pattern.clone()).or_default().clone();
         let cell = turns.next.lock().clone();
         let find = || async {
@@ -49,17 +49,17 @@ impl LookUps {
             if failed > 0 {
                 tracing::warn!(%pattern, failed, "some look-ups failed, so a client may not get all retained values");
             }
-            Ok::<_, macula::Error>(Arc::new(Found::of(messages)))
+            Ok::<_, macula::Error>(Arc::new(RetainedValues::of(messages)))
         };
         let found = cell.get_or_try_init(find).await.cloned();
         drop((cell, turns));
-        // Nobody else looks for the same.
+        // Drop the entries that have no other waiter.
         self.0.lock().retain(|_, turns| Arc::strong_count(turns) > 1);
         found
     }
 }
 
-impl Found {
+impl RetainedValues {
     fn of(mut messages: Vec<Message>) -> Self {
         let routed = |message: &Message| {
             let (routed, quality) = Routed::of(message);

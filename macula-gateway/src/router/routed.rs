@@ -1,4 +1,4 @@
-//! A message on its way to clients: one for all of them.
+//! The representation of a message that all its recipients share.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
@@ -12,43 +12,43 @@ use crate::links;
 use crate::quota::{Account, Charge};
 use crate::session::Quality;
 
-/// The header that says with which quality a message was published, where nothing else does. Clients do not see it.
+/// Internal header that records the publish QoS where it cannot be inferred.
 pub(crate) const QUALITY: &str = "mqtt-qos";
 
-/// A message on its way to clients. All of them share it, and what it looks like in each protocol.
+/// A message for delivery to clients, with a cached encoding for each protocol.
 #[derive(Debug)]
 pub(crate) struct Routed {
     pub(crate) topic: Name,
     pub(crate) payload: Payload,
     pub(crate) origin: Origin,
-    /// The shared subscription of which one client has it.
+    /// The shared subscription through which the message was received, if any.
     pub(super) group: Option<Weak<Group>>,
     key: OnceLock<u64>,
-    /// Its number on the disk; 0: it has none.
+    /// The message's id in the store, or 0 if it is not stored.
     pub(crate) stored: AtomicU64,
     forms: [OnceLock<Bytes>; Form::COUNT],
-    /// Its memory, booked once it has been queued.
+    /// The quota charge for the message's memory, made when it is first queued.
     charge: OnceLock<Charge>,
 }
 
-/// Which message of the mesh it is: nodes that get it at different times know it by this.
+/// The identity of a mesh message, which is the same on every node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Origin {
     pub(crate) publisher: NodeId,
-    /// Which run of the publisher.
+    /// The publisher's incarnation.
     pub(crate) epoch: u64,
-    /// Of all that it published on the topic.
+    /// Sequence number among the publisher's messages on this topic.
     pub(crate) sequence: u64,
 }
 
-/// What a message can be encoded as for many clients at once.
+/// An encoding of a message that many clients can share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// What follows the fixed header of a PUBLISH packet of MQTT 3.1.1.
+    /// The Topic Name of an MQTT 3.1.1 PUBLISH.
     Mqtt3,
-    /// The same of MQTT 5.
+    /// The Topic Name and shared properties of an MQTT 5 PUBLISH.
     Mqtt5,
-    /// The JSON object of a WebSocket's message.
+    /// The JSON fields for WebSocket messages and server-sent events.
     Json,
 }
 
@@ -70,7 +70,7 @@ impl Routed {
         }
     }
 
-    /// A message of the mesh, and the quality with which it was published.
+    /// Converts a mesh message, and returns it with the QoS at which it was published.
     pub(crate) fn of(message: &Message) -> (Self, Quality) {
         let mut payload = Payload::new(message.payload.clone());
         payload.content_type = message.content_type.clone();
@@ -86,30 +86,31 @@ impl Routed {
         let origin = Origin { publisher: *publisher, epoch: *epoch, sequence: message.sequence };
         let mut routed = Self::new(topic.clone(), payload, origin);
         if let Some(id) = message.id() {
-            // Another gateway may have published it as well.
+            // Derive the key from the id, since another gateway may have published the same message.
             routed.key = OnceLock::from(hash(&[topic.as_str().as_bytes(), &[0], id]));
         }
-        (routed, said_quality(headers).unwrap_or(published))
+        (routed, quality_header(headers).unwrap_or(published))
     }
 
-    /// The copy of one shared subscription: a session may get the same message by another subscription, too.
+    /// Gives a shared subscription's copy a distinct key, since a session may also receive the message
+    /// through another subscription.
     pub(super) fn shared(mut self, group: u64) -> Self {
         self.key = OnceLock::from(self.key() ^ group);
         self
     }
 
-    /// As it was written to a disk.
+    /// Sets the key of a message that was restored from storage.
     pub(crate) fn with_key(mut self, key: u64) -> Self {
         self.key = OnceLock::from(key);
         self
     }
 
-    /// Whether one client alone has it of a shared subscription.
+    /// Returns whether the message was received through a shared subscription.
     pub(crate) const fn is_shared(&self) -> bool {
         self.group.is_some()
     }
 
-    /// Tells it from all other messages, at all gateways alike.
+    /// Returns a deduplication key that is the same on all gateways.
     pub(crate) fn key(&self) -> u64 {
         *self.key.get_or_init(|| {
             let Origin { publisher, epoch, sequence } = &self.origin;
@@ -119,7 +120,7 @@ impl Routed {
         })
     }
 
-    /// The message in this form; `encode` is called for the first client that needs it.
+    /// Returns the cached encoding, calling `encode` on first use.
     pub(crate) fn encoded(&self, form: Form, encode: impl FnOnce(&Self) -> Bytes) -> &Bytes {
         self.forms[form as usize].get_or_init(|| {
             let encoded = encode(self);
@@ -137,24 +138,25 @@ impl Routed {
         (size_of::<Self>() + self.topic.as_str().len() + headers + content) as u64
     }
 
-    /// Books the message's memory to `account` until the message is dropped. Only the first call has an effect.
+    /// Charges the message's memory to `account` until the message is dropped. Only the first call has an
+    /// effect.
     pub(crate) fn charge_to(&self, account: &Arc<Account>) {
         self.charge.get_or_init(|| account.charge(self.footprint()));
     }
 }
 
-/// Whether clients see a header of this name.
+/// Returns whether a header is visible to clients.
 pub(crate) fn is_shown(header: &str) -> bool {
     ![QUALITY, MESSAGE_ID, links::HEADER].contains(&header)
 }
 
-/// The beginning of their SHA-256.
+/// Returns the first 8 bytes of the SHA-256 of `parts`.
 pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
     let digest = parts.iter().fold(Sha256::new(), Sha256::chain_update).finalize();
     digest[..8].iter().fold(0, |key, byte| key << 8 | u64::from(*byte))
 }
 
-fn said_quality(headers: &Headers) -> Option<Quality> {
+fn quality_header(headers: &Headers) -> Option<Quality> {
     match headers.get(QUALITY)?.as_ref() {
         b"1" => Some(Quality::AtLeastOnce),
         b"2" => Some(Quality::ExactlyOnce),

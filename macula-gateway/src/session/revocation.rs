@@ -11,7 +11,7 @@ use super::state::{Session, State};
 use super::subscriptions::Subscribed;
 use super::{Delivery, Promise};
 use crate::error::{Forbidden, Revocation};
-use crate::router::pass_on;
+use crate::router::redeliver;
 use crate::users::Access;
 
 /// A subscription that ended because the policy no longer allows it.
@@ -80,7 +80,7 @@ impl Sessions {
             tracing::warn!(%user, messages = discarded.len(), "discarded queued messages that the policy forbids");
         }
         let is_home = session.state.lock().copy.home.is_none();
-        discarded.iter().filter(|delivery| is_home && delivery.may_pass_on()).for_each(pass_on);
+        discarded.iter().filter(|delivery| is_home && delivery.may_pass_on()).for_each(redeliver);
     }
 }
 

@@ -21,7 +21,7 @@ use super::{AttachError, Promise, Resumed, SessionId, SessionName, SessionOption
 use crate::client::Client;
 use crate::publish;
 use crate::quota::{Charge, Quotas};
-use crate::router::{Found, Router, pass_on};
+use crate::router::{RetainedValues, Router, redeliver};
 use crate::session::copies::{Copies, Note, Of};
 use crate::store::{Keeper, Store};
 use crate::users::{Access, Rights};
@@ -407,7 +407,7 @@ impl Sessions {
         for Subscribed { wanted, interest } in subscriptions.into_values() {
             self.router().unsubscribe(session, &wanted, interest);
         }
-        unconfirmed.iter().for_each(pass_on);
+        unconfirmed.iter().for_each(redeliver);
         drop(timer);
     }
 
@@ -415,7 +415,7 @@ impl Sessions {
     pub(super) async fn start(self, session: Arc<Session>, start: StartId, wanted: Arc<Wanted>) {
         let found = self.router().retained(&wanted.pattern).await.unwrap_or_else(|error| {
             tracing::warn!(pattern = %wanted.pattern, %error, "could not look up retained values for a client");
-            Arc::<Found>::default()
+            Arc::<RetainedValues>::default()
         });
         session.start(start, &wanted, &found);
     }

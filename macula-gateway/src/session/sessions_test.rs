@@ -149,7 +149,7 @@ async fn a_message_comes_once_with_the_highest_quality_and_all_identifiers() {
     }
     gateway.publish("-_24SYS.load", "hidden", Quality::AtMostOnce).await;
     let reached = gateway.publish("home.kitchen.light", "on", Quality::AtLeastOnce).await;
-    assert_eq!(reached, Reached { takers: 1, missed: 0 });
+    assert_eq!(reached, Reached { recipients: 1, missed: 0 });
     gateway.publish("home.door", "open", Quality::ExactlyOnce).await;
     let deliveries = next(&anna, 2).await;
     let seen: Vec<_> =
@@ -232,7 +232,7 @@ async fn what_a_lasting_session_was_promised_survives_the_gateway() {
     drop(anna);
     for n in 1..4 {
         let reached = gateway.publish("home.door", &n.to_string(), Quality::AtLeastOnce).await;
-        assert_eq!(reached, Reached { takers: 1, missed: 0 });
+        assert_eq!(reached, Reached { recipients: 1, missed: 0 });
     }
     gateway.stop().await;
 
@@ -253,7 +253,7 @@ async fn what_a_lasting_session_was_promised_survives_the_gateway() {
     assert_eq!(texts(&deliveries), ["1", "2", "3"]);
     deliveries.iter().for_each(|delivery| assert!(anna.taken(delivery.number)));
     // The subscription is there again, too.
-    while gateway.publish("home.door", "4", Quality::AtLeastOnce).await.takers == 0 {}
+    while gateway.publish("home.door", "4", Quality::AtLeastOnce).await.recipients == 0 {}
     assert_eq!(texts(&next(&anna, 1).await), ["4"]);
     gateway.stop().await;
 }
@@ -270,7 +270,7 @@ async fn a_message_that_is_published_again_comes_once_also_after_a_restart() {
         publish(&gateway.node, &gateway.rights(), message).await.unwrap()
     };
     for id in ["taken", "taken", "waits"] {
-        assert_eq!(publish(&gateway, id).await, Reached { takers: 1, missed: 0 });
+        assert_eq!(publish(&gateway, id).await, Reached { recipients: 1, missed: 0 });
     }
     let deliveries = next(&anna, 2).await;
     assert_eq!(texts(&deliveries), ["taken", "waits"]);
@@ -283,9 +283,9 @@ async fn a_message_that_is_published_again_comes_once_also_after_a_restart() {
     std::fs::copy(dir.path().join("gateway.redb"), next_dir.path().join("gateway.redb")).unwrap();
     let gateway = Gateway::at(next_dir.path()).await;
     let (anna, _) = gateway.attach("a", lasting()).await;
-    while publish(&gateway, "taken").await.takers == 0 {}
+    while publish(&gateway, "taken").await.recipients == 0 {}
     for id in ["waits", "new"] {
-        assert_eq!(publish(&gateway, id).await, Reached { takers: 1, missed: 0 });
+        assert_eq!(publish(&gateway, id).await, Reached { recipients: 1, missed: 0 });
     }
     assert_eq!(texts(&next(&anna, 2).await), ["waits", "new"]);
     gateway.stop().await;

@@ -21,7 +21,7 @@ use super::{
     Delivery, Incoming, Promise, Quality, SessionId, SessionInfo, SessionName, Wanted, Will, Withdrawn,
 };
 use crate::quota::Charge;
-use crate::router::{Found, Taker};
+use crate::router::{Recipient, RetainedValues};
 use crate::session::copies::{Copies, Note, Of};
 use crate::store::{Keeper, SavedDelivery, SavedSession, SavedSubscription, SavedWill};
 use crate::users::{Credential, Rights};
@@ -130,9 +130,9 @@ impl Session {
     }
 
     /// Takes a message that matches, as one of its subscriptions wants it.
-    pub(crate) fn push(&self, taker: &Taker, incoming: Incoming, message: &Message) {
+    pub(crate) fn push(&self, recipient: &Recipient, incoming: Incoming, message: &Message) {
         let mut state = self.state.lock();
-        if !state.own.is_empty() && state.is_own(message) && taker.no_local {
+        if !state.own.is_empty() && state.is_own(message) && recipient.no_local {
             return;
         }
         state.take(incoming, message);
@@ -213,7 +213,7 @@ impl Session {
     }
 
     /// The retained values for a subscription are there: they come first, and then what came meanwhile.
-    pub(super) fn start(&self, start: StartId, wanted: &Wanted, found: &Found) {
+    pub(super) fn start(&self, start: StartId, wanted: &Wanted, found: &RetainedValues) {
         let mut state = self.state.lock();
         let (given, held) = state.starts.end(start, &found.marks);
         // A client that does not confirm them may subscribe again and again.

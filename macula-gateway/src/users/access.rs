@@ -1,4 +1,4 @@
-//! Which credentials the gateway currently accepts.
+//! The credentials that the gateway currently accepts.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use super::file::Table;
 use crate::client::ANONYMOUS;
 use crate::error::Revocation;
 
-/// How a session's client last authenticated. It is stored with the session and never sent to other gateways, whose users may differ.
+/// How a session's client last authenticated. It is stored with the session but never sent to other gateways,
+/// which may have different users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Credential {
@@ -21,7 +22,8 @@ pub(crate) enum Credential {
         digest: u64,
     },
     Certificate,
-    /// The client authenticated at another gateway or with an earlier version, and its user was in this gateway's users file.
+    /// The client authenticated at another gateway or with an earlier version, and its user was in this
+    /// gateway's users file.
     Listed,
 }
 

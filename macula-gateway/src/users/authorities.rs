@@ -1,9 +1,9 @@
-//! Clients that show a certificate: its common name is the user, who needs no password.
+//! Authentication by client certificate. The subject's common name is the user name.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use macula::file::digest;
 use macula::mesh::{subject_name, version_one_key};
@@ -14,26 +14,27 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, Error, RootCertStore};
+use tokio::time::Instant;
 
-use super::Stamp;
-use crate::error::Unfit;
+use super::FileStamp;
+use crate::error::CertificateRejection;
 
-/// How often the log tells of certificates that do not count.
-const COMPLAINT_EVERY: Duration = Duration::from_secs(60);
+/// Minimum interval between log lines about rejected certificates.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Whose certificates count: those that `gateway.client_ca_file` names.
+/// The CAs from `gateway.client_ca_file` that are trusted to sign client certificates.
 #[derive(Default)]
 pub(crate) struct Authorities {
-    read: Mutex<Read>,
-    /// When the log last told of a certificate that does not count.
-    told: Mutex<Option<Instant>>,
+    read: Mutex<LoadedBundle>,
+    /// Time of the last log line about a rejected certificate.
+    last_logged: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
-struct Read {
-    /// The file, and the digest of its content.
+struct LoadedBundle {
+    /// The file's path and a digest of its contents.
     source: Option<(PathBuf, Option<u64>)>,
-    stamp: Option<Stamp>,
+    stamp: Option<FileStamp>,
     certificates: Arc<[Vec<u8>]>,
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     trouble: Option<String>,
@@ -47,61 +48,63 @@ pub(crate) struct ClientChain {
 }
 
 impl Authorities {
-    /// Reads the file again if it has changed. While it cannot be used, no certificate counts.
-    pub(super) fn follow(&self, file: Option<&PathBuf>) {
+    /// Reloads the file if it has changed. No certificate is accepted while the file is invalid.
+    pub(super) fn refresh(&self, file: Option<&PathBuf>) {
         let source = file.map(|path| (path.clone(), digest(path)));
-        let stamp = file.map(|path| Stamp::of(path));
+        let stamp = file.map(|path| FileStamp::of(path));
         let mut read = self.read.lock();
-        // An untouched file that cannot be opened means that the process is out of descriptors. That must not revoke any client.
+        // If an unchanged file cannot be opened, the process is out of file descriptors. That must not revoke
+        // any client.
         let is_out_of_reach = matches!(source, Some((_, None))) && read.stamp == stamp;
         if read.source == source || is_out_of_reach {
             read.stamp = stamp;
             return;
         }
         *read = match file.map(|path| authorities(path)) {
-            None => Read::default(),
+            None => LoadedBundle::default(),
             Some(Ok((certificates, verifier))) => {
-                Read { certificates, verifier: Some(verifier), ..Read::default() }
+                LoadedBundle { certificates, verifier: Some(verifier), ..LoadedBundle::default() }
             }
             Some(Err(cause)) => {
                 let trouble = format!("`gateway.client_ca_file`: {cause}; no client certificate is accepted");
                 tracing::warn!("{trouble}");
-                Read { trouble: Some(trouble), ..Read::default() }
+                LoadedBundle { trouble: Some(trouble), ..LoadedBundle::default() }
             }
         };
         read.source = source;
         read.stamp = stamp;
     }
 
-    /// In DER. They are the same object until the file changes.
+    /// Returns the CA certificates in DER. The same `Arc` is returned until the file changes.
     pub(crate) fn certificates(&self) -> Arc<[Vec<u8>]> {
         self.read.lock().certificates.clone()
     }
 
-    /// What is wrong with the file.
+    /// Returns the error from loading the file, if any.
     pub(super) fn trouble(&self) -> Option<String> {
         self.read.lock().trouble.clone()
     }
 
-    /// Logs why a client's certificate does not count, once in a minute.
-    pub(crate) fn complain(&self, from: IpAddr, why: Unfit) {
-        let mut told = self.told.lock();
-        if told.is_none_or(|told| told.elapsed() >= COMPLAINT_EVERY) {
-            *told = Some(Instant::now());
-            tracing::warn!(%from, %why, "a client's certificate does not count; others are not logged for a minute");
+    /// Logs a rejected certificate, at most once a minute.
+    pub(crate) fn log_rejection(&self, from: IpAddr, why: CertificateRejection) {
+        let mut last_logged = self.last_logged.lock();
+        if last_logged.is_none_or(|last_logged| last_logged.elapsed() >= LOG_INTERVAL) {
+            *last_logged = Some(Instant::now());
+            tracing::warn!(%from, %why, "rejected a client certificate; further rejections are not logged for a minute");
         }
     }
 
-    /// Verifies a client's chain and returns its user. Returns `None` if the chain is empty or no authority is configured.
+    /// Verifies a client's chain and returns its user, or `None` if the chain is empty or no CA is
+    /// configured.
     pub(crate) fn sign_in(
         &self,
         chain: &Arc<[CertificateDer<'static>]>,
-    ) -> Result<Option<(String, ClientChain)>, Unfit> {
+    ) -> Result<Option<(String, ClientChain)>, CertificateRejection> {
         let verified_with = Mutex::new(self.certificates());
         Ok(self.user(chain)?.map(|user| (user, ClientChain { chain: chain.clone(), verified_with })))
     }
 
-    /// Returns whether a client's chain is still trusted. It is verified again only after the file has changed.
+    /// Returns whether a client's chain is still trusted. It is only reverified after the CA file changes.
     pub(crate) fn still_trusts(&self, client: &ClientChain) -> bool {
         let current = self.certificates();
         let mut verified_with = client.verified_with.lock();
@@ -114,35 +117,39 @@ impl Authorities {
         true
     }
 
-    fn user(&self, chain: &[CertificateDer<'_>]) -> Result<Option<String>, Unfit> {
+    fn user(&self, chain: &[CertificateDer<'_>]) -> Result<Option<String>, CertificateRejection> {
         let verifier = self.read.lock().verifier.clone();
         let Some(((own, others), verifier)) = chain.split_first().zip(verifier) else { return Ok(None) };
         if version_one_key(own).is_some() {
-            return Err(Unfit::VersionOne);
+            return Err(CertificateRejection::VersionOne);
         }
-        verifier.verify_client_cert(own, others, UnixTime::now()).map_err(|error| unfit(&error))?;
-        subject_name(own).map(Some).ok_or(Unfit::Nameless)
+        verifier.verify_client_cert(own, others, UnixTime::now()).map_err(|error| rejection(&error))?;
+        subject_name(own).map(Some).ok_or(CertificateRejection::NoCommonName)
     }
 }
 
-fn unfit(error: &Error) -> Unfit {
+fn rejection(error: &Error) -> CertificateRejection {
     use CertificateError::{
         Expired, ExpiredContext, InvalidPurpose, InvalidPurposeContext, NotValidYet, NotValidYetContext,
         UnknownIssuer,
     };
     match error {
-        Error::InvalidCertificate(Expired | ExpiredContext { .. }) => Unfit::Expired,
-        Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. }) => Unfit::TooEarly,
-        Error::InvalidCertificate(UnknownIssuer) => Unfit::Stranger,
-        Error::InvalidCertificate(InvalidPurpose | InvalidPurposeContext { .. }) => Unfit::Purpose,
-        _ => Unfit::Unreadable,
+        Error::InvalidCertificate(Expired | ExpiredContext { .. }) => CertificateRejection::Expired,
+        Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. }) => {
+            CertificateRejection::NotYetValid
+        }
+        Error::InvalidCertificate(UnknownIssuer) => CertificateRejection::UnknownIssuer,
+        Error::InvalidCertificate(InvalidPurpose | InvalidPurposeContext { .. }) => {
+            CertificateRejection::Purpose
+        }
+        _ => CertificateRejection::Unreadable,
     }
 }
 
-/// What is in a file: the certificates, and who judges by them.
-type Found = (Arc<[Vec<u8>]>, Arc<dyn ClientCertVerifier>);
+/// The certificates of a CA file and a verifier that trusts them.
+type TrustAnchors = (Arc<[Vec<u8>]>, Arc<dyn ClientCertVerifier>);
 
-fn authorities(path: &Path) -> Result<Found, String> {
+fn authorities(path: &Path) -> Result<TrustAnchors, String> {
     let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
     let found = tls_files::authorities(path).map_err(|error| error.to_string())?;
     let mut roots = RootCertStore::empty();

@@ -1,4 +1,4 @@
-//! [`UsersFile`]: users and their passwords, a line each.
+//! The users file, which has one `name:hash` entry per line.
 
 use std::collections::HashMap;
 use std::fs;
@@ -9,10 +9,10 @@ use std::sync::Arc;
 use macula::config::decoded;
 use macula::file::{lock_directory, replace};
 
-use super::password::Hashed;
+use super::password::PasswordHash;
 use crate::client::ANONYMOUS;
 
-/// Longest name, in bytes: policies know no longer ones.
+/// Maximum length of a user name, which is the limit in policies.
 const NAME_BYTES_MAX: usize = 255;
 
 /// The users of a gateway and their passwords, in the format of `mosquitto_passwd`.
@@ -20,8 +20,8 @@ const NAME_BYTES_MAX: usize = 255;
 /// ```
 /// use macula_gateway::UsersFile;
 ///
-/// # let place = tempfile::tempdir()?;
-/// let file = UsersFile::at(place.path().join("users"));
+/// # let directory = tempfile::tempdir()?;
+/// let file = UsersFile::at(directory.path().join("users"));
 /// file.set("anna", "a long secret")?;
 /// assert_eq!(file.names()?, ["anna"]);
 /// assert!(file.remove("anna")? && !file.remove("anna")?);
@@ -32,22 +32,22 @@ pub struct UsersFile {
     path: PathBuf,
 }
 
-/// Why the users cannot be read or changed.
+/// An error from reading or changing a users file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UsersError {
     /// The file cannot be read or written.
     #[error("{}: {cause}", path.display())]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         cause: io::Error,
     },
-    /// No user can have this name.
+    /// The user name is invalid.
     #[error(
-        "`{}` cannot be the name of a user: it has 1 to {NAME_BYTES_MAX} bytes, no `:`, no control characters, no blanks at its ends, does \
-         not begin with `#`, and is not `{ANONYMOUS}`", .0.escape_debug()
+        "`{}` is not a valid user name: it must have 1 to {NAME_BYTES_MAX} bytes, no `:`, no control characters and no surrounding whitespace, must \
+         not begin with `#`, and must not be `{ANONYMOUS}`", .0.escape_debug()
     )]
     Name(String),
     /// The password is empty.
@@ -55,11 +55,11 @@ pub enum UsersError {
     Password,
 }
 
-/// The users of a file, and what is wrong with its other lines.
+/// The parsed contents of a users file.
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    pub(super) users: HashMap<String, Arc<Hashed>>,
-    /// The number of a line, and what is wrong with it.
+    pub(super) users: HashMap<String, Arc<PasswordHash>>,
+    /// The line number and error of each invalid line.
     pub(super) faults: Vec<(usize, String)>,
 }
 
@@ -69,14 +69,14 @@ impl Table {
         for (at, line) in text.lines().map(trimmed).enumerate() {
             let fault = match line.split_once(':') {
                 _ if line.is_empty() || line.starts_with('#') => continue,
-                None => "there is no `:` between a name and a password".to_owned(),
+                None => "missing `:` between the user name and the password".to_owned(),
                 Some((name, _)) if !is_name(name) => {
-                    format!("no user can be called `{}`", name.escape_debug())
+                    format!("`{}` is not a valid user name", name.escape_debug())
                 }
                 Some((name, _)) if table.users.contains_key(name) => {
-                    format!("`{name}` is there twice, and the first line counts")
+                    format!("`{name}` is listed twice; the first entry is used")
                 }
-                Some((name, password)) => match Hashed::read(password) {
+                Some((name, password)) => match PasswordHash::read(password) {
                     Ok(hashed) => {
                         table.users.insert(name.into(), Arc::new(hashed));
                         continue;
@@ -90,7 +90,8 @@ impl Table {
     }
 }
 
-/// Removes surrounding blanks, and the byte order mark that a line starts with where two files were joined.
+/// Removes surrounding whitespace, and the byte order mark that concatenating two files leaves at the start
+/// of a line.
 fn trimmed(line: &str) -> &str {
     line.trim_start_matches('\u{feff}').trim()
 }
@@ -104,20 +105,20 @@ fn is_name(name: &str) -> bool {
 }
 
 impl UsersFile {
-    /// The file at this path. It need not exist.
+    /// Creates a handle for the file at `path`, which need not exist yet.
     pub fn at(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
 
-    /// Where it is.
+    /// Returns the path of the file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The names of all users, sorted.
+    /// Returns the names of all users, sorted.
     ///
     /// # Errors
-    /// [`UsersError::File`] if the file is there and cannot be read.
+    /// [`UsersError::File`] if the file exists but cannot be read.
     pub fn names(&self) -> Result<Vec<String>, UsersError> {
         let users = self.table()?.unwrap_or_default().users;
         let mut names: Vec<String> = users.into_keys().collect();
@@ -125,12 +126,13 @@ impl UsersFile {
         Ok(names)
     }
 
-    /// Sets a user's password, and returns whether the user is new. Blocks for a fraction of a second. The
-    /// lines of other users stay as they are.
+    /// Sets a user's password, and returns whether the user is new.
+    ///
+    /// Blocks for a fraction of a second to hash the password. Other lines of the file are preserved.
     ///
     /// # Errors
     /// [`UsersError`] if the name is invalid, the password is empty, or the file cannot be read or written.
-    /// Nothing has changed then.
+    /// The file is unchanged in that case.
     pub fn set(&self, name: &str, password: &str) -> Result<bool, UsersError> {
         if !is_name(name) {
             return Err(UsersError::Name(name.into()));
@@ -138,19 +140,19 @@ impl UsersFile {
         if password.is_empty() {
             return Err(UsersError::Password);
         }
-        let line = format!("{name}:{}", Hashed::new(password.as_bytes()));
+        let line = format!("{name}:{}", PasswordHash::new(password.as_bytes()));
         self.change(name, Some(line)).map(|had| !had)
     }
 
-    /// Removes a user; returns whether there was one.
+    /// Removes a user, and returns whether the user existed.
     ///
     /// # Errors
-    /// [`UsersError::File`]; then nothing has changed.
+    /// [`UsersError::File`] if the file cannot be read or written. The file is unchanged in that case.
     pub fn remove(&self, name: &str) -> Result<bool, UsersError> {
         self.change(name, None)
     }
 
-    /// `None`: there is no file.
+    /// Parses the file. Returns `None` if it does not exist.
     pub(super) fn table(&self) -> Result<Option<Table>, UsersError> {
         Ok(self.text()?.map(|text| Table::read(&text)))
     }
@@ -161,7 +163,7 @@ impl UsersFile {
             text => text.map_err(|cause| self.failed(cause))?,
         };
         let text = decoded(&text).map_err(|error| self.failed(io::Error::other(error)))?;
-        // Some programs end lines with a return alone.
+        // Some programs end lines with a bare carriage return.
         Ok(Some(if text.contains('\n') { text.into_owned() } else { text.replace('\r', "\n") }))
     }
 
@@ -169,7 +171,7 @@ impl UsersFile {
         UsersError::File { path: self.path.clone(), cause }
     }
 
-    /// Puts a line in the place of those that a user has; returns whether there were some.
+    /// Replaces a user's entries with `line`, or removes them. Returns whether there were any.
     fn change(&self, name: &str, line: Option<String>) -> Result<bool, UsersError> {
         // Another process may change the file at the same time.
         let _lock = lock_directory(&self.path);
@@ -196,13 +198,13 @@ mod tests {
     const ANNA: &str = "anna:$7$101$OeSvI54RJcQo4747$nXsuZH6MCso71llqbtBrjFFH6AXhm+GmI4Xe/8mdHRVE96k3qmUvHQqIaoOqBjTED8x90GgO1zYK/mc6rYKueg==";
 
     fn file() -> (tempfile::TempDir, UsersFile) {
-        let place = tempfile::tempdir().unwrap();
-        let file = UsersFile::at(place.path().join("users"));
-        (place, file)
+        let directory = tempfile::tempdir().unwrap();
+        let file = UsersFile::at(directory.path().join("users"));
+        (directory, file)
     }
 
     #[test]
-    fn lines_that_are_wrong_are_named_and_the_others_count() {
+    fn invalid_lines_are_reported_and_skipped() {
         let text = format!("# mine\r\n\r\n{ANNA}\r\nben:secret\r\n:x\r\ndora\r\n{ANNA}\r\nanonymous:x\r\n");
         let table = Table::read(&text);
         assert!(table.users.keys().eq(["anna"]));
@@ -213,8 +215,8 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_be_saved_by_windows() {
-        let (_place, file) = file();
+    fn windows_encodings_and_line_endings_are_accepted() {
+        let (_directory, file) = file();
         let text = format!("\u{feff}# mine\r\n{ANNA}\r\n");
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [text.as_bytes(), &utf16, text.replace('\n', "").as_bytes()] {
@@ -224,8 +226,8 @@ mod tests {
     }
 
     #[test]
-    fn a_user_from_a_joined_file_can_be_found_and_removed() {
-        let (_place, file) = file();
+    fn user_in_concatenated_file_can_be_removed() {
+        let (_directory, file) = file();
         fs::write(&file.path, format!("\u{feff}# first\r\n\u{feff}{ANNA}\r\n")).unwrap();
         assert_eq!(file.names().unwrap(), ["anna"]);
         assert!(file.remove("anna").unwrap());
@@ -233,14 +235,14 @@ mod tests {
     }
 
     #[test]
-    fn a_change_leaves_the_other_lines_alone_and_keeps_the_permissions() {
-        let (_place, file) = file();
+    fn update_preserves_other_lines_and_permissions() {
+        let (_directory, file) = file();
         assert_eq!(file.names().unwrap(), [""; 0], "there is no file yet");
         assert!(!file.remove("anna").unwrap() && !file.path.exists());
         fs::write(&file.path, format!("# mine\n{ANNA}\nodd line")).unwrap();
         fs::set_permissions(&file.path, Permissions::from_mode(0o640)).unwrap();
         assert!(file.set("ben", "secret").unwrap());
-        assert!(!file.set("anna", "other").unwrap(), "she is known");
+        assert!(!file.set("anna", "other").unwrap(), "the user already exists");
         let text = fs::read_to_string(&file.path).unwrap();
         assert!(text.starts_with("# mine\nodd line\nben:$7$") && !text.contains(ANNA), "{text}");
         assert_eq!(fs::metadata(&file.path).unwrap().permissions().mode() & 0o777, 0o640);
@@ -249,8 +251,8 @@ mod tests {
     }
 
     #[test]
-    fn names_that_the_file_cannot_hold_are_refused() {
-        let (_place, file) = file();
+    fn invalid_user_names_are_rejected() {
+        let (_directory, file) = file();
         for name in ["", "a:b", "a\nb", " a", "#a", "anonymous", &"a".repeat(256)] {
             assert!(matches!(file.set(name, "secret"), Err(UsersError::Name(_))), "{name:?}");
         }

@@ -1,10 +1,10 @@
-//! The decoder of the file of users, as fuzzing calls it.
+//! Fuzz target for the users file.
 
 use super::file::Table;
 use crate::fuzzing::Decoders;
 
 impl Decoders {
-    /// The users of a file are the same after they are written and read again.
+    /// Parses a users file, and checks that its users survive a round trip.
     pub fn users_file(text: &str) -> bool {
         let users = Table::read(text).users;
         let written: Vec<_> = users.iter().map(|(name, password)| format!("{name}:{password}")).collect();

@@ -1,27 +1,30 @@
 //! Limits on password guessing.
 //!
-//! Only distinct wrong passwords count: a device that repeats an outdated one learns nothing, and must not block others at its address.
+//! Only distinct wrong passwords count. A device that repeats an outdated password learns nothing, and must
+//! not lock out other clients at its address.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use macula_http::source;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::error::SignInError;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Maximum number of wrong passwords per minute for one user from one address.
-const OF_USER_MAX: u32 = 10;
+const PER_USER_MAX: u32 = 10;
 
 /// Maximum number of wrong passwords per minute from one remote address, for all users together.
-const OF_SOURCE_MAX: u32 = 100;
+const PER_SOURCE_MAX: u32 = 100;
 
-/// Number of attempts per minute up to which a blocked address may still use a password that it has signed in with before.
-const OF_FAMILIAR_MAX: u32 = 1_000;
+/// Number of attempts per minute up to which a blocked address may still use a password that it has signed in
+/// with before.
+const PER_FAMILIAR_MAX: u32 = 1_000;
 
 /// Maximum number of entries in each table. Further counts share one entry, and a full set is cleared.
 const ENTRIES_MAX: usize = 65_536;
@@ -57,7 +60,8 @@ struct State {
 }
 
 impl Guesses {
-    /// Decides whether the client may learn the result of `attempt`. `is_right` says that the password is already known to be right.
+    /// Decides whether the client may learn the result of `attempt`. `is_right` is set if the password is
+    /// already known to be correct.
     pub(super) fn admit(&self, now: Instant, attempt: &Attempt, is_right: bool) -> Result<(), SignInError> {
         let mut state = self.state.lock();
         state.advance(now);
@@ -66,13 +70,13 @@ impl Guesses {
         }
         let of_user = self.of_user(attempt);
         let is_source_open =
-            attempt.from.is_loopback() || state.count(self.of_source(attempt)) < OF_SOURCE_MAX;
-        if is_source_open && state.count(of_user) < OF_USER_MAX {
+            attempt.from.is_loopback() || state.count(self.of_source(attempt)) < PER_SOURCE_MAX;
+        if is_source_open && state.count(of_user) < PER_USER_MAX {
             return Ok(());
         }
         // Admitting the right password reveals that the others were wrong, so this exception has a limit too.
         if state.familiar.contains(&of_user) {
-            if is_right && state.count(of_user) < OF_FAMILIAR_MAX {
+            if is_right && state.count(of_user) < PER_FAMILIAR_MAX {
                 return Ok(());
             }
             state.increment(of_user);
@@ -167,13 +171,13 @@ mod tests {
 
     const BLOCKED: Result<(), SignInError> = Err(SignInError::TooManyAttempts);
 
-    /// An attempt with a password that no other attempt has.
+    /// Returns an attempt with a unique password.
     fn attempt(user: &str, from: &str) -> Attempt {
         Attempt { user: user.into(), from: from.parse().unwrap(), fingerprint: rand::random() }
     }
 
     fn exhaust(guesses: &Guesses, now: Instant, user: &str, from: &str) {
-        for count in 1..=OF_USER_MAX {
+        for count in 1..=PER_USER_MAX {
             let guess = attempt(user, from);
             assert_eq!(guesses.admit(now, &guess, false), Ok(()));
             assert_eq!(guesses.note_failure(now, &guess), count);
@@ -201,7 +205,7 @@ mod tests {
     fn a_remote_address_cannot_try_all_users() {
         let guesses = Guesses::default();
         let now = Instant::now();
-        for user in 0..OF_SOURCE_MAX {
+        for user in 0..PER_SOURCE_MAX {
             guesses.note_failure(now, &attempt(&user.to_string(), "192.0.2.1"));
             guesses.note_failure(now, &attempt(&user.to_string(), "127.0.0.1"));
         }
@@ -215,7 +219,7 @@ mod tests {
         let now = Instant::now();
         let outdated = attempt("house", "192.0.2.1");
         guesses.note_failure(now, &outdated);
-        for _ in 0..2 * OF_SOURCE_MAX {
+        for _ in 0..2 * PER_SOURCE_MAX {
             assert_eq!(guesses.admit(now, &outdated, false), Err(SignInError::Wrong));
         }
         assert_eq!(guesses.admit(now, &attempt("house", "192.0.2.1"), false), Ok(()));
@@ -230,7 +234,7 @@ mod tests {
         exhaust(&guesses, now, "anna", "192.0.2.1");
         exhaust(&guesses, now, "anna", "192.0.2.2");
         assert_eq!(guesses.admit(now, &attempt("anna", "192.0.2.2"), true), BLOCKED);
-        for _ in OF_USER_MAX..OF_FAMILIAR_MAX {
+        for _ in PER_USER_MAX..PER_FAMILIAR_MAX {
             assert_eq!(guesses.admit(now, &at_home, true), Ok(()));
             assert_eq!(guesses.admit(now, &attempt("anna", "192.0.2.1"), false), BLOCKED);
         }

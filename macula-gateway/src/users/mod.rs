@@ -1,4 +1,4 @@
-//! Users: who they are, how they prove it, and what they may do.
+//! Authentication and authorization of users.
 
 mod access;
 mod authorities;
@@ -17,11 +17,11 @@ use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use macula::Node;
 use macula_proto::Events;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::error::{GatewayError, SignInError};
 use crate::metrics::Metrics;
@@ -30,57 +30,57 @@ use authorities::Authorities;
 pub(crate) use authorities::ClientChain;
 use file::Table;
 pub use file::{UsersError, UsersFile};
-pub(crate) use password::Hashed;
+pub(crate) use password::PasswordHash;
 pub(crate) use rights::Rights;
 use verifier::Verifier;
 
-/// Lines of a file that are named in the log if they are wrong.
+/// Maximum number of invalid lines listed in a warning.
 const FAULTS_SHOWN: usize = 5;
 
 /// The users of a gateway.
 pub(crate) struct Users {
     node: Node,
-    read: Mutex<Read>,
+    read: Mutex<LoadedFile>,
     pub(crate) authorities: Authorities,
-    /// Of those who are connected, or have something kept.
+    /// Rights of the users that have a connection or a session.
     rights: Mutex<HashMap<Arc<str>, Weak<Rights>>>,
     metrics: Arc<Metrics>,
     events: Events,
     verifier: Arc<Verifier>,
 }
 
-/// The file as it was last read.
+/// The result of the last read of the users file.
 #[derive(Default)]
-struct Read {
-    stamp: Option<Stamp>,
+struct LoadedFile {
+    stamp: Option<FileStamp>,
     /// The users as last read successfully; `None` if there has never been a file.
     table: Option<Arc<Table>>,
-    /// Whether there is a file, or should be one.
+    /// Whether a users file exists or is configured.
     is_expected: bool,
-    /// Why the file cannot be used. No password is accepted meanwhile.
-    error: Option<Unusable>,
-    /// Lines that were skipped.
+    /// The error from the last read. No password is accepted while it is set.
+    error: Option<LoadError>,
+    /// A description of the invalid lines that were skipped.
     faults: Option<String>,
 }
 
-/// Why the users file cannot be used.
+/// An error from loading the users file.
 #[derive(Clone, PartialEq, Eq)]
-struct Unusable {
+struct LoadError {
     /// The path and the cause.
     cause: String,
     /// Whether the configuration names a path that holds no users file.
     is_misconfigured: bool,
 }
 
-/// By what it is seen that another file is there.
+/// File metadata for detecting changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct FileStamp {
     path: PathBuf,
-    /// Inode, length and change time. Unlike the modification time, that also follows `chmod` and `cp -p`.
+    /// Inode, length and ctime. Unlike mtime, ctime also changes on `chmod` and `cp -p`.
     file: Option<(u64, u64, i64, i64)>,
 }
 
-impl Stamp {
+impl FileStamp {
     pub(crate) fn of(path: &Path) -> Self {
         let file = fs::metadata(path).ok();
         let file = file.map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
@@ -99,19 +99,19 @@ impl Users {
             metrics,
             events,
         };
-        users.follow();
+        users.refresh();
         users
     }
 
-    /// The configured file, or that of the data directory.
+    /// Returns the configured users file, or the default one in the data directory.
     pub(crate) fn file(&self) -> Option<UsersFile> {
         let configured = self.node.config().gateway.users_file.clone();
         configured.or_else(|| Some(self.node.data_dir()?.join("users"))).map(UsersFile::at)
     }
 
     /// Rereads the files that have changed.
-    pub(crate) fn follow(&self) {
-        self.authorities.follow(self.node.config().gateway.client_ca_file.as_ref());
+    pub(crate) fn refresh(&self) {
+        self.authorities.refresh(self.node.config().gateway.client_ca_file.as_ref());
         self.reload();
     }
 
@@ -120,7 +120,7 @@ impl Users {
         let is_configured = self.node.config().gateway.users_file.is_some();
         let file = self.file();
         let mut read = self.read.lock();
-        let stamp = file.as_ref().map(|file| Stamp::of(file.path()));
+        let stamp = file.as_ref().map(|file| FileStamp::of(file.path()));
         if read.stamp == stamp && read.error.is_none() && (read.is_expected || !is_configured) {
             return;
         }
@@ -161,7 +161,7 @@ impl Users {
     /// Missing permissions do not prevent a start, because they can be fixed while the node runs.
     pub(crate) fn check_configured(&self) -> Result<(), GatewayError> {
         match self.read.lock().error.clone() {
-            Some(Unusable { cause, is_misconfigured: true }) => Err(GatewayError::UsersFile { cause }),
+            Some(LoadError { cause, is_misconfigured: true }) => Err(GatewayError::UsersFile { cause }),
             _ => Ok(()),
         }
     }
@@ -172,7 +172,7 @@ impl Users {
         Some((error.to_string(), error.hint().to_owned()))
     }
 
-    /// What is wrong with the files.
+    /// Returns warnings about the users file and the client CA file.
     pub(crate) fn troubles(&self) -> impl Iterator<Item = String> {
         self.read.lock().faults.clone().into_iter().chain(self.authorities.trouble())
     }
@@ -185,7 +185,7 @@ impl Users {
         Some((message, "find the client at that address; the block ends within a minute".into()))
     }
 
-    /// What a user may do.
+    /// Returns the rights of `user`, which all its clients share.
     pub(crate) fn rights(&self, user: &str) -> Arc<Rights> {
         let mut all = self.rights.lock();
         if let Some(rights) = all.get(user).and_then(Weak::upgrade) {
@@ -194,29 +194,30 @@ impl Users {
         if all.len().is_power_of_two() {
             all.retain(|_, rights| rights.strong_count() > 0);
         }
-        let rights = Rights::new(&self.node, user).telling(self.metrics.clone(), self.events.clone());
+        let rights = Rights::new(&self.node, user).with_reporting(self.metrics.clone(), self.events.clone());
         let rights = Arc::new(rights);
         all.insert(rights.user().clone(), Arc::downgrade(&rights));
         rights
     }
 
     /// Returns whether a users file exists or is configured. Otherwise no user has a password.
-    pub(crate) fn are_known(&self) -> bool {
+    pub(crate) fn has_file(&self) -> bool {
         self.read.lock().is_expected
     }
 
-    /// What a user's password has to be like.
-    pub(crate) fn get(&self, name: &str) -> Option<Arc<Hashed>> {
+    /// Returns the password hash of a user.
+    pub(crate) fn get(&self, name: &str) -> Option<Arc<PasswordHash>> {
         self.read.lock().table.as_ref()?.users.get(name).cloned()
     }
 
-    /// Compares a password with the user's. Returns what it was compared with: once that has changed, the password counts no more.
+    /// Verifies a password. Returns the hash that it matched, so that the caller can detect a later password
+    /// change.
     pub(crate) async fn check(
         &self,
         name: &str,
         password: &[u8],
         from: IpAddr,
-    ) -> Result<Arc<Hashed>, SignInError> {
+    ) -> Result<Arc<PasswordHash>, SignInError> {
         if self.read.lock().error.is_some() {
             return Err(SignInError::UsersFile);
         }
@@ -227,21 +228,21 @@ impl Users {
 }
 
 /// Reads the users file. Only the default file may be missing.
-fn load(file: &UsersFile, is_configured: bool) -> Result<Option<Table>, Unusable> {
+fn load(file: &UsersFile, is_configured: bool) -> Result<Option<Table>, LoadError> {
     match file.table() {
         Ok(None) if is_configured => {
             let cause = format!("{}: there is no such file", file.path().display());
-            Err(Unusable { cause, is_misconfigured: true })
+            Err(LoadError { cause, is_misconfigured: true })
         }
         Ok(table) => Ok(table),
         Err(error) => {
             let is_denied = matches!(&error, UsersError::File { cause, .. } if cause.kind() == ErrorKind::PermissionDenied);
-            Err(Unusable { cause: error.to_string(), is_misconfigured: is_configured && !is_denied })
+            Err(LoadError { cause: error.to_string(), is_misconfigured: is_configured && !is_denied })
         }
     }
 }
 
-/// The lines that cannot be used.
+/// Describes the invalid lines of a users file, if there are any.
 fn faults(table: &Table, path: &Path) -> Option<String> {
     let shown: Vec<String> =
         table.faults.iter().take(FAULTS_SHOWN).map(|(line, why)| format!("line {line}: {why}")).collect();

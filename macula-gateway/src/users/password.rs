@@ -1,8 +1,8 @@
-//! Hashed passwords, as `mosquitto_passwd` writes them.
+//! Password hashes in the formats of `mosquitto_passwd`.
 //!
 //! ```text
 //!   $7$ITERATIONS$SALT$HASH    PBKDF2 with HMAC-SHA-512
-//!   $6$SALT$HASH               SHA-512 of password and salt, as old versions write it
+//!   $6$SALT$HASH               SHA-512 of password and salt (older versions)
 //! ```
 
 use std::fmt;
@@ -15,22 +15,22 @@ use data_encoding::BASE64;
 
 use crate::router::hash;
 
-/// For new passwords. It takes a processor about 50 ms.
+/// PBKDF2 iterations for new passwords, which take about 50 ms of CPU time.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
 
-/// More would keep a processor busy for seconds.
+/// Maximum accepted iteration count. Higher counts would occupy a core for many seconds.
 const ITERATIONS_MAX: u32 = 10_000_000;
 
-/// A password of which nobody can tell what it was.
+/// A salted password hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Hashed {
-    /// `None`: a single round.
+pub(crate) struct PasswordHash {
+    /// PBKDF2 iteration count, or `None` for a single round of SHA-512.
     iterations: Option<NonZeroU32>,
     salt: Vec<u8>,
     hash: Vec<u8>,
 }
 
-impl Hashed {
+impl PasswordHash {
     /// Hashes a new password.
     pub(super) fn new(password: &[u8]) -> Self {
         let salt = rand::random::<[u8; 16]>().to_vec();
@@ -39,29 +39,30 @@ impl Hashed {
         Self { iterations: Some(ITERATIONS), salt, hash }
     }
 
-    /// Nobody's. To compare with it takes as long as with a new one, so that nobody learns which users there are.
-    pub(super) fn nobodys() -> Self {
+    /// Returns a hash that matches no password. Verifying unknown users against it prevents user enumeration
+    /// by timing.
+    pub(super) fn dummy() -> Self {
         Self { iterations: Some(ITERATIONS), salt: vec![0; 16], hash: vec![0; SHA512_OUTPUT_LEN] }
     }
 
-    /// Reads one, or says what is wrong.
+    /// Parses the hash field of a users file.
     pub(super) fn read(text: &str) -> Result<Self, &'static str> {
         let fields: Vec<&str> = text.split('$').collect();
         let (iterations, salt, hash) = match *fields {
             ["", "7", iterations, salt, hash] => {
                 let iterations = iterations.parse::<NonZeroU32>().ok();
                 let iterations = iterations.filter(|iterations| iterations.get() <= ITERATIONS_MAX);
-                (Some(iterations.ok_or("it has no number of iterations from 1 to 10000000")?), salt, hash)
+                (Some(iterations.ok_or("the iteration count must be from 1 to 10000000")?), salt, hash)
             }
             ["", "6", salt, hash] => (None, salt, hash),
-            ["", ..] => return Err("it is hashed in another way than `$7$` and `$6$`"),
+            ["", ..] => return Err("unsupported hash format: expected `$7$` or `$6$`"),
             _ => return Err("it is not hashed"),
         };
-        let decoded = |part: &str| BASE64.decode(part.as_bytes()).map_err(|_| "its hash is damaged");
+        let decoded = |part: &str| BASE64.decode(part.as_bytes()).map_err(|_| "its hash is malformed");
         let salt = decoded(salt)?;
         let hash = decoded(hash)?;
         if hash.len() != SHA512_OUTPUT_LEN {
-            return Err("its hash is damaged");
+            return Err("its hash is malformed");
         }
         Ok(Self { iterations, salt, hash })
     }
@@ -72,7 +73,7 @@ impl Hashed {
         hash(&[&iterations.to_le_bytes(), &self.hash, &self.salt])
     }
 
-    /// Whether this is the password. It may take a fraction of a second.
+    /// Returns whether `password` matches. May block for a fraction of a second.
     pub(super) fn is(&self, password: &[u8]) -> bool {
         match self.iterations {
             Some(iterations) => {
@@ -88,7 +89,7 @@ impl Hashed {
     }
 }
 
-impl fmt::Display for Hashed {
+impl fmt::Display for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let salt = BASE64.encode(&self.salt);
         let hash = BASE64.encode(&self.hash);
@@ -103,7 +104,7 @@ impl fmt::Display for Hashed {
 mod tests {
     use super::*;
 
-    /// Written by `mosquitto_passwd` 2.0.11, with the passwords behind them.
+    /// Hashes written by `mosquitto_passwd` 2.0.11, with their passwords.
     const SAMPLES: [(&str, &str); 3] = [
         (
             "$7$101$OeSvI54RJcQo4747$nXsuZH6MCso71llqbtBrjFFH6AXhm+GmI4Xe/8mdHRVE96k3qmUvHQqIaoOqBjTED8x90GgO1zYK/mc6rYKueg==",
@@ -120,34 +121,34 @@ mod tests {
     ];
 
     #[test]
-    fn passwords_of_mosquitto_are_understood() {
+    fn mosquitto_hashes_are_verified() {
         for (hashed, password) in SAMPLES {
-            let read = Hashed::read(hashed).unwrap();
+            let read = PasswordHash::read(hashed).unwrap();
             assert!(read.is(password.as_bytes()) && !read.is(b"") && !read.is(b"Secret"), "{hashed}");
             assert_eq!(read.to_string(), hashed);
         }
     }
 
     #[test]
-    fn a_new_password_can_be_written_and_read() {
-        let hashed = Hashed::new(b"secret");
-        assert_eq!(Hashed::read(&hashed.to_string()), Ok(hashed.clone()));
+    fn new_hash_round_trips() {
+        let hashed = PasswordHash::new(b"secret");
+        assert_eq!(PasswordHash::read(&hashed.to_string()), Ok(hashed.clone()));
         assert!(hashed.is(b"secret") && !hashed.is(b"secret "));
-        assert_ne!(hashed, Hashed::new(b"secret"), "each has a salt of its own");
-        assert!(!Hashed::nobodys().is(b""));
+        assert_ne!(hashed, PasswordHash::new(b"secret"), "each hash has a fresh salt");
+        assert!(!PasswordHash::dummy().is(b""));
     }
 
     #[test]
-    fn what_cannot_be_used_says_why() {
+    fn invalid_hashes_report_the_cause() {
         let hash = BASE64.encode(&[7; SHA512_OUTPUT_LEN]);
         for (text, why) in [
             ("secret".to_owned(), "it is not hashed"),
-            (format!("$7$0$c2FsdA==${hash}"), "it has no number of iterations"),
-            (format!("$7$99999999$c2FsdA==${hash}"), "it has no number of iterations"),
-            ("$7$101$c2FsdA==$c2FsdA==".into(), "its hash is damaged"),
-            ("$argon2id$v=19$m=1$x$y".into(), "it is hashed in another way"),
+            (format!("$7$0$c2FsdA==${hash}"), "the iteration count must be"),
+            (format!("$7$99999999$c2FsdA==${hash}"), "the iteration count must be"),
+            ("$7$101$c2FsdA==$c2FsdA==".into(), "its hash is malformed"),
+            ("$argon2id$v=19$m=1$x$y".into(), "unsupported hash format"),
         ] {
-            assert!(Hashed::read(&text).unwrap_err().starts_with(why), "{text}");
+            assert!(PasswordHash::read(&text).unwrap_err().starts_with(why), "{text}");
         }
     }
 }

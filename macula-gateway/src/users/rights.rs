@@ -1,51 +1,52 @@
-//! What a user may do: the policy's answers, remembered until another policy is in force.
+//! Per-user authorization. Decisions are cached until the policy changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use macula::authorization::{Principal, Right};
 use macula::{Node, Realm, SESSIONS_PROCEDURE};
 use macula_proto::{Events, report};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::error::Forbidden;
 use crate::metrics::Metrics;
 
-/// Answers are forgotten when there are more: a client may ask for any number of names.
-const ANSWERS_MAX: usize = 4_096;
+/// Size at which the cache is cleared, since a client can request any number of names.
+const DECISIONS_MAX: usize = 4_096;
 
-/// A user's refusals are logged once in this time.
+/// Minimum interval between log lines about a user's denials.
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// The rights of one user, shared by all of its clients.
 pub(crate) struct Rights {
     node: Node,
     realm: Realm,
-    who: Principal,
+    principal: Principal,
     user: Arc<str>,
-    known: Mutex<Known>,
+    cache: Mutex<DecisionCache>,
     refused: Mutex<Refused>,
-    /// Who is told of refusals.
-    told: Option<(Arc<Metrics>, Events)>,
+    /// Destinations for counting and reporting denials.
+    reporting: Option<(Arc<Metrics>, Events)>,
 }
 
-/// What one policy answered.
+/// Cached decisions of one policy.
 #[derive(Default)]
-struct Known {
-    /// Counts the policies of the node.
+struct DecisionCache {
+    /// The policy generation that made them.
     generation: u64,
-    answers: HashMap<Box<str>, Answers>,
+    decisions: HashMap<Box<str>, Decisions>,
 }
 
-/// A bit for each [`Right`] to a name.
+/// The decisions for one name, as bit sets indexed by [`Right`].
 #[derive(Clone, Copy, Default)]
-struct Answers {
-    asked: u8,
+struct Decisions {
+    decided: u8,
     allowed: u8,
 }
 
-/// Refusals since the last one that was logged.
+/// State for rate-limiting the log of denials.
 #[derive(Default)]
 struct Refused {
     logged: Option<Instant>,
@@ -53,24 +54,33 @@ struct Refused {
 }
 
 impl Rights {
-    /// Those of somebody who is not connected: nobody is told of refusals.
+    /// Creates the rights of `user`, without reporting denials.
     pub(crate) fn new(node: &Node, user: &str) -> Self {
-        let (node, realm, who) = (node.clone(), node.realm(), Principal::User(user.into()));
-        let (known, refused) = Default::default();
-        Self { node, realm, who, user: user.into(), known, refused, told: None }
+        let node = node.clone();
+        let realm = node.realm();
+        let principal = Principal::User(user.into());
+        Self {
+            node,
+            realm,
+            principal,
+            user: user.into(),
+            cache: Mutex::default(),
+            refused: Mutex::default(),
+            reporting: None,
+        }
     }
 
-    /// Counts refusals here, and reports some of them.
-    pub(super) fn telling(self, metrics: Arc<Metrics>, events: Events) -> Self {
-        Self { told: Some((metrics, events)), ..self }
+    /// Enables counting and logging of denials.
+    pub(super) fn with_reporting(self, metrics: Arc<Metrics>, events: Events) -> Self {
+        Self { reporting: Some((metrics, events)), ..self }
     }
 
-    /// The user's name in the policy, without `user:`.
+    /// Returns the user name without the policy's `user:` prefix.
     pub(crate) fn user(&self) -> &Arc<str> {
         &self.user
     }
 
-    /// Whether the user has a right to a name, or to all names that a pattern matches.
+    /// Checks that the user holds `right` for a name, or for every name that a pattern matches.
     pub(crate) fn check(&self, right: Right, name: &str) -> Result<(), Forbidden> {
         if self.allows(right, name) {
             return Ok(());
@@ -79,37 +89,37 @@ impl Rights {
         Err(Forbidden { user: self.user.clone(), right, name: name.into(), revocation: None })
     }
 
-    /// Answers like [`check`](Self::check), without counting or logging a refusal.
+    /// Like [`check`](Self::check), but does not count or log a denial.
     pub(crate) fn allows(&self, right: Right, name: &str) -> bool {
         let generation = self.node.policy_generation();
         let is_internal = matches!(right, Right::Call | Right::Register) && name == SESSIONS_PROCEDURE;
         // Generation 0 means that there has never been a policy.
-        !is_internal && (generation == 0 || self.ask(generation, right, name))
+        !is_internal && (generation == 0 || self.decide(generation, right, name))
     }
 
-    fn ask(&self, generation: u64, right: Right, name: &str) -> bool {
-        let mut known = self.known.lock();
-        if known.generation != generation {
-            *known = Known { generation, answers: HashMap::new() };
+    fn decide(&self, generation: u64, right: Right, name: &str) -> bool {
+        let mut cache = self.cache.lock();
+        if cache.generation != generation {
+            *cache = DecisionCache { generation, decisions: HashMap::new() };
         }
         let bit = 1 << right as u8;
-        let mut answers = known.answers.get(name).copied().unwrap_or_default();
-        if answers.asked & bit == 0 {
-            answers.asked |= bit;
-            if self.node.allows(&self.who, &self.realm, right, name) {
-                answers.allowed |= bit;
+        let mut decisions = cache.decisions.get(name).copied().unwrap_or_default();
+        if decisions.decided & bit == 0 {
+            decisions.decided |= bit;
+            if self.node.allows(&self.principal, &self.realm, right, name) {
+                decisions.allowed |= bit;
             }
-            if known.answers.len() >= ANSWERS_MAX {
-                known.answers.clear();
+            if cache.decisions.len() >= DECISIONS_MAX {
+                cache.decisions.clear();
             }
-            known.answers.insert(name.into(), answers);
+            cache.decisions.insert(name.into(), decisions);
         }
-        answers.allowed & bit != 0
+        decisions.allowed & bit != 0
     }
 
-    /// Counts a refusal, and logs it unless another one was logged lately.
+    /// Counts a denial, and logs it unless one was logged within [`PERIOD`].
     fn note(&self, right: Right, name: &str) {
-        let Some((metrics, events)) = &self.told else { return };
+        let Some((metrics, events)) = &self.reporting else { return };
         metrics.note_forbidden();
         let mut refused = self.refused.lock();
         if refused.logged.is_some_and(|logged| logged.elapsed() < PERIOD) {
@@ -125,7 +135,7 @@ impl Rights {
             events,
             Warn,
             "client_forbidden",
-            "the policy forbids something to a client",
+            "the policy denied a client's request",
             user = user,
             right = right.key(),
             name = name,
@@ -141,12 +151,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn answers_count_until_the_policy_changes() {
+    async fn decisions_are_cached_until_policy_changes() {
         let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
         let rights = Rights::new(&node, "anna");
         let may = |right, name| rights.check(right, name).is_ok();
         assert!(may(Right::Publish, "home.door"), "there is no policy");
-        assert!(!may(Right::Call, SESSIONS_PROCEDURE), "sessions of others are no business of clients");
+        assert!(!may(Right::Call, SESSIONS_PROCEDURE), "clients must not reach other clients' sessions");
         let policy = |text| Some(Policy::parse("test", text).unwrap());
         node.set_policy(policy("[user.anna]\npublish = [\"home.#\"]\nsubscribe = [\"home.*\"]\n"));
         for _ in 0..2 {

@@ -4,16 +4,17 @@ use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aws_lc_rs::hmac::{Context, HMAC_SHA256, Key};
 use macula_http::source;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 use super::guesses::{Attempt, Fingerprint, Guesses};
-use super::password::Hashed;
+use super::password::PasswordHash;
 use crate::error::SignInError;
 
 /// Maximum number of passwords that are hashed in parallel. Each occupies a core.
@@ -22,22 +23,22 @@ const HASHED_AT_ONCE: usize = 2;
 /// Maximum number of distinct credentials that wait to be hashed.
 const WAITING_MAX: usize = 1_000;
 
-/// Maximum number of cached right credentials, and of wrong ones. A full cache is cleared.
+/// Maximum size of each of the caches of correct and wrong credentials. A full cache is cleared.
 const CACHED_MAX: usize = 100_000;
 
-/// Delay before a client is told that it made too many attempts. It slows down a client that retries in a loop.
+/// Delay before rejecting a blocked client, which slows down retry loops.
 const BLOCKED_DELAY: Duration = Duration::from_millis(100);
 
 /// Checks passwords, caches the results and limits guessing.
 pub(super) struct Verifier {
-    /// Key of the fingerprints. It ends with the process, and passwords themselves are never cached.
+    /// Per-process HMAC key for fingerprints. Passwords themselves are never cached.
     key: Key,
     right: Mutex<HashSet<Fingerprint>>,
     wrong: Mutex<HashSet<Fingerprint>>,
     pub(super) guesses: Guesses,
     /// Clients with the same credential wait here for the first one's result.
     credentials: KeyedSemaphore<Fingerprint>,
-    /// Limits the places of one address in the queue for `hashing`, so that addresses take turns.
+    /// Limits each address's share of the queue for `hashing`, for fairness between addresses.
     sources: KeyedSemaphore<IpAddr>,
     waiting: Semaphore,
     hashing: Arc<Semaphore>,
@@ -64,11 +65,11 @@ impl Verifier {
     pub(super) async fn verify(
         self: &Arc<Self>,
         user: &str,
-        hashed: Option<Arc<Hashed>>,
+        hashed: Option<Arc<PasswordHash>>,
         password: &[u8],
         from: IpAddr,
     ) -> Result<(), SignInError> {
-        let hashed = hashed.unwrap_or_else(|| Arc::new(Hashed::nobodys()));
+        let hashed = hashed.unwrap_or_else(|| Arc::new(PasswordHash::dummy()));
         let fingerprint = self.fingerprint(user, &hashed, password);
         let attempt = Attempt { user: user.into(), from, fingerprint };
         let result = self.decide(attempt, hashed, password).await;
@@ -81,10 +82,11 @@ impl Verifier {
     async fn decide(
         self: &Arc<Self>,
         attempt: Attempt,
-        hashed: Arc<Hashed>,
+        hashed: Arc<PasswordHash>,
         password: &[u8],
     ) -> Result<(), SignInError> {
-        // Guesses count only once they are hashed. A cached password must not overtake those that came before it from the same address.
+        // Guesses are only counted once hashed, so a cached password must not overtake earlier attempts from
+        // the same address.
         let is_right = self.right.lock().contains(&attempt.fingerprint);
         if is_right && !self.guesses.is_familiar(&attempt) {
             drop(self.sources.acquire(source(attempt.from)).await);
@@ -147,8 +149,9 @@ impl Verifier {
         Err(SignInError::Wrong)
     }
 
-    /// The fingerprint covers the stored hash, so cached results do not outlive a change of password.
-    fn fingerprint(&self, user: &str, hashed: &Hashed, password: &[u8]) -> Fingerprint {
+    /// Computes the cache key of a credential. It covers the stored hash, so cached results do not outlive a
+    /// password change.
+    fn fingerprint(&self, user: &str, hashed: &PasswordHash, password: &[u8]) -> Fingerprint {
         let mut context = Context::with_key(&self.key);
         context.update(&hashed.digest().to_le_bytes());
         context.update(&user.len().to_le_bytes());
@@ -198,10 +201,11 @@ mod tests {
     const HOME: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
     #[tokio::test]
-    async fn a_crowd_costs_one_hash_per_distinct_password() {
+    async fn concurrent_clients_cost_one_hash_per_distinct_password() {
         let verifier = Verifier::new(Counter::default());
-        let hashed = Arc::new(Hashed::new(b"new"));
-        // More clients than may wait for a hash, half of them with the old password, from one address and from many.
+        let hashed = Arc::new(PasswordHash::new(b"new"));
+        // More clients than the hash queue holds, half of them with the old password, from one address and
+        // from many.
         let attempts = (0..3_000_u32).map(|n| {
             let from = if n % 4 < 2 { HOME } else { Ipv4Addr::from(0x0A00_0000 + n).into() };
             verifier.verify("house", Some(hashed.clone()), if n % 2 == 0 { b"old" } else { b"new" }, from)
@@ -215,7 +219,7 @@ mod tests {
     #[tokio::test]
     async fn parallel_guesses_cannot_use_the_cache_to_get_past_the_limit() {
         let verifier = Verifier::new(Counter::default());
-        let hashed = Arc::new(Hashed::new(b"19"));
+        let hashed = Arc::new(PasswordHash::new(b"19"));
         assert_eq!(verifier.verify("anna", Some(hashed.clone()), b"19", HOME).await, Ok(()));
         let stranger = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
         let guesses: Vec<String> = (0..20_u32).map(|n| n.to_string()).collect();
@@ -228,8 +232,8 @@ mod tests {
     #[tokio::test]
     async fn a_cached_result_applies_to_one_user_and_one_stored_password() {
         let verifier = Verifier::new(Counter::default());
-        let first = Some(Arc::new(Hashed::new(b"first")));
-        let second = Some(Arc::new(Hashed::new(b"second")));
+        let first = Some(Arc::new(PasswordHash::new(b"first")));
+        let second = Some(Arc::new(PasswordHash::new(b"second")));
         assert_eq!(verifier.verify("anna", first.clone(), b"first", HOME).await, Ok(()));
         assert_eq!(verifier.verify("anna", first, b"second", HOME).await, Err(SignInError::Wrong));
         assert_eq!(verifier.verify("ben", None, b"first", HOME).await, Err(SignInError::Wrong));

@@ -1,57 +1,50 @@
-//! Links between meshes, each of real nodes.
+//! Links between meshes of real nodes.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use macula::authorization::Policy;
 use macula::{
     Call, Decode as _, HandlerError, Node, NodeEvent, Publish, Reply, SubscribeOptions, Subscription, reply,
 };
 use macula_gateway::WithGateway as _;
+use macula_testkit::{TIMEOUT, in_time, reserve_addr, wait_until};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// How long anything may take before it counts as hung.
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::support::{Gateway, local_node};
 
-/// A node with a door, which may dial other meshes.
-struct Site {
-    node: Node,
-    directory: TempDir,
-}
-
-impl Site {
-    async fn start() -> Self {
+impl Gateway {
+    /// Starts a single-node mesh that can dial and accept links.
+    async fn linkable() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let users = directory.path().join("users");
         std::fs::write(&users, "").unwrap();
-        let builder = Node::builder().listen("127.0.0.1:0").set("gateway.http", "0");
+        let builder = local_node().set("gateway.http", "0");
         let builder = builder.set("gateway.users_file", users.to_str().unwrap());
-        Self { node: builder.gateway().start().await.unwrap(), directory }
+        Self::start_in(directory, builder).await
     }
 
-    /// Another node of the same mesh.
+    /// Starts another node in the same mesh.
     async fn neighbour(&self) -> Self {
-        let other = Self::start().await;
-        other.node.join(&self.node.listen_addrs()[0].to_string()).await.unwrap();
+        let other = Self::linkable().await;
+        other.join(self).await;
         other
     }
 
-    /// Dials another mesh. `what` passes over the link.
+    /// Dials another mesh. `what` holds additional lines for the link's table.
     async fn dial(&self, other: &Self, what: &str) {
-        self.dial_at(other.node.doors().unwrap().open()[0].addr, what).await;
+        self.dial_at(other.addr, what).await;
     }
 
-    async fn dial_at(&self, door: SocketAddr, what: &str) {
-        self.write_links(&format!("[other]\nurl = \"http://{door}\"\n{what}\n")).await;
+    async fn dial_at(&self, addr: SocketAddr, what: &str) {
+        self.write_links(&format!("[other]\nurl = \"http://{addr}\"\n{what}\n")).await;
     }
 
     async fn write_links(&self, text: &str) {
         let file = self.directory.path().join("links.toml");
         std::fs::write(&file, text).unwrap();
-        self.node.set_config("gateway.links_file", file.to_str().unwrap()).unwrap();
-        self.node.doors().unwrap().follow().await.unwrap();
+        self.set("gateway.links_file", file.to_str().unwrap()).await;
     }
 
     /// Sets a policy that gives the node all rights, and `rights` to the user of links.
@@ -61,10 +54,10 @@ impl Site {
         self.node.set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
     }
 
-    /// Waits until its links have said something so many times, and returns the last one.
-    async fn heard(&self, name: &str, times: usize) -> Arc<NodeEvent> {
+    /// Waits until the event `name` has occurred `times` times, and returns the last occurrence.
+    async fn nth_event(&self, name: &str, times: usize) -> Arc<NodeEvent> {
         let mut events = self.node.events();
-        let heard = async {
+        let nth_event = async {
             let mut left = times;
             loop {
                 let event = events.recv().await.unwrap();
@@ -75,30 +68,30 @@ impl Site {
             }
         };
         let links = || format!("no event `{name}`: {:?}", self.node.doors().unwrap().links());
-        timeout(PATIENCE, heard).await.unwrap_or_else(|_| panic!("{}", links()))
+        timeout(TIMEOUT, nth_event).await.unwrap_or_else(|_| panic!("{}", links()))
     }
 }
 
-/// The next message, with its topic.
+/// Returns the next message as `TOPIC PAYLOAD`.
 async fn next(subscription: &mut Subscription) -> String {
-    let message = timeout(PATIENCE, subscription.recv()).await.expect("a message comes").unwrap();
+    let message = in_time("a message", subscription.recv()).await.unwrap();
     format!("{} {}", message.topic, message.text().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_pass_both_ways_as_they_are_and_do_not_come_back() {
-    let a = Site::start().await;
-    let b = Site::start().await;
+async fn messages_cross_in_both_directions_without_echo() {
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
     a.dial(&b, "send = [\"home.#\"]\nreceive = [\"garden.#\"]\nprefix_there = \"house\"").await;
-    a.heard("link_up", 1).await;
-    b.heard("link_up", 1).await;
+    a.nth_event("link_up", 1).await;
+    b.nth_event("link_up", 1).await;
     let mut here = a.node.subscribe("#").await.unwrap();
     let mut there = b.node.subscribe("#").await.unwrap();
 
     let reading = Publish::new("home.hall", "21.5").unwrap().header("unit", &b"\xff"[..]);
     a.node.publish_with(reading).await.unwrap();
     a.node.publish("cellar.wine", "12").await.unwrap();
-    let message = timeout(PATIENCE, there.recv()).await.unwrap().unwrap();
+    let message = in_time("a message", there.recv()).await.unwrap();
     assert_eq!((message.topic.as_str(), &message.payload[..]), ("house.home.hall", &b"21.5"[..]));
     assert_eq!(
         (&*message.content_type, &message.headers.get("unit").unwrap()[..]),
@@ -106,22 +99,22 @@ async fn messages_pass_both_ways_as_they_are_and_do_not_come_back() {
     );
 
     b.node.publish("garden.pump", "on").await.unwrap();
-    assert_eq!(next(&mut there).await, "garden.pump on", "the cellar's message did not pass");
+    assert_eq!(next(&mut there).await, "garden.pump on", "`cellar.wine` must not cross the link");
     assert_eq!(next(&mut here).await, "home.hall 21.5");
     assert_eq!(next(&mut here).await, "cellar.wine 12");
-    assert_eq!(next(&mut here).await, "garden.pump on", "nothing came back");
+    assert_eq!(next(&mut here).await, "garden.pump on", "no message is echoed back");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_publisher_that_waits_hears_of_subscribers_in_the_other_mesh() {
-    let a = Site::start().await;
-    let b = Site::start().await;
+async fn acknowledged_publish_waits_for_remote_subscribers() {
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
     a.dial(&b, "send = [\"#\"]").await;
-    b.heard("link_up", 1).await;
+    b.nth_event("link_up", 1).await;
     let mut there = b.node.subscribe("home.door").await.unwrap();
-    let publishing = a.node.publish_acknowledged(Publish::new("home.door", "open").unwrap(), PATIENCE);
+    let publishing = a.node.publish_acknowledged(Publish::new("home.door", "open").unwrap(), TIMEOUT);
     let taking = async {
-        let message = timeout(PATIENCE, there.recv()).await.unwrap().unwrap();
+        let message = in_time("a message", there.recv()).await.unwrap();
         assert!(message.is_awaited());
     };
     let (published, ()) = tokio::join!(publishing, taking);
@@ -131,68 +124,65 @@ async fn a_publisher_that_waits_hears_of_subscribers_in_the_other_mesh() {
 #[tokio::test(flavor = "multi_thread")]
 async fn awaited_messages_wait_for_a_node_of_the_other_mesh_that_is_4_mib_behind() {
     const COUNT: u8 = 8;
-    let a = Site::start().await;
-    let b = Site::start().await;
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
     let c = b.neighbour().await;
     let mut there = c.node.subscribe("camera").await.unwrap();
     a.dial(&b, "send = [\"#\"]").await;
-    a.heard("link_up", 1).await;
-    b.heard("link_up", 1).await;
+    a.nth_event("link_up", 1).await;
+    b.nth_event("link_up", 1).await;
     for n in 0..COUNT {
         let node = a.node.clone();
         let picture = Publish::new("camera", vec![n; 900_000]).unwrap();
-        tokio::spawn(async move { node.publish_acknowledged(picture, PATIENCE).await });
+        tokio::spawn(async move { node.publish_acknowledged(picture, TIMEOUT).await });
     }
-    // Nothing is acknowledged until all have come over the link.
-    let mut looks = tokio::time::interval(Duration::from_millis(20));
-    let passing = async {
-        while b.node.doors().unwrap().links()[0].received < u64::from(COUNT) {
-            looks.tick().await;
-        }
-    };
-    timeout(PATIENCE, passing).await.expect("all pass the link");
+    // Acknowledge nothing until all messages have crossed the link.
+    wait_until("all messages to cross the link", || {
+        b.node.doors().unwrap().links()[0].received >= u64::from(COUNT)
+    })
+    .await;
     let mut pictures = Vec::new();
     for _ in 0..COUNT {
-        pictures.push(timeout(PATIENCE, there.recv()).await.expect("none is left out").unwrap().payload[0]);
+        pictures.push(in_time("a message", there.recv()).await.unwrap().payload[0]);
     }
     pictures.sort_unstable();
     assert_eq!(pictures, (0..COUNT).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn procedures_of_one_mesh_are_called_from_the_other() {
-    let a = Site::start().await;
-    let b = Site::start().await;
+async fn calls_cross_in_both_directions() {
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
     let upper = |call: Call| async move { reply(call.text()?.to_uppercase()) };
     let dry = |_: Call| async { Err::<Reply, _>(HandlerError::new("it is dry").code(7)) };
     let _here = a.node.register("text.upper", upper).await.unwrap();
     let _there = b.node.register("pump.start", dry).await.unwrap();
     a.dial(&b, "offer = [\"text.upper\"]\ncall = [\"pump.start\"]\nprefix = \"garden\"").await;
-    a.heard("link_up", 1).await;
-    b.heard("link_up", 1).await;
+    a.nth_event("link_up", 1).await;
+    b.nth_event("link_up", 1).await;
     assert_eq!(b.node.call("text.upper", "hello").await.unwrap().text().unwrap(), "HELLO");
     let failed = a.node.call("garden.pump.start", "").await.unwrap_err();
     assert!(failed.to_string().contains("it is dry (code 7)"), "{failed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_links_in_a_circle_and_two_at_once_each_message_comes_once() {
-    let a = Site::start().await;
-    let b = Site::start().await;
-    let c = Site::start().await;
+async fn cyclic_and_parallel_links_deliver_each_message_once() {
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
+    let c = Gateway::linkable().await;
     let a2 = a.neighbour().await;
     let all = "send = [\"#\"]\nreceive = [\"#\"]";
     a.dial(&b, all).await;
     a2.dial(&b, all).await;
     b.dial(&c, all).await;
     c.dial(&a, all).await;
-    b.heard("link_up", 3).await;
-    c.heard("link_up", 2).await;
-    a.heard("link_up", 2).await;
-    a2.heard("link_up", 1).await;
+    b.nth_event("link_up", 3).await;
+    c.nth_event("link_up", 2).await;
+    a.nth_event("link_up", 2).await;
+    a2.nth_event("link_up", 1).await;
     let mut subscriptions = Vec::new();
-    for site in [&a, &a2, &b, &c] {
-        subscriptions.push(site.node.subscribe("count.*").await.unwrap());
+    for gateway in [&a, &a2, &b, &c] {
+        subscriptions.push(gateway.node.subscribe("count.*").await.unwrap());
     }
     for number in 0..50 {
         a.node.publish("count.up", number.to_string()).await.unwrap();
@@ -209,7 +199,7 @@ async fn with_links_in_a_circle_and_two_at_once_each_message_comes_once() {
         }
         assert_eq!(counted, (0..50).collect::<Vec<_>>());
     }
-    // Whatever still goes round would come before this.
+    // Any message that was still looping would arrive before this one.
     a.node.publish("count.last", "").await.unwrap();
     for subscription in &mut subscriptions {
         assert_eq!(next(subscription).await, "count.last ");
@@ -217,15 +207,15 @@ async fn with_links_in_a_circle_and_two_at_once_each_message_comes_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retained_values_are_kept_there_too_until_they_are_cleared() {
-    let a = Site::start().await;
-    let b = Site::start().await;
+async fn retained_values_are_mirrored_until_cleared() {
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
     a.node.publish_retained(Publish::new("home.light", "on").unwrap()).await.unwrap();
     b.node.publish_retained(Publish::new("home.door", "shut").unwrap()).await.unwrap();
     a.node.publish_retained(Publish::new("home.door", "open").unwrap()).await.unwrap();
     let mut there = b.node.subscribe("home.*").await.unwrap();
     a.dial(&b, "send = [\"home.#\"]").await;
-    assert_eq!(next(&mut there).await, "home.light on", "that of the door is the other mesh's own");
+    assert_eq!(next(&mut there).await, "home.light on", "`home.door` keeps the remote mesh's value");
     let value = async |topic: &str| {
         let found = b.node.retained(b.node.realm(), topic).await.unwrap().values.pop();
         found.map(|value| String::from_utf8(value.payload.bytes.to_vec()).unwrap())
@@ -237,7 +227,7 @@ async fn retained_values_are_kept_there_too_until_they_are_cleared() {
     a.node.publish_retained(Publish::new("home.light", "off").unwrap()).await.unwrap();
     assert_eq!(next(&mut there).await, "home.light off");
     assert_eq!(value("home.light").await, Some("off".into()));
-    // As the gateway does for an empty retained message.
+    // This is how the gateway handles an empty retained message.
     a.node.clear_retained(a.node.realm(), "home.light").await.unwrap();
     a.node.publish("home.light", "").await.unwrap();
     assert_eq!(next(&mut there).await, "home.light ");
@@ -248,15 +238,15 @@ async fn retained_values_are_kept_there_too_until_they_are_cleared() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_published_while_the_link_is_down_comes_later_and_once() {
-    let a = Site::start().await;
-    let b = Site::start().await;
+async fn messages_queued_during_outage_are_delivered_once() {
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
     a.dial(&b, "send = [\"#\"]\nreceive = [\"#\"]").await;
     let mut here = a.node.subscribe("b.*").await.unwrap();
     let mut there = b.node.subscribe("a.*").await.unwrap();
     for break_number in 1..=3 {
-        a.heard("link_up", break_number).await;
-        b.heard("link_up", break_number).await;
+        a.nth_event("link_up", break_number).await;
+        b.nth_event("link_up", break_number).await;
         for count in 0..20 {
             if count == 10 {
                 assert_eq!(b.node.doors().unwrap().disconnect("anonymous", None, false), 1);
@@ -272,13 +262,20 @@ async fn what_is_published_while_the_link_is_down_comes_later_and_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_that_is_down_says_why() {
-    let a = Site::start().await;
-    let b = Site::start().await;
+async fn failed_link_reports_the_cause() {
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
     let policy = "[user.anonymous]\nsubscribe = [\"garden.#\"]\n[everybody]\npublish = [\"#\"]\n";
     b.node.set_policy(Some(Policy::parse("policy.toml", policy).unwrap()));
     let why = async |number| {
-        a.heard("link_down", number).await.fields.iter().find(|field| field.0 == "error").unwrap().1.clone()
+        a.nth_event("link_down", number)
+            .await
+            .fields
+            .iter()
+            .find(|field| field.0 == "error")
+            .unwrap()
+            .1
+            .clone()
     };
     a.dial(&b, "receive = [\"#\"]").await;
     assert_eq!(why(1).await, "the policy there does not allow the user `anonymous` to subscribe `#`");
@@ -288,9 +285,9 @@ async fn a_link_that_is_down_says_why() {
     a.dial(&b, "user = \"house\"\npassword_file = \"password\"").await;
     assert_eq!(why(2).await, "refused: the user name or the password is wrong");
 
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    a.dial_at(nobody, "").await;
-    assert!(why(3).await.starts_with(&format!("{nobody} cannot be reached: ")));
+    let unreachable = reserve_addr();
+    a.dial_at(unreachable, "").await;
+    assert!(why(3).await.starts_with(&format!("{unreachable} cannot be reached: ")));
     let links = a.node.doors().unwrap().links();
     assert!(
         links.len() == 1
@@ -299,25 +296,19 @@ async fn a_link_that_is_down_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_passes_nothing_from_the_moment_that_it_loses_a_right() {
-    let a = Site::start().await;
-    let b = Site::start().await;
+async fn messages_stop_as_soon_as_a_right_is_lost() {
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
     let rights = "subscribe = ['garden.#']\npublish = ['home.#']";
     b.allow(rights);
     a.dial(&b, "receive = ['garden.#']\nsend = ['home.#']").await;
-    a.heard("link_up", 1).await;
+    a.nth_event("link_up", 1).await;
     let mut here = a.node.subscribe("garden.#").await.unwrap();
 
     b.allow("publish = ['home.#']");
     b.node.publish("garden.pump", "forbidden").await.unwrap();
-    let mut looks = tokio::time::interval(Duration::from_millis(20));
-    let refused = async {
-        while b.node.doors().unwrap().links()[0].refused == 0 {
-            looks.tick().await;
-        }
-    };
-    timeout(PATIENCE, refused).await.expect("the message is refused");
-    a.heard("link_down", 1).await;
+    wait_until("the message to be refused", || b.node.doors().unwrap().links()[0].refused > 0).await;
+    a.nth_event("link_down", 1).await;
     b.allow(rights);
     b.node.publish("garden.pump", "allowed").await.unwrap();
     assert_eq!(next(&mut here).await, "garden.pump allowed", "nothing forbidden was queued for later");
@@ -326,26 +317,21 @@ async fn a_link_passes_nothing_from_the_moment_that_it_loses_a_right() {
     a.node.publish("home.door", "forbidden").await.unwrap();
     let is_refused =
         || a.node.doors().unwrap().links()[0].trouble.as_ref().is_some_and(|why| why.contains("publish"));
-    let refused = async {
-        while !is_refused() {
-            looks.tick().await;
-        }
-    };
-    timeout(PATIENCE, refused).await.expect("the link is refused");
+    wait_until("the link to be refused", is_refused).await;
     assert_eq!(b.node.doors().unwrap().links()[0].received, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_passes_no_call_from_the_moment_that_it_loses_the_right() {
+async fn calls_stop_as_soon_as_a_right_is_lost() {
     for (caller_dials, right, key) in [(true, "call", "call"), (false, "register", "offer")] {
-        let a = Site::start().await;
-        let b = Site::start().await;
+        let a = Gateway::linkable().await;
+        let b = Gateway::linkable().await;
         let (caller, provider) = if caller_dials { (&a, &b) } else { (&b, &a) };
         let _pump = provider.node.register("pump.start", |_: Call| async { reply("started") }).await.unwrap();
         b.allow(&format!("{right} = ['pump.start']"));
         a.dial(&b, &format!("{key} = ['pump.start']")).await;
-        a.heard("link_up", 1).await;
-        b.heard("link_up", 1).await;
+        a.nth_event("link_up", 1).await;
+        b.nth_event("link_up", 1).await;
         caller.node.call("pump.start", "").await.unwrap();
         b.allow("publish = ['other']");
         caller.node.call("pump.start", "").await.unwrap_err();
@@ -353,21 +339,21 @@ async fn a_link_passes_no_call_from_the_moment_that_it_loses_the_right() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_queue_of_a_removed_user_does_not_wait_for_another_of_that_name() {
-    let a = Site::start().await;
-    let b = Site::start().await;
+async fn queue_of_removed_user_is_discarded() {
+    let a = Gateway::linkable().await;
+    let b = Gateway::linkable().await;
     let doors = b.node.doors().unwrap();
     doors.set_user("house", Some("secret")).unwrap();
     std::fs::write(a.directory.path().join("password"), "secret\n").unwrap();
     a.dial(&b, "user = 'house'\npassword_file = 'password'\nreceive = ['garden.#']").await;
-    a.heard("link_up", 1).await;
+    a.nth_event("link_up", 1).await;
     let mut here = a.node.subscribe("garden.#").await.unwrap();
     doors.set_user("house", None).unwrap();
     b.node.publish("garden.pump", "forbidden").await.unwrap();
     doors.set_user("house", Some("secret")).unwrap();
-    let down = a.heard("link_down", 1).await;
+    let down = a.nth_event("link_down", 1).await;
     assert!(down.fields.iter().any(|(_, value)| value == "the user was removed"), "{down:?}");
-    a.heard("link_up", 2).await;
+    a.nth_event("link_up", 2).await;
     b.node.publish("garden.pump", "allowed").await.unwrap();
     assert_eq!(next(&mut here).await, "garden.pump allowed");
 }
@@ -375,7 +361,7 @@ async fn the_queue_of_a_removed_user_does_not_wait_for_another_of_that_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pinned_link_accepts_a_renewed_certificate_and_no_other_key() {
     let start = async |data_dir: &TempDir| {
-        let builder = Node::builder().listen("127.0.0.1:0").set("gateway.http_tls", "0");
+        let builder = local_node().set("gateway.http_tls", "0");
         builder.data_dir(data_dir.path()).gateway().start().await.unwrap()
     };
     let certificate = |data_dir: &TempDir| {
@@ -389,7 +375,7 @@ async fn a_pinned_link_accepts_a_renewed_certificate_and_no_other_key() {
     garden.doors().unwrap().follow().await.unwrap();
     assert_ne!(certificate(&garden_dir), pinned);
 
-    let house = Site::start().await;
+    let house = Gateway::linkable().await;
     let saved_on_windows = format!("\u{feff}{}", pinned.replace('\n', "\r\n"));
     std::fs::write(house.directory.path().join("garden.pem"), saved_on_windows).unwrap();
     let dial = async |node: &Node| {
@@ -399,12 +385,12 @@ async fn a_pinned_link_accepts_a_renewed_certificate_and_no_other_key() {
             .await;
     };
     dial(&garden).await;
-    house.heard("link_up", 1).await;
+    house.nth_event("link_up", 1).await;
 
     let other_dir = tempfile::tempdir().unwrap();
     let other = start(&other_dir).await;
     dial(&other).await;
-    let down = house.heard("link_down", 1).await;
+    let down = house.nth_event("link_down", 1).await;
     assert!(down.fields.iter().any(|field| field.1.contains("neither a key nor an issuer")), "{down:?}");
     garden.shutdown().await;
     other.shutdown().await;

@@ -1,7 +1,8 @@
-//! The gateway as its clients see it.
+//! Integration tests that use the gateway through its client protocols.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its own functions too")]
+#![allow(clippy::unwrap_used, reason = "support functions fail a test by panicking")]
 
 mod http;
 mod links;
 mod mqtt;
+mod support;

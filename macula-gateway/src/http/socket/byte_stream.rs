@@ -1,4 +1,4 @@
-//! [`ByteStream`]: the messages of a WebSocket as a stream of bytes, wherever one ends and the next begins.
+//! Adapts a WebSocket to a byte stream that ignores message boundaries.
 
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
@@ -12,16 +12,17 @@ use tokio_tungstenite::tungstenite::Message;
 use super::WebSocket;
 use crate::progress::Progress;
 
-/// Longest message that is written.
+/// Maximum size of an outgoing message.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) struct ByteStream {
     socket: WebSocket,
-    /// What is left of the last message.
+    /// Unread remainder of the last message.
     unread: Bytes,
     /// Progress of all bytes on the connection.
     socket_progress: Progress,
-    /// Progress of incomplete messages. Pings and pongs do not count: they are no sign of life of the protocol inside.
+    /// Progress of incomplete messages. Pings and pongs are excluded because they do not show that the inner
+    /// protocol is alive.
     data_progress: Progress,
 }
 
@@ -58,7 +59,10 @@ impl AsyncRead for ByteStream {
                 Some(Ok(Message::Binary(bytes))) => self.unread = bytes,
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
                 Some(Ok(Message::Text(_))) => {
-                    return Poll::Ready(Err(io::Error::new(ErrorKind::InvalidData, "the message is text")));
+                    return Poll::Ready(Err(io::Error::new(
+                        ErrorKind::InvalidData,
+                        "expected a binary WebSocket message",
+                    )));
                 }
                 Some(Err(error)) => return Poll::Ready(Err(io::Error::other(error))),
                 Some(Ok(Message::Close(_))) | None => return Poll::Ready(Ok(())),
@@ -103,7 +107,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn part_of_a_message_is_progress_and_a_ping_is_not() {
+    async fn partial_message_counts_as_progress_but_ping_does_not() {
         const IDLE: Duration = Duration::from_secs(60);
         let (near, mut client) = duplex(1024);
         let reads = Progress::default();

@@ -1,4 +1,4 @@
-//! One message of a client, taken apart: what it wants, and the rest of its fields.
+//! Parsing of the JSON commands that WebSocket clients send.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,17 +9,18 @@ use serde::Deserialize;
 use serde::de::value::MapDeserializer;
 use serde_json::value::RawValue;
 
-use crate::http::content::Given;
+use crate::http::content::PayloadFields;
 
-/// Payloads stay as they were written.
+/// A command whose fields are kept as raw JSON, so that payloads are forwarded byte for byte.
 #[derive(Debug)]
 pub(super) struct Command<'a> {
-    /// What its answer is to be known by.
+    /// Request id, which the response repeats.
     pub(super) id: Option<u32>,
-    /// `publish` and so on.
+    /// Command name from the `do` field, such as `publish`.
     pub(super) what: String,
     fields: Fields<'a>,
-    /// A key that is given more than once. It is reported with the other fields' errors, which carry the id.
+    /// A duplicate key. It is reported later, with the other field errors, so that the response carries the
+    /// id.
     repeated: Option<String>,
 }
 
@@ -27,7 +28,7 @@ type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 impl<'a> Command<'a> {
     pub(super) fn read(text: &'a str) -> Result<Self, Failure> {
-        let wrong = |error: serde_json::Error| Failure::invalid(format!("this is no JSON object: {error}"));
+        let wrong = |error: serde_json::Error| Failure::invalid(format!("expected a JSON object: {error}"));
         let JsonObject(members) = serde_json::from_str(text).map_err(wrong)?;
         let mut fields = Fields::new();
         let mut repeated = None;
@@ -40,27 +41,29 @@ impl<'a> Command<'a> {
         let id = fields.remove("id").map(|id| {
             let id = serde_json::from_str(id.get()).ok().and_then(|Whole(id)| u32::try_from(id).ok());
             let id = id.filter(|id| *id > 0);
-            id.ok_or_else(|| Failure::invalid("an `id` is a whole number from 1 to 4294967295"))
+            id.ok_or_else(|| Failure::invalid("`id` must be an integer from 1 to 4294967295"))
         });
         let what = fields.remove("do").and_then(|what| serde_json::from_str(what.get()).ok());
         let what =
-            what.ok_or_else(|| Failure::invalid("`do` says what is wanted, as in {\"do\":\"publish\"}"))?;
+            what.ok_or_else(|| Failure::invalid("`do` must name a command, as in {\"do\":\"publish\"}"))?;
         Ok(Self { id: id.transpose()?, what, fields, repeated })
     }
 
-    /// Takes a field that has to be there.
+    /// Removes and parses a required field.
     pub(super) fn take<T: Deserialize<'a>>(&mut self, name: &str) -> Result<T, Failure> {
         let missing = || Failure::invalid(format!("`{}` needs `{name}`", self.what.escape_debug()));
         let value = self.fields.remove(name).ok_or_else(missing)?;
         serde_json::from_str(value.get()).map_err(|error| Failure::invalid(format!("`{name}`: {error}")))
     }
 
-    /// Returns whether any field of the content is present.
+    /// Returns whether any payload field is present and not `null`.
     pub(super) fn has_content(&self) -> bool {
-        Given::FIELDS.iter().any(|name| self.fields.get(*name).is_some_and(|value| value.get() != "null"))
+        PayloadFields::FIELDS
+            .iter()
+            .any(|name| self.fields.get(*name).is_some_and(|value| value.get() != "null"))
     }
 
-    /// Takes the content out of its fields.
+    /// Removes the payload fields and decodes them.
     pub(super) fn content(&mut self) -> Result<Payload, Failure> {
         let headers = self.fields.get("headers").and_then(|headers| serde_json::from_str(headers.get()).ok());
         if let Some(JsonObject(headers)) = headers {
@@ -69,11 +72,12 @@ impl<'a> Command<'a> {
                 return Err(repeated_key(name));
             }
         }
-        let fields = Given::FIELDS.iter().filter_map(|name| self.fields.remove_entry(*name)).collect();
-        read::<Given<'_>>(fields)?.into_payload()
+        let fields =
+            PayloadFields::FIELDS.iter().filter_map(|name| self.fields.remove_entry(*name)).collect();
+        read::<PayloadFields<'_>>(fields)?.into_payload()
     }
 
-    /// All other fields. None may be left.
+    /// Deserializes the remaining fields. Fails if the command had a duplicate key.
     pub(super) fn rest<T: Deserialize<'a>>(self) -> Result<T, Failure> {
         match self.repeated {
             Some(key) => Err(repeated_key(&key)),
@@ -102,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_come_in_any_order_and_unknown_ones_are_named() {
+    fn fields_parse_in_any_order_and_unknown_ones_are_reported() {
         let text = r#"{"payload":{"b":1.10},"topic":"home.a","headers":{"unit":"C"},"do":"publish","id":7}"#;
         let mut command = Command::read(text).unwrap();
         assert_eq!((command.id, &*command.what), (Some(7), "publish"));
@@ -113,7 +117,7 @@ mod tests {
         assert_eq!(
             Command::read(r#"{"do":"x","id":7.0}"#).unwrap().id,
             Some(7),
-            "some languages know no other"
+            "some languages only have floating-point numbers"
         );
 
         let refused = |text: &str| match Command::read(text) {

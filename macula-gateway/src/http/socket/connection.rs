@@ -1,4 +1,4 @@
-//! A WebSocket from its client's `hello` to its end.
+//! Lifecycle of a WebSocket connection, from `hello` to the close frame.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,78 +19,79 @@ use super::WebSocket;
 use super::command::Command;
 use super::output::{Framing, Output, Sink};
 use super::requests::Requests;
-use super::writer::{Answers, answer, write};
+use super::writer::{Responses, answer, write};
 use crate::client::Client;
 use crate::error::Revocation;
 use crate::http::request::{Credentials, sign_in};
-use crate::http::session::{self, Place, STAYS, Session};
+use crate::http::session::{self, ResumePoint, SESSION_EXPIRY, Session};
 use crate::http::upgraded::Allowance;
 use crate::hub::Hub;
 use crate::metrics::Protocol;
-use crate::offers::Asked;
+use crate::offers::IncomingCall;
 use crate::progress::Progress;
 use crate::session::Promise;
 use crate::throttle::Throttle;
 
-/// How long a client may take to say `hello`.
-const HELLO_MAX: Duration = Duration::from_secs(15);
+/// Time allowed for the client to send `hello`.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A client that sends no byte for this time is gone. Pings make it send some, see [`Output`].
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Time without any incoming byte after which the connection is dropped. The pings from [`Output`] keep a
+/// live client from reaching it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Most messages that a client has and has not confirmed.
+/// Maximum number of unacknowledged messages per client.
 const IN_FLIGHT_MAX: u16 = 1_000;
 
-/// Calls that wait until this client has read those before them.
+/// Maximum number of incoming calls queued for one client.
 const CALLS_MAX: usize = 64;
 
-/// Why a connection ends.
+/// The reason a connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
-    /// The client went away, or cannot be reached.
+pub(super) enum CloseReason {
+    /// The client disconnected or is unreachable.
     Gone,
-    /// It did not say who it is, or is not let in.
+    /// The client sent no valid `hello` or failed to authenticate.
     Refused,
-    /// There is no room for it.
+    /// The gateway is overloaded.
     Full,
-    /// An operator disconnected it.
+    /// An operator disconnected the client.
     SignedOut,
-    /// Its credential is no longer accepted.
+    /// The client's credential is no longer accepted.
     Revoked(Revocation),
-    /// It sent something else than text.
+    /// The client sent a binary message.
     NoText,
-    /// It sent too much at once.
+    /// The client exceeded the message size limit.
     TooLong,
-    /// Another connection has taken its session over.
+    /// Another connection took over the session.
     Displaced,
-    /// The node stops.
+    /// The node is shutting down.
     Closing,
 }
 
-impl End {
-    /// Code and reason that the client is told (RFC 6455, section 7.4).
-    const fn told(self) -> Option<(u16, &'static str)> {
+impl CloseReason {
+    /// Returns the status code and reason of the close frame (RFC 6455, section 7.4).
+    const fn close_frame(self) -> Option<(u16, &'static str)> {
         Some(match self {
             Self::Gone => return None,
             Self::Refused => (1008, "not signed in"),
-            Self::Full => (1013, "there is no room: try again later"),
+            Self::Full => (1013, "the gateway is overloaded: try again later"),
             Self::SignedOut => (1008, "signed out"),
             Self::Revoked(revocation) => (1008, revocation.reason()),
-            Self::NoText => (1003, "messages are JSON texts"),
-            Self::TooLong => (1009, "a message has at most 8 MiB, and the first one 64 KiB"),
-            Self::Displaced => (4001, "another connection has taken the session over"),
-            Self::Closing => (1001, "the node stops"),
+            Self::NoText => (1003, "messages must be JSON text"),
+            Self::TooLong => (1009, "message too large: the limit is 8 MiB, or 64 KiB for the first message"),
+            Self::Displaced => (4001, "session taken over by another connection"),
+            Self::Closing => (1001, "the node is shutting down"),
         })
     }
 }
 
-/// The first message.
+/// The first command of a connection.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Hello {
     user: Option<String>,
     password: Option<String>,
-    /// It says which messages it is done with.
+    /// Whether the client acknowledges messages with `taken`.
     confirm: bool,
     resume: Option<Resume>,
 }
@@ -103,25 +104,26 @@ struct Resume {
     after: u64,
 }
 
-/// What a client is told that was let in.
+/// The response to a successful `hello`.
 #[derive(Debug, Serialize)]
 struct Welcome {
     user: String,
     session: String,
     resumed: bool,
     stays_ms: u64,
-    /// The timeout of calls that have none.
+    /// Default timeout of calls.
     call_timeout_ms: u64,
-    /// Messages that the session has dropped so far. A notice of them may have been lost with the previous connection.
+    /// Total number of messages that the session has dropped. An earlier notice may have been lost with the
+    /// previous connection.
     lost_total: u64,
 }
 
-/// A client that was let in.
-struct Guest {
+/// An authenticated client and its session.
+struct AcceptedClient {
     client: Arc<Client>,
     session: Session,
     confirms: bool,
-    /// Messages that were sent on an earlier connection, did not arrive, and cannot be sent again.
+    /// Number of messages that were lost with an earlier connection and cannot be replayed.
     missed: u64,
 }
 
@@ -129,56 +131,61 @@ pub(super) async fn serve(
     hub: Arc<Hub>,
     line: Line,
     headers: HeaderMap,
-    stranger: Allowance,
+    allowance: Allowance,
     socket: WebSocket,
     progress: Progress,
     framing: Framing,
 ) {
     let (mut sink, stream) = socket.split();
     let mut reader = Reader { stream, progress };
-    let end = match let_in(&hub, &line, &headers, &mut sink, &mut reader).await {
-        Ok(guest) => {
-            stranger.lift();
-            talk(&hub, guest, Output::new(&mut sink, framing), &mut reader).await
+    let end = match authenticate(&hub, &line, &headers, &mut sink, &mut reader).await {
+        Ok(accepted) => {
+            allowance.lift();
+            run_session(&hub, accepted, Output::new(&mut sink, framing), &mut reader).await
         }
         Err(end) => end,
     };
-    let Some((code, reason)) = end.told() else { return };
-    let farewell = async {
+    let Some((code, reason)) = end.close_frame() else { return };
+    let close = async {
         let frame = CloseFrame { code: code.into(), reason: reason.into() };
         sink.send(Message::Close(Some(frame))).await?;
-        // Closed with something unread, the connection would be reset, and the client not learn why.
+        // Drain the socket. Closing with unread data resets the connection, and the client would miss the
+        // close frame.
         while reader.stream.next().await.transpose()?.is_some() {}
         Ok::<(), SocketError>(())
     };
-    let _ = timeout(LAST_WORDS, farewell).await;
+    let _ = timeout(LAST_WORDS, close).await;
 }
 
-async fn let_in(
+async fn authenticate(
     hub: &Hub,
     line: &Line,
     headers: &HeaderMap,
     sink: &mut Sink,
     reader: &mut Reader,
-) -> Result<Guest, End> {
-    let text = timeout(HELLO_MAX, reader.next()).await.unwrap_or(Err(End::Refused))?;
+) -> Result<AcceptedClient, CloseReason> {
+    let text = timeout(HELLO_TIMEOUT, reader.next()).await.unwrap_or(Err(CloseReason::Refused))?;
     let command = Command::read(&text);
     let id = command.as_ref().ok().and_then(|command| command.id);
     let outcome = match command {
         Ok(command) => hello(hub, line, headers, command).await,
         Err(failure) => Err(failure),
     };
-    let (said, guest) = match outcome {
-        Ok((welcome, guest)) => (answer(id, Ok(welcome)), Ok(guest)),
+    let (response, accepted) = match outcome {
+        Ok((welcome, accepted)) => (answer(id, Ok(welcome)), Ok(accepted)),
         Err(failure) => {
-            let end = if failure.code() == ErrorCode::Overloaded { End::Full } else { End::Refused };
+            let end = if failure.code() == ErrorCode::Overloaded {
+                CloseReason::Full
+            } else {
+                CloseReason::Refused
+            };
             (answer::<()>(id, Err(failure)), Err(end))
         }
     };
-    if let Some(said) = said {
-        sink.send(Message::text(said)).await.map_err(|_| End::Gone)?;
+    if let Some(response) = response {
+        sink.send(Message::text(response)).await.map_err(|_| CloseReason::Gone)?;
     }
-    guest
+    accepted
 }
 
 async fn hello(
@@ -186,9 +193,9 @@ async fn hello(
     line: &Line,
     headers: &HeaderMap,
     command: Command<'_>,
-) -> Result<(Welcome, Guest), Failure> {
+) -> Result<(Welcome, AcceptedClient), Failure> {
     if command.what != "hello" {
-        return Err(Failure::invalid("the first message is `hello`, as in {\"id\":1,\"do\":\"hello\"}"));
+        return Err(Failure::invalid("the first message must be `hello`, as in {\"id\":1,\"do\":\"hello\"}"));
     }
     let Hello { user, password, confirm, resume } = command.rest()?;
     let given = match user {
@@ -200,42 +207,47 @@ async fn hello(
     };
     let client = sign_in(hub, line, &given, Protocol::WebSocket).await?;
     let after = resume.as_ref().map_or(0, |resume| resume.after);
-    let place = resume.map(|resume| Place { token: resume.session, after: resume.after });
-    // Whoever does not confirm must not hold up publishers that wait for it.
+    let place = resume.map(|resume| ResumePoint { token: resume.session, after: resume.after });
+    // A client that sends no acknowledgements must not block publishers that wait for them.
     let promise = if confirm { Promise::Confirmed } else { Promise::Queued };
     let session = session::resume(hub, &client, place, promise, IN_FLIGHT_MAX).await?;
     let welcome = Welcome {
         user: client.user().to_string(),
         session: session.token.clone(),
         resumed: session.is_resumed,
-        stays_ms: u64::try_from(STAYS.as_millis()).unwrap_or(u64::MAX),
+        stays_ms: u64::try_from(SESSION_EXPIRY.as_millis()).unwrap_or(u64::MAX),
         call_timeout_ms: u64::try_from(hub.node.config().rpc.default_timeout.as_millis()).unwrap_or(u64::MAX),
         lost_total: session.attached.dropped(),
     };
     let missed = session.attached.last_taken().saturating_sub(after);
-    Ok((welcome, Guest { client, session, confirms: confirm, missed }))
+    Ok((welcome, AcceptedClient { client, session, confirms: confirm, missed }))
 }
 
-/// Does what the client asks for, and tells it what comes.
-async fn talk(hub: &Arc<Hub>, guest: Guest, mut output: Output<'_>, reader: &mut Reader) -> End {
-    let Guest { client, session: Session { attached, .. }, confirms, missed } = guest;
+/// Handles commands and delivers messages until the connection closes.
+async fn run_session(
+    hub: &Arc<Hub>,
+    accepted: AcceptedClient,
+    mut output: Output<'_>,
+    reader: &mut Reader,
+) -> CloseReason {
+    let AcceptedClient { client, session: Session { attached, .. }, confirms, missed } = accepted;
     if missed > 0 && output.send([json!({ "lost": missed }).to_string()]).await.is_err() {
-        return End::Gone;
+        return CloseReason::Gone;
     }
-    let (answers, waiting) = Answers::new();
+    let (answers, waiting) = Responses::new();
     let (calls, called) = mpsc::channel(CALLS_MAX);
     let requests = Requests::new(hub.clone(), client.clone(), attached.clone(), answers, calls);
     let end = tokio::select! {
         end = listen(&client, reader, requests, called) => end,
         end = write(output, &client, &attached, waiting, confirms) => end,
-        () = client.ended().cancelled() => End::SignedOut,
+        () = client.ended().cancelled() => CloseReason::SignedOut,
     };
     // Deleting the session of a client that is being disconnected looks like a takeover to the writer.
     match client.revocation() {
-        Some(revocation) => End::Revoked(revocation),
+        Some(revocation) => CloseReason::Revoked(revocation),
         None if !client.ended().is_cancelled() => end,
-        None if hub.stop.is_cancelled() => End::Closing,
-        None => End::SignedOut,
+        None if hub.stop.is_cancelled() => CloseReason::Closing,
+        None => CloseReason::SignedOut,
     }
 }
 
@@ -243,44 +255,44 @@ async fn listen(
     client: &Client,
     reader: &mut Reader,
     mut requests: Requests,
-    mut called: mpsc::Receiver<Asked>,
-) -> End {
+    mut called: mpsc::Receiver<IncomingCall>,
+) -> CloseReason {
     let mut throttle = Throttle::default();
     loop {
         tokio::select! {
             text = reader.next(), if !throttle.is_paused() => match text {
                 Ok(text) => {
-                    throttle.count(client, text.len(), Instant::now().into_std());
+                    throttle.count(client, text.len(), Instant::now());
                     requests.take(&text).await;
-                    // A client that sends without end always has a message: others have their turn as well.
+                    // Yield periodically so that a client that sends continuously cannot starve the others.
                     consume_budget().await;
                 }
                 Err(end) => return end,
             },
             () = throttle.over() => {}
-            Some(asked) = called.recv() => requests.pass_on(asked),
+            Some(incoming) = called.recv() => requests.forward(incoming),
         }
     }
 }
 
-/// What a client sends.
+/// The receiving half of a client's WebSocket.
 struct Reader {
     stream: SplitStream<WebSocket>,
     progress: Progress,
 }
 
 impl Reader {
-    /// The next text. Cancel-safe.
-    async fn next(&mut self) -> Result<Utf8Bytes, End> {
+    /// Returns the next text message. Cancel-safe.
+    async fn next(&mut self) -> Result<Utf8Bytes, CloseReason> {
         loop {
-            match self.progress.unless_idle(SILENCE_MAX, self.stream.next()).await.flatten() {
+            match self.progress.unless_idle(IDLE_TIMEOUT, self.stream.next()).await.flatten() {
                 Some(Ok(Message::Text(text))) => return Ok(text),
-                Some(Ok(Message::Binary(_))) => return Err(End::NoText),
-                // Reading on answers them. After a farewell, nothing follows.
+                Some(Ok(Message::Binary(_))) => return Err(CloseReason::NoText),
+                // tungstenite replies to these on the next read. The stream ends after a close frame.
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Close(_) | Message::Frame(_))) => {}
-                // Or it broke the protocol, or the connection is broken: then nobody hears it.
-                Some(Err(_)) => return Err(End::TooLong),
-                None => return Err(End::Gone),
+                // This also covers protocol errors and broken connections.
+                Some(Err(_)) => return Err(CloseReason::TooLong),
+                None => return Err(CloseReason::Gone),
             }
         }
     }

@@ -1,23 +1,25 @@
-//! The decoder of commands on a WebSocket, as fuzzing calls it.
+//! Fuzz target for the WebSocket command parser.
 
 use macula::Payload;
 
 use super::command::Command;
 use crate::fuzzing::Decoders;
-use crate::http::content::{Given, Shown};
+use crate::http::content::{JsonPayload, PayloadFields};
 
 impl Decoders {
-    /// A command. A subscriber may send its content on as it is shown, and after that nothing changes any more.
+    /// Parses a command, and checks that its payload is stable after one round trip through the JSON
+    /// encoding.
     pub fn socket_command(text: &str) -> bool {
         let Ok(content) = Command::read(text).and_then(|mut command| command.content()) else { return false };
-        let once = sent_on(&content);
-        assert_eq!(sent_on(&once), once);
+        let once = round_trip(&content);
+        assert_eq!(round_trip(&once), once);
         true
     }
 }
 
-fn sent_on(content: &Payload) -> Payload {
-    let shown = serde_json::to_string(&Shown::of(content)).expect("it has text keys alone");
-    let given: Given<'_> = serde_json::from_str(&shown).expect("the gateway reads what it writes");
-    given.into_payload().expect("the gateway reads what it writes")
+fn round_trip(content: &Payload) -> Payload {
+    let shown = serde_json::to_string(&JsonPayload::of(content)).expect("all map keys are strings");
+    let given: PayloadFields<'_> =
+        serde_json::from_str(&shown).expect("the gateway can decode its own output");
+    given.into_payload().expect("the gateway can decode its own output")
 }

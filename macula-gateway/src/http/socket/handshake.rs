@@ -16,10 +16,10 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use crate::progress::Progress;
 
-/// Longest message: the largest payload takes up to six times as much if each of its characters has to be escaped.
+/// Maximum message size. JSON escaping can expand the largest payload sixfold.
 const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Size of the read buffer and of the write buffer. Each idle client has both.
+/// Size of the read buffer and of the write buffer. Both stay allocated while a client is idle.
 const BUFFER_BYTES: usize = 4 * 1024;
 
 /// Limit for unsent frames. tungstenite queues a pong for every ping, even if the peer reads nothing.
@@ -28,7 +28,7 @@ pub(crate) const UNSENT_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 1024 * 1024;
 /// An open WebSocket, accepted or dialled.
 pub(crate) type WebSocket = WebSocketStream<Box<dyn Stream>>;
 
-/// A valid request for a WebSocket.
+/// A validated WebSocket upgrade request.
 pub(super) struct Handshake {
     on_upgrade: OnUpgrade,
     response: Response<()>,
@@ -38,7 +38,9 @@ pub(super) struct Handshake {
 
 impl Handshake {
     pub(super) fn read(head: &mut Parts) -> Result<Self, Failure> {
-        let refused = || Failure::invalid("this page is for WebSockets").status(StatusCode::UPGRADE_REQUIRED);
+        let refused = || {
+            Failure::invalid("this route requires a WebSocket upgrade").status(StatusCode::UPGRADE_REQUIRED)
+        };
         let response = create_response(&Request::from_parts(head.clone(), ())).map_err(|_| refused())?;
         let on_upgrade = head.extensions.remove::<OnUpgrade>().ok_or_else(refused)?;
         let lists = head.headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|list| list.to_str().ok());
@@ -65,7 +67,7 @@ impl Handshake {
     {
         let Self { on_upgrade, response, .. } = self;
         tokio::spawn(async move {
-            // An error means that the client has gone.
+            // The upgrade fails only if the client has disconnected.
             let Ok(upgraded) = on_upgrade.await else { return };
             let progress = Progress::default();
             let stream = progress.watch(Box::new(TokioIo::new(upgraded)));

@@ -1,8 +1,9 @@
-//! WebSockets: `GET /v1/socket` for everything on one connection, `GET /v1/link` for other meshes, `GET /mqtt` for MQTT.
+//! WebSocket endpoints: `GET /v1/socket` for the JSON protocol, `GET /v1/link` for links from other meshes,
+//! and `GET /mqtt` for MQTT.
 //!
 //! ```text
-//!   client ── text ──► command ──► connection ──┬─► publish, subscribe, call ──► answers ──┐
-//!                                               └─► served: calls that it answers ─────────┤
+//!   client ── text ──► command ──► connection ──┬─► publish, subscribe, call ─► responses ─┐
+//!                                               └─► served: incoming calls ────────────────┤
 //!   client ◄── text ── writer ◄── messages of its session ◄────────────────────────────────┘
 //! ```
 
@@ -29,7 +30,7 @@ use self::byte_stream::ByteStream;
 use self::handshake::Handshake;
 use self::output::Framing;
 use super::request::{Credentials, Request, sign_in};
-use super::routes::Switched;
+use super::routes::UpgradeResponse;
 use super::upgraded::{Upgraded, Upgrades};
 use crate::listen::Connection;
 use crate::metrics::Protocol;
@@ -39,46 +40,47 @@ use crate::{links, mqtt};
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct SocketOptions {
-    /// Whether a long message comes as several WebSocket messages, so that a browser can see progress on a slow connection.
+    /// Whether to split long messages into several WebSocket messages, so that a browser can detect progress
+    /// on a slow connection.
     parts: bool,
 }
 
 pub(super) async fn open(
     mut request: Request,
     Query(options): Query<SocketOptions>,
-) -> Result<Switched, Failure> {
+) -> Result<UpgradeResponse, Failure> {
     let (upgrade, upgraded, line) = upgrade(&mut request)?;
     let hub = request.hub.clone();
     let headers = request.head.headers.clone();
-    let stranger = upgraded.of_stranger();
+    let allowance = upgraded.unauthenticated_allowance();
     let framing = if options.parts { Framing::Parts } else { Framing::Fragments };
     let serve = move |socket, progress| {
-        upgraded.run(connection::serve(hub, line, headers, stranger, socket, progress, framing))
+        upgraded.run(connection::serve(hub, line, headers, allowance, socket, progress, framing))
     };
-    Ok(Switched(upgrade.on_upgrade(serve)))
+    Ok(UpgradeResponse(upgrade.on_upgrade(serve)))
 }
 
-/// For another mesh.
-pub(super) async fn open_link(mut request: Request) -> Result<Switched, Failure> {
+/// Authenticates another mesh and accepts its link.
+pub(super) async fn open_link(mut request: Request) -> Result<UpgradeResponse, Failure> {
     let (upgrade, upgraded, line) = upgrade(&mut request)?;
     let hub = request.hub.clone();
     let headers = &request.head.headers;
     let client = sign_in(&hub, &line, &Credentials::of(headers)?, Protocol::WebSocket).await?;
     let serve = move |socket, progress| upgraded.run(links::accept(hub, client, socket, progress));
-    Ok(Switched(upgrade.on_upgrade(serve)))
+    Ok(UpgradeResponse(upgrade.on_upgrade(serve)))
 }
 
-pub(super) async fn open_mqtt(mut request: Request) -> Result<Switched, Failure> {
+pub(super) async fn open_mqtt(mut request: Request) -> Result<UpgradeResponse, Failure> {
     let (upgrade, upgraded, line) = upgrade(&mut request)?;
     let hub = request.hub.clone();
-    // MQTT 5, section 6: the server names the protocol that it speaks.
+    // The server must select the `mqtt` subprotocol (MQTT 5, section 6).
     let upgrade = upgrade.protocols(["mqtt", "mqttv3.1"]);
     let serve = move |socket, progress| {
         let stream = ByteStream::new(socket, progress);
         let progress = stream.progress();
         upgraded.run(mqtt::serve_with(hub, Connection { stream: Box::new(stream), line }, progress))
     };
-    Ok(Switched(upgrade.on_upgrade(serve)))
+    Ok(UpgradeResponse(upgrade.on_upgrade(serve)))
 }
 
 fn upgrade(request: &mut Request) -> Result<(Handshake, Upgraded, Line), Failure> {

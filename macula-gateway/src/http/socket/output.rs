@@ -1,7 +1,7 @@
-//! [`Output`]: writes texts so that both sides see progress on a slow connection.
+//! Writes text messages so that both sides can detect progress on a slow connection.
 //!
-//! Megabytes can wait in buffers between the gateway and its client, and a periodic ping waits behind them. So pings are also placed
-//! inside the data: the client answers each one when it gets that far.
+//! Megabytes can be buffered between the gateway and its client, which delays periodic pings. Pings are
+//! therefore also interleaved with the data, and the client answers each one as it reaches it.
 
 use std::time::Duration;
 
@@ -14,17 +14,18 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::WebSocket;
 
-/// Longer texts are split, and a ping follows whenever this much has been written.
+/// Maximum size of one part of a message, and the number of bytes between interleaved pings.
 const PART_BYTES: usize = 32 * 1024;
 
 pub(super) type Sink = SplitSink<WebSocket, Message>;
 
-/// How a long text is split.
+/// The method of splitting a long message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framing {
-    /// Into fragments of one message, which the client's WebSocket library joins (RFC 6455, section 5.4).
+    /// Fragments of one message, which the client's WebSocket library reassembles (RFC 6455, section 5.4).
     Fragments,
-    /// Into binary messages and a final text message, which the client joins. Browsers show neither fragments nor pings.
+    /// Binary messages followed by a final text message, which the application reassembles. Browsers expose
+    /// neither fragments nor pings.
     Parts,
 }
 
@@ -48,7 +49,8 @@ impl<'a> Output<'a> {
         })
     }
 
-    /// Asks the client for a sign of life, and gives it one. A client that is sending a long message gets no other.
+    /// Sends a heartbeat and requests one in return. A client that is uploading a long message receives no
+    /// other traffic.
     pub(super) async fn heartbeat(&mut self) -> Result<(), Error> {
         if self.framing == Framing::Parts {
             self.sink.feed(Message::Binary(Bytes::new())).await?;
@@ -57,7 +59,7 @@ impl<'a> Output<'a> {
         self.sink.flush().await
     }
 
-    /// Writes and flushes texts. Not cancel-safe.
+    /// Writes and flushes text messages. Not cancel-safe.
     pub(super) async fn send(&mut self, texts: impl IntoIterator<Item = String>) -> Result<(), Error> {
         for text in texts {
             if text.len() <= PART_BYTES {

@@ -1,4 +1,4 @@
-//! What a client asks for on its WebSocket.
+//! Handlers for the commands of a WebSocket client.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -14,34 +14,34 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::command::Command;
-use super::served::{Served, reply};
-use super::writer::Answers;
+use super::served::{ServedProcedures, reply};
+use super::writer::Responses;
 use crate::client::Client;
-use crate::http::content::Shown;
+use crate::http::content::JsonPayload;
 use crate::http::request::{name, pattern};
-use crate::http::topics::Sent;
+use crate::http::topics::PublishResult;
 use crate::http::{procedures, topics};
 use crate::hub::Hub;
-use crate::offers::Asked;
+use crate::offers::IncomingCall;
 use crate::session::{Attached, Quality, RetainedWanted, Wanted};
 
-/// Requests and calls of one client that are under way. Further ones are refused.
-const UNDER_WAY_MAX: usize = 256;
+/// Maximum number of requests and incoming calls in flight per client. Further ones are refused.
+const IN_FLIGHT_MAX: usize = 256;
 
-/// What there is to be done.
-const KNOWN: &str = "there are `publish`, `subscribe`, `unsubscribe`, `call`, `cancel`, `serve`, `unserve`, `answer`, `taken` and `ping`";
+/// Hint for an unknown command.
+const COMMANDS_HINT: &str = "the commands are `publish`, `subscribe`, `unsubscribe`, `call`, `cancel`, `serve`, `unserve`, `answer`, `taken` and `ping`";
 
-/// The requests of one connection. Dropped, it stops what is under way, but for messages that it publishes.
+/// The in-flight requests of one connection. Dropping it cancels all of them except publishes.
 pub(super) struct Requests {
     hub: Arc<Hub>,
     client: Arc<Client>,
     session: Arc<Attached>,
-    answers: Answers,
-    under_way: JoinSet<()>,
+    answers: Responses,
+    in_flight: JoinSet<()>,
     publishing: JoinSet<()>,
-    /// What can be cancelled.
+    /// Outgoing calls by request id, for `cancel`.
     calls: HashMap<u32, AbortHandle>,
-    served: Served,
+    served: ServedProcedures,
     last_call: u64,
 }
 
@@ -91,17 +91,17 @@ impl Requests {
         hub: Arc<Hub>,
         client: Arc<Client>,
         session: Arc<Attached>,
-        answers: Answers,
-        calls: mpsc::Sender<Asked>,
+        answers: Responses,
+        calls: mpsc::Sender<IncomingCall>,
     ) -> Self {
-        let under_way = JoinSet::new();
+        let in_flight = JoinSet::new();
         let publishing = JoinSet::new();
-        let served = Served::new(calls);
+        let served = ServedProcedures::new(calls);
         let calls = HashMap::new();
-        Self { hub, client, session, answers, under_way, publishing, calls, served, last_call: 0 }
+        Self { hub, client, session, answers, in_flight, publishing, calls, served, last_call: 0 }
     }
 
-    /// Does what a message says, or refuses it.
+    /// Executes one command, and sends an error response if it fails.
     pub(super) async fn take(&mut self, text: &str) {
         let (id, outcome) = match Command::read(text) {
             Ok(command) => (command.id, self.begin(command).await),
@@ -131,7 +131,7 @@ impl Requests {
                 let payload = command.content()?;
                 let Answer { call, error } = command.rest()?;
                 if has_content && error.is_some() {
-                    return Err(Failure::invalid("an answer has a payload or an `error`, not both"));
+                    return Err(Failure::invalid("an answer can have a payload or an `error`, not both"));
                 }
                 let outcome = error.map_or_else(|| Ok(reply(payload)), |error| Err(HandlerError::new(error)));
                 self.served.answer(call, outcome);
@@ -155,9 +155,9 @@ impl Requests {
                 self.answers.answer(Some(id), Ok(json!({}))).await;
                 Ok(())
             }
-            "hello" => Err(Failure::invalid("this connection has begun already")),
-            what => Err(Failure::invalid(format!("`{}` is nothing that can be done", what.escape_debug()))
-                .hint(Some(KNOWN))),
+            "hello" => Err(Failure::invalid("`hello` was already sent on this connection")),
+            what => Err(Failure::invalid(format!("unknown command `{}`", what.escape_debug()))
+                .hint(Some(COMMANDS_HINT))),
         }
     }
 
@@ -165,12 +165,13 @@ impl Requests {
         let id = command.id;
         let payload = command.content()?;
         let topic: String = command.take("topic")?;
-        let mut message = command.rest::<topics::How>()?.message(&topic, payload)?;
+        let mut message = command.rest::<topics::PublishOptions>()?.message(&topic, payload)?;
         message.session = Some(self.session.session());
         let hub = self.hub.clone();
         let client = self.client.clone();
-        let publishing =
-            async move { hub.publish(&client, message).await.map(Sent::from).map_err(Failure::from) };
+        let publishing = async move {
+            hub.publish(&client, message).await.map(PublishResult::from).map_err(Failure::from)
+        };
         if let Some(publishing) = self.begin_now(id, publishing).await? {
             self.publishing.spawn(publishing);
         }
@@ -219,10 +220,11 @@ impl Requests {
         let id = needed(command.id)?;
         let payload = command.content()?;
         let procedure: String = command.take("procedure")?;
-        let how: procedures::How = command.rest()?;
+        let options: procedures::CallOptions = command.rest()?;
         let hub = self.hub.clone();
         let client = self.client.clone();
-        let call = async move { how.call(&hub, &client, &procedure, payload).await.map(Shown::of_reply) };
+        let call =
+            async move { options.call(&hub, &client, &procedure, payload).await.map(JsonPayload::of_reply) };
         if let Some(call) = self.start(Some(id), call).await? {
             self.calls.retain(|_, call| !call.is_finished());
             self.calls.insert(id, call);
@@ -238,34 +240,35 @@ impl Requests {
         Ok(())
     }
 
-    /// Passes a call on to the client. Without room for it, its caller is told that the handler was stopped.
-    pub(super) fn pass_on(&mut self, asked: Asked) {
+    /// Forwards an incoming call to the client. If too many are in flight, the caller sees a stopped handler.
+    pub(super) fn forward(&mut self, incoming: IncomingCall) {
         if self.has_room() {
             self.last_call += 1;
             let served = self.served.clone();
             let answers = self.answers.clone();
-            self.under_way.spawn(served.pass_on(self.last_call, asked, answers));
+            self.in_flight.spawn(served.forward(self.last_call, incoming, answers));
         }
     }
 
-    /// Begins a request. What it has to wait for holds up no other; then there is a handle to stop it.
+    /// Starts a request. If it cannot complete immediately, spawns it and returns a handle to cancel it.
     async fn start<T: Serialize + Send + 'static>(
         &mut self,
         id: Option<u32>,
         request: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<Option<AbortHandle>, Failure> {
         let begun = self.begin_now(id, request).await?;
-        Ok(begun.map(|request| self.under_way.spawn(request)))
+        Ok(begun.map(|request| self.in_flight.spawn(request)))
     }
 
-    /// Begins a request here and now, so that messages leave in the order in which they came. Returns it if it has to wait.
+    /// Polls a request once, so that messages are published in arrival order. Returns the future if it is
+    /// still pending.
     async fn begin_now<T: Serialize + Send + 'static>(
         &mut self,
         id: Option<u32>,
         request: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Result<Option<BoxFuture<'static, ()>>, Failure> {
         if !self.has_room() {
-            let why = format!("{UNDER_WAY_MAX} requests are under way: wait for an answer");
+            let why = format!("{IN_FLIGHT_MAX} requests are already in flight: wait for a response");
             return Err(Failure::new(ErrorCode::Overloaded, why));
         }
         let answers = self.answers.clone();
@@ -276,19 +279,19 @@ impl Requests {
     }
 
     fn has_room(&mut self) -> bool {
-        while self.under_way.try_join_next().is_some() || self.publishing.try_join_next().is_some() {}
-        self.under_way.len() + self.publishing.len() < UNDER_WAY_MAX
+        while self.in_flight.try_join_next().is_some() || self.publishing.try_join_next().is_some() {}
+        self.in_flight.len() + self.publishing.len() < IN_FLIGHT_MAX
     }
 }
 
 impl Drop for Requests {
     fn drop(&mut self) {
-        // Programs that have said all that they wanted to say leave at once.
+        // Clients often disconnect right after their last publish, which must still complete.
         self.publishing.detach_all();
     }
 }
 
-/// The id of a request that is of no use without one.
+/// Returns the id of a command that requires one.
 fn needed(id: Option<u32>) -> Result<u32, Failure> {
-    id.ok_or_else(|| Failure::invalid("this needs an `id`: a whole number from 1 on"))
+    id.ok_or_else(|| Failure::invalid("this command requires an `id`, which is a positive integer"))
 }

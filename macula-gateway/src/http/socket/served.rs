@@ -1,4 +1,4 @@
-//! Procedures that a client answers over its WebSocket.
+//! Procedures that a client serves over its WebSocket.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -10,54 +10,54 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 
-use super::writer::Answers;
+use super::writer::Responses;
 use crate::client::Client;
-use crate::http::content::{Shown, text_headers};
+use crate::http::content::{JsonPayload, text_headers};
 use crate::hub::Hub;
-use crate::offers::{Asked, Offer, PROCEDURES_MAX};
+use crate::offers::{IncomingCall, Offer, PROCEDURES_MAX};
 
-/// What becomes of a call.
+/// The result of a call.
 pub(super) type Outcome = Result<Reply, HandlerError>;
 
-/// The procedures, and the calls that the client works on. Cheap to clone.
+/// One connection's procedures and pending calls. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Served {
-    /// Where calls come in.
-    calls: mpsc::Sender<Asked>,
+pub(super) struct ServedProcedures {
+    /// Queue through which calls reach the connection.
+    calls: mpsc::Sender<IncomingCall>,
     offers: Arc<Mutex<BTreeMap<Name, Offered>>>,
     pending: Arc<Mutex<HashMap<u64, oneshot::Sender<Outcome>>>>,
 }
 
 struct Offered {
-    /// Of the request `serve`.
+    /// Request id of the `serve` command.
     id: u32,
-    /// `None` until callers find it.
+    /// `None` until registration completes.
     _offer: Option<Offer>,
 }
 
-/// What the client is told of a call.
+/// The message that delivers a call to the client.
 #[derive(Serialize)]
-struct Asking {
-    call: Called,
+struct CallNotification {
+    call: CallDetails,
 }
 
 #[derive(Serialize)]
-struct Called {
+struct CallDetails {
     number: u64,
     serve: u32,
     procedure: String,
     #[serde(flatten)]
-    content: Shown,
+    content: JsonPayload,
     caller: String,
     timeout_ms: u64,
 }
 
-impl Served {
-    pub(super) fn new(calls: mpsc::Sender<Asked>) -> Self {
+impl ServedProcedures {
+    pub(super) fn new(calls: mpsc::Sender<IncomingCall>) -> Self {
         Self { calls, offers: Arc::default(), pending: Arc::default() }
     }
 
-    /// Has calls of a procedure come to the client.
+    /// Registers the client as a provider of `procedure`.
     pub(super) async fn offer(
         self,
         hub: Arc<Hub>,
@@ -65,7 +65,7 @@ impl Served {
         id: u32,
         procedure: Name,
     ) -> Result<(), Failure> {
-        // Calls may come before the offer is made.
+        // Calls can arrive before registration returns.
         self.expect_calls(id, &procedure)?;
         let outcome = hub.offers.serve(&hub.node, &client, procedure.clone(), self.calls.clone()).await;
         let mut offers = self.offers.lock();
@@ -86,56 +86,58 @@ impl Served {
     fn expect_calls(&self, id: u32, procedure: &Name) -> Result<(), Failure> {
         let mut offers = self.offers.lock();
         if offers.contains_key(procedure) {
-            let why = format!("this connection serves `{procedure}` already");
+            let why = format!("this connection already serves `{procedure}`");
             return Err(Failure::new(ErrorCode::Conflict, why));
         }
         if offers.len() >= PROCEDURES_MAX {
-            let why = format!("a connection serves at most {PROCEDURES_MAX} procedures");
+            let why = format!("a connection can serve at most {PROCEDURES_MAX} procedures");
             return Err(Failure::new(ErrorCode::Overloaded, why));
         }
         offers.insert(procedure.clone(), Offered { id, _offer: None });
         Ok(())
     }
 
-    /// Ends that. Returns whether there was something to end.
+    /// Stops serving `procedure`. Returns whether it was being served.
     pub(super) fn withdraw(&self, procedure: &Name) -> bool {
         self.offers.lock().remove(procedure).is_some()
     }
 
-    /// Passes a call on to the client, and its answer back. If the caller gives up, the client is told.
-    pub(super) async fn pass_on(self, number: u64, asked: Asked, answers: Answers) {
-        let Asked { call, mut answer } = asked;
+    /// Forwards a call to the client and relays its reply. Notifies the client if the caller cancels.
+    pub(super) async fn forward(self, number: u64, incoming: IncomingCall, answers: Responses) {
+        let IncomingCall { call, mut answer } = incoming;
         let Some(serve) = self.offers.lock().get(&call.procedure).map(|offered| offered.id) else { return };
-        let called = Called {
+        let called = CallDetails {
             number,
             serve,
             procedure: call.procedure.to_string(),
-            content: Shown::new(&call.payload, &call.content_type, call.headers.clone()),
+            content: JsonPayload::new(&call.payload, &call.content_type, call.headers.clone()),
             caller: call.caller.to_string(),
             timeout_ms: u64::try_from(call.remaining().as_millis()).unwrap_or(u64::MAX),
         };
         let (reply, replied) = oneshot::channel();
         self.pending.lock().insert(number, reply);
-        if !answers.tell(&Asking { call: called }).await {
+        if !answers.notify(&CallNotification { call: called }).await {
             self.pending.lock().remove(&number);
-            let _ = answer.send(Err(HandlerError::new("the client that answers this does not read")));
+            let _ = answer.send(Err(HandlerError::new(
+                "the client that serves this procedure is not reading from its connection",
+            )));
             return;
         }
         tokio::select! {
             outcome = replied => {
                 if let Ok(outcome) = outcome {
-                    // A caller that gave up in this very moment is no error of the client.
+                    // The caller may have just cancelled, which is not an error.
                     let _ = answer.send(outcome);
                 }
             }
             () = answer.closed() => {
                 self.pending.lock().remove(&number);
-                answers.tell(&json!({ "cancelled": number })).await;
+                answers.notify(&json!({ "cancelled": number })).await;
             }
         }
     }
 
-    /// The client's answer to a call. Nobody may wait for it any more.
+    /// Completes a call with the client's reply. Does nothing if the call is no longer pending.
     pub(super) fn answer(&self, call: u64, outcome: Outcome) {
         if let Some(pending) = self.pending.lock().remove(&call) {
             let _ = pending.send(outcome);
@@ -143,7 +145,7 @@ impl Served {
     }
 }
 
-/// An answer of this content.
+/// Converts a payload to a reply.
 pub(super) fn reply(payload: Payload) -> Reply {
     let reply = Reply::new(payload.bytes.clone()).content_type(&*payload.content_type);
     text_headers(&payload).into_iter().fold(reply, |reply, (name, value)| reply.header(name, value))

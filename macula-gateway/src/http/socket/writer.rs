@@ -1,4 +1,4 @@
-//! What a client is sent: answers, and the messages of its session.
+//! The write loop of a WebSocket, which sends responses and session messages.
 
 use std::sync::Arc;
 
@@ -8,36 +8,37 @@ use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use super::connection::End;
+use super::connection::CloseReason;
 use super::output::Output;
 use crate::client::Client;
 use crate::http::message::on_socket;
 use crate::session::{Attached, Withdrawn};
 
-/// Answers that wait in a row for a client that does not read. Further ones wait where they are made.
+/// Capacity of the response queue. Senders wait while it is full.
 const ANSWERS_MAX: usize = 64;
 
-/// Room for all answers that wait for one client, in bytes. Past it, they are replaced by errors, so that who does not read costs no more.
+/// Maximum total size of one client's unsent responses. Further responses are replaced by errors, which
+/// bounds the memory of a client that does not read.
 const ANSWERS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Messages that are written together.
+/// Maximum number of messages written per flush.
 const BATCH_MAX: usize = 64;
 
-/// Where answers go. Whoever has one waits while the client does not read.
+/// The sending side of a connection's response queue.
 #[derive(Clone, Debug)]
-pub(super) struct Answers {
-    queue: mpsc::Sender<Waiting>,
+pub(super) struct Responses {
+    queue: mpsc::Sender<QueuedText>,
     room: Arc<Semaphore>,
 }
 
-/// A text for the client, and its room.
+/// An encoded message and its share of the byte budget.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct QueuedText {
     text: String,
     _room: Option<OwnedSemaphorePermit>,
 }
 
-/// `{"id":1,"ok":{}}` or `{"id":1,"error":{}}`.
+/// A response: `{"id":1,"ok":{}}` or `{"id":1,"error":{}}`.
 #[derive(Serialize)]
 struct Answer<T> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,7 +49,7 @@ struct Answer<T> {
     error: Option<ErrorInfo>,
 }
 
-/// The answer to a request. Without an id, only a failure is worth one.
+/// Encodes a response. Returns `None` for a successful request that has no id.
 pub(super) fn answer<T: Serialize>(id: Option<u32>, outcome: Result<T, Failure>) -> Option<String> {
     let (ok, error) = match outcome {
         Ok(_) if id.is_none() => return None,
@@ -59,30 +60,30 @@ pub(super) fn answer<T: Serialize>(id: Option<u32>, outcome: Result<T, Failure>)
 }
 
 fn written(document: &impl Serialize) -> String {
-    serde_json::to_string(document).expect("our documents have string keys only")
+    serde_json::to_string(document).expect("all map keys are strings")
 }
 
-impl Answers {
-    pub(super) fn new() -> (Self, mpsc::Receiver<Waiting>) {
+impl Responses {
+    pub(super) fn new() -> (Self, mpsc::Receiver<QueuedText>) {
         let (queue, waiting) = mpsc::channel(ANSWERS_MAX);
         (Self { queue, room: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)) }, waiting)
     }
 
     pub(super) async fn answer<T: Serialize>(&self, id: Option<u32>, outcome: Result<T, Failure>) {
         let Some(text) = answer(id, outcome) else { return };
-        if !self.say(text).await {
+        if !self.try_enqueue(text).await {
             let error = Some(unread());
             self.send(written(&Answer::<()> { id, ok: None, error }), None).await;
         }
     }
 
-    /// Sends something that is no answer. Returns `false` if there is no room for it.
-    pub(super) async fn tell(&self, document: &impl Serialize) -> bool {
-        self.say(written(document)).await
+    /// Sends a notification. Returns `false` if the byte budget is exhausted.
+    pub(super) async fn notify(&self, document: &impl Serialize) -> bool {
+        self.try_enqueue(written(document)).await
     }
 
-    async fn say(&self, text: String) -> bool {
-        // The longest one fits, too.
+    async fn try_enqueue(&self, text: String) -> bool {
+        // Cap the charge so that even the largest response fits an empty queue.
         let bytes = u32::try_from(text.len().min(ANSWERS_BYTES_MAX)).unwrap_or(u32::MAX);
         let Ok(room) = self.room.clone().try_acquire_many_owned(bytes) else { return false };
         self.send(text, Some(room)).await;
@@ -90,26 +91,27 @@ impl Answers {
     }
 
     async fn send(&self, text: String, room: Option<OwnedSemaphorePermit>) {
-        // Whoever serves a client that is gone ends soon.
-        let _ = self.queue.send(Waiting { text, _room: room }).await;
+        // The queue closes only when the connection is ending.
+        let _ = self.queue.send(QueuedText { text, _room: room }).await;
     }
 }
 
-/// What takes the place of an answer for which there is no room.
+/// Returns the error that replaces a response when the byte budget is exhausted.
 fn unread() -> ErrorInfo {
-    let message = format!("more than {ANSWERS_BYTES_MAX} bytes of answers wait to be read by this client");
-    let hint = Some("read them while requests are under way, or send fewer at once".into());
+    let message =
+        format!("more than {ANSWERS_BYTES_MAX} bytes of responses are waiting for this client to read them");
+    let hint = Some("read responses while sending requests, or send fewer requests at once".into());
     ErrorInfo { code: ErrorCode::Overloaded, message, hint, call: None, may_have_run: Some(true) }
 }
 
-/// Writes answers and messages until the client is gone, or another connection has its session.
+/// Writes responses and messages until the client disconnects or its session is taken over.
 pub(super) async fn write(
     mut output: Output<'_>,
     client: &Client,
     session: &Attached,
-    mut answers: mpsc::Receiver<Waiting>,
+    mut answers: mpsc::Receiver<QueuedText>,
     confirms: bool,
-) -> End {
+) -> CloseReason {
     let mut pings = interval_at(Instant::now() + output.heartbeat_interval(), output.heartbeat_interval());
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut deliveries = Vec::new();
@@ -118,17 +120,17 @@ pub(super) async fn write(
         if lost > 0 {
             let notice = written(&json!({ "lost": lost, "total": session.dropped() }));
             if output.send([notice]).await.is_err() {
-                return End::Gone;
+                return CloseReason::Gone;
             }
         }
         let sent = tokio::select! {
-            // Its room is free once it is written.
-            Some(Waiting { text, _room }) = answers.recv() => output.send([text]).await,
+            // Hold the permit until the write completes.
+            Some(QueuedText { text, _room }) = answers.recv() => output.send([text]).await,
             _ = pings.tick() => output.heartbeat().await,
             withdrawn = session.withdrawn() => output.send([written_withdrawn(withdrawn)]).await,
             count = session.next(&mut deliveries, BATCH_MAX) => {
                 if count == 0 || client.revocation().is_some() {
-                    return End::Displaced;
+                    return CloseReason::Displaced;
                 }
                 deliveries.iter().for_each(|delivery| client.count_out(delivery.message.payload.bytes.len()));
                 let last = deliveries.iter().map(|delivery| delivery.number).max().unwrap_or_default();
@@ -140,7 +142,7 @@ pub(super) async fn write(
             }
         };
         if sent.is_err() {
-            return End::Gone;
+            return CloseReason::Gone;
         }
     }
 }

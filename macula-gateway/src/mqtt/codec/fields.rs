@@ -1,8 +1,8 @@
-//! Reads the fields of a packet: numbers, texts and binary data (MQTT 5, section 1.5).
+//! Decoding of MQTT data types: integers, UTF-8 strings and binary data (section 1.5).
 
 use super::Fault;
 
-/// What has not been read yet of a packet.
+/// A cursor over the unread part of a packet.
 #[derive(Debug)]
 pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
@@ -32,7 +32,7 @@ impl<'a> Fields<'a> {
         Ok(u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]))
     }
 
-    /// A number of one to four bytes.
+    /// Reads a Variable Byte Integer.
     pub(super) fn variable(&mut self) -> Result<u32, Fault> {
         let mut number = 0;
         for at in 0..4 {
@@ -42,7 +42,7 @@ impl<'a> Fields<'a> {
                 return Ok(number);
             }
         }
-        Err(Fault::malformed("a number takes more than 4 bytes"))
+        Err(Fault::malformed("variable byte integer is longer than 4 bytes"))
     }
 
     pub(super) fn binary(&mut self) -> Result<&'a [u8], Fault> {
@@ -51,23 +51,24 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn text(&mut self) -> Result<&'a str, Fault> {
-        let text = str::from_utf8(self.binary()?).map_err(|_| Fault::malformed("a text is not UTF-8"))?;
+        let text =
+            str::from_utf8(self.binary()?).map_err(|_| Fault::malformed("string is not valid UTF-8"))?;
         if text.contains('\0') {
-            return Err(Fault::malformed("a text contains U+0000"));
+            return Err(Fault::malformed("string contains U+0000"));
         }
         Ok(text)
     }
 
-    /// The number by which a packet is acknowledged.
+    /// Reads a Packet Identifier, which must not be 0.
     pub(super) fn packet_id(&mut self) -> Result<u16, Fault> {
         match self.u16()? {
-            0 => Err(Fault::protocol("packet identifier 0")),
+            0 => Err(Fault::protocol("packet identifier must not be 0")),
             id => Ok(id),
         }
     }
 
-    /// Nothing may follow the last field.
+    /// Fails if any bytes remain.
     pub(super) fn end(&self) -> Result<(), Fault> {
-        if self.is_empty() { Ok(()) } else { Err(Fault::malformed("the packet is longer than its fields")) }
+        if self.is_empty() { Ok(()) } else { Err(Fault::malformed("trailing bytes after the last field")) }
     }
 }

@@ -1,41 +1,42 @@
-//! Cuts the bytes that a client sends into packets.
+//! Splits the incoming byte stream into packets.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{Fault, Reason};
 
-/// One packet, not yet read.
+/// An undecoded packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
-    /// Type and flags.
+    /// First byte of the fixed header: packet type and flags.
     pub(super) first: u8,
-    /// All that follows the length.
+    /// Variable header and payload.
     pub(super) body: Bytes,
-    /// Whether the end of a PUBLISH is missing, since the packet is longer than allowed.
+    /// Whether this is an oversized PUBLISH that was truncated.
     pub(super) is_cut: bool,
 }
 
 impl Frame {
-    /// Its size without type and length, as far as it was read.
+    /// Returns the size without the fixed header and any truncated bytes.
     pub(crate) const fn bytes(&self) -> usize {
         self.body.len()
     }
 }
 
-/// Finds where packets end. An over-long PUBLISH keeps its beginning, so that it can be refused and the connection can go on.
+/// Finds packet boundaries. An oversized PUBLISH is truncated, so that it can be rejected without closing the
+/// connection.
 #[derive(Debug, Default)]
 pub(crate) struct Framer {
-    /// What is still to come of an over-long PUBLISH, in bytes.
+    /// Number of bytes of an oversized PUBLISH that remain to be discarded.
     skipped: usize,
 }
 
 const PUBLISH: u8 = 3;
 
 impl Framer {
-    /// Takes the next packet off `pending`, or says that some of it is still to come. Room is never made for a length that is only claimed.
+    /// Removes the next complete packet from `pending`. Never allocates based on the declared length.
     ///
     /// # Errors
-    /// A length that cannot be, or that is above `bytes_max` for anything but a PUBLISH.
+    /// Fails if the Remaining Length is malformed, or exceeds `bytes_max` in a packet other than PUBLISH.
     pub(crate) fn next(&mut self, pending: &mut BytesMut, bytes_max: usize) -> Result<Option<Frame>, Fault> {
         self.skip(pending);
         let Some((header, length)) = header(pending)? else { return Ok(None) };
@@ -44,13 +45,13 @@ impl Framer {
         if is_cut && first >> 4 != PUBLISH {
             return Err(Fault { reason: Reason::PacketTooLarge, why: "packet too large" });
         }
-        let kept = length.min(bytes_max);
-        if pending.len() < header + kept {
+        let retained_len = length.min(bytes_max);
+        if pending.len() < header + retained_len {
             return Ok(None);
         }
         pending.advance(header);
-        let body = pending.split_to(kept).freeze();
-        self.skipped = length - kept;
+        let body = pending.split_to(retained_len).freeze();
+        self.skipped = length - retained_len;
         self.skip(pending);
         Ok(Some(Frame { first, body, is_cut }))
     }
@@ -62,7 +63,7 @@ impl Framer {
     }
 }
 
-/// The length of the fixed header and of what follows it, once all of the header has come.
+/// Returns the fixed header's size and the Remaining Length, or `None` if the header is incomplete.
 fn header(pending: &[u8]) -> Result<Option<(usize, usize)>, Fault> {
     let mut length = 0;
     for (at, byte) in pending.iter().skip(1).take(4).enumerate() {
@@ -73,6 +74,6 @@ fn header(pending: &[u8]) -> Result<Option<(usize, usize)>, Fault> {
     }
     match pending.len() {
         0..5 => Ok(None),
-        _ => Err(Fault::malformed("the packet's length takes more than 4 bytes")),
+        _ => Err(Fault::malformed("remaining length is longer than 4 bytes")),
     }
 }

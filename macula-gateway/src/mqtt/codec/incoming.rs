@@ -1,4 +1,4 @@
-//! Packets that clients send, read without copying.
+//! Zero-copy decoding of the packets that clients send.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use super::properties::{Properties, allowed};
 use super::{Fault, Frame, Reason, Version, qos_of};
 use crate::session::Quality;
 
-/// A client's packet. Texts are parts of the frame.
+/// A decoded packet. Strings borrow from the frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Incoming<'a> {
     Connect(Box<Connect<'a>>),
@@ -20,18 +20,18 @@ pub(crate) enum Incoming<'a> {
     Unsubscribe(Unsubscribe<'a>),
     Ping,
     Disconnect(Disconnect),
-    /// Enhanced authentication; only with a method that the CONNECT named.
+    /// Enhanced authentication, which is only valid if CONNECT had an Authentication Method.
     Auth,
 }
 
-/// Opens a connection (section 3.1).
+/// A CONNECT packet (section 3.1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Connect<'a> {
     pub(crate) version: Version,
-    /// Another broker. It wants retained messages marked as such, and none of its own back.
+    /// Whether the client is a bridging broker, which implies Retain As Published and No Local.
     pub(crate) is_bridge: bool,
     pub(crate) starts_clean: bool,
-    /// In seconds; 0 is none.
+    /// Keep Alive in seconds; 0 disables it.
     pub(crate) keep_alive: u16,
     pub(crate) client_id: &'a str,
     pub(crate) will: Option<Will<'a>>,
@@ -40,7 +40,7 @@ pub(crate) struct Connect<'a> {
     pub(crate) properties: Properties<'a>,
 }
 
-/// What is published when a client disappears.
+/// A Will Message, which is published if the connection closes abnormally.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Will<'a> {
     pub(crate) topic: &'a str,
@@ -50,18 +50,18 @@ pub(crate) struct Will<'a> {
     pub(crate) properties: Properties<'a>,
 }
 
-/// A message (section 3.3).
+/// A PUBLISH packet (section 3.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Publish<'a> {
     pub(crate) topic: &'a str,
     pub(crate) payload: Bytes,
-    /// Whether the end of the payload is missing, since it is longer than allowed.
+    /// Whether the payload was truncated because the packet is too large.
     pub(crate) is_cut: bool,
-    /// The client says that it has sent it before (DUP).
+    /// The DUP flag.
     pub(crate) is_repeated: bool,
     pub(crate) qos: Quality,
     pub(crate) retain: bool,
-    /// 0 at QoS 0.
+    /// Packet Identifier; 0 at QoS 0.
     pub(crate) packet_id: u16,
     pub(crate) properties: Properties<'a>,
 }
@@ -70,30 +70,30 @@ pub(crate) struct Publish<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Acknowledgement {
     pub(crate) packet_id: u16,
-    /// Whether its reason code is an error.
+    /// Whether the Reason Code indicates failure.
     pub(crate) is_refusal: bool,
 }
 
-/// Section 3.8.
+/// A SUBSCRIBE packet (section 3.8).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Subscribe<'a> {
     pub(crate) packet_id: u16,
     pub(crate) identifier: Option<u32>,
-    pub(crate) filters: Vec<Wish<'a>>,
+    pub(crate) filters: Vec<SubscriptionRequest<'a>>,
 }
 
-/// One subscription that a client asks for (section 3.8.3.1).
+/// A Topic Filter and its Subscription Options (section 3.8.3.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wish<'a> {
+pub(crate) struct SubscriptionRequest<'a> {
     pub(crate) filter: &'a str,
     pub(crate) qos: Quality,
     pub(crate) no_local: bool,
-    /// Whether messages keep their retain flag.
+    /// Whether forwarded messages keep their RETAIN flag.
     pub(crate) retain_as_published: bool,
     pub(crate) retained: RetainHandling,
 }
 
-/// When a subscription begins with the retained messages.
+/// Controls whether retained messages are sent when a subscription is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetainHandling {
     Always,
@@ -101,30 +101,30 @@ pub(crate) enum RetainHandling {
     Never,
 }
 
-/// Section 3.10.
+/// An UNSUBSCRIBE packet (section 3.10).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Unsubscribe<'a> {
     pub(crate) packet_id: u16,
     pub(crate) filters: Vec<&'a str>,
 }
 
-/// Section 3.14.
+/// A DISCONNECT packet (section 3.14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Disconnect {
-    /// Whether the will is to be published all the same.
+    /// Whether the Will Message must still be published.
     pub(crate) with_will: bool,
     pub(crate) session_expiry: Option<u32>,
 }
 
 impl<'a> Incoming<'a> {
-    /// Reads a packet that is no CONNECT, which [`Connect::read`] does: only that one says its version.
+    /// Decodes a packet in the `version` that [`Connect::read`] returned for the connection.
     ///
     /// # Errors
-    /// What the specification forbids, packets that only servers send included.
+    /// Fails on a Malformed Packet or Protocol Error, including packet types that only servers send.
     pub(crate) fn read(frame: &'a Frame, version: Version) -> Result<Self, Fault> {
         let kind = frame.first >> 4;
         let flags = frame.first & 0x0F;
-        // 3.1 let clients set the flags for repetitions in any packet.
+        // MQTT 3.1 allows the DUP flag on any packet.
         let expected = if matches!(kind, 6 | 8 | 10) { 0b0010 } else { 0 };
         if kind != 3 && flags != expected && version != Version::V31 {
             return Err(Fault::malformed("reserved flags are set"));
@@ -142,7 +142,7 @@ impl<'a> Incoming<'a> {
             12 => Self::Ping,
             14 => Self::Disconnect(Disconnect::read(&mut fields, version)?),
             15 if version == Version::V5 => return Ok(Self::Auth),
-            _ => return Err(Fault::protocol("a packet that clients do not send")),
+            _ => return Err(Fault::protocol("packet type is not valid from a client")),
         };
         if kind != 1 {
             fields.end()?;
@@ -157,24 +157,24 @@ const PASSWORD: u8 = 0b0100_0000;
 const USER: u8 = 0b1000_0000;
 
 impl<'a> Connect<'a> {
-    /// Reads the first packet of a connection.
+    /// Decodes the first packet of a connection.
     ///
     /// # Errors
-    /// If it is none, or of another version.
+    /// Fails if it is not a valid CONNECT of a supported protocol version.
     pub(crate) fn read(frame: &'a Frame) -> Result<Self, Fault> {
         if frame.first != 0x10 {
-            return Err(Fault::protocol("the first packet is no CONNECT"));
+            return Err(Fault::protocol("the first packet must be CONNECT"));
         }
         let mut fields = Fields(&frame.body);
         let (version, is_bridge) = version(&mut fields)?;
         let flags = fields.u8()?;
         let has = |flag| flags & flag != 0;
-        let lies_about_will = !has(WILL) && flags & 0b0011_1000 != 0;
-        if version != Version::V31 && (has(1) || lies_about_will) {
-            return Err(Fault::malformed("wrong flags in CONNECT"));
+        let has_stray_will_flags = !has(WILL) && flags & 0b0011_1000 != 0;
+        if version != Version::V31 && (has(1) || has_stray_will_flags) {
+            return Err(Fault::malformed("invalid connect flags"));
         }
         if has(PASSWORD) && !has(USER) && version != Version::V5 {
-            return Err(Fault::malformed("a password without a user"));
+            return Err(Fault::malformed("password without a user name"));
         }
         let keep_alive = fields.u16()?;
         let properties = version.properties(&mut fields, allowed::CONNECT)?;
@@ -195,13 +195,13 @@ impl<'a> Connect<'a> {
 }
 
 impl Connect<'_> {
-    /// In which version somebody is answered whose CONNECT cannot be read.
+    /// Returns the version in which to reject an invalid CONNECT.
     pub(crate) fn version(frame: &Frame) -> Version {
         version(&mut Fields(&frame.body)).map_or(Version::V311, |(version, _)| version)
     }
 }
 
-/// The protocol's name and level. Bridges set the level's highest bit.
+/// Reads the Protocol Name and Protocol Version. Bridges set the version's highest bit.
 fn version(fields: &mut Fields<'_>) -> Result<(Version, bool), Fault> {
     let name = fields.binary()?;
     let level = fields.u8()?;
@@ -210,9 +210,9 @@ fn version(fields: &mut Fields<'_>) -> Result<(Version, bool), Fault> {
         (b"MQTT", 4) => Version::V311,
         (b"MQTT", 5) => Version::V5,
         (b"MQIsdp" | b"MQTT", _) => {
-            return Err(Fault { reason: Reason::UnsupportedVersion, why: "unknown version of MQTT" });
+            return Err(Fault { reason: Reason::UnsupportedVersion, why: "unsupported protocol version" });
         }
-        _ => return Err(Fault::protocol("another protocol than MQTT")),
+        _ => return Err(Fault::protocol("protocol name is not MQTT")),
     };
     Ok((version, level & 0x80 != 0))
 }
@@ -235,7 +235,7 @@ impl<'a> Publish<'a> {
         let qos = qos_of(frame.first >> 1)?;
         let is_repeated = frame.first & 0b1000 != 0;
         if qos == Quality::AtMostOnce && is_repeated && version != Version::V31 {
-            return Err(Fault::malformed("a repetition at QoS 0"));
+            return Err(Fault::malformed("DUP flag is set at QoS 0"));
         }
         let mut fields = Fields(&frame.body);
         let topic = fields.text()?;
@@ -264,21 +264,21 @@ impl<'a> Subscribe<'a> {
         let identifier = version.properties(fields, allowed::SUBSCRIBE)?.subscription_id;
         let mut filters = Vec::new();
         while !fields.is_empty() {
-            filters.push(Wish::read(fields, version)?);
+            filters.push(SubscriptionRequest::read(fields, version)?);
         }
         if filters.is_empty() {
-            return Err(Fault::protocol("SUBSCRIBE without a filter"));
+            return Err(Fault::protocol("SUBSCRIBE without a topic filter"));
         }
         Ok(Self { packet_id, identifier, filters })
     }
 }
 
-impl<'a> Wish<'a> {
+impl<'a> SubscriptionRequest<'a> {
     fn read(fields: &mut Fields<'a>, version: Version) -> Result<Self, Fault> {
         let filter = fields.text()?;
         let options = fields.u8()?;
         if options & (if version == Version::V5 { 0b1100_0000 } else { 0b1111_1100 }) != 0 {
-            return Err(Fault::malformed("reserved options of a subscription are set"));
+            return Err(Fault::malformed("reserved subscription option bits are set"));
         }
         let retained = match options >> 4 {
             0 => RetainHandling::Always,
@@ -301,7 +301,7 @@ impl<'a> Unsubscribe<'a> {
             filters.push(fields.text()?);
         }
         if filters.is_empty() {
-            return Err(Fault::protocol("UNSUBSCRIBE without a filter"));
+            return Err(Fault::protocol("UNSUBSCRIBE without a topic filter"));
         }
         Ok(Self { packet_id, filters })
     }
@@ -312,7 +312,7 @@ impl Disconnect {
         if version != Version::V5 || fields.is_empty() {
             return Ok(Self { with_will: false, session_expiry: None });
         }
-        // All reasons but a normal end (0) leave the will in force.
+        // Only Normal Disconnection (0x00) discards the Will Message.
         let with_will = fields.u8()? != 0;
         let session_expiry = match fields.is_empty() {
             true => None,

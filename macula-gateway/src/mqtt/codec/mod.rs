@@ -1,6 +1,7 @@
-//! Packets of MQTT 3.1, 3.1.1 and 5: [`Framer`] cuts them out of what a client sends, [`Incoming`] reads them, and [`Outbox`] holds the answers.
+//! The packet codec for MQTT 3.1, 3.1.1 and 5. [`Framer`] splits the input into packets, [`Incoming`] decodes
+//! them, and [`Outbox`] encodes and buffers outgoing packets.
 //!
-//! Section numbers are those of MQTT 5.
+//! Section numbers refer to the MQTT 5 specification.
 
 mod fields;
 mod frame;
@@ -15,7 +16,8 @@ mod tests;
 use fields::Fields;
 pub(crate) use frame::{Frame, Framer};
 pub(crate) use incoming::{
-    Acknowledgement, Connect, Disconnect, Incoming, Publish, RetainHandling, Subscribe, Will, Wish,
+    Acknowledgement, Connect, Disconnect, Incoming, Publish, RetainHandling, Subscribe, SubscriptionRequest,
+    Will,
 };
 pub(crate) use outbox::Outbox;
 pub(crate) use outgoing::{Accepted, Answer, Message, put_field, put_text};
@@ -24,7 +26,7 @@ pub(crate) use reason::{Fault, Reason};
 
 use crate::session::Quality;
 
-/// Which MQTT a client speaks.
+/// An MQTT protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Version {
     V31,
@@ -33,13 +35,13 @@ pub(crate) enum Version {
 }
 
 impl Version {
-    /// Properties are there from MQTT 5 on.
+    /// Reads a property block. Only MQTT 5 has properties.
     fn properties<'a>(self, fields: &mut Fields<'a>, allowed: &[u8]) -> Result<Properties<'a>, Fault> {
         if self == Self::V5 { Properties::read(fields, allowed) } else { Ok(Properties::default()) }
     }
 }
 
-/// The QoS in the two lowest bits (section 4.3).
+/// Decodes the QoS from the two lowest bits (section 4.3).
 fn qos_of(bits: u8) -> Result<Quality, Fault> {
-    Quality::of_number(bits & 0b11).ok_or(Fault::malformed("QoS 3"))
+    Quality::of_number(bits & 0b11).ok_or(Fault::malformed("invalid QoS 3"))
 }

@@ -1,4 +1,4 @@
-//! Bytes on their way to a client.
+//! The write buffer of an MQTT connection.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,20 +8,21 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::AsyncWrite;
 
-/// Payloads from this size on are shared by all clients that get them. A copy of a smaller one costs less than another write.
+/// Size from which a payload is shared between clients instead of copied. Below it, a copy is cheaper than an
+/// extra write.
 const SHARED_BYTES_MIN: usize = 8 * 1024;
 
-/// What is to be written to a client. It takes no memory while it is empty.
+/// Encoded packets that await writing. Holds no allocation while empty.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    /// Large payloads, and what was written before each.
+    /// Shared payloads, each preceded by the bytes that were buffered before it.
     ready: VecDeque<Bytes>,
     last: BytesMut,
     bytes: usize,
 }
 
 impl Outbox {
-    /// How much waits, in bytes.
+    /// Returns the number of buffered bytes.
     pub(crate) fn len(&self) -> usize {
         self.bytes
     }
@@ -44,7 +45,7 @@ impl Outbox {
         self.bytes += payload.len();
     }
 
-    /// Writes what the client takes now; ready once nothing is left.
+    /// Writes as much as the stream accepts. Returns `Ready` once everything is flushed.
     pub(crate) fn poll_write(
         &mut self,
         context: &mut Context<'_>,
@@ -74,7 +75,7 @@ impl Outbox {
         }
     }
 
-    /// All that waits, in one piece.
+    /// Removes and returns all buffered bytes.
     #[cfg(test)]
     pub(crate) fn take(&mut self) -> BytesMut {
         let mut all = BytesMut::new();

@@ -1,4 +1,4 @@
-//! Packets that the gateway sends.
+//! Encoding of the packets that the gateway sends.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::properties::id;
 use super::{Outbox, Reason, Version};
 use crate::session::Quality;
 
-/// An answer that has just a packet identifier and a reason.
+/// An acknowledgement type whose packet has only a Packet Identifier and a Reason Code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Answer {
@@ -16,33 +16,33 @@ pub(crate) enum Answer {
     Pubcomp = 0x70,
 }
 
-/// What a client is told when its connection is accepted (section 3.2).
+/// The contents of a successful CONNACK (section 3.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Accepted<'a> {
     pub(crate) session_present: bool,
     pub(crate) topic_alias_maximum: u16,
-    /// The name that a client without one gets.
+    /// Assigned Client Identifier, for a client that sent none.
     pub(crate) client_id: Option<&'a str>,
-    /// In seconds, if it is another one than the client asked for.
+    /// Session Expiry Interval in seconds, if it differs from the requested one.
     pub(crate) session_expiry: Option<u32>,
     pub(crate) receive_maximum: u16,
 }
 
-/// A message to a client. What all clients get alike is encoded once.
+/// An outgoing PUBLISH. The parts that are the same for all clients are pre-encoded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message<'a> {
-    /// The topic with its length. Empty: the client knows it by `topic_alias`.
+    /// Length-prefixed Topic Name; empty if `topic_alias` is already established.
     pub(crate) topic: &'a [u8],
-    /// Properties that all clients get.
+    /// Encoded properties that are the same for all clients.
     pub(crate) properties: &'a [u8],
     pub(crate) payload: &'a Bytes,
     pub(crate) qos: Quality,
     pub(crate) retain: bool,
     pub(crate) is_repeated: bool,
-    /// Not written at QoS 0.
+    /// Omitted at QoS 0.
     pub(crate) packet_id: u16,
     pub(crate) topic_alias: Option<u16>,
-    /// In seconds.
+    /// Message Expiry Interval in seconds.
     pub(crate) expiry: Option<u32>,
     pub(crate) subscription_ids: &'a [u32],
 }
@@ -50,7 +50,7 @@ pub(crate) struct Message<'a> {
 const NO_TOPIC: &[u8] = &[0, 0];
 
 impl Outbox {
-    /// Writes a CONNACK that lets the client in.
+    /// Writes a successful CONNACK.
     pub(crate) fn accept(&mut self, version: Version, accepted: Accepted<'_>) {
         let mut body = vec![accepted.session_present.into(), 0];
         if version == Version::V5 {
@@ -67,8 +67,10 @@ impl Outbox {
         self.packet(0x20, &body);
     }
 
-    /// Writes a CONNACK that refuses the client; earlier versions have none for some reasons. Whoever does not speak MQTT properly gets none.
-    /// `why` is for people; it may be empty.
+    /// Writes a CONNACK that refuses the connection. A non-empty `why` becomes the Reason String.
+    ///
+    /// Writes nothing for a Malformed Packet or Protocol Error, or if `version` has no return code for
+    /// `reason`.
     pub(crate) fn refuse(&mut self, version: Version, reason: Reason, why: &str) {
         match (version, reason.connect_return_code()) {
             (_, None) if matches!(reason, Reason::Malformed | Reason::Protocol) => {}
@@ -94,7 +96,7 @@ impl Outbox {
         self.packet(answer as u8, if has_reason { &body } else { &body[..2] });
     }
 
-    /// Writes a SUBACK: for each filter the granted QoS or the reason why not.
+    /// Writes a SUBACK with the granted QoS or a Reason Code for each filter.
     pub(crate) fn subscribed(
         &mut self,
         version: Version,
@@ -109,7 +111,7 @@ impl Outbox {
         self.results(0x90, version, packet_id, results.iter().map(code));
     }
 
-    /// Writes an UNSUBACK. Earlier versions do not say what became of each filter.
+    /// Writes an UNSUBACK. Only MQTT 5 includes a Reason Code for each filter.
     pub(crate) fn unsubscribed(&mut self, version: Version, packet_id: u16, results: &[Reason]) {
         let results = if version == Version::V5 { results } else { &[] };
         self.results(0xB0, version, packet_id, results.iter().map(|reason| *reason as u8));
@@ -119,14 +121,14 @@ impl Outbox {
         self.packet(0xD0, &[]);
     }
 
-    /// Writes a DISCONNECT, which servers send with MQTT 5 only.
+    /// Writes a DISCONNECT. Does nothing before MQTT 5, where servers do not send one.
     pub(crate) fn disconnect(&mut self, version: Version, reason: Reason) {
         if version == Version::V5 {
             self.packet(0xE0, &[reason as u8]);
         }
     }
 
-    /// Writes a PUBLISH, unless it would be longer than `bytes_max`. Returns whether it did.
+    /// Writes a PUBLISH. Returns `false` and writes nothing if the packet would exceed `bytes_max`.
     pub(crate) fn publish(&mut self, version: Version, message: &Message<'_>, bytes_max: usize) -> bool {
         let packet_id = message.packet_id.to_be_bytes();
         let packet_id = if message.qos == Quality::AtMostOnce { &[][..] } else { &packet_id };
@@ -174,7 +176,7 @@ impl Outbox {
 }
 
 impl Message<'_> {
-    /// The properties that only this client gets.
+    /// Encodes the properties that are specific to this client.
     fn own_properties(&self) -> Vec<u8> {
         let mut own = Vec::new();
         for identifier in self.subscription_ids {
@@ -187,7 +189,7 @@ impl Message<'_> {
     }
 }
 
-/// A text with its length. Longer ones than 65,535 bytes are cut; none that comes here is.
+/// Appends a length-prefixed field. Fields over 65,535 bytes would be truncated, but no caller passes one.
 pub(crate) fn put_field(into: &mut Vec<u8>, field: &[u8]) {
     let length = u16::try_from(field.len()).unwrap_or(u16::MAX);
     into.extend(length.to_be_bytes());
@@ -218,7 +220,7 @@ fn put_variable(into: &mut Vec<u8>, number: usize) {
     into.extend(&bytes[..taken]);
 }
 
-/// A number of one to four bytes, and how many.
+/// Encodes a Variable Byte Integer, and returns the buffer and the number of bytes used.
 fn variable(mut number: usize) -> ([u8; 4], usize) {
     let mut bytes = [0; 4];
     for (at, byte) in bytes.iter_mut().enumerate() {

@@ -1,24 +1,24 @@
-//! Properties that clients send with MQTT 5 (section 2.2.2).
+//! Decoding of MQTT 5 properties (section 2.2.2).
 
 use super::Fault;
 use super::fields::Fields;
 
-/// The properties of one packet; those that its type does not allow are absent.
+/// The properties of one packet. Those that were not sent have their default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Properties<'a> {
     pub(crate) payload_is_text: bool,
-    /// In seconds.
+    /// Message Expiry Interval in seconds.
     pub(crate) message_expiry: Option<u32>,
     pub(crate) content_type: Option<&'a str>,
     pub(crate) response_topic: Option<&'a str>,
     pub(crate) correlation_data: Option<&'a [u8]>,
     pub(crate) subscription_id: Option<u32>,
-    /// In seconds; the largest number is for ever.
+    /// Session Expiry Interval in seconds; `u32::MAX` means that the session never expires.
     pub(crate) session_expiry: Option<u32>,
     pub(crate) authentication_method: Option<&'a str>,
-    /// Whether the client wants to read why something failed.
+    /// Whether the client set Request Problem Information to 0.
     pub(crate) rejects_problem_information: bool,
-    /// In seconds.
+    /// Will Delay Interval in seconds.
     pub(crate) will_delay: u32,
     pub(crate) receive_maximum: Option<u16>,
     pub(crate) topic_alias_maximum: u16,
@@ -49,7 +49,7 @@ pub(crate) mod id {
     pub(crate) const MAXIMUM_PACKET_SIZE: u8 = 0x27;
 }
 
-/// Which properties a client's packet may have, apart from user properties.
+/// The properties allowed in each packet type. User Properties are always allowed.
 pub(super) mod allowed {
     use super::id::*;
 
@@ -74,7 +74,7 @@ pub(super) mod allowed {
 }
 
 impl<'a> Properties<'a> {
-    /// Reads properties with their length.
+    /// Reads a length-prefixed property block.
     pub(super) fn read(fields: &mut Fields<'a>, allowed: &[u8]) -> Result<Self, Fault> {
         let length = fields.variable()?;
         let mut block = Fields(fields.take(length as usize)?);
@@ -87,11 +87,11 @@ impl<'a> Properties<'a> {
                 continue;
             }
             if !allowed.contains(&id) {
-                return Err(Fault::malformed("a property that this packet must not have"));
+                return Err(Fault::malformed("property is not allowed in this packet type"));
             }
-            // All that are allowed are below 64.
+            // All allowed identifiers are below 64, so they fit the bit set.
             if seen & (1 << id) != 0 {
-                return Err(Fault::protocol("a property occurs twice"));
+                return Err(Fault::protocol("duplicate property"));
             }
             seen |= 1 << id;
             properties.set(id, &mut block)?;
@@ -127,22 +127,26 @@ impl<'a> Properties<'a> {
             id::TOPIC_ALIAS_MAXIMUM => self.topic_alias_maximum = block.u16()?,
             id::TOPIC_ALIAS => self.topic_alias = Some(block.u16()?),
             id::MAXIMUM_PACKET_SIZE => self.maximum_packet_size = Some(positive(block.u32()?)?),
-            _ => return Err(Fault::malformed("an unknown property")),
+            _ => return Err(Fault::malformed("unknown property")),
         }
         Ok(())
     }
 }
 
-/// A topic must not have wildcards.
+/// Rejects a Response Topic that contains wildcards.
 fn topic(text: &str) -> Result<&str, Fault> {
-    if text.contains(['+', '#']) { Err(Fault::protocol("a wildcard in a response topic")) } else { Ok(text) }
+    if text.contains(['+', '#']) {
+        Err(Fault::protocol("response topic contains a wildcard"))
+    } else {
+        Ok(text)
+    }
 }
 
 fn flag(block: &mut Fields<'_>) -> Result<bool, Fault> {
     match block.u8()? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(Fault::protocol("a property that is 0 or 1 has another value")),
+        _ => Err(Fault::protocol("boolean property must be 0 or 1")),
     }
 }
 

@@ -1,6 +1,6 @@
-//! Reason codes of MQTT 5, and what 3.1.1 has for them.
+//! MQTT 5 Reason Codes and their MQTT 3.1.1 equivalents.
 
-/// What became of a request, or why a connection ends (MQTT 5, section 2.4).
+/// A Reason Code (section 2.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Reason {
@@ -32,12 +32,13 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
-    /// Whether the request failed.
+    /// Returns whether the code indicates failure.
     pub(crate) fn is_error(self) -> bool {
         self as u8 >= 0x80
     }
 
-    /// The return code of a CONNACK before MQTT 5 (3.1.1, section 3.2.2.3). `None`: the connection is closed without one.
+    /// Returns the CONNACK return code for MQTT 3.1.1 (its section 3.2.2.3), or `None` if the connection must
+    /// close without a CONNACK.
     pub(super) fn connect_return_code(self) -> Option<u8> {
         match self {
             Self::Success => Some(0),
@@ -50,7 +51,7 @@ impl Reason {
     }
 }
 
-/// Why a client's packet is refused: the reason code, and what the log says.
+/// An error that closes the connection, with its Reason Code and a description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) reason: Reason,
@@ -58,12 +59,12 @@ pub(crate) struct Fault {
 }
 
 impl Fault {
-    /// The packet cannot be read.
+    /// Creates a Malformed Packet error.
     pub(crate) const fn malformed(why: &'static str) -> Self {
         Self { reason: Reason::Malformed, why }
     }
 
-    /// The packet can be read, but the specification forbids it.
+    /// Creates a Protocol Error, for a packet that parses but violates the specification.
     pub(crate) const fn protocol(why: &'static str) -> Self {
         Self { reason: Reason::Protocol, why }
     }

@@ -1,4 +1,4 @@
-//! Another implementation writes what is read here, and reads what is written.
+//! Cross-checks the codec against the independent `mqtt5-protocol` crate.
 
 use bytes::{Bytes, BytesMut};
 use mqtt5_protocol::packet::publish::PublishPacket;
@@ -14,7 +14,7 @@ const ANY: usize = 1 << 20;
 
 fn frame(bytes: &[u8]) -> Result<Frame, Fault> {
     let mut pending = BytesMut::from(bytes);
-    let frame = Framer::default().next(&mut pending, ANY)?.expect("the packet is whole");
+    let frame = Framer::default().next(&mut pending, ANY)?.expect("the packet is complete");
     assert!(pending.is_empty());
     Ok(frame)
 }
@@ -25,7 +25,7 @@ fn written(packet: &impl MqttPacket) -> Vec<u8> {
     bytes
 }
 
-fn read_there(outbox: &mut Outbox, version: u8) -> Packet {
+fn decode_with_reference(outbox: &mut Outbox, version: u8) -> Packet {
     let mut bytes = outbox.take().freeze();
     let header = FixedHeader::decode(&mut bytes).unwrap();
     assert_eq!(header.remaining_length as usize, bytes.len());
@@ -53,7 +53,7 @@ fn each_version_is_recognised() {
     let reason = |body: &[u8]| connect(body).unwrap_err().reason;
     assert_eq!(reason(b"\0\x04MQTT\x06\x02\0\x3C\0\0"), Reason::UnsupportedVersion);
     assert_eq!(reason(b"\0\x04HTTP\x04\x02\0\x3C\0\0"), Reason::Protocol);
-    // Flags without what they announce, reserved ones, and bytes after the end.
+    // A reserved flag, Will Retain without a will, and trailing bytes.
     for bad in [
         &b"\0\x04MQTT\x04\x03\0\x3C\0\0"[..],
         b"\0\x04MQTT\x04\x22\0\x3C\0\0",
@@ -64,7 +64,7 @@ fn each_version_is_recognised() {
 }
 
 #[test]
-fn a_whole_connect_is_read() {
+fn connect_with_all_fields_is_decoded() {
     let mut will = WillMessage::new("gone", b"bye".to_vec()).with_qos(QoS::AtLeastOnce).with_retain(true);
     will.properties.will_delay_interval = Some(7);
     let mut options = ConnectOptions::new("me").with_credentials("anna", b"secret").with_will(will);
@@ -87,18 +87,18 @@ fn a_whole_connect_is_read() {
 }
 
 #[test]
-fn what_the_specification_forbids_is_refused() {
+fn specification_violations_are_rejected() {
     let reason =
         |bytes: &[u8]| Incoming::read(&frame(bytes).unwrap(), Version::V5).map(drop).unwrap_err().reason;
     for (bytes, expected) in [
         (&[0x36, 3, 0, 1, b'a'][..], Reason::Malformed),
         (&[0x32, 6, 0, 1, b'a', 0, 0, 0], Reason::Protocol),
         (&[0x30, 0], Reason::Malformed),
-        // A property of another packet, one that occurs twice, and one that is 0.
+        // A property of another packet type, a duplicate property, and an invalid zero value.
         (&[0x30, 9, 0, 1, b'a', 5, 0x11, 0, 0, 0, 0], Reason::Malformed),
         (&[0x30, 8, 0, 1, b'a', 4, 0x01, 0, 0x01, 0], Reason::Protocol),
         (&[0x82, 9, 0, 1, 2, 0x0B, 0, 0, 1, b'a', 0], Reason::Protocol),
-        // Options that do not exist, wrong flags, no filter, and a packet of servers.
+        // Invalid subscription options, invalid flags, no filter, and a server-only packet.
         (&[0x82, 7, 0, 1, 0, 0, 1, b'a', 0x30], Reason::Malformed),
         (&[0x82, 7, 0, 1, 0, 0, 1, b'a', 0xC0], Reason::Malformed),
         (&[0x80, 7, 0, 1, 0, 0, 1, b'a', 0], Reason::Malformed),
@@ -111,7 +111,7 @@ fn what_the_specification_forbids_is_refused() {
 }
 
 #[test]
-fn a_publish_that_is_too_long_is_cut_and_the_next_packet_is_read() {
+fn oversized_publish_is_truncated_and_next_packet_is_decoded() {
     let long = written(&PublishPacket::new_v311("a", vec![7; 5_000], QoS::AtLeastOnce).with_packet_id(9));
     let mut framer = Framer::default();
     let mut pending = BytesMut::new();
@@ -140,9 +140,9 @@ fn a_large_payload_is_shared() {
     let mut outbox = Outbox::default();
     let message = message(b"\0\x01a", &payload);
     assert!(outbox.publish(Version::V311, &message, ANY));
-    assert!(!outbox.publish(Version::V311, &message, 100_000), "longer than the client wants");
+    assert!(!outbox.publish(Version::V311, &message, 100_000), "exceeds the client's maximum packet size");
     assert_eq!(outbox.len(), 100_007);
-    let Packet::Publish(read) = read_there(&mut outbox, 4) else { panic!("no PUBLISH") };
+    let Packet::Publish(read) = decode_with_reference(&mut outbox, 4) else { panic!("no PUBLISH") };
     assert_eq!(read.payload, payload);
 }
 
@@ -162,13 +162,13 @@ fn message<'a>(topic: &'a [u8], payload: &'a Bytes) -> Message<'a> {
 }
 
 #[test]
-fn answers_are_read_there() {
+fn responses_decode_with_reference_codec() {
     let mut outbox = Outbox::default();
     outbox.accept(
         Version::V5,
         Accepted { client_id: Some("auto"), receive_maximum: 20, ..Accepted::default() },
     );
-    let Packet::ConnAck(accepted) = read_there(&mut outbox, 5) else { panic!("no CONNACK") };
+    let Packet::ConnAck(accepted) = decode_with_reference(&mut outbox, 5) else { panic!("no CONNACK") };
     assert_eq!(accepted.receive_maximum(), Some(20));
     assert_eq!(
         accepted.properties.get(PropertyId::AssignedClientIdentifier),
@@ -176,7 +176,7 @@ fn answers_are_read_there() {
     );
 
     outbox.subscribed(Version::V5, 7, &[Ok(Quality::AtLeastOnce), Err(Reason::NotAuthorized)]);
-    let Packet::SubAck(read) = read_there(&mut outbox, 5) else { panic!("no SUBACK") };
+    let Packet::SubAck(read) = decode_with_reference(&mut outbox, 5) else { panic!("no SUBACK") };
     assert_eq!(read.reason_codes.iter().map(|code| *code as u8).collect::<Vec<_>>(), [1, 0x87]);
     outbox.subscribed(Version::V311, 7, &[Ok(Quality::AtLeastOnce), Err(Reason::NotAuthorized)]);
     assert_eq!(&outbox.take()[..], [0x90, 4, 0, 7, 1, 0x80]);
@@ -205,7 +205,7 @@ fn qos() -> impl Strategy<Value = (Quality, QoS)> {
 
 proptest! {
     #[test]
-    fn a_publish_is_read_as_written(
+    fn publish_from_reference_codec_is_decoded(
         topic in "[a-zé/]{1,300}", payload in prop::collection::vec(any::<u8>(), 0..300), qos in qos(),
         packet_id in 1_u16.., expiry in any::<u32>(), is_5 in any::<bool>(), retain in any::<bool>(),
     ) {
@@ -218,7 +218,7 @@ proptest! {
             packet = packet.with_message_expiry_interval(expiry).with_user_property("k".into(), topic.clone());
         }
         let frame = frame(&written(&packet)).unwrap();
-        let Ok(Incoming::Publish(read)) = Incoming::read(&frame, version) else { panic!("not read") };
+        let Ok(Incoming::Publish(read)) = Incoming::read(&frame, version) else { panic!("decoding failed") };
         prop_assert_eq!((read.topic, &read.payload[..]), (&*topic, &payload[..]));
         prop_assert_eq!((read.qos, read.retain, read.is_cut), (qos.0, retain, false));
         prop_assert_eq!(read.packet_id, if qos.0 == Quality::AtMostOnce { 0 } else { packet_id });
@@ -227,17 +227,17 @@ proptest! {
     }
 
     #[test]
-    fn a_subscribe_is_read_as_written(filters in prop::collection::vec("[a-z+#/]{1,20}", 1..9), qos in qos()) {
+    fn subscribe_from_reference_codec_is_decoded(filters in prop::collection::vec("[a-z+#/]{1,20}", 1..9), qos in qos()) {
         let packet = filters.iter().fold(SubscribePacket::new(3), |packet, filter| packet.add_filter(filter, qos.1));
         let frame = frame(&written(&packet.with_subscription_identifier(200))).unwrap();
-        let Ok(Incoming::Subscribe(read)) = Incoming::read(&frame, Version::V5) else { panic!("not read") };
+        let Ok(Incoming::Subscribe(read)) = Incoming::read(&frame, Version::V5) else { panic!("decoding failed") };
         prop_assert_eq!((read.packet_id, read.identifier), (3, Some(200)));
-        prop_assert_eq!(read.filters.iter().map(|wish| wish.filter).collect::<Vec<_>>(), filters);
-        prop_assert!(read.filters.iter().all(|wish| wish.qos == qos.0 && wish.retained == RetainHandling::Always));
+        prop_assert_eq!(read.filters.iter().map(|request| request.filter).collect::<Vec<_>>(), filters);
+        prop_assert!(read.filters.iter().all(|request| request.qos == qos.0 && request.retained == RetainHandling::Always));
     }
 
     #[test]
-    fn a_message_is_read_there(
+    fn outgoing_publish_decodes_with_reference_codec(
         topic in "[a-z/]{1,200}", payload in prop::collection::vec(any::<u8>(), 0..20_000), qos in qos(),
         packet_id in 1_u16.., expiry in prop::option::of(any::<u32>()), ids in prop::collection::vec(1_u32..1 << 28, 0..3),
         is_5 in any::<bool>(), retain in any::<bool>(),
@@ -249,7 +249,7 @@ proptest! {
         let written = Message { qos: qos.0, retain, packet_id, expiry, subscription_ids: &ids, ..message(&field, &payload) };
         let version = if is_5 { Version::V5 } else { Version::V311 };
         prop_assert!(outbox.publish(version, &written, ANY));
-        let Packet::Publish(read) = read_there(&mut outbox, if is_5 { 5 } else { 4 }) else { panic!("no PUBLISH") };
+        let Packet::Publish(read) = decode_with_reference(&mut outbox, if is_5 { 5 } else { 4 }) else { panic!("no PUBLISH") };
         prop_assert_eq!((read.topic_name, read.payload, read.qos, read.retain), (topic, payload, qos.1, retain));
         prop_assert_eq!(read.packet_id, (qos.0 != Quality::AtMostOnce).then_some(packet_id));
         prop_assert_eq!(read.properties.get_message_expiry_interval(), expiry.filter(|_| is_5));
@@ -257,7 +257,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_does_no_harm(first in any::<u8>(), body in prop::collection::vec(any::<u8>(), 0..120)) {
+    fn arbitrary_input_does_not_panic(first in any::<u8>(), body in prop::collection::vec(any::<u8>(), 0..120)) {
         let frame = Frame { first, body: body.into(), is_cut: false };
         for version in [Version::V31, Version::V311, Version::V5] {
             let _ = Incoming::read(&frame, version);

@@ -1,4 +1,5 @@
-//! One connection of a client that has been let in, without I/O: packets and deliveries come in, [requests](Request) and bytes go out.
+//! The sans-IO state machine of an established MQTT connection. It turns packets into [requests](Request) and
+//! deliveries into bytes.
 //!
 //! ```text
 //!   client ── frame ──► Machine::read ──► Request ──► the mesh, the session
@@ -13,10 +14,12 @@ mod subscribe;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use aliases::Aliases;
-pub(crate) use open::Opening;
+pub(crate) use open::ConnectOptions;
 pub(crate) use publish::{Destination, Message, Publishing, Refused};
 pub(crate) use subscribe::{Subscription, Subscriptions, Unsubscription};
 
@@ -26,32 +29,34 @@ use super::codec::{
 use super::{codec, payload};
 use crate::session::{Delivery, Quality, packet_of};
 
-/// Most messages above QoS 0 that a client of MQTT 5 may have under way to the gateway. As mosquitto's.
+/// Receive Maximum announced to MQTT 5 clients. Matches mosquitto's default.
 pub(crate) const RECEIVE_MAXIMUM: u16 = 20;
 
-/// Most topics that a client may give a number. As mosquitto's.
+/// Topic Alias Maximum announced to MQTT 5 clients. Matches mosquitto's default.
 pub(crate) const TOPIC_ALIAS_MAXIMUM: u16 = 10;
 
-/// See the module.
+/// The protocol state of one connection.
 #[derive(Debug)]
 pub(crate) struct Machine {
     version: Version,
     is_bridge: bool,
-    /// Longest packet that the client takes.
+    /// The client's Maximum Packet Size.
     bytes_max: usize,
     aliases: Aliases,
-    /// Deliveries that the client has not confirmed, by their packet identifiers.
+    /// Unacknowledged deliveries by Packet Identifier.
     sent: BTreeMap<u16, Sent>,
-    /// How many messages of QoS 2 the client has under way.
+    /// Number of incoming QoS 2 messages in flight.
     receiving: u16,
-    /// Whether the connection ends if these are more than [`RECEIVE_MAXIMUM`], as MQTT 5 demands. Many clients that go on with a session
-    /// send all that has gathered at once, whatever they are told. If they were cut off, they would come back and do the same.
+    /// Whether exceeding [`RECEIVE_MAXIMUM`] closes the connection, as MQTT 5 requires.
+    ///
+    /// Many clients that resume a session send their whole backlog regardless of the limit. Disconnecting
+    /// them would only cause a reconnect loop.
     has_receive_maximum: bool,
-    /// One and a half times the keep-alive.
-    silence_max: Option<Duration>,
-    heard: Instant,
-    /// Whether the session ends with the connection: it cannot get an expiry later.
-    is_fleeting: bool,
+    /// One and a half times the Keep Alive.
+    idle_timeout: Option<Duration>,
+    last_activity: Instant,
+    /// Whether the Session Expiry Interval is 0, in which case DISCONNECT must not raise it.
+    ends_with_connection: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +65,7 @@ struct Sent {
     state: Expected,
 }
 
-/// What the client says next of a delivery.
+/// The acknowledgement expected next for a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expected {
     Puback,
@@ -68,25 +73,25 @@ enum Expected {
     Pubcomp,
 }
 
-/// What a packet asks of the rest of the gateway.
+/// An action that a packet requires from the session or the mesh.
 #[derive(Debug)]
 pub(crate) enum Request {
     Publish(Box<Publishing>),
-    /// The client will not send this message again: PUBREL.
+    /// PUBREL: the client will not resend the message with this identifier.
     Release(u16),
-    /// The client has received this delivery, and is not done with it: PUBREC.
+    /// PUBREC: the client has received a QoS 2 delivery.
     Received {
         packet_id: u16,
         number: u64,
     },
-    /// The client is done with this delivery.
+    /// The client has completed the acknowledgement of the delivery with this number.
     Taken(u64),
     Subscribe(Subscriptions),
     Unsubscribe {
         packet_id: u16,
         filters: Vec<Result<Unsubscription, Reason>>,
     },
-    /// The client leaves.
+    /// The client sent DISCONNECT.
     Leave {
         with_will: bool,
         session_expiry: Option<Duration>,
@@ -94,9 +99,10 @@ pub(crate) enum Request {
 }
 
 impl Machine {
-    /// A connection, once the client is let in. `received` are the deliveries that it confirmed by half in an earlier one.
+    /// Creates the state for an accepted connection. `received` lists the deliveries that still await PUBCOMP
+    /// from an earlier connection.
     pub(crate) fn new(connect: &Connect<'_>, received: &[u64], now: Instant) -> Self {
-        let silence_max = Duration::from_millis(u64::from(connect.keep_alive) * 1_500);
+        let idle_timeout = Duration::from_millis(u64::from(connect.keep_alive) * 1_500);
         let half = |number: &u64| (packet_of(*number), Sent { number: *number, state: Expected::Pubcomp });
         Self {
             version: connect.version,
@@ -106,26 +112,27 @@ impl Machine {
             sent: received.iter().map(half).collect(),
             receiving: 0,
             has_receive_maximum: connect.version == Version::V5 && connect.starts_clean,
-            silence_max: (!silence_max.is_zero()).then_some(silence_max),
-            heard: now,
-            is_fleeting: open::session_expiry(connect).is_zero(),
+            idle_timeout: (!idle_timeout.is_zero()).then_some(idle_timeout),
+            last_activity: now,
+            ends_with_connection: open::session_expiry(connect).is_zero(),
         }
     }
 
-    /// When the connection ends if the client goes on saying nothing.
+    /// Returns the time at which the Keep Alive expires, if it is enabled.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        Some(self.heard + self.silence_max?)
+        Some(self.last_activity + self.idle_timeout?)
     }
 
-    /// Records that the client was there at this time.
-    pub(crate) fn hear(&mut self, at: Instant) {
-        self.heard = self.heard.max(at);
+    /// Records client activity for the Keep Alive.
+    pub(crate) fn record_activity(&mut self, at: Instant) {
+        self.last_activity = self.last_activity.max(at);
     }
 
-    /// Takes a packet of the client. What needs nobody else is answered at once.
+    /// Handles a packet. Responses that need neither the session nor the mesh are written to `out`
+    /// immediately.
     ///
     /// # Errors
-    /// The connection has to end.
+    /// Any error must close the connection.
     pub(crate) fn read(
         &mut self,
         frame: &Frame,
@@ -133,11 +140,11 @@ impl Machine {
         unix: u64,
         out: &mut Outbox,
     ) -> Result<Option<Request>, Fault> {
-        self.hear(now);
+        self.record_activity(now);
         Ok(Some(match Incoming::read(frame, self.version)? {
             Incoming::Publish(publish) => Request::Publish(Box::new(self.publish(*publish, unix)?)),
             Incoming::Puback(of) => return Ok(self.confirm(of, Expected::Puback)?.map(Request::Taken)),
-            Incoming::Pubrec(of) => return self.half_confirm(of, out),
+            Incoming::Pubrec(of) => return self.handle_pubrec(of, out),
             Incoming::Pubrel(of) => Request::Release(of.packet_id),
             Incoming::Pubcomp(of) => return Ok(self.confirm(of, Expected::Pubcomp)?.map(Request::Taken)),
             Incoming::Subscribe(subscribe) => Request::Subscribe(self.subscribe(&subscribe)?),
@@ -151,12 +158,14 @@ impl Machine {
                 return Ok(None);
             }
             Incoming::Disconnect(disconnect) => self.leave(disconnect)?,
-            Incoming::Connect(_) => return Err(Fault::protocol("a second CONNECT")),
-            Incoming::Auth => return Err(Fault::protocol("AUTH without a method in CONNECT")),
+            Incoming::Connect(_) => return Err(Fault::protocol("second CONNECT on one connection")),
+            Incoming::Auth => {
+                return Err(Fault::protocol("AUTH without an authentication method in CONNECT"));
+            }
         }))
     }
 
-    /// Answers a message of the client. Answers have to come in the order of the messages.
+    /// Acknowledges a PUBLISH. Must be called in the order in which the messages arrived.
     pub(crate) fn answer(&mut self, qos: Quality, packet_id: u16, reason: Reason, out: &mut Outbox) {
         let answer = match qos {
             Quality::AtMostOnce => return,
@@ -169,40 +178,41 @@ impl Machine {
         out.answer(self.version, answer, packet_id, reason);
     }
 
-    /// Answers PUBREC, once the session has noted it.
+    /// Sends PUBREL after the session has recorded a PUBREC.
     pub(crate) fn received(&self, packet_id: u16, out: &mut Outbox) {
         out.answer(self.version, Answer::Pubrel, packet_id, Reason::Success);
     }
 
-    /// Answers PUBREL. An unknown number is one of an earlier connection.
+    /// Sends PUBCOMP. Unknown identifiers are accepted because they may stem from an earlier connection.
     pub(crate) fn released(&mut self, packet_id: u16, out: &mut Outbox) {
         self.receiving = self.receiving.saturating_sub(1);
         out.answer(self.version, Answer::Pubcomp, packet_id, Reason::Success);
     }
 
-    /// Answers SUBSCRIBE: for each filter the granted QoS or the reason why not.
+    /// Sends SUBACK with the granted QoS or a Reason Code for each filter.
     pub(crate) fn subscribed(&self, packet_id: u16, results: &[Result<Quality, Reason>], out: &mut Outbox) {
         out.subscribed(self.version, packet_id, results);
     }
 
-    /// Answers UNSUBSCRIBE.
+    /// Sends UNSUBACK.
     pub(crate) fn unsubscribed(&self, packet_id: u16, results: &[Reason], out: &mut Outbox) {
         out.unsubscribed(self.version, packet_id, results);
     }
 
-    /// Says why the connection ends.
+    /// Sends DISCONNECT with `reason`.
     pub(crate) fn disconnect(&self, reason: Reason, out: &mut Outbox) {
         out.disconnect(self.version, reason);
     }
 
-    /// Asks again for the end of what an earlier connection confirmed by half (section 4.4).
+    /// Resends PUBREL for the deliveries that an earlier connection left incomplete (section 4.4).
     pub(crate) fn resume(&self, out: &mut Outbox) {
         for packet_id in self.sent.keys() {
             self.received(*packet_id, out);
         }
     }
 
-    /// Sends a message. `false`: the client does not get it, since it is too long or has lost its use.
+    /// Sends a PUBLISH. Returns `false` if the message has expired or exceeds the client's Maximum Packet
+    /// Size.
     pub(crate) fn deliver(&mut self, delivery: &Delivery, unix: u64, out: &mut Outbox) -> bool {
         let message = &delivery.message;
         let expires = payload::expires(&message.payload);
@@ -232,7 +242,7 @@ impl Machine {
             return false;
         }
         if let Some(alias) = topic_alias {
-            self.aliases.told(&message.topic, alias);
+            self.aliases.record_sent(&message.topic, alias);
         }
         if let Some(state) = state {
             self.sent.insert(delivery.packet(), Sent { number: delivery.number, state });
@@ -240,24 +250,29 @@ impl Machine {
         true
     }
 
-    /// PUBACK or PUBCOMP. An unknown number is one of an earlier connection.
+    /// Handles PUBACK or PUBCOMP. Unknown identifiers are ignored because they may stem from an earlier
+    /// connection.
     fn confirm(&mut self, of: Acknowledgement, expected: Expected) -> Result<Option<u64>, Fault> {
         match self.sent.get(&of.packet_id) {
             None => Ok(None),
-            Some(sent) if sent.state != expected => Err(Fault::protocol("the wrong answer to a PUBLISH")),
+            Some(sent) if sent.state != expected => {
+                Err(Fault::protocol("unexpected acknowledgement type for this PUBLISH"))
+            }
             Some(_) => Ok(self.sent.remove(&of.packet_id).map(|sent| sent.number)),
         }
     }
 
-    /// PUBREC.
-    fn half_confirm(&mut self, of: Acknowledgement, out: &mut Outbox) -> Result<Option<Request>, Fault> {
+    /// Handles PUBREC.
+    fn handle_pubrec(&mut self, of: Acknowledgement, out: &mut Outbox) -> Result<Option<Request>, Fault> {
         let Some(sent) = self.sent.get_mut(&of.packet_id) else {
             out.answer(self.version, Answer::Pubrel, of.packet_id, Reason::PacketIdNotFound);
             return Ok(None);
         };
         let number = sent.number;
         match sent.state {
-            Expected::Puback => return Err(Fault::protocol("the wrong answer to a PUBLISH")),
+            Expected::Puback => {
+                return Err(Fault::protocol("unexpected acknowledgement type for this PUBLISH"));
+            }
             _ if of.is_refusal => {
                 self.sent.remove(&of.packet_id);
                 return Ok(Some(Request::Taken(number)));
@@ -269,8 +284,10 @@ impl Machine {
 
     fn leave(&self, disconnect: Disconnect) -> Result<Request, Fault> {
         let session_expiry = disconnect.session_expiry.map(open::expiry);
-        if self.is_fleeting && session_expiry.is_some_and(|expiry| !expiry.is_zero()) {
-            return Err(Fault::protocol("a session expiry that CONNECT did not have"));
+        if self.ends_with_connection && session_expiry.is_some_and(|expiry| !expiry.is_zero()) {
+            return Err(Fault::protocol(
+                "DISCONNECT sets a session expiry interval, but it was 0 in CONNECT",
+            ));
         }
         Ok(Request::Leave { with_will: disconnect.with_will, session_expiry })
     }

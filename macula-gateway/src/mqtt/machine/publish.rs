@@ -1,4 +1,4 @@
-//! Messages of a client (section 3.3).
+//! Handling of incoming PUBLISH packets (section 3.3).
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -8,45 +8,45 @@ use macula::{Name, PAYLOAD_BYTES_MAX, Payload};
 use super::{Machine, RECEIVE_MAXIMUM};
 use crate::mqtt::codec::{Fault, Publish, Reason};
 use crate::mqtt::payload::payload;
-use crate::mqtt::topics::{self, Unusable};
+use crate::mqtt::topics::{self, TopicError};
 use crate::session::Quality;
 
-/// A client's message, and how it is answered.
+/// An incoming PUBLISH and the data needed to acknowledge it.
 #[derive(Debug)]
 pub(crate) struct Publishing {
-    /// Or why it goes nowhere. The connection stays all the same.
+    /// The message, or the reason it is rejected. A rejection does not close the connection.
     pub(crate) message: Result<Message, Refused>,
     pub(crate) qos: Quality,
-    /// 0 at QoS 0.
+    /// Packet Identifier; 0 at QoS 0.
     pub(crate) packet_id: u16,
-    /// The client says that it has sent it before.
+    /// The DUP flag.
     pub(crate) is_repeated: bool,
 }
 
-/// Why a message goes nowhere: what the client is told, and what the log says.
+/// A rejected message's Reason Code and a description for the log.
 #[derive(Debug)]
 pub(crate) struct Refused {
     pub(crate) reason: Reason,
     pub(crate) why: String,
 }
 
-/// A client's message for the mesh.
+/// A validated message from a client.
 #[derive(Debug)]
 pub(crate) struct Message {
     pub(crate) to: Destination,
     pub(crate) payload: Payload,
     pub(crate) retain: bool,
-    /// How long it is of use.
+    /// The Message Expiry Interval.
     pub(crate) lifetime: Option<Duration>,
 }
 
-/// Where a message goes.
+/// The target of a published message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Destination {
     Topic(Name),
-    /// `$call/…`: it calls this procedure.
+    /// `$call/…`: a call to this procedure.
     Procedure(Name),
-    /// `$answer/…`: it answers the call of this number.
+    /// `$answer/…`: the reply to the call with this number.
     Caller(u64),
 }
 
@@ -54,11 +54,12 @@ impl Machine {
     pub(super) fn publish(&mut self, publish: Publish<'_>, unix: u64) -> Result<Publishing, Fault> {
         let Publish { topic, payload: bytes, is_cut, is_repeated, qos, retain, packet_id, properties } =
             publish;
-        // At QoS 1, clients send all that has gathered when they come back, whatever they are told: they wait until they are read again.
+        // QoS 1 is not counted. Reconnecting clients send their whole backlog regardless of the limit, and
+        // backpressure slows them down.
         if qos == Quality::ExactlyOnce {
             self.receiving = self.receiving.saturating_add(1);
             if self.has_receive_maximum && self.receiving > RECEIVE_MAXIMUM {
-                let why = "more messages of QoS 2 under way than the receive maximum";
+                let why = "receive maximum exceeded by QoS 2 messages";
                 return Err(Fault { reason: Reason::ReceiveMaximumExceeded, why });
             }
         }
@@ -66,9 +67,9 @@ impl Machine {
         let to = match destination(topic) {
             Ok(_) if is_cut || bytes.len() > PAYLOAD_BYTES_MAX => Err(Reason::QuotaExceeded),
             Ok(to) => Ok(to),
-            Err(Unusable::Malformed(fault)) => return Err(fault),
-            Err(Unusable::TooLong) => Err(Reason::TopicInvalid),
-            Err(Unusable::Reserved) => Err(Reason::NotAuthorized),
+            Err(TopicError::Malformed(fault)) => return Err(fault),
+            Err(TopicError::TooLong) => Err(Reason::TopicInvalid),
+            Err(TopicError::Reserved) => Err(Reason::NotAuthorized),
         };
         let refused = |reason, what: &dyn Display| {
             let start: String = topic.chars().take(SHOWN_MAX).collect();
@@ -86,21 +87,21 @@ impl Machine {
     }
 }
 
-/// So many characters of a topic the log shows.
+/// Maximum number of characters of a topic to log.
 const SHOWN_MAX: usize = 80;
 
-/// Bridges tell here whether they are connected.
+/// Prefix of the topics on which bridges publish their connection state.
 const BRIDGE_STATE: &str = "$SYS/broker/connection/";
 
-pub(super) fn destination(topic: &str) -> Result<Destination, Unusable> {
+pub(super) fn destination(topic: &str) -> Result<Destination, TopicError> {
     let Some(special) = topic.strip_prefix('$') else { return topics::name(topic).map(Destination::Topic) };
     match special.split_once('/') {
         Some(("call", procedure)) => topics::name(procedure).map(Destination::Procedure),
-        Some(("answer", number)) => number.parse().map(Destination::Caller).map_err(|_| Unusable::Reserved),
+        Some(("answer", number)) => number.parse().map(Destination::Caller).map_err(|_| TopicError::Reserved),
         Some(("SYS", _)) if topic.starts_with(BRIDGE_STATE) && topic.ends_with("/state") => {
             topics::name(topic).map(Destination::Topic)
         }
-        Some(("SYS" | "share" | "serve", _)) => Err(Unusable::Reserved),
+        Some(("SYS" | "share" | "serve", _)) => Err(TopicError::Reserved),
         _ => topics::name(topic).map(Destination::Topic),
     }
 }

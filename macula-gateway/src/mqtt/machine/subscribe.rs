@@ -1,36 +1,36 @@
-//! What a client subscribes to (sections 3.8 and 3.10).
+//! Handling of SUBSCRIBE and UNSUBSCRIBE packets (sections 3.8 and 3.10).
 
 use std::sync::Arc;
 
 use macula::{Name, Pattern};
 
 use super::Machine;
-use crate::mqtt::codec::{Fault, Reason, RetainHandling, Subscribe, Version, Wish};
-use crate::mqtt::topics::{self, Unusable};
+use crate::mqtt::codec::{Fault, Reason, RetainHandling, Subscribe, SubscriptionRequest, Version};
+use crate::mqtt::topics::{self, TopicError};
 use crate::session::{Quality, RetainedWanted, Wanted};
 
-/// All that one SUBSCRIBE asks for, in its order.
+/// The subscriptions of one SUBSCRIBE, in packet order.
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
     pub(crate) packet_id: u16,
     pub(crate) wanted: Vec<Result<Subscription, Reason>>,
 }
 
-/// What a client asks for.
+/// A validated subscription request.
 #[derive(Debug)]
 pub(crate) enum Subscription {
     Topics {
         wanted: Wanted,
         granted: Quality,
     },
-    /// `$serve/…`: it answers calls of this procedure.
+    /// `$serve/…`: the client serves this procedure.
     Calls {
         procedure: Name,
         granted: Quality,
     },
 }
 
-/// What a client does not want any more.
+/// A validated request to remove a subscription.
 #[derive(Debug)]
 pub(crate) enum Unsubscription {
     Topics { pattern: Pattern, group: Option<Arc<str>> },
@@ -42,30 +42,36 @@ const SERVE: &str = "$serve/";
 impl Machine {
     pub(super) fn subscribe(&self, subscribe: &Subscribe<'_>) -> Result<Subscriptions, Fault> {
         let wanted =
-            subscribe.filters.iter().map(|wish| match self.subscription(wish, subscribe.identifier) {
+            subscribe.filters.iter().map(|request| match self.subscription(request, subscribe.identifier) {
                 Ok(subscription) => Ok(Ok(subscription)),
-                Err(Unusable::Malformed(fault)) => Err(fault),
-                Err(Unusable::TooLong) => Ok(Err(Reason::FilterInvalid)),
-                Err(Unusable::Reserved) => Ok(Err(Reason::ImplementationSpecific)),
+                Err(TopicError::Malformed(fault)) => Err(fault),
+                Err(TopicError::TooLong) => Ok(Err(Reason::FilterInvalid)),
+                Err(TopicError::Reserved) => Ok(Err(Reason::ImplementationSpecific)),
             });
         Ok(Subscriptions { packet_id: subscribe.packet_id, wanted: wanted.collect::<Result<_, _>>()? })
     }
 
-    fn subscription(&self, wish: &Wish<'_>, identifier: Option<u32>) -> Result<Subscription, Unusable> {
-        if let Some(procedure) = wish.filter.strip_prefix(SERVE) {
-            // Earlier versions have no response topics.
+    fn subscription(
+        &self,
+        request: &SubscriptionRequest<'_>,
+        identifier: Option<u32>,
+    ) -> Result<Subscription, TopicError> {
+        if let Some(procedure) = request.filter.strip_prefix(SERVE) {
+            // Serving calls needs the Response Topic of MQTT 5.
             return match self.version {
                 Version::V5 => {
-                    Ok(Subscription::Calls { procedure: topics::name(procedure)?, granted: wish.qos })
+                    Ok(Subscription::Calls { procedure: topics::name(procedure)?, granted: request.qos })
                 }
-                _ => Err(Unusable::Reserved),
+                _ => Err(TopicError::Reserved),
             };
         }
-        let topics::Filter { pattern, group } = topics::filter(wish.filter)?;
-        if group.is_some() && wish.no_local {
-            return Err(Unusable::Malformed(Fault::protocol("a shared subscription with No Local")));
+        let topics::Filter { pattern, group } = topics::filter(request.filter)?;
+        if group.is_some() && request.no_local {
+            return Err(TopicError::Malformed(Fault::protocol(
+                "No Local is not allowed on a shared subscription",
+            )));
         }
-        let retained = match wish.retained {
+        let retained = match request.retained {
             _ if group.is_some() => RetainedWanted::No,
             RetainHandling::Always => RetainedWanted::Always,
             RetainHandling::IfNew => RetainedWanted::IfNew,
@@ -74,17 +80,18 @@ impl Machine {
         let wanted = Wanted {
             pattern,
             group: group.map(Into::into),
-            quality: wish.qos,
+            quality: request.qos,
             raises_quality: false,
-            no_local: wish.no_local || self.is_bridge,
+            no_local: request.no_local || self.is_bridge,
             retained,
-            keeps_retain_flag: wish.retain_as_published || self.is_bridge,
+            keeps_retain_flag: request.retain_as_published || self.is_bridge,
             identifier,
         };
-        Ok(Subscription::Topics { wanted, granted: wish.qos })
+        Ok(Subscription::Topics { wanted, granted: request.qos })
     }
 
-    /// `Err(reason)` within: there is no such subscription, since there cannot be one.
+    /// Parses a filter of an UNSUBSCRIBE. The inner error is the Reason Code for a filter that no
+    /// subscription can have.
     pub(super) fn unsubscribe(&self, filter: &str) -> Result<Result<Unsubscription, Reason>, Fault> {
         let unsubscription = match filter.strip_prefix(SERVE) {
             Some(procedure) => topics::name(procedure).map(Unsubscription::Calls),
@@ -94,7 +101,7 @@ impl Machine {
             }),
         };
         match unsubscription {
-            Err(Unusable::Malformed(fault)) => Err(fault),
+            Err(TopicError::Malformed(fault)) => Err(fault),
             other => Ok(other.map_err(|_| Reason::NoSubscriptionExisted)),
         }
     }

@@ -1,16 +1,17 @@
-//! A client's packets go in, written byte by byte; what comes out is compared.
+//! Feeds hand-encoded packets to the state machine and checks its output.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use macula::{NodeId, Payload};
+use tokio::time::Instant;
 
 use super::*;
 use crate::mqtt::codec::Framer;
 use crate::router::{Origin, Routed};
 
-/// Seconds since 1970.
+/// Unix time in seconds.
 const NOW: u64 = 1_800_000_000;
 
 const CONNECT_5: &[u8] = b"\0\x04MQTT\x05\x02\0\x0A\0\0\x01c";
@@ -70,7 +71,7 @@ fn destination(publishing: &Publishing) -> &Destination {
 }
 
 #[test]
-fn a_message_is_answered_as_its_qos_demands() {
+fn publish_is_acknowledged_according_to_qos() {
     let mut client = Client::new(CONNECT_5, &[]);
     let published = client.publishes(0x32, b"\0\x03a/b\0\x07\0hi");
     assert_eq!(destination(&published), &Destination::Topic("a.b".parse().unwrap()));
@@ -85,7 +86,7 @@ fn a_message_is_answered_as_its_qos_demands() {
 }
 
 #[test]
-fn topics_that_go_nowhere_are_refused_and_the_connection_stays() {
+fn rejected_topics_do_not_close_the_connection() {
     let mut client = Client::new(CONNECT_5, &[]);
     let long = [&[0, 34][..], "a/".repeat(17).as_bytes(), &[0]].concat();
     for (body, reason) in [
@@ -106,7 +107,7 @@ fn topics_that_go_nowhere_are_refused_and_the_connection_stays() {
 }
 
 #[test]
-fn numbers_stand_for_topics_in_both_directions() {
+fn topic_aliases_work_in_both_directions() {
     let mut client = Client::new(b"\0\x04MQTT\x05\x02\0\x0A\x03\x22\0\x01\0\x01c", &[]);
     client.publishes(0x30, b"\0\x01a\x03\x23\0\x0A");
     assert_eq!(
@@ -128,7 +129,7 @@ fn numbers_stand_for_topics_in_both_directions() {
 }
 
 #[test]
-fn a_delivery_is_confirmed_step_by_step() {
+fn delivery_acknowledgements_must_follow_the_qos_flow() {
     let mut client = Client::new(CONNECT_311, &[]);
     assert!(client.gets(&delivery("a", Payload::new("x"), Quality::ExactlyOnce)));
     assert_eq!(&client.reads()[..], b"\x34\x06\0\x01a\0\x01x");
@@ -138,7 +139,7 @@ fn a_delivery_is_confirmed_step_by_step() {
     client.machine.received(1, &mut client.out);
     assert_eq!(&client.reads()[..], [0x62, 2, 0, 1]);
     assert!(matches!(client.sends(0x70, b"\0\x01"), Ok(Some(Request::Taken(1)))));
-    assert!(matches!(client.sends(0x70, b"\0\x01"), Ok(None)), "it is not known any more");
+    assert!(matches!(client.sends(0x70, b"\0\x01"), Ok(None)), "the packet identifier was released");
 
     assert!(client.gets(&delivery("a", Payload::new("x"), Quality::AtLeastOnce)));
     assert_eq!(client.breaks(0x50, b"\0\x01"), Reason::Protocol);
@@ -146,7 +147,7 @@ fn a_delivery_is_confirmed_step_by_step() {
 }
 
 #[test]
-fn what_was_confirmed_by_half_goes_on_with_the_next_connection() {
+fn pubrel_is_resent_after_reconnect() {
     let mut client = Client::new(CONNECT_311, &[3, 65_540]);
     client.machine.resume(&mut client.out);
     assert_eq!(&client.reads()[..], [0x62, 2, 0, 3, 0x62, 2, 0, 5]);
@@ -154,7 +155,7 @@ fn what_was_confirmed_by_half_goes_on_with_the_next_connection() {
 }
 
 #[test]
-fn messages_that_have_lost_their_use_or_are_too_long_do_not_come() {
+fn expired_and_oversized_messages_are_not_delivered() {
     let mut client = Client::new(b"\0\x04MQTT\x05\x02\0\x0A\x05\x27\0\0\0\x14\0\x01c", &[]);
     let expiring = |at: u64| Payload::new("x").header("mqtt-expires", at.to_string());
     assert!(!client.gets(&delivery("a", expiring(NOW - 1), Quality::AtMostOnce)));
@@ -165,7 +166,7 @@ fn messages_that_have_lost_their_use_or_are_too_long_do_not_come() {
 }
 
 #[test]
-fn what_mqtt_says_of_a_message_comes_back() {
+fn message_properties_round_trip() {
     let mut client = Client::new(CONNECT_5, &[]);
     let properties = b"\x01\x01\x03\0\x04text\x08\0\x01r\x09\0\x02\xFF\0\x26\0\x01k\0\x01v";
     let body = [&b"\0\x01a"[..], &[u8::try_from(properties.len()).unwrap()], properties, b"x"].concat();
@@ -179,7 +180,7 @@ fn what_mqtt_says_of_a_message_comes_back() {
 }
 
 #[test]
-fn more_under_way_than_agreed_ends_the_connection() {
+fn exceeding_receive_maximum_closes_the_connection() {
     let mut client = Client::new(CONNECT_5, &[]);
     for id in 1..=100 {
         client.publishes(0x32, &[0, 1, b'a', 0, id, 0]);
@@ -191,7 +192,7 @@ fn more_under_way_than_agreed_ends_the_connection() {
     client.publishes(0x34, &[0, 1, b'a', 0, 21, 0]);
     assert_eq!(client.breaks(0x34, &[0, 1, b'a', 0, 22, 0]), Reason::ReceiveMaximumExceeded);
 
-    // One that goes on with a session sends all that has gathered: in new messages, too.
+    // A client that resumes a session may exceed the limit, with both resent and new messages.
     let mut client = Client::new(b"\0\x04MQTT\x05\0\0\x0A\0\0\x01c", &[]);
     for id in 1..=100 {
         let publishing = client.publishes(if id < 50 { 0x3C } else { 0x34 }, &[0, 1, b'a', 0, id, 0]);
@@ -200,7 +201,7 @@ fn more_under_way_than_agreed_ends_the_connection() {
 }
 
 #[test]
-fn silence_is_counted_from_the_last_packet() {
+fn keep_alive_restarts_with_each_packet() {
     let mut client = Client::new(CONNECT_311, &[]);
     let first = client.machine.deadline().unwrap();
     assert!(first > Instant::now() + Duration::from_secs(14));
@@ -212,7 +213,7 @@ fn silence_is_counted_from_the_last_packet() {
 }
 
 #[test]
-fn a_client_leaves_with_or_without_its_will() {
+fn disconnect_reason_decides_whether_will_is_published() {
     let mut client = Client::new(CONNECT_5, &[]);
     let leaves =
         |request| matches!(request, Ok(Some(Request::Leave { with_will: false, session_expiry: None })));
@@ -222,12 +223,14 @@ fn a_client_leaves_with_or_without_its_will() {
 }
 
 #[test]
-fn subscriptions_are_judged_one_by_one() {
+fn filters_are_validated_individually() {
     let mut client = Client::new(CONNECT_5, &[]);
     let long = "a/".repeat(20);
     let begin = b"\0\x01\x02\x0B\x05\0\x01a\x2D\0\x08$serve/a\0\0\x28";
     let body = [&begin[..], long.as_bytes(), &[1]].concat();
-    let Ok(Some(Request::Subscribe(subscriptions))) = client.sends(0x82, &body) else { panic!("none") };
+    let Ok(Some(Request::Subscribe(subscriptions))) = client.sends(0x82, &body) else {
+        panic!("expected a subscribe request")
+    };
     let [
         Ok(Subscription::Topics { wanted, granted }),
         Ok(Subscription::Calls { .. }),
@@ -243,10 +246,10 @@ fn subscriptions_are_judged_one_by_one() {
 }
 
 #[test]
-fn a_connect_is_judged_before_anybody_signs_in() {
+fn connect_is_validated_before_authentication() {
     let reason = |body: &[u8]| {
         let frame = frame(0x10, body);
-        Opening::of(&Connect::read(&frame).unwrap())
+        ConnectOptions::of(&Connect::read(&frame).unwrap())
             .map(|opening| opening.expires_after)
             .map_err(|fault| fault.reason)
     };
@@ -257,7 +260,10 @@ fn a_connect_is_judged_before_anybody_signs_in() {
     assert_eq!(reason(b"\0\x04MQTT\x05\0\0\x0A\0\0\0"), Ok(Duration::ZERO));
     assert_eq!(reason(b"\0\x04MQTT\x05\0\0\x0A\x04\x15\0\x01x\0\0"), Err(Reason::BadAuthenticationMethod));
     assert_eq!(reason(b"\0\x04MQTT\x04\x06\0\x0A\0\x01c\0\x01#\0\0"), Err(Reason::TopicInvalid));
-    let will = |body: &[u8]| Opening::of(&Connect::read(&frame(0x10, body)).unwrap()).unwrap().will;
+    let will = |body: &[u8]| ConnectOptions::of(&Connect::read(&frame(0x10, body)).unwrap()).unwrap().will;
     assert!(will(b"\0\x04MQTT\x04\x06\0\x0A\0\x01c\0\x02$a\0\0").is_some());
-    assert!(will(b"\0\x04MQTT\x04\x06\0\x0A\0\x01c\0\x07$call/a\0\0").is_none(), "it would be no call");
+    assert!(
+        will(b"\0\x04MQTT\x04\x06\0\x0A\0\x01c\0\x07$call/a\0\0").is_none(),
+        "a will cannot call a procedure"
+    );
 }

@@ -1,10 +1,10 @@
-//! HTTP and WebSocket, over real sockets, with nodes of one mesh.
+//! Tests of the HTTP and WebSocket API over real sockets.
 
 mod access;
-mod pages;
+mod client;
+mod origins;
 mod proxies;
 mod requests;
 mod resume;
-mod site;
 mod socket;
 mod strict;

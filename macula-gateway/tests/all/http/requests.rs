@@ -1,16 +1,15 @@
-//! What `curl` can do.
-
-use std::time::Duration;
+//! Plain HTTP requests and event streams.
 
 use macula::{Call, HandlerError, Payload, Publish, Reply as Answer};
+use macula_testkit::{in_time, wait_for, wait_until};
 use serde_json::json;
-use tokio::time::timeout;
 
-use super::site::{PATIENCE, Site, begin, read_until};
+use super::client::{begin, read_until};
+use crate::support::Gateway;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn content_arrives_at_another_node_as_it_was_sent() {
-    let [a, b] = Site::two().await;
+async fn payload_reaches_another_node_unchanged() {
+    let [a, b] = Gateway::http_pair().await;
     let mut subscription = b.node.subscribe("home.#").await.unwrap();
     let large: Vec<u8> = (0..1024 * 1024).map(|at| u8::try_from(at % 251).unwrap()).collect();
     for (content, content_type) in
@@ -21,7 +20,7 @@ async fn content_arrives_at_another_node_as_it_was_sent() {
         let headers = &headers[..if content_type.is_empty() { 1 } else { 2 }];
         let reply = a.ask("POST /v1/topics/home.kitchen", headers, content).await;
         assert_eq!((reply.status, reply.json()["missed"].clone()), (200, json!(0)));
-        let message = timeout(PATIENCE, subscription.recv()).await.unwrap().unwrap();
+        let message = in_time("a message", subscription.recv()).await.unwrap();
         assert_eq!((&message.payload[..], &*message.content_type), (content, content_type));
         assert_eq!(message.headers.get("unit").unwrap(), "celsius");
     }
@@ -32,8 +31,8 @@ async fn content_arrives_at_another_node_as_it_was_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retained_value_is_read_as_it_was_published() {
-    let [a, b] = Site::two().await;
+async fn retained_value_is_returned_unchanged() {
+    let [a, b] = Gateway::http_pair().await;
     let photo = Payload::new(&b"\xff\xd8"[..]).content_type("image/jpeg").header("taken-by", "anna");
     b.node.publish_retained(Publish::to("home.photo".parse().unwrap(), photo)).await.unwrap();
     let sent = a.ask("POST /v1/topics/home.light?retain=true", &["content-type: text/plain"], b"on").await;
@@ -58,8 +57,8 @@ async fn a_retained_value_is_read_as_it_was_published() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_is_answered_by_another_node_and_stops_with_its_caller() {
-    let [a, b] = Site::two().await;
+async fn remote_call_succeeds_and_is_cancelled_on_disconnect() {
+    let [a, b] = Gateway::http_pair().await;
     let handler = |call: Call| async move {
         match &call.payload[..] {
             b"wait" => std::future::pending().await,
@@ -85,16 +84,12 @@ async fn a_call_is_answered_by_another_node_and_stops_with_its_caller() {
     assert_eq!(a.ask("POST /v1/procedures/text.lower", &[], b"").await.status, 404);
 
     let under_way = async |count: u32| {
-        let is_so = async {
-            let is_meant = |offered: &macula::RegistrationInfo| {
-                offered.procedure.as_str() == "text.upper" && offered.in_flight == count
-            };
-            // The node has procedures of its own.
-            while !b.node.registrations().iter().any(is_meant) {
-                tokio::task::yield_now().await;
-            }
+        // The node also registers internal procedures.
+        let is_meant = |offered: &macula::RegistrationInfo| {
+            offered.procedure.as_str() == "text.upper" && offered.in_flight == count
         };
-        timeout(PATIENCE, is_so).await.expect("the handler runs until its caller is gone");
+        wait_until("the expected number of running handlers", || b.node.registrations().iter().any(is_meant))
+            .await;
     };
     under_way(0).await;
     let leaving = begin(a.addr, &format!("{path}?timeout_ms=600000"), &[], b"wait").await;
@@ -106,8 +101,8 @@ async fn a_call_is_answered_by_another_node_and_stops_with_its_caller() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_go_on_after_the_last_one_that_a_browser_got() {
-    let [a, b] = Site::two().await;
+async fn event_stream_resumes_after_last_event_id() {
+    let [a, b] = Gateway::http_pair().await;
     let subscribe = async |headers: &[&str]| {
         let headers = [headers, &["accept: text/event-stream"]].concat();
         let mut stream =
@@ -133,68 +128,64 @@ async fn events_go_on_after_the_last_one_that_a_browser_got() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_that_a_dead_line_swallowed_come_again() {
+async fn events_lost_with_a_connection_are_replayed() {
     const COUNT: usize = 1_000;
-    let site = Site::start(&[]).await;
+    let gateway = Gateway::http(&[]).await;
     let accept = "accept: text/event-stream";
-    let mut events = begin(site.addr, "GET /v1/topics/count", &[accept], b"").await;
+    let mut events = begin(gateway.addr, "GET /v1/topics/count", &[accept], b"").await;
     read_until(&mut events, "subscribed").await;
-    site.node.publish("count", "first").await.unwrap();
+    gateway.node.publish("count", "first").await.unwrap();
     let first = read_until(&mut events, "first").await;
     let id = first.split_once("id: ").unwrap().1.lines().next().unwrap().to_owned();
     for n in 0..COUNT {
-        site.node.publish("count", format!("<{n}>")).await.unwrap();
+        gateway.node.publish("count", format!("<{n}>")).await.unwrap();
     }
-    // All of them are on their way, and nobody reads them.
-    let are_sent = async {
-        while site.node.doors().unwrap().clients()[0].sent <= COUNT as u64 {
-            // tidy: allow(sleep): nothing tells of it, so the test looks again
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(PATIENCE, are_sent).await.expect("they are sent");
+    // Wait until the gateway has sent all events, without reading any of them.
+    wait_until("all events to be sent", || gateway.node.doors().unwrap().clients()[0].sent > COUNT as u64)
+        .await;
     drop(events);
     let mut events =
-        begin(site.addr, "GET /v1/topics/count", &[accept, &format!("last-event-id: {id}")], b"").await;
+        begin(gateway.addr, "GET /v1/topics/count", &[accept, &format!("last-event-id: {id}")], b"").await;
     let again = read_until(&mut events, &format!("<{}>", COUNT - 1)).await;
-    assert!((0..COUNT).all(|n| again.matches(&format!("<{n}>")).count() == 1), "each of them once");
+    assert!(
+        (0..COUNT).all(|n| again.matches(&format!("<{n}>")).count() == 1),
+        "each event is replayed exactly once"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_message_header_is_refused() {
-    let site = Site::start(&[]).await;
-    let refused = site.ask("POST /v1/topics/room", &["macula-unit: c", "macula-unit: f"], b"21").await;
+    let gateway = Gateway::http(&[]).await;
+    let refused = gateway.ask("POST /v1/topics/room", &["macula-unit: c", "macula-unit: f"], b"21").await;
     assert_eq!(refused.status, 400);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_stream_leaves_no_session() {
-    let site = Site::start(&[]).await;
-    let refused = site.ask("GET /v1/topics/count?also=a..b", &["accept: text/event-stream"], b"").await;
+    let gateway = Gateway::http(&[]).await;
+    let refused = gateway.ask("GET /v1/topics/count?also=a..b", &["accept: text/event-stream"], b"").await;
     assert_eq!(refused.status, 400);
-    let is_gone = async {
-        while !site.node.doors().unwrap().clients().is_empty() {
-            // tidy: allow(sleep): nothing tells of it, so the test looks again
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(PATIENCE, is_gone).await.expect("its session ends at once");
+    // Well below the session expiry of 60 s, which would also remove the session.
+    let is_gone = wait_until("the session to end", || gateway.node.doors().unwrap().clients().is_empty());
+    tokio::time::timeout(std::time::Duration::from_secs(30), is_gone)
+        .await
+        .expect("the session ends without waiting for its expiry");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_go_on_however_little_room_there_is_for_messages() {
-    let site = Site::start(&[("gateway.queue_messages_max", "10")]).await;
-    let mut events = begin(site.addr, "GET /v1/topics/count", &["accept: text/event-stream"], b"").await;
+async fn event_stream_works_with_a_small_queue() {
+    let gateway = Gateway::http(&[("gateway.queue_messages_max", "10")]).await;
+    let mut events = begin(gateway.addr, "GET /v1/topics/count", &["accept: text/event-stream"], b"").await;
     read_until(&mut events, "subscribed").await;
     for n in 0..30 {
-        site.node.publish("count", format!("<{n}>")).await.unwrap();
+        gateway.node.publish("count", format!("<{n}>")).await.unwrap();
         read_until(&mut events, &format!("<{n}>")).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shared_state_is_that_of_all_nodes() {
-    let [a, b] = Site::two().await;
+async fn shared_state_replicates_between_nodes() {
+    let [a, b] = Gateway::http_pair().await;
     for (line, content) in [
         ("POST /v1/state/home.mode", "away"),
         ("POST /v1/state/home.guests?change=add", "ada"),
@@ -209,12 +200,11 @@ async fn shared_state_is_that_of_all_nodes() {
         ("home.guests", "/elements/0/payload", json!("ada")),
         ("home.visits", "/count", json!(1)),
     ] {
-        let is_shown = async {
-            while b.ask(&format!("GET /v1/state/{name}"), &[], b"").await.json().pointer(place)
-                != Some(&value)
-            {}
-        };
-        timeout(PATIENCE, is_shown).await.unwrap_or_else(|_| panic!("{name} is not {value}"));
+        wait_for(&format!("{name} to become {value}"), async || {
+            let object = b.ask(&format!("GET /v1/state/{name}"), &[], b"").await.json();
+            if object.pointer(place) == Some(&value) { Ok(()) } else { Err(object) }
+        })
+        .await;
     }
     assert_eq!(b.ask("POST /v1/state/home.mode?change=add", &[], b"x").await.status, 409);
     assert_eq!(b.ask("DELETE /v1/state/home.mode", &[], b"").await.status, 200);
@@ -222,9 +212,9 @@ async fn shared_state_is_that_of_all_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_sends_too_much_is_told_when_to_go_on_and_others_notice_nothing() {
-    let site = Site::start(&[("gateway.rate_messages_max", "1"), ("gateway.anonymous", "always")]).await;
-    let publish = async || site.ask("POST /v1/topics/home.light", &[], b"on").await;
+async fn rate_limited_request_gets_retry_after() {
+    let gateway = Gateway::http(&[("gateway.rate_messages_max", "1"), ("gateway.anonymous", "always")]).await;
+    let publish = async || gateway.ask("POST /v1/topics/home.light", &[], b"on").await;
     let mut taken = 0;
     let refused = loop {
         match publish().await {
@@ -232,18 +222,21 @@ async fn who_sends_too_much_is_told_when_to_go_on_and_others_notice_nothing() {
             reply => break reply,
         }
     };
-    assert!(taken >= 5, "there may be some at once: {taken}");
+    assert!(taken >= 5, "the burst allowance admitted only {taken} requests");
     assert_eq!((refused.status, refused.json()["error"]["code"].clone()), (429, json!("overloaded")));
     let wait: u64 = refused.header("retry-after").unwrap().parse().unwrap();
     assert!((1..=2).contains(&wait), "{wait}");
-    site.node.set_config("gateway.rate_messages_max", "1000").unwrap();
-    site.node.doors().unwrap().follow().await.unwrap();
-    timeout(PATIENCE, async { while publish().await.status != 200 {} }).await.expect("it may go on");
+    gateway.set("gateway.rate_messages_max", "1000").await;
+    wait_for("an accepted request", async || match publish().await.status {
+        200 => Ok(()),
+        status => Err(status),
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_cannot_ask_for_the_sessions_of_others() {
-    let site = Site::start(&[]).await;
+async fn clients_cannot_call_the_sessions_procedure() {
+    let gateway = Gateway::http(&[]).await;
     let path = format!("POST /v1/procedures/{}", macula::SESSIONS_PROCEDURE);
-    assert_eq!(site.ask(&path, &[], br#"{"Take":{"of":{"user":"anna","id":"a"}}}"#).await.status, 403);
+    assert_eq!(gateway.ask(&path, &[], br#"{"Take":{"of":{"user":"anna","id":"a"}}}"#).await.status, 403);
 }

@@ -1,20 +1,20 @@
-//! Everything on one WebSocket.
+//! The JSON protocol of `/v1/socket`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use macula::{Call, HandlerError, Reply};
+use macula_testkit::in_time;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
-use super::site::{PATIENCE, Site};
+use crate::support::Gateway;
 
-/// A client that has a connection.
+/// A WebSocket client.
 struct Client(WebSocketStream<MaybeTlsStream<TcpStream>>);
 
 impl Client {
@@ -22,7 +22,7 @@ impl Client {
         Self(connect_async(format!("ws://{addr}/v1/socket")).await.unwrap().0)
     }
 
-    /// Connects and says `hello`. Returns what it is told.
+    /// Connects and sends `hello`. Returns the client and the response.
     async fn connect(addr: SocketAddr, hello: Value) -> (Self, Value) {
         let mut client = Self::open(addr).await;
         let mut first = json!({ "id": 1, "do": "hello" });
@@ -35,10 +35,10 @@ impl Client {
         self.0.send(Message::text(message.to_string())).await.unwrap();
     }
 
-    /// The next message; `Err`: why the connection was closed.
+    /// Returns the next message, or the close code (0 if there was none).
     async fn next(&mut self) -> Result<Value, u16> {
         loop {
-            match timeout(PATIENCE, self.0.next()).await.expect("something comes") {
+            match in_time("a WebSocket message", self.0.next()).await {
                 Some(Ok(Message::Text(text))) => return Ok(serde_json::from_str(&text).unwrap()),
                 Some(Ok(Message::Close(frame))) => return Err(frame.map_or(0, |frame| frame.code.into())),
                 Some(Ok(_)) => {}
@@ -47,7 +47,7 @@ impl Client {
         }
     }
 
-    /// Sends a request, and waits for its answer: `ok` or `error`.
+    /// Sends a request and returns the `ok` or `error` field of its response.
     async fn ask(&mut self, request: Value) -> Result<Value, Value> {
         let id = request["id"].clone();
         self.send(request).await;
@@ -56,17 +56,17 @@ impl Client {
         if answer["error"].is_null() { Ok(answer["ok"].clone()) } else { Err(answer["error"].clone()) }
     }
 
-    /// The next message of a topic: its number and payload.
+    /// Returns the number and payload of the next topic message.
     async fn message(&mut self) -> (u64, Value) {
         let next = self.next().await.unwrap();
-        (next["message"]["number"].as_u64().expect("it is a message"), next["message"]["payload"].clone())
+        (next["message"]["number"].as_u64().expect("expected a message"), next["message"]["payload"].clone())
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_refuses_unknown_repeated_and_inapplicable_keys() {
-    let site = Site::start(&[]).await;
-    let (mut client, _) = Client::connect(site.addr, json!({})).await;
+    let gateway = Gateway::http(&[]).await;
+    let (mut client, _) = Client::connect(gateway.addr, json!({})).await;
     let mut refused = Vec::new();
     for command in [
         r#""do":"publish","topic":"a""#,
@@ -94,13 +94,13 @@ async fn every_command_refuses_unknown_repeated_and_inapplicable_keys() {
         let answer = client.next().await.unwrap();
         assert!(answer["id"] == 2 && answer["error"].to_string().contains(cause), "{members}: {answer}");
     }
-    let mut nameless = Client::open(site.addr).await;
+    let mut nameless = Client::open(gateway.addr).await;
     assert!(nameless.ask(json!({ "id": 1, "do": "hello", "password": "x" })).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_of_two_nodes_publish_subscribe_and_call_each_other() {
-    let [a, b] = Site::two().await;
+    let [a, b] = Gateway::http_pair().await;
     let (mut anna, welcome) = Client::connect(a.addr, json!({})).await;
     assert_eq!((&welcome["user"], &welcome["resumed"]), (&json!("anonymous"), &json!(false)));
     let (mut ben, _) = Client::connect(b.addr, json!({})).await;
@@ -137,8 +137,8 @@ async fn clients_of_two_nodes_publish_subscribe_and_call_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_client_publishes_before_it_leaves_arrives() {
-    let [a, b] = Site::two().await;
+async fn messages_published_just_before_close_are_delivered() {
+    let [a, b] = Gateway::http_pair().await;
     let mut messages = b.node.subscribe("parting.*").await.unwrap();
     let (mut client, _) = Client::connect(a.addr, json!({})).await;
     for n in 0..3 {
@@ -146,14 +146,13 @@ async fn what_a_client_publishes_before_it_leaves_arrives() {
     }
     client.0.close(None).await.unwrap();
     for n in 0..3 {
-        let message = timeout(PATIENCE, messages.recv()).await;
-        assert!(message.is_ok_and(|message| message.is_some()), "{n} arrived");
+        assert!(in_time("a message", messages.recv()).await.is_some(), "message {n} is missing");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_lost_its_connection_goes_on_where_it_was() {
-    let [a, b] = Site::two().await;
+async fn session_resumes_after_reconnect() {
+    let [a, b] = Gateway::http_pair().await;
     let (mut client, welcome) = Client::connect(a.addr, json!({ "confirm": true })).await;
     client.ask(json!({ "id": 3, "do": "subscribe", "pattern": "home.#" })).await.unwrap();
     for number in 1..=3 {
@@ -162,7 +161,7 @@ async fn a_client_that_lost_its_connection_goes_on_where_it_was() {
     for number in 1..=3 {
         assert_eq!(client.message().await, (number, json!(number)));
     }
-    // It has worked on two of them when the connection breaks.
+    // The connection breaks after the client has processed two of the three messages.
     drop(client);
     b.node.publish("home.count", macula::Json(4)).await.unwrap();
     let resume = json!({ "confirm": true, "resume": { "session": welcome["session"], "after": 2 } });
@@ -174,53 +173,53 @@ async fn a_client_that_lost_its_connection_goes_on_where_it_was() {
     }
 
     let (_other, _) = Client::connect(a.addr, resume).await;
-    assert_eq!(client.next().await, Err(4001), "another connection has its session");
+    assert_eq!(client.next().await, Err(4001), "the session was taken over");
     let unknown = json!({ "resume": { "session": "AAAAAAAAAAAAAAAAAAAAAA" } });
     assert_eq!(Client::connect(b.addr, unknown).await.1["resumed"], false);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_does_not_confirm_is_told_what_its_last_connection_lost() {
-    let site = Site::start(&[]).await;
+async fn non_acknowledging_client_is_notified_of_lost_messages() {
+    let gateway = Gateway::http(&[]).await;
     for arrived in [0, 2] {
-        let (mut client, welcome) = Client::connect(site.addr, json!({})).await;
+        let (mut client, welcome) = Client::connect(gateway.addr, json!({})).await;
         client.ask(json!({ "id": 2, "do": "subscribe", "pattern": "count" })).await.unwrap();
         for number in 1..=3 {
-            site.node.publish("count", macula::Json(number)).await.unwrap();
+            gateway.node.publish("count", macula::Json(number)).await.unwrap();
             client.message().await;
         }
         client.ask(json!({ "id": 3, "do": "ping" })).await.unwrap();
         let resume = json!({ "resume": { "session": welcome["session"], "after": arrived } });
-        let (mut client, again) = Client::connect(site.addr, resume).await;
+        let (mut client, again) = Client::connect(gateway.addr, resume).await;
         assert_eq!(again["resumed"], true);
         assert_eq!(client.next().await.unwrap(), json!({ "lost": 3 - arrived }));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_that_is_gone_is_never_reported_as_resumed() {
-    let site = Site::start(&[]).await;
-    // The first answer may be lost, so that the client asks again.
+async fn unknown_session_is_never_reported_as_resumed() {
+    let gateway = Gateway::http(&[]).await;
+    // The client retries if the first response is lost.
     for _ in 0..2 {
         let resume = json!({ "resume": { "session": "AAAAAAAAAAAAAAAAAAAAAA", "after": 7 } });
-        assert_eq!(Client::connect(site.addr, resume).await.1["resumed"], false);
+        assert_eq!(Client::connect(gateway.addr, resume).await.1["resumed"], false);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_message_has_pings_inside_and_comes_in_parts_on_request() {
-    let site = Site::start(&[]).await;
+async fn long_message_is_interleaved_with_pings_and_split_on_request() {
+    let gateway = Gateway::http(&[]).await;
     let long = "€".repeat(200_000);
     for parts in [false, true] {
-        let url = format!("ws://{}/v1/socket?parts={parts}", site.addr);
+        let url = format!("ws://{}/v1/socket?parts={parts}", gateway.addr);
         let mut client = Client(connect_async(url).await.unwrap().0);
         client.ask(json!({ "id": 1, "do": "hello" })).await.unwrap();
         client.ask(json!({ "id": 2, "do": "subscribe", "pattern": "long" })).await.unwrap();
-        site.node.publish("long", long.clone()).await.unwrap();
+        gateway.node.publish("long", long.clone()).await.unwrap();
         let mut pings = 0;
         let mut text = String::new();
         let last = loop {
-            match timeout(PATIENCE, client.0.next()).await.unwrap().unwrap().unwrap() {
+            match in_time("a WebSocket message", client.0.next()).await.unwrap().unwrap() {
                 Message::Ping(_) => pings += 1,
                 Message::Binary(part) => text += std::str::from_utf8(&part).unwrap(),
                 last => break last.into_text().unwrap(),
@@ -235,50 +234,49 @@ async fn a_long_message_has_pings_inside_and_comes_in_parts_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_is_told_which_right_it_lost() {
-    let site = Site::start(&[]).await;
-    let (mut client, _) = Client::connect(site.addr, json!({})).await;
+async fn client_is_notified_of_revoked_rights() {
+    let gateway = Gateway::http(&[]).await;
+    let (mut client, _) = Client::connect(gateway.addr, json!({})).await;
     client.ask(json!({ "id": 2, "do": "subscribe", "pattern": "secret.#" })).await.unwrap();
-    let own = format!("[node.{}]\npublish = [\"#\"]\nsubscribe = [\"#\"]\n", site.node.node_id());
-    site.node.set_policy(Some(macula::authorization::Policy::parse("test", &own).unwrap()));
-    site.node.publish("secret.code", "4711").await.unwrap();
+    let own = format!("[node.{}]\npublish = [\"#\"]\nsubscribe = [\"#\"]\n", gateway.node.node_id());
+    gateway.node.set_policy(Some(macula::authorization::Policy::parse("test", &own).unwrap()));
+    gateway.node.publish("secret.code", "4711").await.unwrap();
     let notice = client.next().await.unwrap()["unsubscribed"].clone();
     assert_eq!((&notice["subscription"], &notice["error"]["code"]), (&json!(2), &json!("forbidden")));
 
-    site.node.set_config("gateway.anonymous", "never").unwrap();
-    site.node.doors().unwrap().follow().await.unwrap();
-    let closed = timeout(PATIENCE, client.0.next()).await.unwrap();
+    gateway.set("gateway.anonymous", "never").await;
+    let closed = in_time("a WebSocket message", client.0.next()).await;
     let Some(Ok(Message::Close(Some(frame)))) = closed else { panic!("{closed:?}") };
     assert_eq!((u16::from(frame.code), frame.reason.as_str()), (1008, "anonymous access was switched off"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_answers_calls_while_the_policy_allows_it() {
-    let site = Site::start(&[]).await;
-    let (mut client, _) = Client::connect(site.addr, json!({})).await;
+    let gateway = Gateway::http(&[]).await;
+    let (mut client, _) = Client::connect(gateway.addr, json!({})).await;
     client.ask(json!({ "id": 2, "do": "serve", "procedure": "math.add" })).await.unwrap();
     let allow = |right: &str| {
-        let node = format!("[node.{}]\nregister = [\"#\"]\ncall = [\"#\"]\n", site.node.node_id());
+        let node = format!("[node.{}]\nregister = [\"#\"]\ncall = [\"#\"]\n", gateway.node.node_id());
         let text = format!("[user.anonymous]\n{right} = [\"math.#\"]\n{node}");
         let policy = macula::authorization::Policy::parse("policy.toml", &text).unwrap();
-        site.node.set_policy(Some(policy));
+        gateway.node.set_policy(Some(policy));
     };
     allow("call");
-    let refused = site.node.call("math.add", "").await.unwrap_err().to_string();
+    let refused = gateway.node.call("math.add", "").await.unwrap_err().to_string();
     assert!(refused.contains("may answer"), "{refused}");
     allow("register");
     let answering = async {
         let call = client.next().await.unwrap()["call"]["number"].clone();
         client.send(json!({ "do": "answer", "call": call, "payload": 3 })).await;
     };
-    let (reply, ()) = tokio::join!(site.node.call("math.add", ""), answering);
+    let (reply, ()) = tokio::join!(gateway.node.call("math.add", ""), answering);
     assert_eq!(reply.unwrap().payload, "3");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wrong_is_said_and_ends_nothing() {
-    let site = Site::start(&[]).await;
-    let (mut client, _) = Client::connect(site.addr, json!({})).await;
+async fn invalid_input_is_reported_and_only_protocol_errors_close() {
+    let gateway = Gateway::http(&[]).await;
+    let (mut client, _) = Client::connect(gateway.addr, json!({})).await;
     for (request, what) in [
         (json!({ "id": 2, "do": "publish", "topic": "home..light" }), "home..light"),
         (json!({ "id": 2, "do": "publish", "topic": "home.light", "retian": true }), "`retian`"),
@@ -287,7 +285,7 @@ async fn what_is_wrong_is_said_and_ends_nothing() {
             "base64",
         ),
         (json!({ "id": 2, "do": "dance" }), "`dance`"),
-        (json!({ "id": 2, "do": "hello" }), "begun"),
+        (json!({ "id": 2, "do": "hello" }), "already sent"),
     ] {
         let error = client.ask(request).await.unwrap_err();
         assert_eq!(error["code"], "invalid");
@@ -302,24 +300,24 @@ async fn what_is_wrong_is_said_and_ends_nothing() {
     client.0.send(Message::binary(vec![1])).await.unwrap();
     assert_eq!(client.next().await, Err(1003));
 
-    let mut hasty = Client::open(site.addr).await;
+    let mut hasty = Client::open(gateway.addr).await;
     hasty.ask(json!({ "id": 1, "do": "publish", "topic": "home.light" })).await.unwrap_err();
     assert_eq!(hasty.next().await, Err(1008));
-    let mut long = Client::open(site.addr).await;
+    let mut long = Client::open(gateway.addr).await;
     long.send(json!({ "id": 1, "do": "hello", "user": "x".repeat(100_000) })).await;
-    assert_eq!(long.next().await, Err(1009), "nobody knows who it is");
+    assert_eq!(long.next().await, Err(1009), "unauthenticated clients have a lower size limit");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_does_not_read_costs_others_nothing() {
-    let site = Site::start(&[("gateway.queue_bytes_max", "4194304")]).await;
-    let (mut slow, _) = Client::connect(site.addr, json!({})).await;
+async fn slow_reader_does_not_delay_other_clients() {
+    let gateway = Gateway::http(&[("gateway.queue_bytes_max", "4194304")]).await;
+    let (mut slow, _) = Client::connect(gateway.addr, json!({})).await;
     slow.ask(json!({ "id": 2, "do": "subscribe", "pattern": "load.#" })).await.unwrap();
-    let (mut quick, _) = Client::connect(site.addr, json!({})).await;
+    let (mut quick, _) = Client::connect(gateway.addr, json!({})).await;
     quick.ask(json!({ "id": 2, "do": "subscribe", "pattern": "load.#" })).await.unwrap();
     let large = vec![b'x'; 1024 * 1024];
     for _ in 0..64 {
-        site.node.publish("load.large", large.clone()).await.unwrap();
+        gateway.node.publish("load.large", large.clone()).await.unwrap();
         assert_eq!(quick.message().await.1.as_str().map(str::len), Some(large.len()));
     }
     let mut lost = 0;
@@ -329,28 +327,28 @@ async fn a_client_that_does_not_read_costs_others_nothing() {
         lost += next["lost"].as_u64().unwrap_or_default();
         got += u64::from(next["message"].is_object());
     }
-    assert!(lost > 0, "it was told what it missed");
+    assert!(lost > 0, "lost messages are reported");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_that_nobody_reads_are_bounded() {
+async fn unread_responses_are_bounded() {
     const CALLS: usize = 100;
-    let site = Site::start(&[]).await;
+    let gateway = Gateway::http(&[]).await;
     let called = Arc::new(Semaphore::new(0));
     let count = called.clone();
     let large = move |_: Call| {
         count.add_permits(1);
         async { Ok::<_, HandlerError>(Reply::new(vec![b'x'; 1024 * 1024])) }
     };
-    let _registration = site.node.register("load.large", large).await.unwrap();
-    let (mut slow, _) = Client::connect(site.addr, json!({})).await;
+    let _registration = gateway.node.register("load.large", large).await.unwrap();
+    let (mut slow, _) = Client::connect(gateway.addr, json!({})).await;
     for id in 0..CALLS {
         slow.send(json!({ "id": id + 2, "do": "call", "procedure": "load.large" })).await;
     }
     let all = u32::try_from(CALLS).unwrap();
-    let _all = timeout(PATIENCE, called.acquire_many(all)).await.expect("all are called").unwrap();
-    // Others are served meanwhile.
-    let (mut quick, _) = Client::connect(site.addr, json!({})).await;
+    let _all = in_time("all calls", called.acquire_many(all)).await.unwrap();
+    // Other clients are still served.
+    let (mut quick, _) = Client::connect(gateway.addr, json!({})).await;
     for id in 2..10 {
         quick.ask(json!({ "id": id, "do": "ping" })).await.unwrap();
     }
@@ -366,6 +364,6 @@ async fn answers_that_nobody_reads_are_bounded() {
             }
         }
     }
-    // Each answer is a little longer than 1 MiB, so 15 fit into 16 MiB.
-    assert!(got >= 15 && refused > 0, "{got} came, and {refused} had no room");
+    // Each response is slightly over 1 MiB, so 15 fit into 16 MiB.
+    assert!(got >= 15 && refused > 0, "{got} responses delivered, {refused} replaced by errors");
 }

@@ -2,16 +2,14 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use macula::authorization::Policy;
 use macula::{Node, NodeBuilder, Publish, Verdict};
 use macula_gateway::{UsersFile, WithGateway as _};
-use tokio::time::timeout;
+use macula_testkit::{TIMEOUT, in_time};
 
 use super::probe::{Probe, text};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::support::{Gateway, local_node};
 
 const ACCEPTED: u8 = 0;
 const NOT_AUTHORIZED: u8 = 0x87;
@@ -20,11 +18,6 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 
 /// A hash of the password `secret` that is quick to check.
 const SECRET: &str = "$7$101$OeSvI54RJcQo4747$nXsuZH6MCso71llqbtBrjFFH6AXhm+GmI4Xe/8mdHRVE96k3qmUvHQqIaoOqBjTED8x90GgO1zYK/mc6rYKueg==";
-
-struct Gateway {
-    node: Node,
-    port: u16,
-}
 
 /// The contents of an MQTT 5 CONNECT.
 #[derive(Clone, Copy, Default)]
@@ -58,23 +51,17 @@ fn write_users(directory: &Path, users: &[&str]) {
 }
 
 fn builder(directory: &Path) -> NodeBuilder {
-    let builder = Node::builder().listen("127.0.0.1:0").data_dir(directory.join("data"));
+    let builder = local_node().data_dir(directory.join("data"));
     builder.set("gateway.mqtt", "0").set("gateway.users_file", directory.join("passwords").to_str().unwrap())
 }
 
-/// A policy that allows users to subscribe to `patterns`.
+/// Returns a policy that allows users to subscribe to `patterns`.
 fn policy(node: &Node, patterns: &str) -> Policy {
     let own = format!("[node.{}]\npublish = [\"#\"]\nsubscribe = [\"#\"]\n", node.node_id());
     Policy::parse("test", &format!("{own}[everybody]\nsubscribe = {patterns}\n")).unwrap()
 }
 
 impl Gateway {
-    async fn start(builder: NodeBuilder) -> Self {
-        let node = builder.gateway().start().await.unwrap();
-        let port = node.doors().unwrap().open()[0].addr.port();
-        Self { node, port }
-    }
-
     async fn connect(&self, login: Login<'_>) -> Connected {
         let mut flags = if login.is_persistent { 0 } else { 0b10 };
         let mut payload = text(login.id);
@@ -88,12 +75,12 @@ impl Gateway {
             payload.extend([text(user), text(login.password)].concat());
         }
         let expiry: &[u8] = if login.is_persistent { &[0x11, 0, 1, 0, 0] } else { &[] };
-        let mut probe = Probe::begin(self.port, 5, flags, expiry, &payload).await;
+        let mut probe = Probe::begin(self.port(), 5, flags, expiry, &payload).await;
         let answer = next(&mut probe).await;
         Connected { probe, code: answer[3], has_session: answer[2] == 1 }
     }
 
-    /// Leaves a persistent session that subscribes to `filters`.
+    /// Creates a persistent session that subscribes to `filters`, then disconnects.
     async fn leave_session(&self, login: Login<'_>, filters: &[&str]) {
         let mut client = self.connect(login).await;
         assert_eq!(client.code, ACCEPTED);
@@ -108,11 +95,6 @@ impl Gateway {
     async fn publish(&self, topic: &str) {
         let message = Publish::to(topic.parse().unwrap(), macula::Payload::new("x"));
         self.node.publish_acknowledged(message, TIMEOUT).await.unwrap();
-    }
-
-    async fn set(&self, key: &str, value: &str) {
-        self.node.set_config(key, value).unwrap();
-        self.node.doors().unwrap().follow().await.unwrap();
     }
 
     /// Returns the users of all connections and stored sessions, sorted.
@@ -147,7 +129,7 @@ impl Connected {
 }
 
 async fn next(probe: &mut Probe) -> Vec<u8> {
-    timeout(TIMEOUT, probe.bytes()).await.expect("a packet arrives").expect("the connection is open")
+    in_time("a packet", probe.bytes()).await.expect("the connection is open")
 }
 
 #[tokio::test]
@@ -195,7 +177,7 @@ async fn an_edit_of_the_users_file_applies_to_the_next_sign_in() {
 }
 
 #[tokio::test]
-async fn a_revoked_client_is_told_why_and_its_will_is_not_published() {
+async fn revoked_client_gets_disconnect_and_will_is_dropped() {
     let directory = tempfile::tempdir().unwrap();
     write_users(directory.path(), &["removed", "changed", "stays"]);
     let gateway = Gateway::start(builder(directory.path())).await;
@@ -215,7 +197,7 @@ async fn a_revoked_client_is_told_why_and_its_will_is_not_published() {
     assert_eq!(gateway.users(), ["changed"]);
     assert!(gateway.connect(Login { password: "other", ..persistent("changed") }).await.has_session);
     drop(gateway.connect(Login { will: Some("wills/stays"), ..login("stays") }).await);
-    assert_eq!(timeout(TIMEOUT, wills.recv()).await.unwrap().unwrap().topic.as_str(), "wills.stays");
+    assert_eq!(in_time("a message", wills.recv()).await.unwrap().topic.as_str(), "wills.stays");
 }
 
 #[tokio::test]
@@ -249,7 +231,7 @@ async fn changes_made_while_the_node_was_stopped_apply_to_stored_sessions() {
     let mut wills = gateway.node.subscribe("wills.*").await.unwrap();
     gateway.node.doors().unwrap().disconnect("dora", None, true);
     drop(gateway.connect(Login { id: "last", will: Some("wills/last"), ..login("anna") }).await);
-    assert_eq!(timeout(TIMEOUT, wills.recv()).await.unwrap().unwrap().topic.as_str(), "wills.last");
+    assert_eq!(in_time("a message", wills.recv()).await.unwrap().topic.as_str(), "wills.last");
 }
 
 #[tokio::test]
@@ -292,7 +274,7 @@ async fn a_device_that_fills_its_session_quota_locks_out_no_other_client() {
 }
 
 #[tokio::test]
-async fn connections_are_held_back_only_if_there_is_another_user() {
+async fn connections_are_reserved_only_with_several_users() {
     for (users, admitted) in [(&["house"][..], 10), (&["house", "anna"], 9)] {
         let directory = tempfile::tempdir().unwrap();
         write_users(directory.path(), users);
@@ -320,7 +302,7 @@ async fn one_user_cannot_take_all_subscriptions() {
         assert_eq!(greedy.subscribe(&n.to_string()).await, 1);
     }
     assert_eq!(greedy.subscribe("more").await, QUOTA_EXCEEDED);
-    assert_eq!(greedy.subscribe("0").await, 1, "it replaces one");
+    assert_eq!(greedy.subscribe("0").await, 1, "replacing a subscription needs no quota");
     assert_eq!(gateway.connect(login("anna")).await.subscribe("a").await, 1);
 }
 

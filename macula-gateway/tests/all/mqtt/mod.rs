@@ -1,10 +1,10 @@
-//! MQTT.
+//! Tests of the MQTT server over real sockets.
 
 mod access;
-mod beside_mosquitto;
-mod brokers;
-mod endings;
+mod conformance;
+mod disconnect;
+mod interop;
+mod mosquitto;
+mod needs_mosquitto;
 mod probe;
-mod programs;
-mod statements;
 mod websocket;

@@ -1,12 +1,12 @@
-//! A client that shows each packet as it is on the wire.
+//! A raw MQTT client that records packets as they appear on the wire.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// See the module.
+/// A raw MQTT connection. Its methods append the packets that they receive to `seen`.
 pub(crate) struct Probe {
     stream: TcpStream,
-    /// 3, 4 or 5.
+    /// Protocol level: 3, 4 or 5.
     level: u8,
 }
 
@@ -14,7 +14,7 @@ const PING: &[u8] = &[0xC0, 0];
 const PONG: &[u8] = &[0xD0, 0];
 
 impl Probe {
-    /// Connects, and shows the CONNACK.
+    /// Connects with a clean session and records the CONNACK.
     pub(crate) async fn connect(port: u16, level: u8, id: &str, seen: &mut Vec<String>) -> Self {
         Self::open(port, level, 0b10, &[], &text(id), seen).await
     }
@@ -31,7 +31,7 @@ impl Probe {
         Self::open(port, level, 0b1110, &[], &payload, seen).await
     }
 
-    /// Connects with flags, properties, and all that follows them.
+    /// Connects with the given flags, properties and payload, and records the CONNACK.
     pub(crate) async fn open(
         port: u16,
         level: u8,
@@ -68,7 +68,7 @@ impl Probe {
         self.stream.write_all(&packet).await.unwrap();
     }
 
-    /// Subscribes, and shows so many packets: the SUBACK, and retained messages.
+    /// Subscribes and records `count` packets: the SUBACK and any retained messages.
     pub(crate) async fn subscribe(
         &mut self,
         filter: &str,
@@ -81,14 +81,14 @@ impl Probe {
         self.packets(count, seen).await;
     }
 
-    /// Shows the next packets.
+    /// Records the next `count` packets.
     pub(crate) async fn packets(&mut self, count: usize, seen: &mut Vec<String>) {
         for _ in 0..count {
             seen.push(self.packet().await.unwrap_or_else(|| "closed".into()));
         }
     }
 
-    /// Publishes with packet identifier 7, and shows what comes.
+    /// Publishes with Packet Identifier 7 and records the responses.
     pub(crate) async fn publish(&mut self, flags: u8, topic: &str, payload: &[u8], seen: &mut Vec<String>) {
         let id: &[u8] = if flags & 0b110 == 0 { &[] } else { &[0, 7] };
         let body = [&text(topic), id, &block(self.level, &[]), payload].concat();
@@ -96,9 +96,9 @@ impl Probe {
         self.until_pong(seen).await;
     }
 
-    /// Shows all that comes before the answer to a ping, or until the connection ends.
+    /// Sends PINGREQ and records all packets until PINGRESP or the end of the connection.
     pub(crate) async fn until_pong(&mut self, seen: &mut Vec<String>) {
-        // An error: the connection has ended, which is seen below.
+        // If the connection is closed, the read below records that.
         let _ = self.stream.write_all(PING).await;
         loop {
             match self.packet().await {
@@ -109,7 +109,7 @@ impl Probe {
         }
     }
 
-    /// The next packet; `None` at the end of the connection.
+    /// Returns the next packet as escaped text, or `None` at the end of the connection.
     pub(crate) async fn packet(&mut self) -> Option<String> {
         Some(self.bytes().await?.escape_ascii().to_string())
     }
@@ -135,12 +135,12 @@ impl Probe {
     }
 }
 
-/// A text with its length.
+/// Encodes a length-prefixed string.
 pub(crate) fn text(text: &str) -> Vec<u8> {
     [&u16::try_from(text.len()).unwrap().to_be_bytes(), text.as_bytes()].concat()
 }
 
-/// Properties with their length; earlier versions have none.
+/// Encodes a length-prefixed property block, or nothing before MQTT 5.
 pub(crate) fn block(level: u8, properties: &[u8]) -> Vec<u8> {
     if level < 5 { vec![] } else { [&[u8::try_from(properties.len()).unwrap()], properties].concat() }
 }

@@ -1,19 +1,18 @@
-//! MQTT over a WebSocket, as web pages speak it.
+//! MQTT over WebSocket, as browsers use it.
 
 use futures_util::{SinkExt as _, StreamExt as _};
-use macula::{Decode as _, Node};
-use macula_gateway::WithGateway as _;
+use macula::Decode as _;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
+use crate::support::{Gateway, local_node};
+
 #[tokio::test]
-async fn packets_may_begin_and_end_anywhere_in_the_messages_of_a_websocket() {
-    let builder = Node::builder().listen("127.0.0.1:0").set("gateway.mqtt_ws", "0");
-    let node = builder.gateway().start().await.unwrap();
-    let mut program = node.subscribe("t").await.unwrap();
-    let mut request =
-        format!("ws://{}/mqtt", node.doors().unwrap().open()[0].addr).into_client_request().unwrap();
+async fn packets_may_span_websocket_messages() {
+    let gateway = Gateway::start(local_node().set("gateway.mqtt_ws", "0")).await;
+    let mut program = gateway.node.subscribe("t").await.unwrap();
+    let mut request = format!("ws://{}/mqtt", gateway.addr).into_client_request().unwrap();
     request.headers_mut().insert("sec-websocket-protocol", "mqtt".parse().unwrap());
     let (mut socket, _) = connect_async(request).await.unwrap();
 

@@ -1,30 +1,14 @@
-//! The same packets go to the gateway and to mosquitto, and the answers are compared byte by byte.
+//! Sends the same packets to the gateway and to mosquitto, and compares the responses byte by byte.
 //!
-//! What is published at QoS 1 is on its way to subscribers when it is confirmed, and each publisher's messages arrive in order. So a ping of
-//! the subscriber shows all that was published until then.
+//! A QoS 1 message is queued for subscribers before it is acknowledged, and each publisher's messages arrive
+//! in order. A subscriber's PINGRESP therefore follows all messages published up to that point.
 
-use std::time::Duration;
-
-use tokio::time::timeout;
-
-use super::brokers::Broker;
+use super::mosquitto::{LEVELS, compare};
 use super::probe::{Probe, block, text};
 
-/// Runs a scenario with both.
-pub(crate) async fn both(scenario: impl AsyncFn(u16) -> Vec<String>) {
-    let ours = Broker::ours().await;
-    let Some(theirs) = Broker::mosquitto() else { return eprintln!("skipped: mosquitto is not installed") };
-    let within = Duration::from_secs(60);
-    let expected = timeout(within, scenario(theirs.port())).await.expect("mosquitto answers");
-    let found = timeout(within, scenario(ours.port())).await.expect("the gateway answers");
-    assert_eq!(found, expected, "left: the gateway, right: mosquitto");
-}
-
-pub(crate) const LEVELS: [u8; 2] = [4, 5];
-
 #[tokio::test]
-async fn messages_of_each_qos_to_subscriptions_of_each() {
-    both(async |port| {
+async fn all_qos_combinations() {
+    compare(async |port| {
         let mut seen = vec![];
         for level in LEVELS {
             for granted in 0..=2 {
@@ -36,7 +20,7 @@ async fn messages_of_each_qos_to_subscriptions_of_each() {
                 publisher.publish(0b100, "home/light", b"2", &mut seen).await;
                 publisher.send(0x62, &[0, 7]).await;
                 publisher.until_pong(&mut seen).await;
-                // Mosquitto passes a message on when it is released.
+                // Mosquitto forwards a QoS 2 message only after PUBREL.
                 publisher.publish(0b010, "home/light", b"3", &mut seen).await;
                 subscriber.until_pong(&mut seen).await;
             }
@@ -48,7 +32,7 @@ async fn messages_of_each_qos_to_subscriptions_of_each() {
 
 #[tokio::test]
 async fn retained_messages() {
-    both(async |port| {
+    compare(async |port| {
         let mut seen = vec![];
         for level in LEVELS {
             let mut client = Probe::connect(port, level, "publisher", &mut seen).await;
@@ -67,8 +51,8 @@ async fn retained_messages() {
 }
 
 #[tokio::test]
-async fn a_subscription_ends_and_the_others_go_on() {
-    both(async |port| {
+async fn unsubscribe_leaves_other_subscriptions() {
+    compare(async |port| {
         let mut seen = vec![];
         for level in LEVELS {
             let mut subscriber = Probe::connect(port, level, "subscriber", &mut seen).await;
@@ -91,8 +75,8 @@ async fn a_subscription_ends_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn what_has_no_subscriber_and_what_is_reserved() {
-    both(async |port| {
+async fn unmatched_and_reserved_topics() {
+    compare(async |port| {
         let mut seen = vec![];
         for level in LEVELS {
             let mut client = Probe::connect(port, level, "c", &mut seen).await;
@@ -104,7 +88,7 @@ async fn what_has_no_subscriber_and_what_is_reserved() {
             for filter in ["$SYS/nothing", "$share/group/a", "+/+", "/#", "$other/#"] {
                 client.subscribe(filter, 2, 1, &mut seen).await;
             }
-            // Wildcards at the beginning do not match it.
+            // A leading wildcard does not match this topic.
             client.publish(0, "$hidden/x", b"x", &mut seen).await;
         }
         seen
@@ -113,7 +97,7 @@ async fn what_has_no_subscriber_and_what_is_reserved() {
 }
 
 #[tokio::test]
-async fn mistakes_end_the_connection() {
+async fn protocol_errors_close_the_connection() {
     let nothing: &[(u8, &[u8])] = &[
         (0x10, b"\0\x04MQTT\x04\x02\0\x3C\0\x01c"),
         (0x30, b"\0\x03a/#"),
@@ -127,7 +111,7 @@ async fn mistakes_end_the_connection() {
         (0xF0, b""),
         (0x00, b""),
     ];
-    both(async |port| {
+    compare(async |port| {
         let mut seen = vec![];
         for (first, body) in nothing {
             for level in LEVELS {
@@ -135,7 +119,7 @@ async fn mistakes_end_the_connection() {
                 client.send(*first, body).await;
                 let mut ended = vec![];
                 client.until_pong(&mut ended).await;
-                // The reason differs here and there: section 4.13 leaves room for that.
+                // Reason Codes are not compared, because section 4.13 allows them to differ.
                 seen.push(format!("{first:x} {body:?} {level}: {:?}", ended.last()));
             }
         }
@@ -146,7 +130,7 @@ async fn mistakes_end_the_connection() {
 
 #[tokio::test]
 async fn a_session_outlives_its_connection() {
-    both(async |port| {
+    compare(async |port| {
         let mut seen = vec![];
         for level in LEVELS {
             let for_a_while: &[u8] = b"\x11\0\0\0\x3C";
@@ -166,7 +150,7 @@ async fn a_session_outlives_its_connection() {
             sleeper.send(0x40, &[0, 1]).await;
             sleeper.until_pong(&mut seen).await;
             drop(sleeper);
-            // What was not confirmed comes again, marked as a repetition.
+            // The unacknowledged message is resent with the DUP flag.
             let mut sleeper = connect(&mut seen).await;
             sleeper.until_pong(&mut seen).await;
             let mut clean = Probe::connect(port, level, "sleeper", &mut seen).await;
@@ -179,7 +163,7 @@ async fn a_session_outlives_its_connection() {
 
 #[tokio::test]
 async fn a_will_is_published_when_a_client_disappears() {
-    both(async |port| {
+    compare(async |port| {
         let mut seen = vec![];
         for level in LEVELS {
             let mut watcher = Probe::connect(port, level, "watcher", &mut seen).await;

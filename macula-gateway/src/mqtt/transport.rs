@@ -1,47 +1,48 @@
-//! The bytes between a client and its [machine](super::machine).
+//! Buffered I/O between a client's stream and its [state machine](super::machine).
 
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
 
 use bytes::BytesMut;
 use tokio::io::ReadBuf;
+use tokio::time::Instant;
 
 use super::codec::{Fault, Frame, Framer, Outbox};
 use crate::listen::Stream;
 use crate::progress::Progress;
 
-/// Longest packet that is read as a whole: a payload of 1 MiB, with topic and properties.
+/// Maximum packet size before truncation: a 1 MiB payload plus topic and properties.
 pub(super) const PACKET_BYTES_MAX: usize = macula::PAYLOAD_BYTES_MAX + 256 * 1024;
 
-/// How much is read at once, in bytes.
+/// Maximum number of bytes per read.
 const READ_BYTES: usize = 32 * 1024;
 
-/// While more bytes than this wait to be written to a client, none of its packets is handled.
+/// Write backlog at which incoming packets are no longer handled.
 const OUT_BYTES_MAX: usize = 64 * 1024;
 
-/// How much is read meanwhile, so that the pings of a client count while it receives a large message.
+/// Number of bytes read ahead during a write backlog, so that a client's pings still count while it receives
+/// a large message.
 const READ_AHEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// A client's connection. While nothing is under way, it has no buffers.
-pub(super) struct Link {
+/// The byte stream of an MQTT connection. Holds no buffers while idle.
+pub(super) struct Transport {
     stream: Box<dyn Stream>,
     framer: Framer,
     pending: BytesMut,
     pub(super) out: Outbox,
-    /// Something is not written yet, or not flushed.
+    /// Whether output remains to be written or flushed.
     is_writing: bool,
-    /// All packets have been taken that have come as a whole.
+    /// Whether all complete packets have been taken from `pending`.
     is_drained: bool,
-    /// Reading ahead has reached the end of the stream. The packets before it are still to be handled.
+    /// Whether read-ahead has reached the end of the stream. Earlier packets may still be unhandled.
     is_at_end: bool,
     progress: Progress,
 }
 
-impl Link {
+impl Transport {
     pub(super) fn new(stream: Box<dyn Stream>, progress: Progress) -> Self {
         let framer = Framer::default();
         let pending = BytesMut::new();
@@ -49,7 +50,7 @@ impl Link {
         Self { stream, framer, pending, out, is_writing: false, is_drained: true, is_at_end: false, progress }
     }
 
-    /// The next packet that has come as a whole.
+    /// Returns the next complete packet, if there is one.
     pub(super) fn frame(&mut self, bytes_max: usize) -> Result<Option<Frame>, Fault> {
         let frame = self.framer.next(&mut self.pending, bytes_max);
         if self.pending.is_empty() {
@@ -61,10 +62,10 @@ impl Link {
 
     /// Returns when the client last sent a byte.
     pub(super) fn last_read(&self) -> Instant {
-        self.progress.last_read().into_std()
+        self.progress.last_read()
     }
 
-    /// Whether [`Self::turn`] would notice further bytes of the client.
+    /// Returns whether [`Self::turn`] would read from the stream.
     pub(super) fn can_read(&self) -> bool {
         if self.has_room() {
             self.is_drained
@@ -73,13 +74,15 @@ impl Link {
         }
     }
 
-    /// Whether more may be written.
+    /// Returns whether the write backlog is below its limit.
     pub(super) fn has_room(&self) -> bool {
         self.out.len() < OUT_BYTES_MAX
     }
 
-    /// Writes what waits, and reads if `may_read`. Returns once something is read, all is written, or there is room to handle packets
-    /// that were read ahead. Cancel-safe.
+    /// Writes pending output, and reads if `may_read` is set. Cancel-safe.
+    ///
+    /// Returns once bytes were read, all output was written, or there is room to handle packets that were
+    /// read ahead.
     pub(super) async fn turn(&mut self, may_read: bool) -> io::Result<()> {
         poll_fn(|context| {
             self.is_writing |= !self.out.is_empty();
@@ -92,17 +95,17 @@ impl Link {
         .await
     }
 
-    /// Whether the next packet begins with this byte, as far as is known.
+    /// Returns `false` if the next packet is known to start with a byte other than `first`.
     pub(super) fn may_begin_with(&self, first: u8) -> bool {
         self.pending.first().is_none_or(|found| *found == first)
     }
 
-    /// Writes all that waits.
+    /// Writes and flushes all pending output.
     pub(super) async fn flush(&mut self) -> io::Result<()> {
         poll_fn(|context| self.out.poll_write(context, &mut *self.stream)).await
     }
 
-    /// Reads by way of the stack, so that a silent client has no buffer.
+    /// Reads into a stack buffer, so that an idle connection needs no heap buffer.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut room = [MaybeUninit::uninit(); READ_BYTES];
         let mut read = ReadBuf::uninit(&mut room);
@@ -133,27 +136,30 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_is_heard_while_it_receives_slowly() {
+    async fn reads_continue_during_write_backlog() {
         const IDLE: Duration = Duration::from_secs(60);
         let (near, mut client) = duplex(1024);
         let progress = Progress::default();
-        let mut link = Link::new(Box::new(near), progress.clone());
-        while link.out.len() < 2 * OUT_BYTES_MAX {
-            link.out.refuse(Version::V5, Reason::ServerBusy, "any packet will do");
+        let mut transport = Transport::new(Box::new(near), progress.clone());
+        while transport.out.len() < 2 * OUT_BYTES_MAX {
+            transport.out.refuse(Version::V5, Reason::ServerBusy, "any packet will do");
         }
         progress.backdate(IDLE);
-        assert!(link.turn(true).now_or_never().is_none());
-        assert!(link.can_read() && link.last_read().elapsed() >= IDLE, "silence is noticed");
+        assert!(transport.turn(true).now_or_never().is_none());
+        assert!(transport.can_read() && transport.last_read().elapsed() >= IDLE, "silence is noticed");
 
         client.write_all(b"\xc0\0").await.unwrap();
         client.shutdown().await.unwrap();
-        assert!(matches!(link.turn(true).now_or_never(), Some(Ok(()))));
-        assert!(!link.has_room() && link.last_read().elapsed() < IDLE);
+        assert!(matches!(transport.turn(true).now_or_never(), Some(Ok(()))));
+        assert!(!transport.has_room() && transport.last_read().elapsed() < IDLE);
 
         tokio::spawn(async move { copy(&mut client, &mut sink()).await });
-        while !link.has_room() {
-            link.turn(true).await.unwrap();
+        while !transport.has_room() {
+            transport.turn(true).await.unwrap();
         }
-        assert!(matches!(link.frame(2), Ok(Some(_))), "the ping is handled before the end of the stream");
+        assert!(
+            matches!(transport.frame(2), Ok(Some(_))),
+            "the ping is handled before the end of the stream"
+        );
     }
 }

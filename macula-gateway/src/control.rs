@@ -1,4 +1,4 @@
-//! What operators of the node see of the gateway, and do to it.
+//! The interface through which the node inspects and administers its gateway.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -15,19 +15,21 @@ use crate::listen::Ports;
 use crate::quota::REFUSAL_REPORTED_FOR;
 use crate::users::{UsersError, UsersFile};
 
-/// The gateway, as its node knows it. The node has this, and the gateway has the node, so this keeps nothing.
-pub(crate) struct Front {
+/// The gateway's implementation of [`Doors`].
+///
+/// The node owns this value and the gateway owns the node, so it holds weak references to avoid a cycle.
+pub(crate) struct GatewayControl {
     hub: Weak<Hub>,
     ports: Weak<Ports>,
     runtime: Handle,
-    /// Cancelled once all clients have gone, and what they leave behind is kept.
+    /// Cancelled once all clients have disconnected and their sessions are persisted.
     over: CancellationToken,
 }
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-impl Front {
-    /// Call it on the gateway's runtime.
+impl GatewayControl {
+    /// Must be called on the gateway's runtime.
     pub(crate) fn new(hub: &Arc<Hub>, ports: &Arc<Ports>, over: &CancellationToken) -> Arc<Self> {
         let hub = Arc::downgrade(hub);
         let ports = Arc::downgrade(ports);
@@ -36,12 +38,12 @@ impl Front {
     }
 
     fn users_file(hub: &Hub) -> Result<UsersFile, UserError> {
-        let why = "this node has no data directory: the key `gateway.users_file` says where the users are";
+        let why = "this node has no data directory: set `gateway.users_file` to the path of the users file";
         hub.users.file().ok_or_else(|| UserError::Unavailable(why.into()))
     }
 }
 
-impl Doors for Front {
+impl Doors for GatewayControl {
     fn open(&self) -> Vec<OpenDoor> {
         self.ports.upgrade().map(|ports| ports.open()).unwrap_or_default()
     }
@@ -69,8 +71,8 @@ impl Doors for Front {
         if ports.open().is_empty() {
             return ports.troubles().into_iter().chain(of_links).collect();
         }
-        let mend = "correct the file; it is read again when it changes";
-        let of_users = hub.users.troubles().map(|trouble| (trouble, mend.to_owned()));
+        let fix = "correct the file; it is reloaded when it changes";
+        let of_users = hub.users.troubles().map(|trouble| (trouble, fix.to_owned()));
         let of_limits =
             hub.quotas.warnings().chain(hub.users.guessing_warning()).chain(socket_warning(&ports));
         ports.troubles().into_iter().chain(of_users).chain(of_links).chain(of_limits).collect()
@@ -93,8 +95,8 @@ impl Doors for Front {
     fn follow(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
             let Some(ports) = self.ports.upgrade() else { return Ok(()) };
-            // Sockets belong to the runtime that opens them.
-            let followed = self.runtime.spawn(async move { ports.follow().await }).await;
+            // Sockets are tied to the runtime that opens them, so bind on the gateway's runtime.
+            let followed = self.runtime.spawn(async move { ports.refresh().await }).await;
             followed.unwrap_or(Ok(()))
         })
     }
@@ -108,12 +110,12 @@ impl Doors for Front {
 
     fn users(&self) -> Result<Vec<String>, UserError> {
         let Some(hub) = self.hub.upgrade() else { return Ok(Vec::new()) };
-        // `macula_ctl user --file` relies on this to put its change into force at once.
-        hub.follow();
+        // `macula_ctl user --file` relies on this reload to apply its change immediately.
+        hub.refresh();
         if let Some((cause, _)) = hub.users.failure() {
             return Err(UserError::Unavailable(cause));
         }
-        Self::users_file(&hub)?.names().map_err(told)
+        Self::users_file(&hub)?.names().map_err(user_error)
     }
 
     fn set_user(&self, name: &str, password: Option<&str>) -> Result<bool, UserError> {
@@ -124,8 +126,8 @@ impl Doors for Front {
             Some(password) => file.set(name, password).map(|is_new| !is_new),
             None => file.remove(name),
         };
-        let was_there = was_there.map_err(told)?;
-        hub.follow();
+        let was_there = was_there.map_err(user_error)?;
+        hub.refresh();
         Ok(was_there)
     }
 
@@ -139,7 +141,7 @@ impl Doors for Front {
     }
 }
 
-/// The guard of [`Doors::defer_revocations`].
+/// Guard returned by [`Doors::defer_revocations`].
 struct Deferral {
     hub: Weak<Hub>,
     runtime: Handle,
@@ -162,7 +164,7 @@ fn socket_warning(ports: &Ports) -> Option<(String, String)> {
     Some((message, "find the client that opens them, or raise `gateway.clients_max`".into()))
 }
 
-/// Those that are connected, each with what waits for it, and those that are away and have something kept.
+/// Lists connected clients with their queue statistics, followed by the sessions of disconnected clients.
 fn clients(hub: &Hub) -> Vec<ClientInfo> {
     let now = SystemClock::default().unix().0;
     let sessions = hub
@@ -175,8 +177,10 @@ fn clients(hub: &Hub) -> Vec<ClientInfo> {
     for client in &mut all {
         if let Some(session) = sessions.remove(&(client.user.as_str().into(), client.client.as_str().into()))
         {
-            (client.queued, client.queued_bytes) = (session.queued, session.queued_bytes);
-            (client.dropped, client.subscriptions) = (session.dropped, session.subscriptions);
+            client.queued = session.queued;
+            client.queued_bytes = session.queued_bytes;
+            client.dropped = session.dropped;
+            client.subscriptions = session.subscriptions;
         }
     }
     let away = sessions.into_values().filter(|session| !session.is_attached).map(|session| ClientInfo {
@@ -193,7 +197,7 @@ fn clients(hub: &Hub) -> Vec<ClientInfo> {
     all
 }
 
-fn told(error: UsersError) -> UserError {
+fn user_error(error: UsersError) -> UserError {
     match error {
         UsersError::Name(_) | UsersError::Password => UserError::Invalid(error.to_string()),
         _ => UserError::Unavailable(error.to_string()),

@@ -1,4 +1,4 @@
-//! Who may use the gateway from a browser, and who may at all.
+//! Access control by origin, host name, password and policy.
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use macula::authorization::Policy;
@@ -7,13 +7,13 @@ use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
-use super::site::Site;
+use crate::support::Gateway;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_of_others_may_ask_if_the_configuration_names_them() {
-    let site = Site::start(&[("gateway.origins", "https://house.example")]).await;
-    let publish = async |headers: &[&str]| site.ask("POST /v1/topics/home.light", headers, b"on").await;
-    let own = format!("origin: http://{}", site.addr);
+async fn only_configured_origins_are_allowed() {
+    let gateway = Gateway::http(&[("gateway.origins", "https://house.example")]).await;
+    let publish = async |headers: &[&str]| gateway.ask("POST /v1/topics/home.light", headers, b"on").await;
+    let own = format!("origin: http://{}", gateway.addr);
     assert_eq!(publish(&[&own]).await.status, 200);
     let named = publish(&["origin: https://house.example"]).await;
     assert_eq!(
@@ -30,16 +30,16 @@ async fn pages_of_others_may_ask_if_the_configuration_names_them() {
         "access-control-request-method: DELETE",
         "access-control-request-headers: authorization",
     ];
-    let asked = site.ask("OPTIONS /v1/topics/home.light", &first, b"").await;
+    let asked = gateway.ask("OPTIONS /v1/topics/home.light", &first, b"").await;
     assert_eq!((asked.status, asked.header("access-control-allow-headers")), (204, Some("authorization")));
     assert!(asked.header("access-control-allow-methods").unwrap().contains("delete"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_an_origin_closes_the_sockets_of_its_pages_only() {
-    let site = Site::start(&[("gateway.origins", "*")]).await;
+    let gateway = Gateway::http(&[("gateway.origins", "*")]).await;
     let open = async |origin: &str| {
-        let mut request = format!("ws://{}/v1/socket", site.addr).into_client_request().unwrap();
+        let mut request = format!("ws://{}/v1/socket", gateway.addr).into_client_request().unwrap();
         request.headers_mut().insert("origin", origin.parse().unwrap());
         let (mut socket, _) = connect_async(request).await.unwrap();
         socket.send(Message::text(r#"{"id":1,"do":"hello"}"#)).await.unwrap();
@@ -47,9 +47,8 @@ async fn removing_an_origin_closes_the_sockets_of_its_pages_only() {
         socket
     };
     let mut removed = open("https://old.example").await;
-    let staying = [open("https://new.example").await, open(&format!("http://{}", site.addr)).await];
-    site.node.set_config("gateway.origins", "https://new.example").unwrap();
-    site.node.doors().unwrap().follow().await.unwrap();
+    let staying = [open("https://new.example").await, open(&format!("http://{}", gateway.addr)).await];
+    gateway.set("gateway.origins", "https://new.example").await;
 
     let closed = removed.next().await;
     let Some(Ok(Message::Close(Some(frame)))) = closed else { panic!("{closed:?}") };
@@ -61,49 +60,49 @@ async fn removing_an_origin_closes_the_sockets_of_its_pages_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_policy_says_what_a_client_may_do() {
-    let site = Site::start(&[]).await;
-    let node = site.node.node_id();
+async fn policy_applies_to_http_requests() {
+    let gateway = Gateway::http(&[]).await;
+    let node = gateway.node.node_id();
     let policy = format!("[user.anonymous]\npublish = [\"home.#\"]\n[node.{node}]\npublish = [\"#\"]\n");
-    site.node.set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
-    assert_eq!(site.ask("POST /v1/topics/home.light", &[], b"on").await.status, 200);
-    let refused = site.ask("POST /v1/topics/work.light", &[], b"on").await;
+    gateway.node.set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
+    assert_eq!(gateway.ask("POST /v1/topics/home.light", &[], b"on").await.status, 200);
+    let refused = gateway.ask("POST /v1/topics/work.light", &[], b"on").await;
     assert_eq!((refused.status, refused.json()["error"]["code"].clone()), (403, json!("forbidden")));
-    assert_eq!(site.ask("POST /v1/procedures/math.add", &[], b"").await.status, 403);
+    assert_eq!(gateway.ask("POST /v1/procedures/math.add", &[], b"").await.status, 403);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_needs_a_password_is_told_how_to_give_it() {
-    let site = Site::start(&[("gateway.anonymous", "never")]).await;
-    let refused = site.ask("GET /v1/topics/home.light", &[], b"").await;
+async fn missing_credentials_get_basic_auth_challenge() {
+    let gateway = Gateway::http(&[("gateway.anonymous", "never")]).await;
+    let refused = gateway.ask("GET /v1/topics/home.light", &[], b"").await;
     assert_eq!(refused.status, 401);
     assert!(refused.header("www-authenticate").unwrap().starts_with("basic "));
-    let wrong = site.ask("GET /v1/topics/home.light", &["authorization: Basic YW5uYTp4"], b"").await;
+    let wrong = gateway.ask("GET /v1/topics/home.light", &["authorization: Basic YW5uYTp4"], b"").await;
     assert_eq!((wrong.status, wrong.json()["error"]["code"].clone()), (401, json!("forbidden")));
-    assert_eq!(site.ask("GET /openapi.json", &[], b"").await.status, 200);
+    assert_eq!(gateway.ask("GET /openapi.json", &[], b"").await.status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_under_another_host_name_gets_in_nowhere() {
+async fn unknown_host_is_rejected_for_anonymous_and_browser_clients() {
     let data = tempfile::tempdir().unwrap();
     let users = data.path().join("users");
     std::fs::write(&users, "").unwrap();
-    let site =
-        Site::start(&[("gateway.mqtt_ws", "0"), ("gateway.users_file", users.to_str().unwrap())]).await;
+    let gateway =
+        Gateway::http(&[("gateway.mqtt_ws", "0"), ("gateway.users_file", users.to_str().unwrap())]).await;
     let host = "host: page.test";
     let origin = "origin: http://page.test";
-    let publish = async |headers: &[&str]| site.ask("POST /v1/topics/light", headers, b"on").await.status;
-    // `:` and `x:y`
+    let publish = async |headers: &[&str]| gateway.ask("POST /v1/topics/light", headers, b"on").await.status;
+    // The credentials `:` and `x:y` in base64.
     for user in ["authorization: Basic Og==", "authorization: Basic eDp5"] {
         assert!(matches!(publish(&[host, user]).await, 401 | 403), "{user}");
     }
 
-    let mqtt_ws = site.node.doors().unwrap().open()[1].addr;
+    let mqtt_ws = gateway.node.doors().unwrap().open()[1].addr;
     let hello = Message::text(r#"{"id":1,"do":"hello","user":""}"#);
     let connect = Message::binary(&b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01a"[..]);
     for (url, first, refusal) in [
-        (format!("ws://{}/v1/socket", site.addr), hello, &b"forbidden"[..]),
-        (format!("ws://{}/mqtt", site.addr), connect.clone(), &b"\x20\x02\0\x05"[..]),
+        (format!("ws://{}/v1/socket", gateway.addr), hello, &b"forbidden"[..]),
+        (format!("ws://{}/mqtt", gateway.addr), connect.clone(), &b"\x20\x02\0\x05"[..]),
         (format!("ws://{mqtt_ws}/"), connect, &b"\x20\x02\0\x05"[..]),
     ] {
         let mut request = url.as_str().into_client_request().unwrap();
@@ -116,10 +115,10 @@ async fn a_page_under_another_host_name_gets_in_nowhere() {
         assert!(connect_async(request).await.is_err(), "{url}");
     }
 
-    site.node.doors().unwrap().set_user("anna", Some("x")).unwrap();
+    gateway.node.doors().unwrap().set_user("anna", Some("x")).unwrap();
     let anna = "authorization: Basic YW5uYTp4";
     assert_eq!(publish(&[host, anna]).await, 200, "a program may use any name");
     assert_eq!(publish(&[host, origin, anna]).await, 403);
-    site.node.set_config("admin.http_names", "Page.Test.").unwrap();
+    gateway.node.set_config("admin.http_names", "Page.Test.").unwrap();
     assert_eq!(publish(&[host, origin]).await, 200);
 }

@@ -1,4 +1,4 @@
-//! The ports that there can be, and what is served there.
+//! The kinds of listener and the protocol that each one serves.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use super::Connection;
 use crate::hub::Hub;
 use crate::{http, mqtt};
 
-/// A port of the gateway.
+/// A listener that the gateway can open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Door {
+pub(crate) enum ListenerKind {
     Http,
     HttpTls,
     Mqtt,
@@ -21,11 +21,11 @@ pub(crate) enum Door {
     MqttWebSocket,
 }
 
-impl Door {
+impl ListenerKind {
     pub(super) const ALL: [Self; 5] =
         [Self::Http, Self::HttpTls, Self::Mqtt, Self::MqttTls, Self::MqttWebSocket];
 
-    /// The key that opens it.
+    /// Returns the configuration key that enables the listener.
     pub(crate) const fn key(self) -> &'static str {
         match self {
             Self::Http => "gateway.http",
@@ -36,7 +36,7 @@ impl Door {
         }
     }
 
-    /// Where the configuration wants it.
+    /// Returns the configured address, if any.
     pub(super) const fn wanted(self, config: &GatewaySection) -> Option<SocketAddr> {
         match self {
             Self::Http => config.http,
@@ -47,7 +47,7 @@ impl Door {
         }
     }
 
-    /// Who may do without TLS. With TLS, everybody gets in everywhere.
+    /// Returns which clients may connect without TLS. Every listener accepts TLS.
     pub(super) const fn plain(self) -> Plain {
         match self {
             Self::Http | Self::Mqtt | Self::MqttWebSocket => Plain::Everybody,
@@ -59,7 +59,8 @@ impl Door {
         matches!(self, Self::Http | Self::HttpTls | Self::MqttWebSocket)
     }
 
-    /// Serves a client until it goes. Boxed, so that one of MQTT that is idle takes no room for HTTP.
+    /// Serves a connection until it closes. The futures are boxed so that an idle MQTT connection does not
+    /// pay for the larger HTTP state.
     pub(super) fn serve(self, hub: Arc<Hub>, connection: Connection) -> BoxFuture<'static, ()> {
         match self {
             Self::Http | Self::HttpTls => Box::pin(http::serve(hub, connection)),

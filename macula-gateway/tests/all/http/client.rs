@@ -1,51 +1,25 @@
-//! Nodes whose gateways speak HTTP, and a plain client.
+//! A minimal HTTP/1.1 client.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use macula::Node;
-use macula_gateway::WithGateway as _;
+use macula_testkit::in_time;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
-/// How long anything may take before it counts as hung.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+use crate::support::Gateway;
 
-/// A node with a gateway.
-pub(super) struct Site {
-    pub(super) node: Node,
-    pub(super) addr: SocketAddr,
-}
-
-impl Site {
-    pub(super) async fn start(settings: &[(&str, &str)]) -> Self {
-        let builder = Node::builder().listen("127.0.0.1:0").set("gateway.http", "0");
-        let builder = settings.iter().fold(builder, |builder, (key, value)| builder.set(key, *value));
-        let node = builder.gateway().start().await.unwrap();
-        let addr = node.doors().unwrap().open()[0].addr;
-        Self { node, addr }
-    }
-
-    /// Two of one mesh.
-    pub(super) async fn two() -> [Self; 2] {
-        let a = Self::start(&[]).await;
-        let b = Self::start(&[]).await;
-        b.node.join(&a.node.listen_addrs()[0].to_string()).await.unwrap();
-        [a, b]
-    }
-
-    /// Sends a request, `GET /path`, and reads the answer to its end.
+impl Gateway {
+    /// Sends a request, where `line` is like `GET /path`, and reads the whole response.
     pub(super) async fn ask(&self, line: &str, headers: &[&str], body: &[u8]) -> Reply {
-        timeout(PATIENCE, ask(self.addr, line, headers, body)).await.expect("it is answered")
+        in_time("a response", ask(self.addr, line, headers, body)).await
     }
 }
 
-/// What came back.
+/// An HTTP response.
 pub(super) struct Reply {
     pub(super) status: u16,
-    /// In small letters.
+    /// Status line and headers, in lower case.
     pub(super) head: String,
     pub(super) body: Vec<u8>,
 }
@@ -61,7 +35,7 @@ impl Reply {
     }
 }
 
-/// Begins a request whose answer may have no end.
+/// Sends a request and returns the connection, for responses that may never end.
 pub(super) async fn begin(addr: SocketAddr, line: &str, headers: &[&str], body: &[u8]) -> TcpStream {
     let mut stream = TcpStream::connect(addr).await.unwrap();
     let host = if headers.iter().any(|header| header.starts_with("host:")) {
@@ -72,7 +46,7 @@ pub(super) async fn begin(addr: SocketAddr, line: &str, headers: &[&str], body: 
     let extra: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let head = format!("{line} HTTP/1.1\r\n{host}{extra}content-length: {}\r\n\r\n", body.len());
     stream.write_all(head.as_bytes()).await.unwrap();
-    // Who is refused at once may be gone before the body.
+    // The gateway may reject the request and close before reading the body.
     let _ = stream.write_all(body).await;
     stream
 }
@@ -82,21 +56,24 @@ async fn ask(addr: SocketAddr, line: &str, headers: &[&str], body: &[u8]) -> Rep
     let mut stream = begin(addr, line, &headers, body).await;
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
-    let end = answer.windows(4).position(|four| four == b"\r\n\r\n").expect("there is a head");
+    let end =
+        answer.windows(4).position(|four| four == b"\r\n\r\n").expect("the response has a header section");
     let head = String::from_utf8(answer[..end].to_vec()).unwrap().to_lowercase();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
     Reply { status, head, body: answer.split_off(end + 4) }
 }
 
-/// Reads until a text has come, and not further: what follows is for the next one who reads.
+/// Reads up to and including `text`, leaving later bytes in the stream.
 pub(super) async fn read_until(stream: &mut TcpStream, text: &str) -> String {
     let mut read = Vec::new();
     let reading = async {
         while !read.ends_with(text.as_bytes()) {
             let next = stream.read_u8().await;
-            read.push(next.unwrap_or_else(|_| panic!("it ended: {}", String::from_utf8_lossy(&read))));
+            read.push(
+                next.unwrap_or_else(|_| panic!("the stream ended early: {}", String::from_utf8_lossy(&read))),
+            );
         }
     };
-    timeout(PATIENCE, reading).await.unwrap_or_else(|_| panic!("no {text}"));
+    in_time(text, reading).await;
     String::from_utf8(read).unwrap()
 }

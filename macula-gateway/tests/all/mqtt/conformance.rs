@@ -1,18 +1,19 @@
-//! Statements of the specification that are easily missed.
+//! Requirements of the MQTT specification that are easy to miss.
 
 use std::time::Duration;
 
+use macula_testkit::in_time;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::beside_mosquitto::{LEVELS, both};
-use super::brokers::Broker;
+use super::mosquitto::{LEVELS, compare};
 use super::probe::{Probe, text};
+use crate::support::Gateway;
 
 #[tokio::test]
-async fn wildcards_at_the_beginning_match_no_topic_with_a_dollar() {
-    both(async |port| {
+async fn leading_wildcards_skip_dollar_topics_needs_mosquitto() {
+    compare(async |port| {
         let mut seen = vec![];
         let mut publisher = Probe::connect(port, 4, "publisher", &mut seen).await;
         publisher.publish(0b011, "$hidden", b"kept", &mut seen).await;
@@ -31,8 +32,8 @@ async fn wildcards_at_the_beginning_match_no_topic_with_a_dollar() {
 }
 
 #[tokio::test]
-async fn a_will_cannot_say_what_the_server_says() {
-    both(async |port| {
+async fn will_cannot_publish_to_sys_topics_needs_mosquitto() {
+    compare(async |port| {
         let mut seen = vec![];
         for level in LEVELS {
             let mut watcher = Probe::connect(port, level, "watcher", &mut seen).await;
@@ -51,8 +52,8 @@ async fn a_will_cannot_say_what_the_server_says() {
 }
 
 #[tokio::test]
-async fn no_packet_is_longer_than_the_client_takes() {
-    both(async |port| {
+async fn maximum_packet_size_is_respected_needs_mosquitto() {
+    compare(async |port| {
         let mut seen = vec![];
         for bytes_max in [2, 20] {
             Probe::open(port, 5, 0b10, &[0x27, 0, 0, 0, bytes_max], &text("tiny"), &mut seen).await;
@@ -63,47 +64,48 @@ async fn no_packet_is_longer_than_the_client_takes() {
 }
 
 #[tokio::test]
-async fn the_time_of_a_will_begins_when_it_is_published() {
-    let broker = Broker::ours().await;
+async fn will_expiry_starts_at_publication() {
+    let gateway = Gateway::mqtt().await;
     let mut seen = vec![];
-    let mut watcher = Probe::connect(broker.port(), 5, "watcher", &mut seen).await;
+    let mut watcher = Probe::connect(gateway.port(), 5, "watcher", &mut seen).await;
     watcher.subscribe("gone", 1, 1, &mut seen).await;
-    // It is of use for 2 s, and is published 4 s after the client has gone.
+    // The will has a Message Expiry Interval of 2 s and a Will Delay Interval of 4 s.
     let will = [&[10, 0x18, 0, 0, 0, 4, 0x02, 0, 0, 0, 2][..], &text("gone"), &text("bye")].concat();
     let payload = [text("mortal"), will].concat();
-    drop(Probe::open(broker.port(), 5, 0b1110, b"\x11\0\0\0\x3C", &payload, &mut seen).await);
-    let will = timeout(Duration::from_secs(30), watcher.packet()).await.expect("it is published").unwrap();
+    drop(Probe::open(gateway.port(), 5, 0b1110, b"\x11\0\0\0\x3C", &payload, &mut seen).await);
+    let will = in_time("a packet", watcher.packet()).await.unwrap();
     assert!(will.ends_with("bye"), "{will}");
 }
 
 #[tokio::test]
-async fn who_does_not_begin_with_connect_has_to_go_at_once() {
-    let broker = Broker::ours().await;
-    let mut stranger = TcpStream::connect(("127.0.0.1", broker.port())).await.unwrap();
-    // As a packet, this is not over yet.
+async fn connection_without_connect_is_closed_immediately() {
+    let gateway = Gateway::mqtt().await;
+    let mut stranger = TcpStream::connect(("127.0.0.1", gateway.port())).await.unwrap();
+    // Parsed as MQTT, these bytes are an incomplete packet.
     stranger.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
-    let ended =
-        timeout(Duration::from_secs(10), stranger.read_u8()).await.expect("it does not wait for the rest");
+    let ended = timeout(Duration::from_secs(10), stranger.read_u8())
+        .await
+        .expect("the gateway closes without waiting for more bytes");
     assert!(ended.is_err(), "{ended:?}");
 }
 
 #[tokio::test]
-async fn another_client_of_a_shared_subscription_gets_what_one_has_not_confirmed() {
-    let broker = Broker::ours().await;
+async fn unacknowledged_shared_message_is_redelivered() {
+    let gateway = Gateway::mqtt().await;
     for level in LEVELS {
         let mut seen = vec![];
-        let mut first = Probe::connect(broker.port(), level, "first", &mut seen).await;
+        let mut first = Probe::connect(gateway.port(), level, "first", &mut seen).await;
         first.subscribe("$share/workers/jobs", 1, 1, &mut seen).await;
-        let mut publisher = Probe::connect(broker.port(), level, "publisher", &mut seen).await;
+        let mut publisher = Probe::connect(gateway.port(), level, "publisher", &mut seen).await;
         publisher.publish(0b010, "jobs", b"work", &mut seen).await;
         let job = first.packet().await.unwrap();
         assert!(job.ends_with("work"), "{job}");
-        let mut second = Probe::connect(broker.port(), level, "second", &mut seen).await;
+        let mut second = Probe::connect(gateway.port(), level, "second", &mut seen).await;
         second.subscribe("$share/workers/jobs", 1, 1, &mut seen).await;
         drop(first);
-        let job = timeout(Duration::from_secs(30), second.packet()).await.expect("it gets the job").unwrap();
+        let job = in_time("a packet", second.packet()).await.unwrap();
         assert!(job.ends_with("work"), "{job}");
-        // Whoever leaves after that takes nothing along.
+        // Acknowledge the job so that it is not redelivered in the next round.
         second.send(0x40, &[0, 1]).await;
         second.until_pong(&mut seen).await;
     }
@@ -111,11 +113,11 @@ async fn another_client_of_a_shared_subscription_gets_what_one_has_not_confirmed
 
 #[tokio::test]
 async fn a_long_packet_may_take_longer_than_the_keep_alive() {
-    let broker = Broker::ours().await;
-    let mut client = TcpStream::connect(("127.0.0.1", broker.port())).await.unwrap();
+    let gateway = Gateway::mqtt().await;
+    let mut client = TcpStream::connect(("127.0.0.1", gateway.port())).await.unwrap();
     client.write_all(b"\x10\x0D\0\x04MQTT\x04\x02\0\x01\0\x01s").await.unwrap();
     client.read_exact(&mut [0; 4]).await.unwrap();
-    // A client that says nothing for 1.5 s has to go. This message takes 3 s.
+    // The Keep Alive expires after 1.5 s of silence, and this message takes 3 s to send.
     client.write_all(b"\x30\x09\0\x01a").await.unwrap();
     for _ in 0..6 {
         let ended = timeout(Duration::from_millis(500), client.read_u8()).await;
