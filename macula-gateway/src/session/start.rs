@@ -108,6 +108,6 @@ fn brings(message: &Message, value: &Message) -> bool {
 impl Said {
     fn says(&self, message: &Message) -> bool {
         let at = self.values.binary_search_by(|value| value.topic.cmp(&message.topic));
-        at.is_ok_and(|at| message.is_said_by(&self.values[at]) && !self.left_out.contains(&at))
+        at.is_ok_and(|at| message.is_covered_by(&self.values[at]) && !self.left_out.contains(&at))
     }
 }
