@@ -1,4 +1,5 @@
-//! What a handler answers with: a document, or lines as they come. Its type says what is in it, for the API's description as well.
+//! Response types for handlers: a single JSON document, or a stream of them. Each type also describes itself
+//! in the OpenAPI document.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
@@ -20,22 +21,23 @@ use tokio_util::sync::CancellationToken;
 use crate::failure::Failure;
 use crate::openapi::Operation;
 
-/// Maximum number of lines that wait for a client. A subscription has its own, larger queue, whose losses are counted and reported.
+/// Maximum number of lines buffered for a client. A subscription has its own, larger queue, whose losses are
+/// counted and reported.
 pub const LINES_MAX: usize = 64;
 
-/// What a handler returns, if it does not fail.
+/// The successful result of a handler.
 pub trait Answer: Send + 'static {
-    /// What is sent.
+    /// Converts the value into an HTTP response.
     fn respond(self) -> Response;
 
-    /// Says what that is.
+    /// Adds the response's schema to the OpenAPI operation.
     fn describe(operation: &mut Operation<'_>);
 }
 
-/// One JSON document.
+/// The result of a handler that returns one JSON document.
 pub type Document<T> = Result<Json<T>, Failure>;
 
-/// JSON documents, one a line, until the client goes away or nothing follows.
+/// The result of a handler that streams newline-delimited JSON.
 pub type Stream<T> = Result<Lines<T>, Failure>;
 
 impl<T: Serialize + JsonSchema + Send + 'static> Answer for Json<T> {
@@ -48,7 +50,7 @@ impl<T: Serialize + JsonSchema + Send + 'static> Answer for Json<T> {
     }
 }
 
-/// Anything else, such as a file: its content is not described.
+/// A raw response, such as a file. Its content is not described in the OpenAPI document.
 impl Answer for Response {
     fn respond(self) -> Response {
         self
@@ -57,7 +59,7 @@ impl Answer for Response {
     fn describe(_: &mut Operation<'_>) {}
 }
 
-/// See [`Stream`].
+/// A streaming response with one JSON document of type `T` per line.
 pub struct Lines<T> {
     response: Response,
     of: PhantomData<fn(T)>,
@@ -73,16 +75,17 @@ impl<T: JsonSchema + 'static> Answer for Lines<T> {
     }
 }
 
-/// The same documents as server-sent events, which browsers read: whoever writes them puts `data: ` before each, and an empty line behind.
+/// A stream of server-sent events whose data has type `T`.
+///
+/// The writer does the framing: `data: ` before each document and an empty line after it.
 pub struct Events<T>(pub Lines<T>);
 
-/// The media type of server-sent events.
 const EVENTS: &str = "text/event-stream";
 
 impl<T: JsonSchema + 'static> Answer for Events<T> {
     fn respond(self) -> Response {
         let mut response = self.0.respond();
-        // Proxies must pass events on as they come. nginx does when it sees this.
+        // Stops nginx from buffering the events.
         let unbuffered = HeaderName::from_static("x-accel-buffering");
         for (name, value) in [(CONTENT_TYPE, EVENTS), (CACHE_CONTROL, "no-store"), (unbuffered, "no")] {
             response.headers_mut().insert(name, HeaderValue::from_static(value));
@@ -95,17 +98,17 @@ impl<T: JsonSchema + 'static> Answer for Events<T> {
     }
 }
 
-/// Answers with a document.
+/// Returns `document` as a JSON response.
 pub fn json<T>(document: T) -> Document<T> {
     Ok(Json(document))
 }
 
-/// Answers that it is done, with `null`.
+/// Returns a successful response with the body `null`.
 pub fn done() -> Document<()> {
     json(())
 }
 
-/// Where the lines of an answer go. It closes when the client goes away.
+/// The sending half of a streaming response. The channel closes when the client disconnects.
 pub struct LineSender<T> {
     lines: mpsc::Sender<Bytes>,
     of: PhantomData<fn(T)>,
@@ -125,7 +128,7 @@ impl<T> Deref for LineSender<T> {
     }
 }
 
-/// An answer that is written line by line, of which at most `waiting_max` wait for the client.
+/// Creates a streaming response that buffers at most `waiting_max` lines.
 pub fn lines<T>(waiting_max: usize) -> (LineSender<T>, Lines<T>) {
     let (sender, response) = raw_lines(waiting_max);
     (LineSender { lines: sender, of: PhantomData }, Lines { response, of: PhantomData })
@@ -137,8 +140,10 @@ fn raw_lines(waiting_max: usize) -> (mpsc::Sender<Bytes>, Response) {
     (sender, ([(CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
-/// Answers with the lines that `write` sends. It is dropped when the client goes away, or at `end`: a client that does not read must not hold
-/// up the end of the node.
+/// Spawns `write` and streams the lines that it sends.
+///
+/// The task is dropped when the client disconnects or `end` is cancelled, so a client that stops reading
+/// cannot delay shutdown.
 pub fn stream<T, W>(
     end: CancellationToken,
     waiting_max: usize,
@@ -160,14 +165,21 @@ where
     response
 }
 
-/// Writes a document on a line of its own; `None` when the client is gone.
+/// Sends `document` as one line. Returns `None` if the client has disconnected.
 pub async fn send<T: Serialize>(lines: &LineSender<T>, document: &T) -> Option<()> {
     lines.send(line(document).into()).await.ok()
 }
 
-/// A document on a line of its own.
+/// Sends a comment on an idle stream of server-sent events, so that both sides detect a broken connection.
+///
+/// Returns `None` if the client has disconnected.
+pub async fn send_keep_alive<T>(events: &LineSender<T>) -> Option<()> {
+    events.send(": still there\n\n".into()).await.ok()
+}
+
+/// Serializes `document` as JSON, followed by a newline.
 pub fn line(document: &impl Serialize) -> Vec<u8> {
-    let mut line = serde_json::to_vec(document).expect("our documents have string keys only");
+    let mut line = serde_json::to_vec(document).expect("all map keys are strings");
     line.push(b'\n');
     line
 }

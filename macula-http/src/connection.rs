@@ -1,9 +1,10 @@
-//! Serves HTTP/1 on one connection, and notices when the client has gone.
+//! Serves HTTP/1 on one connection and detects client disconnects.
 //!
-//! A complete request is carried out even if the client has closed the connection, and a client that closed only its
-//! sending side (`nc -N`, socat) gets the response. Calls and streams must still end when their client has gone. TCP
-//! shows both as end of file, and only a write tells them apart. So after end of file the connection is probed with
-//! bytes that do not change the response: padding within a stream, or the first bytes of a status line that is to come.
+//! A complete request is carried out even if the client has closed the connection, and a client that closed
+//! only its sending side (`nc -N`, socat) gets the response. Calls and streams must still end when their
+//! client has gone. TCP shows both as end of file, and only a write tells them apart. So after end of file
+//! the connection is probed with bytes that do not change the response: padding within a stream, or the first
+//! bytes of a status line that is to come.
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
@@ -29,30 +30,33 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
 use crate::failure::Failure;
-use crate::port::{LAST_WORDS, Stream};
+use crate::port::{SHUTDOWN_GRACE, Stream};
 
-/// An end of file that arrives this soon after a call began was most likely sent with the request.
-const WITH_REQUEST: Duration = Duration::from_millis(250);
+/// An EOF that arrives within this time after the start of a call was most likely sent with the request.
+const EARLY_EOF_WINDOW: Duration = Duration::from_millis(250);
 
-/// How long such a call runs before its client is probed. It exceeds the default call timeout, because simple clients
-/// expect the status line in one piece.
+/// Delay before probing a client that half-closed along with its request. It exceeds the default call
+/// timeout, because simple clients expect the status line in one piece.
 const CALL_GRACE: Duration = Duration::from_secs(6);
 
 /// Bounds of the interval between probes, which doubles each time.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
-/// Number of probes after end of file before a stream continues, so that no message is spent on a closed connection.
+/// Number of probes sent after EOF before a stream resumes, so that no message is written to a closed
+/// connection.
 const PROBES_BEFORE_DATA: usize = 3;
 
-/// The bytes that every response begins with.
+/// Common prefix of all HTTP/1 responses.
 const STATUS_LINE_START: &[u8] = b"HTTP/1.";
 
 /// Maximum number of bytes that are read ahead while looking for the end of file.
 const READ_AHEAD_BYTES_MAX: usize = 4_096;
 
-/// Answers requests on a connection that is not from a [`Port`](crate::Port), such as a Unix socket's, until the client
-/// goes away or `stop` is cancelled. Each request has `extension` among its extensions.
+/// Serves HTTP on a connection that was not accepted by a [`Port`](crate::Port), such as a Unix socket
+/// connection.
+///
+/// Runs until the client disconnects or `stop` is cancelled. `extension` is inserted into every request.
 pub async fn serve_local<E: Clone + Send + Sync + 'static>(
     stream: Box<dyn Stream>,
     extension: E,
@@ -68,8 +72,8 @@ pub async fn serve_local<E: Clone + Send + Sync + 'static>(
     serve(http, stream, prepare, router, stop).await;
 }
 
-/// Answers requests until the client goes away, or until `stop` and the response in progress. `prepare` sees each request
-/// before the router does.
+/// Serves requests until the client disconnects, or until `stop` is cancelled and the current response is
+/// complete. `prepare` runs on each request before routing.
 pub(crate) async fn serve(
     mut http: http1::Builder,
     stream: Box<dyn Stream>,
@@ -95,13 +99,13 @@ pub(crate) async fn serve(
     let io = TokioIo::new(connection.clone());
     let mut served = pin!(http.half_close(true).serve_connection(io, service).with_upgrades());
     tokio::select! {
-        // hyper goes first, so that a probe never overtakes a response.
+        // Poll hyper first, so that a probe never overtakes a response.
         biased;
         _ = served.as_mut() => {}
         () = connection.client_gone() => {}
         () = stop.cancelled() => {
             served.as_mut().graceful_shutdown();
-            let _ = timeout(LAST_WORDS, served).await;
+            let _ = timeout(SHUTDOWN_GRACE, served).await;
         }
     }
     connection.enter(Phase::Upgraded);
@@ -109,17 +113,17 @@ pub(crate) async fn serve(
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Requests run to completion, whatever the client does.
+    /// Requests run to completion even if the client disconnects.
     Requests,
-    /// The handler is cancelled if the client has gone.
+    /// The handler is cancelled if the client disconnects.
     Call,
     /// A response of unknown length is being sent.
     Streaming,
-    /// The connection has ended or speaks another protocol.
+    /// The connection was closed or upgraded to another protocol.
     Upgraded,
 }
 
-/// A client's byte stream, shared by hyper and by the code that watches for the client's departure.
+/// A client's byte stream, shared between hyper and the disconnect detection.
 #[derive(Clone)]
 pub(crate) struct Connection(Arc<Shared>);
 
@@ -136,9 +140,9 @@ struct Io {
     sent_ahead: usize,
     /// Whether all earlier responses have been written.
     is_flushed: bool,
-    /// The streaming response sends padding next.
+    /// Whether the next frame of the streaming response is padding.
     is_probe_due: bool,
-    /// The streaming response sends nothing but padding.
+    /// Whether the streaming response withholds data and sends only padding.
     is_data_held: bool,
 }
 
@@ -155,7 +159,7 @@ impl Connection {
         Self(Arc::new(Shared { io: Mutex::new(io), phase: watch::Sender::new(Phase::Requests) }))
     }
 
-    /// Has the current handler cancelled if the client goes away.
+    /// Marks the current handler for cancellation if the client disconnects.
     pub(crate) fn begin_call(&self) {
         self.enter(Phase::Call);
     }
@@ -176,7 +180,7 @@ impl Connection {
         response.map(|body| Body::new(ProbedBody { body, padding, connection: self.clone() }))
     }
 
-    /// Resolves when a call or stream is in progress and its client has gone.
+    /// Resolves when the client disconnects during a call or a streaming response.
     async fn client_gone(&self) {
         let mut phases = self.0.phase.subscribe();
         loop {
@@ -197,13 +201,13 @@ impl Connection {
     }
 
     async fn watch_call(&self) -> io::Result<Infallible> {
-        sleep(WITH_REQUEST).await;
+        sleep(EARLY_EOF_WINDOW).await;
         let is_early = timeout(Duration::ZERO, self.end_of_file()).await.is_ok();
         self.end_of_file().await;
         let began = Instant::now();
         while is_early && began.elapsed() < CALL_GRACE {
             poll_fn(|context| self.poll_probe_call(context, false)).await?;
-            sleep(WITH_REQUEST).await;
+            sleep(EARLY_EOF_WINDOW).await;
         }
         let mut interval = PROBE_INTERVAL_MIN;
         loop {
@@ -213,7 +217,8 @@ impl Connection {
         }
     }
 
-    /// Fails if the connection is known to be closed. `may_send` allows the next byte of the status line to be sent.
+    /// Fails if the connection is known to be closed. `may_send` allows the next byte of the status line to
+    /// be sent.
     fn poll_probe_call(&self, context: &mut Context<'_>, may_send: bool) -> Poll<io::Result<()>> {
         let may_send = may_send && *self.0.phase.borrow() == Phase::Call;
         let mut io = self.0.io.lock();
@@ -263,7 +268,8 @@ impl Connection {
         .await;
     }
 
-    /// Hides a write error between requests, so that those which the client sent before it left are still carried out.
+    /// Suppresses write errors between requests, so that requests which the client pipelined before
+    /// disconnecting still run.
     fn unless_between_requests<T>(&self, error: io::Error, success: T) -> io::Result<T> {
         if *self.0.phase.borrow() == Phase::Requests { Ok(success) } else { Err(error) }
     }

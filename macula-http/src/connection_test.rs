@@ -51,7 +51,7 @@ const CALL: &str = "POST /call HTTP/1.1\r\ncontent-length: 0\r\n\r\n";
 const LINES: &str = "GET /lines HTTP/1.0\r\n\r\n";
 
 #[tokio::test(start_paused = true)]
-async fn a_half_closed_client_gets_an_intact_response() {
+async fn half_closed_client_gets_intact_response() {
     for (sent, body) in [(PUBLISH, "done"), (CALL, "done"), (LINES, "\"late\"")] {
         let mut served = request(sent).await;
         served.client.shutdown().await.unwrap();
@@ -64,7 +64,7 @@ async fn a_half_closed_client_gets_an_intact_response() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_that_were_sent_before_the_client_left_are_carried_out() {
+async fn pipelined_requests_run_after_disconnect() {
     let mut served = request(&PUBLISH.repeat(3)).await;
     drop(served.client);
     timeout(HOUR, served.server).await.unwrap().unwrap();
@@ -74,7 +74,7 @@ async fn requests_that_were_sent_before_the_client_left_are_carried_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_and_streams_end_when_their_client_has_gone() {
+async fn calls_and_streams_end_on_disconnect() {
     for sent in [CALL, LINES] {
         for closes_sending_side_first in [false, true] {
             let mut served = request(sent).await;

@@ -1,4 +1,4 @@
-//! Errors of the node as answers: a status for HTTP, a code for programs, a message and a hint for people.
+//! Maps node errors to HTTP responses with a status, a machine-readable code, a message and a hint.
 
 use std::time::Duration;
 
@@ -17,24 +17,24 @@ use macula::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Every failure.
+/// The body of every error response.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorBody {
-    /// What went wrong.
+    /// Details of the error.
     pub error: ErrorInfo,
 }
 
-/// See [`ErrorBody`].
+/// Details of a failed request.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorInfo {
-    /// The kind of failure, for programs.
+    /// Machine-readable error category.
     pub code: ErrorCode,
-    /// What failed and why, for people.
+    /// Human-readable description of the error.
     pub message: String,
-    /// What to try.
+    /// Suggested next step.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub hint: Option<String>,
-    /// Which failure of a call it is, of those that share a code: `deadline`, `handler_panic`, …
+    /// For a failed call, the specific kind of error, such as `deadline` or `handler_panic`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub call: Option<String>,
     /// Whether the handler of a failed call may have run.
@@ -42,30 +42,30 @@ pub struct ErrorInfo {
     pub may_have_run: Option<bool>,
 }
 
-/// Kinds of failures, each with an exit code of `macula_ctl`.
+/// Error category. Each one maps to an exit code of `macula_ctl`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ErrorCode {
-    /// The request itself is wrong.
+    /// The request is malformed or has invalid values.
     Invalid,
-    /// There is no such procedure, key, log or the like.
+    /// The procedure, key, log or other resource does not exist.
     NotFound,
     /// Another node could not be reached.
     Unreachable,
     /// The node is shutting down.
     Closed,
-    /// The deadline passed.
+    /// The deadline expired.
     Timeout,
-    /// A policy forbids it.
+    /// The caller is not authenticated or not authorized.
     Forbidden,
-    /// The procedure's handler failed.
+    /// The procedure's handler returned an error.
     Handler,
-    /// There is no capacity now.
+    /// A capacity limit was reached.
     Overloaded,
-    /// It exists already, or is in use.
+    /// The resource already exists or is in use.
     Conflict,
-    /// Anything else.
+    /// Any other error.
     Internal,
 }
 
@@ -73,59 +73,59 @@ pub enum ErrorCode {
 #[derive(Debug)]
 pub struct Failure {
     info: ErrorInfo,
-    /// If it is another one than that of the code.
+    /// Overrides the status implied by the error code.
     status: Option<StatusCode>,
     retry_after: Option<Duration>,
 }
 
 impl Failure {
-    /// Without a hint.
+    /// Creates a failure without a hint. Tickets in `message` are redacted.
     pub fn new(code: ErrorCode, message: impl ToString) -> Self {
         let message = Ticket::redact(&message.to_string()).into_owned();
         let info = ErrorInfo { code, message, hint: None, call: None, may_have_run: None };
         Self { info, status: None, retry_after: None }
     }
 
-    /// The request is wrong.
+    /// Creates a failure with the code [`ErrorCode::Invalid`].
     pub fn invalid(message: impl ToString) -> Self {
         Self::new(ErrorCode::Invalid, message)
     }
 
-    /// There is no such thing.
+    /// Creates a failure with the code [`ErrorCode::NotFound`].
     pub fn not_found(message: impl ToString) -> Self {
         Self::new(ErrorCode::NotFound, message)
     }
 
-    /// Somebody told the node to join itself.
+    /// Creates the failure for a request to join the node's own address.
     pub fn join_to_itself(addr: &str) -> Self {
         Self::invalid(format!("{addr} is this node itself")).hint(Some(OTHER_NODE_HINT))
     }
 
-    /// Which kind it is.
+    /// Returns the error category.
     pub const fn code(&self) -> ErrorCode {
         self.info.code
     }
 
-    /// What is sent.
+    /// Returns the details that are sent to the client.
     pub fn into_info(self) -> ErrorInfo {
         self.info
     }
 
-    /// Says what to try.
+    /// Sets the suggested next step.
     #[must_use]
     pub fn hint(mut self, hint: Option<&str>) -> Self {
         self.info.hint = hint.map(str::to_owned);
         self
     }
 
-    /// Answers with another status than that of the code.
+    /// Overrides the HTTP status implied by the error code.
     #[must_use]
     pub fn status(mut self, status: StatusCode) -> Self {
         self.status = Some(status);
         self
     }
 
-    /// Says how long to wait before another try.
+    /// Sets the `Retry-After` header.
     #[must_use]
     pub fn retry_after(mut self, wait: Duration) -> Self {
         self.retry_after = Some(wait);
@@ -148,7 +148,7 @@ impl IntoResponse for Failure {
         });
         let mut response = (status, Json(ErrorBody { error: self.info })).into_response();
         if let Some(wait) = self.retry_after {
-            // In whole seconds (RFC 9110, section 10.2.3).
+            // The header takes whole seconds (RFC 9110, section 10.2.3), so round up.
             let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
             response.headers_mut().insert(RETRY_AFTER, seconds.into());
         }
@@ -156,7 +156,6 @@ impl IntoResponse for Failure {
     }
 }
 
-/// As it is answered.
 impl From<Error> for ErrorInfo {
     fn from(error: Error) -> Self {
         Failure::from(error).into_info()
@@ -195,12 +194,12 @@ impl From<Error> for Failure {
             Error::Closed => (ErrorCode::Closed, None),
             _ => (ErrorCode::Internal, None),
         };
-        let of_policy = Some("`macula_ctl authz explain` says what a node may do")
+        let of_policy = Some("`macula_ctl authz explain` shows what a node is allowed to do")
             .filter(|_| code == ErrorCode::Forbidden && !matches!(error, Error::Mesh(_)));
         let hint = hint.or(of_policy);
         let mut message = error.to_string();
         if let Error::Call(lost @ (CallError::Lost { .. } | CallError::Protocol { .. })) = &error {
-            message.push_str(ran(lost.may_have_run()));
+            message.push_str(execution_note(lost.may_have_run()));
         }
         let mut failure = Self::new(code, message).hint(hint);
         if let Error::Call(call) = &error {
@@ -223,7 +222,7 @@ impl From<ConfigError> for Failure {
             ConfigError::Unknown { .. } => ErrorCode::NotFound,
             _ => ErrorCode::Invalid,
         };
-        // That the value was meant for a running node is clear to whoever asked it.
+        // The origin prefix adds nothing here: the client knows that it changed a running node.
         let message = error.to_string();
         let message = message.strip_prefix(&format!("{}: ", Origin::Runtime)).unwrap_or(&message);
         let hint = match &error {
@@ -241,24 +240,21 @@ impl From<SeedError> for Failure {
     }
 }
 
-/// When the disk does not take what is to be kept.
-const DISK_HINT: &str = "`macula_ctl status` says what is wrong with the node's disk";
+const DISK_HINT: &str = "run `macula_ctl status` to see the node's disk errors";
 
-/// What an address looks like.
 const ADDRESS_HINT: &str = "an address looks like 192.168.1.10:4000";
 
-/// When the node itself was named.
 const OTHER_NODE_HINT: &str =
     "give the address of another node; `macula_ctl nodes` lists those of this machine";
 
-/// What is known of a call whose provider was lost.
-fn ran(maybe: bool) -> &'static str {
+/// Returns the message suffix for a call whose provider was lost.
+fn execution_note(maybe: bool) -> &'static str {
     if maybe { "; the handler may have run" } else { "; the handler did not run" }
 }
 
-type Verdict = (ErrorCode, Option<&'static str>);
+type CodeAndHint = (ErrorCode, Option<&'static str>);
 
-fn coordination(error: &CoordinationError) -> Verdict {
+fn coordination(error: &CoordinationError) -> CodeAndHint {
     use CoordinationError as E;
     match error {
         E::NoGroup { .. } => (ErrorCode::Unreachable, Some(FOUNDING_ADVICE)),
@@ -266,7 +262,7 @@ fn coordination(error: &CoordinationError) -> Verdict {
         E::Unavailable { .. } | E::Refused(Refusal::Recovering) => (
             ErrorCode::Timeout,
             Some(
-                "`macula_ctl raft status` shows which voters are silent, and how long a recovered group still waits",
+                "`macula_ctl raft status` shows unresponsive voters, and the remaining wait of a recovered group",
             ),
         ),
         E::Refused(Refusal::LogUnknown) => {
@@ -274,15 +270,19 @@ fn coordination(error: &CoordinationError) -> Verdict {
         }
         E::Timeout(_) => (
             ErrorCode::Timeout,
-            Some("`macula_ctl lock list` shows who holds it, `raft status` whether the group can grant it"),
+            Some(
+                "`macula_ctl lock list` shows the holder, and `raft status` shows whether the group can grant locks",
+            ),
         ),
         E::Refused(Refusal::DiskFull) => {
-            (ErrorCode::Overloaded, Some("`macula_ctl status` at each voter says whose disk is full"))
+            (ErrorCode::Overloaded, Some("run `macula_ctl status` on each voter to find the full disk"))
         }
         E::Refused(Refusal::Fenced { .. }) => (ErrorCode::Conflict, None),
         E::Refused(Refusal::Version { .. }) => (
             ErrorCode::Conflict,
-            Some("`macula_ctl raft members` lists them; `raft remove` takes out one that is gone for good"),
+            Some(
+                "`macula_ctl raft members` lists the members; `raft remove` removes one that is permanently down",
+            ),
         ),
         E::Refused(_) | E::Unwilling(_) => (ErrorCode::Invalid, None),
         E::NotInRealm(_) => (ErrorCode::Invalid, Some("`macula_ctl status` lists the node's realms")),
@@ -291,15 +291,17 @@ fn coordination(error: &CoordinationError) -> Verdict {
         E::NoMember(_) => (ErrorCode::NotFound, None),
         E::Unreachable(_) => (
             ErrorCode::Unreachable,
-            Some("`macula_ctl raft status` shows who leads, and which voters are silent"),
+            Some("`macula_ctl raft status` shows the leader and unresponsive voters"),
         ),
-        E::NoLeader { .. } => (ErrorCode::NotFound, Some("`macula_ctl election list` shows who leads what")),
+        E::NoLeader { .. } => {
+            (ErrorCode::NotFound, Some("`macula_ctl election list` shows the current leaders"))
+        }
         E::Stopped(_) => (ErrorCode::Closed, None),
         _ => (ErrorCode::Internal, None),
     }
 }
 
-fn state(error: &StateError) -> Verdict {
+fn state(error: &StateError) -> CodeAndHint {
     match error {
         StateError::NotInRealm(_) => {
             (ErrorCode::Invalid, Some("`macula_ctl status` lists the node's realms"))
@@ -308,17 +310,19 @@ fn state(error: &StateError) -> Verdict {
         StateError::Edit(EditError::Full { .. }) => (ErrorCode::Overloaded, None),
         StateError::Edit(_) => (ErrorCode::Invalid, None),
         StateError::TooFewKeepers { .. } => {
-            (ErrorCode::Unreachable, Some("`macula_ctl members` shows who is there"))
+            (ErrorCode::Unreachable, Some("`macula_ctl members` lists the live members"))
         }
         StateError::Copies { .. } => (
             ErrorCode::Unreachable,
-            Some("the others get it once they are there; `macula_ctl members` shows who is"),
+            Some(
+                "the other replicas get the change when they are back; `macula_ctl members` lists the live members",
+            ),
         ),
         _ => (ErrorCode::Internal, Some(DISK_HINT)),
     }
 }
 
-fn mesh(error: &MeshError) -> Verdict {
+fn mesh(error: &MeshError) -> CodeAndHint {
     use MeshError as E;
     match error {
         E::NoTicket(_) => {
@@ -328,32 +332,32 @@ fn mesh(error: &MeshError) -> Verdict {
         E::NoKey(_) => (ErrorCode::Conflict, Some("`macula_ctl mesh show` lists the nodes that hold it")),
         E::Strangers(_) => (
             ErrorCode::Conflict,
-            Some("`macula_ctl mesh join TICKET` gives each of them a certificate; --force shuts them out"),
+            Some("`macula_ctl mesh join TICKET` gives each of them a certificate; --force excludes them"),
         ),
-        E::NoMember => (ErrorCode::Invalid, Some("`macula_ctl mesh create NAME` makes an authority")),
-        // Its message already says what to do.
+        E::NoMember => (ErrorCode::Invalid, Some("`macula_ctl mesh create NAME` creates an authority")),
+        // The message already includes the next step.
         E::Refused(Refused::Revoked) => (ErrorCode::Forbidden, None),
         E::Refused(_) => (
             ErrorCode::Forbidden,
-            Some("`macula_ctl invite` makes a new ticket, at a node that holds the authority's key"),
+            Some("create a new ticket with `macula_ctl invite` on a node that holds the authority's key"),
         ),
         E::Unreachable { .. } | E::NoIssuer | E::Answer { .. } => (
             ErrorCode::Unreachable,
             Some(
-                "a node that holds the authority's key has to run, and its UDP port has to be reachable from here",
+                "a node that holds the authority's key must be running, and its UDP port must be reachable from here",
             ),
         ),
-        E::NotRevoked(_) => (ErrorCode::NotFound, Some("`macula_ctl mesh show` lists those that are")),
+        E::NotRevoked(_) => (ErrorCode::NotFound, Some("`macula_ctl mesh show` lists the revoked nodes")),
         E::File { .. } | E::Content { .. } => (ErrorCode::Internal, Some(DISK_HINT)),
         E::Unsaid(_) => (ErrorCode::Overloaded, None),
-        E::Full => (ErrorCode::Overloaded, Some("`macula_ctl invite withdraw ID` makes room")),
+        E::Full => (ErrorCode::Overloaded, Some("remove a ticket with `macula_ctl invite withdraw ID`")),
         _ => (ErrorCode::Invalid, None),
     }
 }
 
-fn join(error: &JoinError) -> Verdict {
+fn join(error: &JoinError) -> CodeAndHint {
     match error {
-        // Well formed, so it is the look-up of its name that failed.
+        // The address is well formed, so name resolution failed.
         JoinError::Address { addr, .. } if addr.parse::<Seed>().is_ok() => {
             (ErrorCode::Unreachable, Some("check the host name, and that DNS resolves it on this machine"))
         }
@@ -370,7 +374,7 @@ fn join(error: &JoinError) -> Verdict {
         JoinError::Connect { cause: TransportError::Family { .. }, .. } => (
             ErrorCode::Unreachable,
             Some(
-                "give another address of that node, or start this one with `--listen [::]:PORT`, which takes IPv4 and IPv6",
+                "use another address of that node, or start this one with `--listen [::]:PORT` to enable IPv4 and IPv6",
             ),
         ),
         _ => (
@@ -382,7 +386,7 @@ fn join(error: &JoinError) -> Verdict {
     }
 }
 
-fn directory(error: &DirectoryError) -> Verdict {
+fn directory(error: &DirectoryError) -> CodeAndHint {
     match error {
         DirectoryError::NoPeers => {
             (ErrorCode::Unreachable, Some("join a mesh first: `macula_ctl join ADDR`"))
@@ -390,23 +394,23 @@ fn directory(error: &DirectoryError) -> Verdict {
         DirectoryError::ValueTooLarge { .. } => (ErrorCode::Invalid, None),
         DirectoryError::Refused(_) => (ErrorCode::Overloaded, None),
         DirectoryError::Unsaved(_) => (ErrorCode::Internal, Some(DISK_HINT)),
-        _ => (ErrorCode::Unreachable, Some("the nodes that store this do not answer; try again")),
+        _ => (ErrorCode::Unreachable, Some("the nodes that store this record are not responding; try again")),
     }
 }
 
-fn publish(error: &PublishError) -> Verdict {
+fn publish(error: &PublishError) -> CodeAndHint {
     match error {
         PublishError::Forbidden(_) => (ErrorCode::Forbidden, None),
         PublishError::Closed => (ErrorCode::Closed, None),
         PublishError::Payload(_) | PublishError::NotInRealm(_) => (ErrorCode::Invalid, None),
         PublishError::Unresolved { .. } => {
-            (ErrorCode::Timeout, Some("part of the directory does not answer; try again"))
+            (ErrorCode::Timeout, Some("part of the directory is not responding; try again"))
         }
         _ => (ErrorCode::Internal, None),
     }
 }
 
-fn retain(error: &RetainError) -> Verdict {
+fn retain(error: &RetainError) -> CodeAndHint {
     match error {
         RetainError::Publish(error) => publish(error),
         RetainError::Earlier(error) | RetainError::Directory { error, .. } => directory(error),
@@ -415,7 +419,7 @@ fn retain(error: &RetainError) -> Verdict {
     }
 }
 
-fn subscribe(error: &SubscribeError) -> Verdict {
+fn subscribe(error: &SubscribeError) -> CodeAndHint {
     match error {
         SubscribeError::Forbidden(_) => (ErrorCode::Forbidden, None),
         SubscribeError::Closed => (ErrorCode::Closed, None),
@@ -428,7 +432,7 @@ fn subscribe(error: &SubscribeError) -> Verdict {
     }
 }
 
-fn register(error: &RegisterError) -> Verdict {
+fn register(error: &RegisterError) -> CodeAndHint {
     match error {
         RegisterError::AlreadyRegistered { .. } => {
             (ErrorCode::Conflict, Some("`macula_ctl registrations` lists what this node offers"))
@@ -440,7 +444,7 @@ fn register(error: &RegisterError) -> Verdict {
     }
 }
 
-fn call(error: &CallError) -> Verdict {
+fn call(error: &CallError) -> CodeAndHint {
     match error {
         CallError::UnknownProcedure { .. } => {
             (ErrorCode::NotFound, Some("check the name, and that the provider has joined this mesh"))
@@ -470,12 +474,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_address_that_is_none_is_the_callers_fault() {
+    fn only_malformed_address_is_invalid() {
         let code = |addr: &str| {
             let error = JoinError::Address { addr: addr.into(), cause: "no".into() };
             Failure::from(Error::Join(error)).into_info().code
         };
         assert_eq!(code("no port"), ErrorCode::Invalid);
-        assert_eq!(code("nowhere.invalid:4000"), ErrorCode::Unreachable, "its name was looked up in vain");
+        assert_eq!(code("nowhere.invalid:4000"), ErrorCode::Unreachable, "name resolution failed");
     }
 }

@@ -1,4 +1,5 @@
-//! What headers say about who asks, and what those of answers keep browsers from.
+//! Checks of `Host`, `Origin` and `Authorization` request headers, and default security headers for
+//! responses.
 
 use std::net::IpAddr;
 
@@ -6,8 +7,9 @@ use axum::http::{HeaderMap, HeaderValue};
 
 use crate::failure::{ErrorCode, Failure};
 
-/// For answers that bring none of their own: those of the API are no pages, and load nothing.
-const HARMLESS: [(&str, &str); 4] = [
+/// Defaults for responses that do not set these headers. API responses are not web pages and load no
+/// resources.
+const SECURITY_HEADERS: [(&str, &str); 4] = [
     (
         "content-security-policy",
         "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'",
@@ -17,25 +19,32 @@ const HARMLESS: [(&str, &str); 4] = [
     ("cache-control", "no-store"),
 ];
 
-/// Adds what an answer needs so that browsers do nothing with it but show it to whoever asked.
-pub fn harmless(headers: &mut HeaderMap) {
-    for (name, value) in HARMLESS {
+/// Adds headers that stop browsers from executing, framing or caching a response. Existing values are kept.
+pub fn add_security_headers(headers: &mut HeaderMap) {
+    for (name, value) in SECURITY_HEADERS {
         headers.entry(name).or_insert(HeaderValue::from_static(value));
     }
 }
 
-/// What the header `Authorization` says, if it is of this scheme.
+#[deprecated(since = "0.2.0", note = "renamed to `add_security_headers`")]
+#[doc(hidden)]
+pub fn harmless(headers: &mut HeaderMap) {
+    add_security_headers(headers);
+}
+
+/// Returns the credentials from an `Authorization` header value if it uses `scheme`.
 pub fn credentials<'h>(sent: &'h str, scheme: &str) -> Option<&'h str> {
     let (found, credentials) = sent.split_once(' ')?;
     found.eq_ignore_ascii_case(scheme).then_some(credentials)
 }
 
-/// Any page can have a host name of its own lead to this machine, and then read what is answered under that name.
+/// Checks the `Host` header to prevent DNS rebinding, in which a web page points its own host name at this
+/// machine.
 ///
 /// # Errors
-/// The request is for a host that is neither an address, nor `localhost`, nor one of `names`.
+/// The host is not an IP address, `localhost` or one of `names`.
 pub fn check_host(headers: &HeaderMap, names: &[String]) -> Result<(), Failure> {
-    // Simple HTTP/1.0 clients send no such header. Browsers always do.
+    // Simple HTTP/1.0 clients omit the header. Browsers always send it.
     for value in headers.get_all("host") {
         let value = String::from_utf8_lossy(value.as_bytes());
         let host = host(&value);
@@ -51,20 +60,20 @@ pub fn check_host(headers: &HeaderMap, names: &[String]) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Any page can send requests to other sites. Browsers tell.
+/// Checks the `Origin` header to reject cross-origin requests from browsers.
 ///
 /// # Errors
-/// The request is from a page that came neither from here nor from one of `names`.
+/// The origin matches neither the requested host nor one of `names`.
 pub fn check_origin(headers: &HeaderMap, names: &[String]) -> Result<(), Failure> {
     let requested = text(headers, "host").unwrap_or_default();
     for origin in headers.get_all("origin") {
         let origin = String::from_utf8_lossy(origin.as_bytes());
         let is_own = origin.split_once("://").is_some_and(|(scheme, page)| {
-            // Browsers leave out the port that belongs to the scheme. Some proxies and libraries add it.
+            // Browsers omit the scheme's default port. Some proxies and libraries add it.
             let port = if scheme == "https" { ":443" } else { ":80" };
             let requested = requested.strip_suffix(port).unwrap_or(requested);
             let page = page.strip_suffix(port).unwrap_or(page);
-            // Behind a proxy, the request may name the proxy's idea of this node.
+            // A proxy may rewrite `Host` to its upstream address, so configured names are accepted too.
             page.eq_ignore_ascii_case(requested) || is_named(host(page), names)
         });
         if !is_own {
@@ -77,11 +86,12 @@ pub fn check_origin(headers: &HeaderMap, names: &[String]) -> Result<(), Failure
     Ok(())
 }
 
-/// Refuses requests from pages of other sites, whatever credentials they carry. That includes a page that has made its
-/// own host name resolve to this machine (DNS rebinding), if `is_local` says that the browser runs here.
+/// Refuses requests from pages of other sites, whatever credentials they carry. That includes a page that has
+/// made its own host name resolve to this machine (DNS rebinding), if `is_local` says that the browser runs
+/// here.
 ///
-/// Remote programs may use any name, and some WebSocket libraries repeat it as `Origin`. The caller must therefore also
-/// require credentials from each request that fails [`check_host`].
+/// Remote programs may use any name, and some WebSocket libraries repeat it as `Origin`. The caller must
+/// therefore also require credentials from each request that fails [`check_host`].
 ///
 /// # Errors
 /// The request is from such a page.
@@ -96,7 +106,7 @@ fn is_named(host: &str, names: &[String]) -> bool {
     names.iter().any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host))
 }
 
-/// A host without its port, and without the dot at the end of a name that is whole.
+/// Strips the port, IPv6 brackets and the trailing dot of a fully qualified name.
 fn host(authority: &str) -> &str {
     if let Some((address, _)) = authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return address;
@@ -105,7 +115,7 @@ fn host(authority: &str) -> &str {
     host.strip_suffix('.').unwrap_or(host)
 }
 
-/// The value of a header, if it is there and text.
+/// Returns a header's value if it is present and visible ASCII.
 pub fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
@@ -123,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_lead_here_by_somebody_elses_will_are_refused() {
+    fn unknown_hosts_are_rejected() {
         for good in [
             "127.0.0.1:8080",
             "[::1]:8080",
@@ -140,11 +150,11 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_others_may_not_ask() {
+    fn foreign_origins_are_rejected() {
         assert!(is_admitted("127.0.0.1:8080", Some("http://127.0.0.1:8080")));
         assert!(is_admitted("127.0.0.1:8080", Some("https://macula.example.org")), "a proxy");
-        assert!(is_admitted("192.0.2.7:443", Some("https://192.0.2.7")), "a proxy that names the port");
-        assert!(!is_admitted("192.0.2.7:443", Some("http://192.0.2.7")), "that is port 80");
+        assert!(is_admitted("192.0.2.7:443", Some("https://192.0.2.7")), "a proxy added the default port");
+        assert!(!is_admitted("192.0.2.7:443", Some("http://192.0.2.7")), "the origin has port 80");
         for origin in
             ["http://127.0.0.1:9999", "http://127.0.0.1", "https://evil.example", "http://é.example", "null"]
         {

@@ -1,4 +1,5 @@
-//! What a handler takes beside the request. Its type says how it is read, and how it is described.
+//! Typed handler parameters. Each type parses itself from the request and describes itself in the OpenAPI
+//! document.
 
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -7,28 +8,29 @@ use crate::failure::Failure;
 use crate::openapi::Operation;
 use crate::received::Received;
 
-/// A parameter of a handler.
+/// A handler parameter that is extracted from the request.
 pub trait Input: Sized + Send + 'static {
-    /// Reads it.
+    /// Extracts the value from `request`.
     fn read(request: &mut Received) -> impl Future<Output = Result<Self, Failure>> + Send;
 
-    /// Says what it is.
+    /// Adds the parameter to the OpenAPI operation.
     fn describe(operation: &mut Operation<'_>);
 }
 
-/// The variable parts of the path: one value, or a tuple.
+/// Path parameters, as a single value or a tuple.
 pub struct Path<P>(pub P);
 
-/// The query, each field a parameter.
+/// Query parameters, one per field of `Q`.
 pub struct Query<Q>(pub Q);
 
-/// The JSON document that was sent.
+/// A JSON request body.
 pub struct Body<B>(pub B);
 
-/// Which one is meant: see [`Received::which`].
+/// Fields that may be sent either as a JSON body or as a query. See [`Received::which`].
 pub struct Which<W>(pub W);
 
-/// Accepts any query without reading it. For web pages, to whose addresses browsers and other sites add parameters.
+/// Accepts any query without reading it. Used for web pages, where browsers and referring sites may add
+/// parameters.
 pub struct IgnoredQuery;
 
 impl Input for IgnoredQuery {

@@ -1,57 +1,60 @@
-//! What the HTTP ports of a Macula node share: that of the admin API, and those for clients that are no nodes.
+//! HTTP infrastructure shared by the admin API and the gateway of a Macula node.
 //!
-//! ```text
-//!   a client ──► Port ── a place, TLS or not ──► Line, and a stream ──► serve_http, or another protocol
-//!                 │ places, tls                                          │ connection, proxy
-//!                 │ guesses: wrong passwords                             ▼
-//!                                           headers ── who asks? ──► router ──► a Route's handler
-//!                                                                                │ strict, input, received
-//!                                                                                │ answer, payload, failure
-//!                                                                                └ openapi: what it says about itself
-//! ```
+//! A request passes through these stages:
 //!
+//! 1. [`Port`] accepts the connection, applies [`ConnectionLimits`] and performs the [`Tls`] handshake.
+//! 2. [`serve_http`] runs HTTP/1 on the stream, resolves trusted proxies and detects disconnects.
+//! 3. The API authenticates the client, with help from [`headers`] and [`SignInLimiter`].
+//! 4. The [`router`] passes the request to the handler of a [`Route`], which takes [`input`] types and
+//!    returns an [`answer`] type or a [`Failure`]. The [`openapi`] document is generated from these types.
+//!
+//! [`state`] and [`messaging`] hold the handler logic that both APIs use. This crate defines no routes and no
+//! access rules.
 //! This crate must not know what is served: neither the routes of an API nor who may use them.
 
 pub mod answer;
+mod client_user;
 mod connection;
+mod connection_limits;
+mod deprecated;
+mod exact_numbers;
 pub mod failure;
-mod guesses;
 pub mod headers;
 pub mod input;
-mod lasting;
-mod neighbour;
+pub mod messaging;
 pub mod openapi;
 mod payload;
-mod places;
 mod port;
 mod proxy;
 mod received;
+mod revocation;
 pub mod route;
+mod sign_in_limiter;
 pub mod state;
 mod strict;
 mod tls;
-mod whole;
-mod written;
+mod whole_numbers;
 
+pub use client_user::ClientUser;
 pub use connection::serve_local;
+pub use connection_limits::ConnectionLimits;
+pub use deprecated::*;
 pub use failure::{ErrorBody, ErrorCode, ErrorInfo, Failure};
-pub use guesses::{Guesses, TooMany, source};
-pub use lasting::{OpenStreams, lasting};
-pub use neighbour::ClientUser;
 pub use openapi::Operation;
 pub use payload::{Encoding, JSON, Payload, PayloadError, written_json};
-pub use places::Places;
-pub use port::{LAST_WORDS, Line, Plain, Port, Stream, serve_http};
+pub use port::{ConnectionInfo, PlaintextPolicy, Port, SHUTDOWN_GRACE, Stream, serve_http};
 pub use received::Received;
+pub use revocation::{OpenStreams, RequiredRight, revocable};
 pub use route::{Route, Section, router};
+pub use sign_in_limiter::{SignInLimiter, TooManyFailures, source};
 pub use strict::JsonObject;
 pub use tls::{Certificates, Tls};
-pub use whole::{Whole, whole, whole_if_any};
+pub use whole_numbers::{Whole, whole, whole_if_any};
 
 /// Replaces a file atomically. A new file is readable by its owner only.
 ///
 /// # Errors
-/// The system's error.
+/// The file cannot be written or renamed.
 #[deprecated(since = "0.2.0", note = "use `macula::file::replace_own`")]
 pub fn replace(path: &std::path::Path, content: &[u8]) -> std::io::Result<()> {
     macula::file::replace_own(path, content)

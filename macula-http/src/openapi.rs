@@ -1,4 +1,4 @@
-//! The description of an API (OpenAPI 3.1), made of the routes and of the types that their handlers take and answer.
+//! Generates an OpenAPI 3.1 document from routes and the types of their handlers.
 
 use axum::http::StatusCode;
 use schemars::generate::{SchemaGenerator, SchemaSettings};
@@ -9,25 +9,25 @@ use crate::failure::ErrorBody;
 use crate::route::{Route, Section};
 use crate::strict::{Accepted, AcceptedBody};
 
-/// Where schemas are found.
+/// Reference prefix of schemas in the finished document.
 const SCHEMAS: &str = "#/components/schemas/";
 
-/// Where those of what clients send are looked for until [`Schemas::merge`] has put all in one place.
-const SENT: &str = "/sent";
+/// Temporary reference prefix of request schemas, until [`Schemas::merge`] rewrites it.
+const REQUEST_SCHEMAS: &str = "/sent";
 
-/// What a description says beside its routes.
+/// The parts of an OpenAPI document that do not come from its routes.
 pub struct About<'a, U> {
-    /// Of the API.
+    /// Title of the API.
     pub title: &'a str,
-    /// What it is for.
+    /// Summary of the API's purpose.
     pub description: &'a str,
-    /// How clients show who they are, by name. One of them suffices.
+    /// Security schemes by name. A client needs to satisfy only one of them.
     pub security: &'a [(&'a str, Value)],
-    /// Who may use a route, in a word; `None`: anybody.
+    /// Returns the name of the role that a route requires, or `None` for a public route.
     pub users: fn(&U) -> Option<&'static str>,
 }
 
-/// The description of all routes.
+/// Builds the OpenAPI document for `sections`.
 pub fn description<R, U>(about: &About<'_, U>, sections: &[Section<R, U>]) -> Value {
     let mut schemas = Schemas::new();
     let mut paths = Map::new();
@@ -57,50 +57,52 @@ pub fn description<R, U>(about: &About<'_, U>, sections: &[Section<R, U>]) -> Va
     description["components"] = json!({ "schemas": both, "securitySchemes": schemes });
     each_object(&mut description, &mut |object| {
         if let Some(Value::String(text)) = object.get_mut("description") {
-            // Links to other types, as Rust's documentation has them.
+            // Turn rustdoc links into plain code spans.
             *text = text.replace("[`", "`").replace("`]", "`");
         }
     });
     description
 }
 
-/// Schemas of what clients send, and of what they get: a field that may be missing in the one can be certain in the other.
+/// Separate schema generators for requests and responses, because a field can be optional in one and required
+/// in the other.
 struct Schemas {
-    sent: SchemaGenerator,
-    answered: SchemaGenerator,
+    requests: SchemaGenerator,
+    responses: SchemaGenerator,
 }
 
 impl Schemas {
     fn new() -> Self {
-        let settings = |place: &'static str| {
+        let settings = |prefix: &'static str| {
             SchemaSettings::draft2020_12().with(|settings| {
                 settings.meta_schema = None;
-                settings.definitions_path = place.into();
+                settings.definitions_path = prefix.into();
             })
         };
         Self {
-            sent: settings(SENT).for_deserialize().into_generator(),
-            answered: settings(SCHEMAS).for_serialize().into_generator(),
+            requests: settings(REQUEST_SCHEMAS).for_deserialize().into_generator(),
+            responses: settings(SCHEMAS).for_serialize().into_generator(),
         }
     }
 
-    /// All schemas. If clients both send and get a type, and the schemas differ, that of what they send has `Input` behind its name.
+    /// Returns all schemas. If a type's request schema differs from its response schema, its name gets the
+    /// suffix `Input`.
     fn merge(mut self, description: &mut Value) -> Value {
-        let mut all = self.answered.take_definitions(true);
-        let sent = self.sent.take_definitions(true);
-        // Those that link to others always differ, by the place of these links.
+        let mut all = self.responses.take_definitions(true);
+        let requests = self.requests.take_definitions(true);
+        // Schemas that contain references always differ, because the reference prefixes do.
         let differ =
             |(name, schema): &(&String, &Value)| all.get(*name).is_some_and(|other| other != *schema);
-        let differing: Vec<String> = sent.iter().filter(differ).map(|(name, _)| name.clone()).collect();
+        let differing: Vec<String> = requests.iter().filter(differ).map(|(name, _)| name.clone()).collect();
         let renamed = |name: &str| {
             let is_other = differing.iter().any(|differing| differing == name);
             if is_other { format!("{name}Input") } else { name.to_owned() }
         };
         let mut moved: Map<String, Value> =
-            sent.into_iter().map(|(name, schema)| (renamed(&name), schema)).collect();
+            requests.into_iter().map(|(name, schema)| (renamed(&name), schema)).collect();
         let mut relink = |object: &mut Map<String, Value>| {
             if let Some(Value::String(link)) = object.get_mut("$ref")
-                && let Some(name) = link.strip_prefix('#').and_then(|link| link.strip_prefix(SENT))
+                && let Some(name) = link.strip_prefix('#').and_then(|link| link.strip_prefix(REQUEST_SCHEMAS))
             {
                 *link = format!("{SCHEMAS}{}", renamed(name.trim_start_matches('/')));
             }
@@ -123,7 +125,7 @@ fn each_object(value: &mut Value, change: &mut impl FnMut(&mut Map<String, Value
     }
 }
 
-/// What one route takes and answers.
+/// Builder for the OpenAPI operation of one route.
 pub struct Operation<'d> {
     schemas: &'d mut Schemas,
     path: &'static str,
@@ -145,7 +147,7 @@ impl<'d> Operation<'d> {
         let mut operation = Operation::new(&mut schemas, "");
         describe(&mut operation);
         let accepted = operation.accepted;
-        Accepted { definitions: schemas.sent.take_definitions(true), ..accepted }
+        Accepted { definitions: schemas.requests.take_definitions(true), ..accepted }
     }
 
     fn describe<R, U>(
@@ -156,17 +158,17 @@ impl<'d> Operation<'d> {
     ) -> Value {
         let mut operation = Self::new(schemas, route.path);
         (route.describe)(&mut operation);
-        let failure = operation.schemas.answered.subschema_for::<ErrorBody>();
+        let failure = operation.schemas.responses.subschema_for::<ErrorBody>();
         let mut answers = operation.answers;
         if answers.is_empty() {
-            answers.insert("200".into(), json!({ "description": "See the summary." }));
+            answers.insert("200".into(), json!({ "description": "Success." }));
         }
-        answers.insert("default".into(), content("It failed.", "application/json", failure));
+        answers.insert("default".into(), content("The request failed.", "application/json", failure));
         let mut described = json!({
             "operationId": operation_id(route),
             "tags": [section],
             "summary": route.summary,
-            "description": format!("For: {}.", users.unwrap_or("anybody")),
+            "description": format!("Required role: {}.", users.unwrap_or("none")),
             "parameters": operation.parameters,
             "responses": answers,
         });
@@ -179,10 +181,10 @@ impl<'d> Operation<'d> {
         described
     }
 
-    /// The variable parts of the path.
+    /// Declares the path parameters.
     pub fn takes_path<P: JsonSchema>(&mut self) {
-        let schema = P::json_schema(&mut self.schemas.sent);
-        // A tuple has one for each.
+        let schema = P::json_schema(&mut self.schemas.requests);
+        // A tuple has one schema per parameter.
         let schemas = match schema.get("prefixItems") {
             Some(Value::Array(schemas)) => schemas.clone(),
             _ => vec![schema.to_value()],
@@ -193,9 +195,9 @@ impl<'d> Operation<'d> {
         self.parameters.extend(names.zip(schemas).map(parameter));
     }
 
-    /// A query with a parameter for each field.
+    /// Declares one query parameter for each field of `Q`.
     pub fn takes_query<Q: JsonSchema>(&mut self) {
-        let mut schema = Q::json_schema(&mut self.schemas.sent);
+        let mut schema = Q::json_schema(&mut self.schemas.requests);
         let required = schema.remove("required").unwrap_or_default();
         let Some(Value::Object(fields)) = schema.remove("properties") else { return };
         for (name, mut schema) in fields {
@@ -215,15 +217,15 @@ impl<'d> Operation<'d> {
         self.accepted.ignores_query = true;
     }
 
-    /// A JSON document.
+    /// Declares a JSON request body.
     pub fn takes_body<B: JsonSchema>(&mut self) {
-        let schema = self.schemas.sent.subschema_for::<B>();
+        let schema = self.schemas.requests.subschema_for::<B>();
         self.accepted.body = AcceptedBody::Json(schema.clone().to_value());
         self.body =
             Some(json!({ "required": true, "content": { "application/json": { "schema": schema } } }));
     }
 
-    /// One of both.
+    /// Declares fields that may be sent either as a query or as a JSON body.
     pub fn takes_query_or_body<W: JsonSchema>(&mut self) {
         let others = self.parameters.len();
         self.takes_query::<W>();
@@ -234,29 +236,29 @@ impl<'d> Operation<'d> {
         }
     }
 
-    /// Such documents: one, or in a stream one a line.
+    /// Declares a response of type `T`. For a streaming media type, `T` is the type of each item.
     pub fn answers<T: JsonSchema>(&mut self, status: StatusCode, media_type: &str) {
-        let schema = self.schemas.answered.subschema_for::<T>();
+        let schema = self.schemas.responses.subschema_for::<T>();
         let about = match media_type {
             "application/json" => "One JSON document.",
-            _ => "JSON documents as they come, one a line. The schema is that of each.",
+            _ => "A stream of JSON documents, one per line. The schema describes a single document.",
         };
         let answer = self.answers.entry(status.as_str()).or_insert_with(|| json!({ "description": about }));
         answer["content"][media_type] = json!({ "schema": schema });
     }
 
-    /// Anything, of any media type.
+    /// Declares a request body of any media type.
     pub fn takes_anything(&mut self) {
         self.accepted.body = AcceptedBody::Anything;
         self.body = Some(json!({ "content": { "*/*": { "schema": {} } } }));
     }
 
-    /// Another protocol, in place of an answer.
+    /// Declares a `101 Switching Protocols` response.
     pub fn switches(&mut self, about: &str) {
         self.answers.insert("101".into(), json!({ "description": about }));
     }
 
-    /// Anything, of any media type.
+    /// Declares a response of any media type.
     pub fn answers_anything(&mut self, about: &str) {
         let answer = self.answers.entry("200").or_insert_with(|| json!({ "description": about }));
         answer["content"]["*/*"] = json!({ "schema": {} });
@@ -267,7 +269,7 @@ fn content(about: &str, media_type: &str, schema: Schema) -> Value {
     json!({ "description": about, "content": { media_type: { "schema": schema } } })
 }
 
-/// A query leaves out what is absent.
+/// Removes `null` from a schema, because a query omits absent values.
 fn never_null(mut schema: Value) -> Value {
     if let Some(Value::Array(choices)) = schema.get("anyOf") {
         let mut choices = choices.iter().filter(|choice| choice["type"] != "null");
@@ -284,7 +286,7 @@ fn never_null(mut schema: Value) -> Value {
     schema
 }
 
-/// Names the operation for generated clients: `get_v1_config_key`.
+/// Returns the operation id for generated clients, such as `get_v1_config_key`.
 pub fn operation_id<R, U>(route: &Route<R, U>) -> String {
     let words = route.path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let method = route.method.as_str().to_ascii_lowercase();

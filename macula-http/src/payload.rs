@@ -1,4 +1,4 @@
-//! The content of messages and calls, as JSON can show it.
+//! JSON representation of message and call payloads.
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -9,19 +9,21 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-/// The content of a message, call or entry, as JSON can show it.
+/// The content of a message, call or log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 pub struct Payload {
-    /// `json`, `text` or `base64`: how `payload` is to be read.
+    /// Encoding of `payload`: `json`, `text` or `base64`.
     pub encoding: Encoding,
-    /// The value: any JSON, or a string. In what a client sends, it may be `null` beside `text`, which counts.
+    /// The content: any JSON value for `json`, otherwise a string. In a request it may be `null` if `text` is
+    /// set, which takes precedence.
     pub payload: Value,
-    /// JSON as it was written, where `payload` does not say the same letter by letter: programs round long numbers there.
+    /// The original JSON text, if it differs from the serialized `payload`. Use it when a parser would round
+    /// long numbers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
 }
 
-/// Numbers stand in `payload` as they were written, however long.
+/// Writes numbers in `payload` with their original digits, at any length.
 impl Serialize for Payload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let written = self.text.as_deref().filter(|_| !self.payload.is_null());
@@ -39,7 +41,7 @@ impl Serialize for Payload {
     }
 }
 
-/// See [`Payload`].
+/// The encoding of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Encoding {
@@ -47,11 +49,11 @@ pub enum Encoding {
     Json,
     /// A string, sent as UTF-8.
     Text,
-    /// A string of base64, sent as the bytes it stands for.
+    /// A base64 string, sent as the decoded bytes.
     Base64,
 }
 
-/// Why a payload could not be read.
+/// A payload does not match its declared encoding.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PayloadError(String);
@@ -59,13 +61,16 @@ pub struct PayloadError(String);
 /// Content type of JSON payloads.
 pub const JSON: &str = "application/json";
 
-/// The deepest JSON that is shown as such. Readers give up at 128 (serde_json) or sooner, and a payload stands in documents that
-/// nest themselves.
+/// Maximum nesting depth of a payload that is embedded as JSON. Parsers stop at 128 levels (serde_json) or
+/// earlier, and the enclosing document adds levels of its own.
 const DEPTH_MAX: usize = 100;
 
 impl Payload {
-    /// Shows bytes: as JSON if they say so and are, else as text if they are, else as base64. JSON is text as well if it nests deeper
-    /// than most programs read, or has numbers or strings that they cannot hold, such as `1e400` and `"\ud800"`.
+    /// Represents `bytes` as JSON if they are declared and valid as JSON, otherwise as text if they are
+    /// UTF-8, otherwise as base64.
+    ///
+    /// JSON falls back to text if it nests too deeply for common parsers, or has values that they cannot
+    /// represent, such as `1e400` and `"\ud800"`.
     pub fn show(bytes: &[u8], content_type: &str) -> Self {
         let Ok(text) = std::str::from_utf8(bytes) else { return Self::exact(bytes) };
         let json = if content_type == JSON { Self::json(text) } else { None };
@@ -80,18 +85,18 @@ impl Payload {
         Some(Self { encoding: Encoding::Json, payload, text })
     }
 
-    /// Shows bytes as base64, whatever they are: nothing about them is lost.
+    /// Represents `bytes` losslessly as base64.
     pub fn exact(bytes: &[u8]) -> Self {
         Self { encoding: Encoding::Base64, payload: BASE64.encode(bytes).into(), text: None }
     }
 
-    /// What a user typed: JSON if it is JSON, else text.
+    /// Creates a payload from user input: JSON if it parses as JSON, otherwise text.
     pub fn from_input(bytes: &[u8]) -> Self {
         let written = |text| Self { encoding: Encoding::Json, payload: Value::Null, text: Some(text) };
         match Self::show(bytes, JSON) {
-            // With its value it would be sent twice.
+            // Drop the parsed value, or the content would be sent twice.
             Self { text: Some(text), .. } => written(text),
-            // JSON that no value can carry.
+            // Valid JSON that `Value` cannot represent.
             Self { encoding: Encoding::Text, payload: Value::String(text), .. } if is_json(&text) => {
                 written(text)
             }
@@ -99,10 +104,10 @@ impl Payload {
         }
     }
 
-    /// The bytes and their content type.
+    /// Returns the decoded bytes and their content type.
     ///
     /// # Errors
-    /// [`PayloadError`] if one encoding is announced and something else is there.
+    /// [`PayloadError`] if the content does not match the declared encoding.
     pub fn to_bytes(&self) -> Result<(Bytes, &'static str), PayloadError> {
         let encoding = self.encoding;
         let wrong =
@@ -129,7 +134,8 @@ impl Payload {
     }
 }
 
-/// JSON as it was written, on one line; `None` if it is none, or none that most programs can read.
+/// Returns `text` as single-line JSON with its original numbers, or `None` if it is invalid or common parsers
+/// cannot read it.
 pub fn written_json(text: &str) -> Option<Box<RawValue>> {
     serde_json::from_str::<Value>(text).ok().filter(|value| depth(value) <= DEPTH_MAX)?;
     RawValue::from_string(on_one_line(text)).ok()
@@ -139,20 +145,20 @@ fn is_json(text: &str) -> bool {
     serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
-/// JSON without the white space between its parts.
+/// Removes whitespace outside of strings.
 fn on_one_line(json: &str) -> String {
     let mut is_text = false;
     let mut is_escaped = false;
-    let is_kept = |c: &char| {
-        let is_kept = is_text || !c.is_ascii_whitespace();
+    let keep = |c: &char| {
+        let keep = is_text || !c.is_ascii_whitespace();
         is_text ^= *c == '"' && !is_escaped;
         is_escaped = is_text && !is_escaped && *c == '\\';
-        is_kept
+        keep
     };
-    json.chars().filter(is_kept).collect()
+    json.chars().filter(keep).collect()
 }
 
-/// How deep a value nests; one that serde_json has read is shallow enough for this.
+/// Returns the nesting depth. serde_json's own depth limit bounds the recursion.
 fn depth(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn payloads_show_what_they_hold_and_go_back_to_the_same_bytes() {
+fn payloads_round_trip() {
     for (bytes, content_type, encoding) in [
         (&b"{\"a\":1}"[..], JSON, Encoding::Json),
         (b"{\"b\": 12345678901234567890123,\n \"a\":1.10, \"a\":2}", JSON, Encoding::Json),
@@ -26,7 +26,7 @@ fn a_payload_of_the_wrong_shape_is_refused() {
 }
 
 #[test]
-fn json_that_no_value_can_carry_is_shown_as_text_and_sent_as_json() {
+fn unrepresentable_json_is_shown_as_text_and_sent_as_json() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
     for (depth, is_shown) in [(DEPTH_MAX, true), (DEPTH_MAX + 1, false), (127, false), (100_000, false)] {
         let written = nested(depth);
@@ -53,7 +53,7 @@ fn input_is_sent_once() {
 }
 
 #[test]
-fn numbers_stand_in_documents_as_they_were_written() {
+fn serialization_preserves_number_text() {
     let written = "{\"id\": 12345678901234567890123,\n \"a b\": \" \\\" x\", \"c\": 1.10}";
     let payload = Payload::show(written.as_bytes(), JSON);
     let line = serde_json::to_string(&payload).unwrap();

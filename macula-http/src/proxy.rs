@@ -1,4 +1,5 @@
-//! Reverse proxies: recognises forwarded requests, and finds the client's address where a trusted proxy reports it.
+//! Reverse proxies: recognises forwarded requests, and finds the client's address where a trusted proxy
+//! reports it.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -24,7 +25,7 @@ const PROXY_HEADERS: [&str; 15] = [
     "x-original-forwarded-for",
 ];
 
-/// Returns whether a request says that it passed through a proxy.
+/// Returns whether the request has a header that indicates a proxy.
 pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
     let mut names = headers.keys().map(HeaderName::as_str);
     names.any(|name| name.starts_with("x-forwarded") || PROXY_HEADERS.contains(&name))
@@ -36,8 +37,8 @@ pub(crate) fn is_trusted(security: &SecuritySection, address: IpAddr) -> bool {
 
 /// Returns the address of the client whose request arrived from `peer`.
 ///
-/// Each proxy appends the address of its own peer, and a client can write anything to the left of that. So the list is
-/// read from the right, and only as long as the hop that wrote an entry is trusted.
+/// Each proxy appends the address of its own peer, and a client can write anything to the left of that. So
+/// the list is read from the right, and only as long as the hop that wrote an entry is trusted.
 pub(crate) fn client_address(security: &SecuritySection, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
     let header = security.forwarded_header;
     let values = headers.get_all(header.as_str()).iter().rev();

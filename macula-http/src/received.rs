@@ -1,4 +1,4 @@
-//! A request as it came, whatever it is about.
+//! A fully buffered HTTP request, with parsers for its path, query and body.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,28 +17,29 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
 use crate::connection::Connection;
+use crate::exact_numbers::with_written_numbers;
 use crate::failure::Failure;
 use crate::strict::check_encodings;
-use crate::whole::with_whole_numbers;
-use crate::written::with_written_numbers;
+use crate::whole_numbers::with_whole_numbers;
 
 /// Longest pause in the body of a request.
 const BODY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Time that each byte of a body adds to its deadline. A client that sends less than 500 bytes a second cannot hold a connection for long.
+/// Time that each byte of a body adds to its deadline. A client that sends less than 500 bytes a second
+/// cannot hold a connection for long.
 const TIME_PER_BYTE: Duration = Duration::from_millis(2);
 
-const SLOW: &str = "the body of the request paused for a minute, or came at less than 500 bytes a second";
+const SLOW: &str = "the request body stalled for a minute, or arrived at less than 500 bytes per second";
 
-/// The head of a request, and all of its body.
+/// A request with its complete body.
 pub struct Received {
     /// Method, path, headers and extensions.
     pub head: Parts,
-    /// What was sent.
+    /// The request body.
     pub body: Bytes,
 }
 
-/// A refusal of the framework, in the form of all others.
+/// Converts an axum rejection into the API's error format.
 fn refused(status: StatusCode, why: &str) -> Failure {
     Failure::invalid(why).status(status)
 }
@@ -50,10 +51,10 @@ fn extended(deadline: Instant, bytes: usize, now: Instant) -> Instant {
 }
 
 impl Received {
-    /// Takes all of a request. `bytes_max` counts beside the limit of the router.
+    /// Reads the whole request. `bytes_max` applies in addition to the router's body limit.
     ///
     /// # Errors
-    /// The body is too long, or has stalled.
+    /// The body is too long or has stalled.
     pub async fn all(request: Request, bytes_max: Option<usize>) -> Result<Self, Failure> {
         let (head, body) = request.into_parts();
         let deadline = Arc::new(Mutex::new(Instant::now() + BODY_PAUSE_MAX));
@@ -79,24 +80,26 @@ impl Received {
         Ok(Self { head, body })
     }
 
-    /// The value of a header, if it is there and text.
+    /// Returns a header's value if it is present and visible ASCII.
     pub fn header(&self, name: impl AsHeaderName) -> Option<&str> {
         self.head.headers.get(name)?.to_str().ok()
     }
 
-    /// Has the handler cancelled if the client goes away before the response. Other handlers run to completion.
+    /// Marks the handler for cancellation if the client disconnects. By default, handlers run to completion.
     pub fn cancel_if_client_leaves(&self) {
         if let Some(connection) = self.head.extensions.get::<Connection>() {
             connection.begin_call();
         }
     }
 
-    /// Returns the body without a byte order mark, which some editors add and which is not JSON (RFC 8259 §8.1).
+    /// Returns the body without a byte order mark, which some editors add and which is not JSON (RFC 8259
+    /// §8.1).
     pub(crate) fn document(&self) -> &[u8] {
         self.body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&self.body)
     }
 
-    /// Returns whether the body says anything. Clients that always send JSON send `null` or `{}` for nothing.
+    /// Returns whether the body has content. `null` and `{}` count as empty, because some clients always send
+    /// JSON.
     pub(crate) fn has_body(&self) -> bool {
         match self.document().trim_ascii() {
             b"" | b"null" => false,
@@ -105,28 +108,28 @@ impl Received {
         }
     }
 
-    /// The variable parts of the path.
+    /// Parses the path parameters.
     ///
     /// # Errors
-    /// They are not of this type.
+    /// The parameters do not deserialize as `P`.
     pub async fn path<P: DeserializeOwned + Send>(&mut self) -> Result<P, Failure> {
         let path = Path::<P>::from_request_parts(&mut self.head, &()).await;
         path.map(|Path(path)| path).map_err(|error| refused(error.status(), &error.body_text()))
     }
 
-    /// The query.
+    /// Parses the query string.
     ///
     /// # Errors
-    /// It is not of this type.
+    /// The query does not deserialize as `Q`.
     pub fn query<Q: DeserializeOwned>(&self) -> Result<Q, Failure> {
         let query = Query::<Q>::try_from_uri(&self.head.uri);
         query.map(|Query(query)| query).map_err(|error| refused(error.status(), &error.body_text()))
     }
 
-    /// The JSON document that was sent.
+    /// Parses the body as JSON.
     ///
     /// # Errors
-    /// It is no JSON, or not of this type.
+    /// The body has an unsupported encoding, is not JSON, or does not deserialize as `B`.
     pub fn json<B: DeserializeOwned>(&self) -> Result<B, Failure> {
         check_encodings(self)?;
         let body = self.document();
@@ -139,10 +142,11 @@ impl Received {
         read.map(|Json(body)| body).map_err(|error| refused(error.status(), &error.body_text()))
     }
 
-    /// The JSON document that was sent, or the same fields as a query: some clients and proxies send no body with `DELETE`.
+    /// Parses the JSON body, or the query if the body is empty. Some clients and proxies cannot send a body
+    /// with `DELETE`.
     ///
     /// # Errors
-    /// Neither is of this type.
+    /// The input does not deserialize as `W`.
     pub fn which<W: DeserializeOwned>(&self) -> Result<W, Failure> {
         if self.has_body() { self.json() } else { self.query() }
     }
@@ -154,7 +158,7 @@ mod tests {
 
     use super::*;
 
-    /// What is read of a request.
+    /// Returns the `token` field that is parsed from a request.
     fn which(query: &str, encoding: &str, body: &[u8]) -> Option<String> {
         let head = Request::delete(format!("/v1/tokens?{query}")).header("content-encoding", encoding);
         let head = head.body(()).unwrap().into_parts().0;
@@ -179,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_are_taken_as_clients_send_them() {
+    fn fields_are_read_from_body_or_query() {
         for (query, body) in
             [("", "{\"token\":\"anna\"}"), ("", "\u{feff}{\"token\":\"anna\"}"), ("token=anna", "")]
         {

@@ -1,4 +1,4 @@
-//! One route: who answers it, whom, and what its types say about it.
+//! Route definitions, from which both the router and the OpenAPI document are built.
 
 use std::ops::DerefMut;
 use std::pin::Pin;
@@ -17,45 +17,46 @@ use crate::openapi::Operation;
 use crate::received::Received;
 use crate::strict::Accepted;
 
-/// A route of an API. Router and description are both made of it, so they cannot differ.
+/// One route of an API.
 ///
-/// `R` is the request that its handler takes, `U` says who may use it.
+/// `R` is the request type that the handler takes, and `U` is the access requirement.
 pub struct Route<R, U> {
-    /// `GET` and so on.
+    /// The HTTP method.
     pub method: Method,
-    /// With names of its variable parts, as in `/v1/config/{key}`.
+    /// The path template, such as `/v1/config/{key}`.
     pub path: &'static str,
-    /// Who may use it.
+    /// The access requirement.
     pub users: U,
-    /// What it does, in a sentence.
+    /// One-sentence summary for the OpenAPI document.
     pub summary: &'static str,
-    page: Page<R>,
-    /// Adds what the handler takes and answers.
+    erased_handler: ErasedHandler<R>,
+    /// Adds the handler's inputs and responses to an OpenAPI operation.
     pub(crate) describe: fn(&mut Operation<'_>),
 }
 
-/// Routes about one thing.
+/// A group of related routes.
 pub struct Section<R, U> {
-    /// The thing.
+    /// The group's name, used as the OpenAPI tag.
     pub name: &'static str,
-    /// What can be done with it.
+    /// The routes in the group.
     pub routes: Vec<Route<R, U>>,
 }
 
-/// A handler. All have this one type, so that the framework's part is compiled once and not for each.
-type Page<R> = Arc<dyn Fn(R) -> Answering + Send + Sync>;
+/// A type-erased handler, so that axum's generic code is compiled once instead of once per route.
+type ErasedHandler<R> = Arc<dyn Fn(R) -> Answering + Send + Sync>;
 
-/// What a handler returns when it is called.
+/// The future returned by a handler.
 pub type Answering = Pin<Box<dyn Future<Output = Result<Response, Failure>> + Send>>;
 
 /// An `async fn` that takes a request and up to three [`Input`]s, and returns an [`Answer`] or a [`Failure`].
 ///
-/// A request with a query parameter, JSON key or body that the inputs do not describe is refused before the function runs.
+/// A request with a query parameter, JSON key or body that the inputs do not describe is refused before the
+/// function runs.
 pub trait Handler<R, Inputs, A>: Copy + Send + Sync + 'static {
-    /// Calls it.
+    /// Extracts the inputs and calls the function.
     fn answer(self, request: R) -> Answering;
 
-    /// Says what it takes and answers.
+    /// Adds the function's inputs and responses to the OpenAPI operation.
     fn describe(operation: &mut Operation<'_>);
 }
 
@@ -69,7 +70,7 @@ macro_rules! handlers {
             A: Answer,
             $($Input: Input,)*
         {
-            #[allow(unused_mut, reason = "it is read where there are inputs")]
+            #[allow(unused_mut, reason = "only handlers with inputs mutate the request")]
             fn answer(self, mut request: R) -> Answering {
                 Box::pin(async move {
                     Accepted::of::<F>(<Self as Handler<R, ($($Input,)*), A>>::describe).check(&request)?;
@@ -92,32 +93,33 @@ handlers!(First first, Second second);
 handlers!(First first, Second second, Third third);
 
 fn route<H: Handler<R, I, A>, R: 'static, I, A, U>(
-    (method, path): (Method, &'static str),
+    method: Method,
+    path: &'static str,
     users: U,
     handler: H,
     summary: &'static str,
 ) -> Route<R, U> {
-    let page: Page<R> = Arc::new(move |request| handler.answer(request));
-    Route { method, path, users, summary, page, describe: H::describe }
+    let erased_handler: ErasedHandler<R> = Arc::new(move |request| handler.answer(request));
+    Route { method, path, users, summary, erased_handler, describe: H::describe }
 }
 
 macro_rules! methods {
     ($($name:ident $METHOD:ident),+) => {$(
-        #[doc = concat!("A route for `", stringify!($METHOD), "`: the path, who may use it, who answers, and what it does in a sentence.")]
+        #[doc = concat!("Creates a `", stringify!($METHOD), "` route with the access requirement `users`.")]
         pub fn $name<H: Handler<R, I, A>, R: 'static, I, A, U>(
             path: &'static str,
             users: U,
             handler: H,
             summary: &'static str,
         ) -> Route<R, U> {
-            route((Method::$METHOD, path), users, handler, summary)
+            route(Method::$METHOD, path, users, handler, summary)
         }
     )+};
 }
 
 methods!(get GET, post POST, put PUT, patch PATCH, delete DELETE);
 
-/// Serves all routes. `admit` looks at who asks, and makes what handlers take of what came.
+/// Builds a router for `routes`. `admit` checks a route's access requirement and converts the request to `R`.
 pub fn router<R, U, Admitted>(
     routes: impl IntoIterator<Item = Route<R, U>>,
     admit: impl Fn(Request, U) -> Admitted + Clone + Send + Sync + 'static,
@@ -127,15 +129,18 @@ where
     U: Clone + Send + Sync + 'static,
     Admitted: Future<Output = Result<R, Failure>> + Send + 'static,
 {
-    let router = routes.into_iter().fold(Router::new(), |router, Route { method, path, users, page, .. }| {
-        let admit = admit.clone();
-        let handler = move |request: Request| {
-            let admitted = admit(request, users.clone());
-            let page = page.clone();
-            async move { page(admitted.await?).await }
-        };
-        router.route(path, on(filter(method), handler))
-    });
+    let router = routes.into_iter().fold(
+        Router::new(),
+        |router, Route { method, path, users, erased_handler, .. }| {
+            let admit = admit.clone();
+            let handler = move |request: Request| {
+                let admitted = admit(request, users.clone());
+                let erased_handler = erased_handler.clone();
+                async move { erased_handler(admitted.await?).await }
+            };
+            router.route(path, on(filter(method), handler))
+        },
+    );
     router.method_not_allowed_fallback(not_allowed)
 }
 
@@ -144,5 +149,5 @@ fn filter(method: Method) -> MethodFilter {
 }
 
 async fn not_allowed(method: Method) -> Failure {
-    Failure::invalid(format!("this page does not take {method}")).status(StatusCode::METHOD_NOT_ALLOWED)
+    Failure::invalid(format!("this route does not support {method}")).status(StatusCode::METHOD_NOT_ALLOWED)
 }

@@ -1,6 +1,7 @@
-//! Shared state in requests and answers.
+//! Handler logic for reading and changing shared state.
 //!
-//! Objects of different kinds may have one name. Whoever asks by name alone means the one that there is, so all of them are opened.
+//! Objects of different kinds can share a name. A request without a kind refers to whichever object exists,
+//! so every kind is opened.
 
 use std::time::Duration;
 
@@ -17,16 +18,16 @@ use crate::received::Received;
 mod documents;
 
 pub use documents::{
-    ChangeState, StateChanged, StateContent, StateEdit, StateField, StateObject, StatePlace,
+    ChangeState, StateChanged, StateContent, StateEdit, StateField, StateLocation, StateObject,
 };
 
-/// Most other keepers that a change can wait for.
-const KEEPERS_MAX: usize = 4;
+/// Maximum number of other replicas that a change can wait for.
+const REPLICAS_MAX: usize = 4;
 
-/// The realm of this name; without one, the node's first.
+/// Parses a realm name, or returns the node's first realm if `name` is `None`.
 ///
 /// # Errors
-/// It is no name of a realm.
+/// The name is invalid.
 pub fn realm(node: &Node, name: Option<&str>) -> Result<Realm, Failure> {
     match name {
         Some(name) => name.parse().map_err(|error| Error::Realm(error).into()),
@@ -34,109 +35,147 @@ pub fn realm(node: &Node, name: Option<&str>) -> Result<Realm, Failure> {
     }
 }
 
-/// Shows an object, or what is in a field of it.
+/// Reads an object, or a field of a map.
 ///
 /// # Errors
-/// There is none, or several are meant.
-pub async fn get(node: &Node, asked: StatePlace) -> Result<StateObject, Failure> {
-    let place = Place::find(node, &asked, &Kind::ALL).await?;
-    let view = place.shared.view_in(&place.fields);
+/// The target does not exist or is ambiguous.
+pub async fn get(node: &Node, asked: StateLocation) -> Result<StateObject, Failure> {
+    let target = Target::find(node, &asked, &Kind::ALL).await?;
+    let view = target.shared.view_in(&target.fields);
     let bytes = size(&view);
-    // Its time may be over since it was found.
-    let content = Some(view).filter(|_| place.is_there).and_then(content).ok_or_else(|| missing(&asked))?;
+    // The value may have expired since the lookup.
+    let content = Some(view).filter(|_| target.exists).and_then(content).ok_or_else(|| missing(&asked))?;
     let name = asked.name;
-    let kind = place.kind().to_string();
+    let kind = target.kind().to_string();
     Ok(StateObject { name, kind, bytes, content: Some(content) })
 }
 
-/// Changes an object, or what is in a field of it. If there is nothing yet, it is created.
+/// Changes an object or a field of a map, creating it if necessary.
 ///
 /// # Errors
-/// There is something of another kind, or the change cannot be kept.
+/// The target has a different kind, or the change cannot be stored.
 pub async fn change(node: &Node, asked: ChangeState) -> Result<StateChanged, Failure> {
-    let ChangeState { place, change, keepers } = asked;
-    let (kinds, edit): (&[Kind], _) = match change {
-        StateEdit::Set { value, for_ms: None } => (&[Kind::Lww, Kind::Mv], Edit::Write(bytes(&value)?)),
-        StateEdit::Set { value, for_ms: Some(millis) } => {
-            let edit = Edit::WriteFor(bytes(&value)?, Duration::from_millis(millis));
-            if !place.path.is_empty() {
+    let ChangeState { place, change, keepers: replicas } = asked;
+    let update = match change {
+        StateEdit::Set { value, for_ms } => StateUpdate::Write { value: bytes(&value)?, for_ms },
+        StateEdit::Add { elements } => StateUpdate::Add(all_bytes(&elements)?),
+        StateEdit::Remove { elements } => StateUpdate::Remove(all_bytes(&elements)?),
+        StateEdit::Incr { by } => StateUpdate::Increment(by),
+        StateEdit::Delete => return delete(node, &place, replicas).await,
+    };
+    apply(node, &place, update, replicas).await
+}
+
+/// A change to shared state whose values are already decoded.
+#[derive(Clone, Debug)]
+pub enum StateUpdate {
+    /// Writes an `lww` or `mv` register.
+    Write {
+        /// The new value.
+        value: Bytes,
+        /// Time to live in milliseconds. Only supported for an `lww` register outside a map.
+        for_ms: Option<u64>,
+    },
+    /// Adds elements to a set.
+    Add(Vec<Bytes>),
+    /// Removes elements from a set.
+    Remove(Vec<Bytes>),
+    /// Adds an amount, which may be negative, to a counter.
+    Increment(i64),
+}
+
+/// Applies `update` to a target of the matching kind, and waits for `replicas` other nodes.
+///
+/// # Errors
+/// See [`change`].
+pub async fn apply(
+    node: &Node,
+    asked: &StateLocation,
+    update: StateUpdate,
+    replicas: usize,
+) -> Result<StateChanged, Failure> {
+    let (kinds, edit): (&[Kind], _) = match update {
+        StateUpdate::Write { value, for_ms: None } => (&[Kind::Lww, Kind::Mv], Edit::Write(value)),
+        StateUpdate::Write { value, for_ms: Some(millis) } => {
+            if !asked.path.is_empty() {
                 return Err(Failure::invalid("a value in a field of a map cannot expire by itself"));
             }
-            (&[Kind::Lww], edit)
+            (&[Kind::Lww], Edit::WriteFor(value, Duration::from_millis(millis)))
         }
-        StateEdit::Add { elements } => (&[Kind::Set], Edit::Insert(all_bytes(&elements)?)),
-        StateEdit::Remove { elements } => (&[Kind::Set], Edit::Remove(all_bytes(&elements)?)),
-        StateEdit::Incr { by } => (&[Kind::Counter], Edit::Count(by)),
-        StateEdit::Delete => return delete(node, &place, keepers).await,
+        StateUpdate::Add(elements) => (&[Kind::Set], Edit::Insert(elements)),
+        StateUpdate::Remove(elements) => (&[Kind::Set], Edit::Remove(elements)),
+        StateUpdate::Increment(by) => (&[Kind::Counter], Edit::Count(by)),
     };
-    self::edit(node, &place, kinds, edit, keepers).await
+    self::edit(node, asked, kinds, edit, replicas).await
 }
 
-/// Makes a change to something of one of these kinds.
+/// Applies `edit` to a target of one of `kinds`, and waits for `replicas` other nodes.
 ///
 /// # Errors
-/// As those of [`change`].
+/// See [`change`].
 pub async fn edit(
     node: &Node,
-    asked: &StatePlace,
+    asked: &StateLocation,
     kinds: &[Kind],
     edit: Edit,
-    keepers: usize,
+    replicas: usize,
 ) -> Result<StateChanged, Failure> {
-    check(keepers)?;
-    let place = Place::find(node, asked, kinds).await?;
-    let elements = place.affected(&edit);
-    place.edit(edit, keepers).await?;
-    let counter = (place.kind() == Kind::Counter).then(|| place.shared.view_in(&place.fields));
+    check_replicas(replicas)?;
+    let target = Target::find(node, asked, kinds).await?;
+    let elements = target.affected(&edit);
+    target.edit(edit, replicas).await?;
+    let counter = (target.kind() == Kind::Counter).then(|| target.shared.view_in(&target.fields));
     let count = if let Some(View::Counter(count)) = counter { Some(count) } else { None };
-    Ok(StateChanged { kind: place.kind().to_string(), created: !place.is_there, elements, count })
+    Ok(StateChanged { kind: target.kind().to_string(), created: !target.exists, elements, count })
 }
 
-fn check(keepers: usize) -> Result<(), Failure> {
-    if keepers > KEEPERS_MAX {
-        return Err(Failure::invalid(format!("a change can wait for {KEEPERS_MAX} other keepers at most")));
+fn check_replicas(replicas: usize) -> Result<(), Failure> {
+    if replicas > REPLICAS_MAX {
+        return Err(Failure::invalid(format!("a change can wait for at most {REPLICAS_MAX} other replicas")));
     }
     Ok(())
 }
 
-/// Deletes an object, or a field with all that is in it.
+/// Deletes an object, or a field and its contents.
 ///
 /// # Errors
-/// There is none, or several are meant.
-pub async fn delete(node: &Node, asked: &StatePlace, keepers: usize) -> Result<StateChanged, Failure> {
-    check(keepers)?;
-    let place = match asked.path.split_last() {
+/// The target does not exist or is ambiguous.
+pub async fn delete(node: &Node, asked: &StateLocation, replicas: usize) -> Result<StateChanged, Failure> {
+    check_replicas(replicas)?;
+    let target = match asked.path.split_last() {
         None => {
-            let place = Place::find(node, asked, &Kind::ALL).await?;
-            if !place.is_there {
+            let target = Target::find(node, asked, &Kind::ALL).await?;
+            if !target.exists {
                 return Err(missing(asked));
             }
-            place.shared.clone().on_keepers(keepers).delete().await?;
-            place
+            target.shared.clone().on_keepers(replicas).delete().await?;
+            target
         }
-        // Whatever is in the field goes with it.
+        // Removing a field removes its values of every kind.
         Some((field, path)) => {
-            let map = StatePlace { path: path.to_vec(), kind: None, ..asked.clone() };
-            let map = Place::find(node, &map, &[Kind::Map]).await?;
-            let there = kinds_in(&map.shared, &map.fields, field);
-            let chosen = chosen(asked)?;
-            if there.is_empty() || chosen.is_some_and(|kind| !there.contains(&kind)) {
+            let map = StateLocation { path: path.to_vec(), kind: None, ..asked.clone() };
+            let map = Target::find(node, &map, &[Kind::Map]).await?;
+            let existing = kinds_in(&map.shared, &map.fields, field);
+            let chosen = requested_kind(asked)?;
+            if existing.is_empty() || chosen.is_some_and(|kind| !existing.contains(&kind)) {
                 return Err(missing(asked));
             }
-            if chosen.is_some() && there.len() > 1 {
-                let message =
-                    format!("`{field}` is {}, which can only be deleted together", listing(&there, " and "));
+            if chosen.is_some() && existing.len() > 1 {
+                let message = format!(
+                    "`{field}` is {}, which can only be deleted together",
+                    listing(&existing, " and ")
+                );
                 return Err(Failure::new(ErrorCode::Conflict, message).hint(Some("leave out the kind")));
             }
-            map.edit(Edit::RemoveFields(vec![field.clone()]), keepers).await?;
+            map.edit(Edit::RemoveFields(vec![field.clone()]), replicas).await?;
             map
         }
     };
-    Ok(StateChanged { kind: place.kind().to_string(), created: false, elements: None, count: None })
+    Ok(StateChanged { kind: target.kind().to_string(), created: false, elements: None, count: None })
 }
 
-/// What a query names. It is no [`Query`](crate::input::Query), since `path` may stand there several times.
-impl Input for StatePlace {
+/// Parsed by hand because [`Query`](crate::input::Query) does not support the repeated `path` parameter.
+impl Input for StateLocation {
     async fn read(request: &mut Received) -> Result<Self, Failure> {
         let mut asked = Self::default();
         for (what, value) in request.query::<Vec<(String, String)>>()? {
@@ -156,48 +195,55 @@ impl Input for StatePlace {
     }
 }
 
-fn missing(asked: &StatePlace) -> Failure {
+fn missing(asked: &StateLocation) -> Failure {
     let what = match asked.path.last() {
         None => format!("there is no shared state `{}`", asked.name),
         Some(field) => format!("there is no field `{field}` in `{}`", asked.name),
     };
-    Failure::not_found(what).hint(Some("`macula_ctl state list` shows what there is"))
+    Failure::not_found(what).hint(Some("`macula_ctl state list` lists the existing objects"))
 }
 
-/// An object, or what is in a field of a map.
-struct Place {
+/// An opened object, and the path to a field within it.
+struct Target {
     shared: Shared,
     fields: Vec<(String, Kind)>,
-    is_there: bool,
+    exists: bool,
 }
 
-impl Place {
-    /// Finds what is meant. It can be of these kinds, and is of the first one if there is nothing yet.
-    async fn find(node: &Node, asked: &StatePlace, kinds: &[Kind]) -> Result<Self, Failure> {
-        let chosen = chosen(asked)?;
+impl Target {
+    /// Resolves a location to a target of one of `kinds`. A target that does not exist yet gets the first
+    /// kind.
+    async fn find(node: &Node, asked: &StateLocation, kinds: &[Kind]) -> Result<Self, Failure> {
+        let chosen = requested_kind(asked)?;
         let mut objects = objects(node, asked).await?;
-        // What is on the way to a field is a map.
-        let possible =
-            |depth| if depth == asked.path.len() { (kinds, chosen) } else { (&[Kind::Map][..], None) };
-        let there: Vec<_> = objects.iter().filter(|one| one.exists(&[])).map(|one| one.id().kind).collect();
-        let (kind, mut is_there) = choose(&asked.name, &there, possible(0))?;
+        // Every path element before the last must be a map.
+        let choose_at = |depth: usize, name: &str, existing: &[Kind]| {
+            if depth == asked.path.len() {
+                choose(name, existing, kinds, chosen)
+            } else {
+                choose(name, existing, &[Kind::Map], None)
+            }
+        };
+        let existing: Vec<_> =
+            objects.iter().filter(|one| one.exists(&[])).map(|one| one.id().kind).collect();
+        let (kind, mut exists) = choose_at(0, &asked.name, &existing)?;
         let at = objects.iter().position(|one| one.id().kind == kind).expect("all kinds were opened");
         let shared = objects.swap_remove(at);
         let mut fields = Vec::new();
         for (depth, field) in asked.path.iter().enumerate() {
-            let there = kinds_in(&shared, &fields, field);
-            let (kind, is_field_there) = choose(field, &there, possible(depth + 1))?;
-            is_there = is_field_there;
+            let existing = kinds_in(&shared, &fields, field);
+            let (kind, field_exists) = choose_at(depth + 1, field, &existing)?;
+            exists = field_exists;
             fields.push((field.clone(), kind));
         }
-        Ok(Self { shared, fields, is_there })
+        Ok(Self { shared, fields, exists })
     }
 
     fn kind(&self) -> Kind {
         self.fields.last().map_or(self.shared.id().kind, |(_, kind)| *kind)
     }
 
-    /// How many elements a change adds that are not there, or removes that are.
+    /// Returns the number of set elements that `edit` would actually add or remove.
     fn affected(&self, edit: &Edit) -> Option<usize> {
         let has = |element: &&Bytes| self.shared.contains(&self.fields, element);
         match edit {
@@ -207,26 +253,26 @@ impl Place {
         }
     }
 
-    async fn edit(&self, edit: Edit, keepers: usize) -> Result<(), Error> {
+    async fn edit(&self, edit: Edit, replicas: usize) -> Result<(), Error> {
         let into = |edit, (field, kind): &(String, Kind)| Edit::Field(field.clone(), *kind, Box::new(edit));
         let edit = self.fields.iter().rev().fold(edit, into);
-        self.shared.clone().on_keepers(keepers).edit(edit).await
+        self.shared.clone().on_keepers(replicas).edit(edit).await
     }
 }
 
-/// The kind that is asked for.
+/// Parses the kind that the request specifies, if any.
 ///
 /// # Errors
-/// There is no such kind.
-pub fn chosen(asked: &StatePlace) -> Result<Option<Kind>, Failure> {
+/// The kind is unknown.
+pub fn requested_kind(asked: &StateLocation) -> Result<Option<Kind>, Failure> {
     asked.kind.as_deref().map(str::parse).transpose().map_err(Failure::invalid)
 }
 
-/// Opens the objects that have a name, one of each kind.
+/// Opens the object of each kind with the requested name.
 ///
 /// # Errors
-/// It is no name, or the node cannot open them.
-pub async fn objects(node: &Node, asked: &StatePlace) -> Result<Vec<Shared>, Failure> {
+/// The name or realm is invalid, or an object cannot be opened.
+pub async fn objects(node: &Node, asked: &StateLocation) -> Result<Vec<Shared>, Failure> {
     let state: State = node.state_in(realm(node, asked.realm.as_deref())?);
     let name: Name = asked.name.parse().map_err(Error::Name)?;
     let mut opening = JoinSet::new();
@@ -237,37 +283,38 @@ pub async fn objects(node: &Node, asked: &StatePlace) -> Result<Vec<Shared>, Fai
 }
 
 fn kinds_in(shared: &Shared, fields: &[(String, Kind)], field: &str) -> Vec<Kind> {
-    let is_there = |kind: &Kind| shared.exists(&[fields, &[(field.to_owned(), *kind)]].concat());
-    Kind::ALL.into_iter().filter(is_there).collect()
+    let exists = |kind: &Kind| shared.exists(&[fields, &[(field.to_owned(), *kind)]].concat());
+    Kind::ALL.into_iter().filter(exists).collect()
 }
 
-/// Which kind is meant, of those that are there and those that are possible, and whether it is there.
+/// Selects a kind given the existing, allowed and requested kinds. Also returns whether that kind exists.
 fn choose(
     name: &str,
-    there: &[Kind],
-    (possible, chosen): (&[Kind], Option<Kind>),
+    existing: &[Kind],
+    possible: &[Kind],
+    chosen: Option<Kind>,
 ) -> Result<(Kind, bool), Failure> {
     if let Some(kind) = chosen {
         return match possible.contains(&kind) {
-            true => Ok((kind, there.contains(&kind))),
-            false => Err(Failure::invalid(format!("this needs {}", listing(possible, " or ")))),
+            true => Ok((kind, existing.contains(&kind))),
+            false => Err(Failure::invalid(format!("this operation needs {}", listing(possible, " or ")))),
         };
     }
-    let fitting: Vec<Kind> = there.iter().copied().filter(|kind| possible.contains(kind)).collect();
-    match (&*fitting, there) {
+    let fitting: Vec<Kind> = existing.iter().copied().filter(|kind| possible.contains(kind)).collect();
+    match (&*fitting, existing) {
         ([kind], _) => Ok((*kind, true)),
         ([], []) => Ok((possible[0], false)),
         ([], _) => {
             let message =
-                format!("`{name}` is {}, not {}", listing(there, " and "), listing(possible, " or "));
+                format!("`{name}` is {}, not {}", listing(existing, " and "), listing(possible, " or "));
             Err(Failure::new(ErrorCode::Conflict, message).hint(Some("choose another name")))
         }
         (several, _) => Err(Failure::invalid(format!("`{name}` is {}", listing(several, " and ")))
-            .hint(Some("--kind says which one is meant"))),
+            .hint(Some("select one with --kind"))),
     }
 }
 
-/// As in "a counter and a set".
+/// Formats kinds for an error message, such as "a counter and a set".
 fn listing(kinds: &[Kind], between: &str) -> String {
     let named = |kind: &Kind| match kind {
         Kind::Lww | Kind::Mv => format!("a register ({kind})"),
@@ -284,18 +331,18 @@ fn all_bytes(payloads: &[Payload]) -> Result<Vec<Bytes>, Failure> {
     payloads.iter().map(bytes).collect()
 }
 
-/// A value as clients see it.
-pub fn shown(bytes: &Bytes) -> Payload {
+/// Represents a stored value as text, or as base64 if it is not UTF-8.
+pub fn to_payload(bytes: &Bytes) -> Payload {
     Payload::show(bytes, "")
 }
 
-/// What is in an object; `None` if there is nothing.
+/// Converts a view to its JSON form. Returns `None` for a register without a value.
 pub fn content(view: View) -> Option<StateContent> {
     Some(match view {
-        View::Lww(value) => StateContent::Value(shown(&value?)),
-        View::Mv(values) => StateContent::Values { values: values.iter().map(shown).collect() },
+        View::Lww(value) => StateContent::Value(to_payload(&value?)),
+        View::Mv(values) => StateContent::Values { values: values.iter().map(to_payload).collect() },
         View::Counter(count) => StateContent::Count { count },
-        View::Set(elements) => StateContent::Elements { elements: elements.iter().map(shown).collect() },
+        View::Set(elements) => StateContent::Elements { elements: elements.iter().map(to_payload).collect() },
         View::Map(fields) => {
             let field = |((field, kind), view): ((String, Kind), View)| {
                 Some(StateField { field, kind: kind.to_string(), content: content(view)? })
@@ -306,7 +353,7 @@ pub fn content(view: View) -> Option<StateContent> {
     })
 }
 
-/// Bytes of values, elements and names of fields.
+/// Returns the total size in bytes of the values, elements and field names in a view.
 pub fn size(view: &View) -> usize {
     match view {
         View::Lww(value) => value.as_ref().map_or(0, Bytes::len),
@@ -315,6 +362,22 @@ pub fn size(view: &View) -> usize {
         View::Map(fields) => fields.iter().map(|((field, _), view)| field.len() + size(view)).sum(),
         _ => size_of::<i64>(),
     }
+}
+
+#[deprecated(since = "0.2.0", note = "renamed to `StateLocation`")]
+#[doc(hidden)]
+pub type StatePlace = StateLocation;
+
+#[deprecated(since = "0.2.0", note = "renamed to `requested_kind`")]
+#[doc(hidden)]
+pub fn chosen(asked: &StateLocation) -> Result<Option<Kind>, Failure> {
+    requested_kind(asked)
+}
+
+#[deprecated(since = "0.2.0", note = "renamed to `to_payload`")]
+#[doc(hidden)]
+pub fn shown(bytes: &Bytes) -> Payload {
+    to_payload(bytes)
 }
 
 #[cfg(test)]

@@ -1,20 +1,24 @@
 use super::*;
 
-fn refusal(there: &[Kind], possible: &[Kind], chosen: Option<Kind>) -> (ErrorCode, String) {
-    let info = choose("x", there, (possible, chosen)).unwrap_err().into_info();
+fn refusal(existing: &[Kind], possible: &[Kind], chosen: Option<Kind>) -> (ErrorCode, String) {
+    let info = choose("x", existing, possible, chosen).unwrap_err().into_info();
     (info.code, info.message)
 }
 
 #[test]
-fn a_name_means_what_there_is() {
+fn name_resolves_to_existing_kind() {
     let registers = [Kind::Lww, Kind::Mv];
-    assert_eq!(choose("x", &[], (&registers, None)).unwrap(), (Kind::Lww, false), "the first is made");
-    assert_eq!(choose("x", &[Kind::Mv, Kind::Set], (&registers, None)).unwrap(), (Kind::Mv, true));
-    assert_eq!(choose("x", &[Kind::Lww], (&registers, Some(Kind::Mv))).unwrap(), (Kind::Mv, false));
+    assert_eq!(
+        choose("x", &[], &registers, None).unwrap(),
+        (Kind::Lww, false),
+        "the first kind is the default"
+    );
+    assert_eq!(choose("x", &[Kind::Mv, Kind::Set], &registers, None).unwrap(), (Kind::Mv, true));
+    assert_eq!(choose("x", &[Kind::Lww], &registers, Some(Kind::Mv)).unwrap(), (Kind::Mv, false));
 }
 
 #[test]
-fn a_change_of_something_else_is_refused_and_says_what_there_is() {
+fn kind_mismatch_reports_existing_kinds() {
     let counter = [Kind::Counter];
     assert_eq!(
         refusal(&[Kind::Lww], &counter, None),
@@ -26,7 +30,7 @@ fn a_change_of_something_else_is_refused_and_says_what_there_is() {
 }
 
 #[test]
-fn documents_are_read_as_they_were_written() {
+fn documents_round_trip() {
     let hello = || View::Lww(Some("hello".into()));
     let set = View::Set(["ada".into(), Bytes::from_static(b"\xff")].into());
     let map =
@@ -44,5 +48,7 @@ fn documents_are_read_as_they_were_written() {
     }
     let asked = r#"{"name":"x","change":"set","encoding":"text","payload":"hello","for_ms":5}"#;
     let ChangeState { change, keepers: 0, .. } = serde_json::from_str(asked).unwrap() else { panic!() };
-    assert!(matches!(change, StateEdit::Set { for_ms: Some(5), value } if value == shown(&"hello".into())));
+    assert!(
+        matches!(change, StateEdit::Set { for_ms: Some(5), value } if value == to_payload(&"hello".into()))
+    );
 }

@@ -1,7 +1,8 @@
-//! Refuses requests with parts that their route would ignore.
+//! Rejects requests that contain input which their route would ignore.
 //!
-//! The accepted query parameters and JSON keys come from the schemas of the handler's [`Input`](crate::input::Input)s,
-//! which also produce the OpenAPI description. A route therefore accepts exactly what it documents.
+//! The accepted query parameters and JSON keys come from the schemas of the handler's
+//! [`Input`](crate::input::Input)s, which also produce the OpenAPI description. A route therefore accepts
+//! exactly what it documents.
 
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,14 +26,14 @@ const UNSUPPORTED_ON_WRITES: [&str; 5] =
 /// Maximum number of characters of a client's parameter name or key in an error message.
 const SHOWN_CHARS_MAX: usize = 32;
 
-/// The inputs of one route.
+/// The inputs that one route accepts.
 #[derive(Debug, Default)]
 pub(crate) struct Accepted {
     /// The query parameters, each with whether it may be repeated.
     pub(crate) parameters: BTreeMap<String, bool>,
-    /// The query is not checked.
+    /// Whether any query is accepted without checks.
     pub(crate) ignores_query: bool,
-    /// The query and the body are alternatives.
+    /// Whether the query and the body are mutually exclusive.
     pub(crate) takes_either: bool,
     pub(crate) body: AcceptedBody,
     /// The schemas that the body's schema refers to, by name.
@@ -48,7 +49,8 @@ pub(crate) enum AcceptedBody {
 }
 
 impl Accepted {
-    /// Returns the inputs of handler `H`. They are cached, because the gateway builds a router for each connection.
+    /// Returns the inputs of handler `H`. They are cached, because the gateway builds a router for each
+    /// connection.
     pub(crate) fn of<H: 'static>(describe: fn(&mut Operation<'_>)) -> Arc<Self> {
         Self::cached(TypeId::of::<H>(), describe)
     }
@@ -102,7 +104,7 @@ impl Accepted {
             replacements += value.matches(char::REPLACEMENT_CHARACTER).count();
             seen.insert(name);
         }
-        // The decoder replaces invalid UTF-8, which would make the request name something else.
+        // The decoder replaces invalid UTF-8, which would silently change the requested name.
         if replacements > 0 && replacements > query.to_ascii_uppercase().matches("%EF%BF%BD").count() {
             return Err(Failure::invalid("the query is not valid UTF-8")
                 .hint(Some("encode `é` as `%C3%A9`, for example")));
@@ -110,7 +112,8 @@ impl Accepted {
         Ok(!seen.is_empty())
     }
 
-    /// Checks keys wherever the schema describes them. It recurses only as deep as the schema, so never into payloads.
+    /// Checks keys wherever the schema describes them. It recurses only as deep as the schema, so never into
+    /// payloads.
     fn check_json(&self, schema: &Value, document: &RawValue) -> Result<(), Failure> {
         let refused = |message: String| Failure::invalid(message).status(StatusCode::UNPROCESSABLE_ENTITY);
         let json = document.get();
@@ -121,7 +124,8 @@ impl Accepted {
                 return Ok(());
             }
             let items: Vec<&RawValue> = serde_json::from_str(json).unwrap_or_default();
-            // serde would assign the items to a struct's fields by position. PHP writes an empty object as `[]`.
+            // serde would assign the items to a struct's fields by position. PHP writes an empty object as
+            // `[]`.
             if shape.is_object && !items.is_empty() {
                 return Err(refused("expected a JSON object, found a list".into()));
             }
@@ -151,7 +155,8 @@ impl Accepted {
         Ok(())
     }
 
-    /// Adds what `schema` allows to `shape`. Of a tagged enum, only the variant that `members` selects counts.
+    /// Adds what `schema` allows to `shape`. Of a tagged enum, only the variant that `members` selects
+    /// counts.
     fn collect<'s>(&'s self, schema: &'s Value, members: &[(String, &RawValue)], shape: &mut Shape<'s>) {
         let name = schema["$ref"].as_str().and_then(|link| link.rsplit('/').next());
         if let Some(definition) = name.and_then(|name| self.definitions.get(name)) {
@@ -228,7 +233,7 @@ fn check_conditions(request: &Received) -> Result<(), Failure> {
     }
     match UNSUPPORTED_ON_WRITES.iter().find(|name| headers.contains_key(**name)) {
         Some(name) => Err(Failure::invalid(format!("the header `{name}` is not supported"))
-            .hint(Some("without it, the request is carried out unconditionally and in full"))),
+            .hint(Some("remove the header to run the request unconditionally"))),
         None => Ok(()),
     }
 }

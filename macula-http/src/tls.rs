@@ -1,7 +1,7 @@
-//! The certificate that a port shows, and those that clients show.
+//! Server certificates and client certificate handling for listeners.
 //!
-//! A node's own certificate is for Ed25519 keys, which browsers do not take. So ports have another one: a configured one, or one that the
-//! node makes.
+//! Browsers do not accept the node's own Ed25519 certificate, so listeners use a configured certificate or a
+//! generated self-signed one.
 
 use std::fs;
 use std::io;
@@ -34,57 +34,58 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureScheme};
 
-/// How long a certificate lasts that the node makes: browsers refuse more.
+/// Validity period of a generated certificate. Browsers reject longer ones.
 const LIFETIME: Duration = Duration::from_secs(825 * 86_400);
 
-/// It is made anew when it is opened this long after it was made.
+/// Age at which a generated certificate is replaced the next time it is loaded.
 const AGE_MAX: Duration = Duration::from_secs(600 * 86_400);
 
-/// How often the log tells of failed handshakes.
-const FAILURES_EVERY: Duration = Duration::from_secs(60);
+/// Minimum interval between log messages about failed handshakes.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Held while the node makes a certificate: its ports share it.
-static MAKING: Mutex<()> = Mutex::new(());
+/// Serializes certificate generation, because all listeners of a node share one file.
+static GENERATION_LOCK: Mutex<()> = Mutex::new(());
 
-/// What a port shows, and asks of its clients.
+/// TLS settings of a listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Certificates {
-    /// The file of its certificate and those above it; `None`: one that the node makes.
+    /// Path of the certificate chain. If `None`, the node generates a self-signed certificate.
     pub certificate: Option<PathBuf>,
-    /// The file of its key; `None`: that of the certificate.
+    /// Path of the private key. If `None`, the key is read from the certificate file.
     pub key: Option<PathBuf>,
-    /// Clients are asked for certificates of these authorities, each in DER. Nobody has to have one.
+    /// DER certificates of the authorities named in the request for a client certificate. Client certificates
+    /// are optional.
     pub authorities: Vec<Vec<u8>>,
-    /// Protocols that clients may name (ALPN); none: it is not looked at.
+    /// Supported ALPN protocols. If empty, ALPN is ignored.
     pub protocols: &'static [&'static [u8]],
 }
 
-/// The TLS of a port. Its files and the mesh may change while the node runs.
+/// The TLS configuration of a listener, which can be reloaded while the node runs.
 pub struct Tls {
     node: WeakNode,
     wanted: Box<dyn Fn(&Node) -> Certificates + Send + Sync>,
-    /// `None` until it is first asked for.
-    made: Mutex<Option<Made>>,
-    /// When the log last told of a failed handshake.
-    told: Mutex<Option<Instant>>,
+    /// Built on first use.
+    made: Mutex<Option<Loaded>>,
+    /// Time at which a failed handshake was last logged.
+    failure_logged_at: Mutex<Option<Instant>>,
 }
 
-struct Made {
-    of: Parts,
+struct Loaded {
+    of: TlsInputs,
     config: Arc<ServerConfig>,
 }
 
-/// What a configuration is made of.
+/// The inputs of a TLS configuration, compared to detect changes.
 #[derive(PartialEq)]
-struct Parts {
+struct TlsInputs {
     wanted: Certificates,
-    /// Of the certificate file and the key file.
+    /// Digests of the certificate file and the key file.
     digests: [Option<u64>; 2],
-    /// What the node is called in the certificate that it makes.
+    /// Configured host names for the generated certificate.
     names: Vec<String>,
 }
 
-impl Parts {
+impl TlsInputs {
     fn of(node: &Node, mut wanted: Certificates) -> Self {
         wanted.key = wanted.key.or_else(|| wanted.certificate.clone());
         let digests = [&wanted.certificate, &wanted.key].map(|path| path.as_deref().and_then(digest));
@@ -95,58 +96,72 @@ impl Parts {
 }
 
 impl Tls {
-    /// `wanted` says what the node's configuration says. Nothing is read or made yet.
+    /// Creates a configuration that gets its settings from `wanted`. No file is read or generated until first
+    /// use.
     pub fn new(node: &Node, wanted: impl Fn(&Node) -> Certificates + Send + Sync + 'static) -> Arc<Self> {
-        let (made, told) = Default::default();
-        Arc::new(Self { node: node.downgrade(), wanted: Box::new(wanted), made, told })
+        Arc::new(Self {
+            node: node.downgrade(),
+            wanted: Box::new(wanted),
+            made: Mutex::default(),
+            failure_logged_at: Mutex::default(),
+        })
     }
 
-    /// What a handshake needs.
+    /// Returns the rustls configuration, building it on first use.
     ///
     /// # Errors
-    /// What is wrong with the files.
+    /// The certificate or key cannot be loaded, or the node is closed.
     pub fn config(&self) -> Result<Arc<ServerConfig>, String> {
         let mut made = self.made.lock();
         if let Some(made) = &*made {
             return Ok(made.config.clone());
         }
         let node = self.node.upgrade().ok_or("the node is closed")?;
-        let of = Parts::of(&node, (self.wanted)(&node));
-        let config = Arc::new(configured(&node, &of.wanted)?);
-        *made = Some(Made { of, config: config.clone() });
+        let of = TlsInputs::of(&node, (self.wanted)(&node));
+        let config = Arc::new(build_config(&node, &of.wanted)?);
+        *made = Some(Loaded { of, config: config.clone() });
         Ok(config)
     }
 
-    /// Loads the configured certificate now instead of at the first handshake, so that it stays in use while its files are being replaced.
-    /// Does nothing if none is configured.
+    /// Loads the configured certificate now instead of at the first handshake, so that it stays in use while
+    /// its files are being replaced. Does nothing if none is configured.
     ///
     /// # Errors
-    /// The file that cannot be used, and why.
+    /// The certificate or key cannot be loaded.
     pub fn load_configured(&self) -> Result<(), String> {
         let wanted = self.node.upgrade().map(|node| (self.wanted)(&node)).unwrap_or_default();
         let has_pipe = wanted.certificate.iter().chain(&wanted.key).any(|path| is_pipe(path));
         if wanted.certificate.is_some() && !has_pipe { self.config().map(drop) } else { Ok(()) }
     }
 
-    /// Logs why a client got no connection, once in a minute.
-    pub(crate) fn note_failure(&self, from: IpAddr, error: &io::Error) {
-        let mut told = self.told.lock();
-        if told.is_none_or(|told| told.elapsed() >= FAILURES_EVERY) {
-            *told = Some(Instant::now());
-            tracing::info!(%from, %error, "the TLS handshake of a client failed; others are not logged for a minute");
+    /// Logs a failed handshake, at most once per minute.
+    pub(crate) fn log_failure(&self, from: IpAddr, error: &io::Error) {
+        let mut failure_logged_at = self.failure_logged_at.lock();
+        if failure_logged_at
+            .is_none_or(|failure_logged_at| failure_logged_at.elapsed() >= FAILURE_LOG_INTERVAL)
+        {
+            *failure_logged_at = Some(Instant::now());
+            tracing::info!(%from, %error, "TLS handshake with a client failed; suppressing this message for a minute");
         }
     }
 
-    /// Takes over what has changed.
+    #[deprecated(since = "0.2.0", note = "renamed to `reload`")]
+    #[doc(hidden)]
+    pub fn follow(&self) -> Result<(), String> {
+        self.reload()
+    }
+
+    /// Rebuilds the configuration if its settings or files have changed.
     ///
     /// # Errors
-    /// What is wrong with the files, until that has changed. What was good before is used on.
-    pub fn follow(&self) -> Result<(), String> {
+    /// The new files cannot be loaded. The previous configuration stays in use, and each call fails until the
+    /// files are fixed.
+    pub fn reload(&self) -> Result<(), String> {
         let mut made = self.made.lock();
         let (Some(made), Some(node)) = (&mut *made, self.node.upgrade()) else { return Ok(()) };
-        let parts = Parts::of(&node, (self.wanted)(&node));
+        let parts = TlsInputs::of(&node, (self.wanted)(&node));
         if parts != made.of {
-            let config = configured(&node, &parts.wanted);
+            let config = build_config(&node, &parts.wanted);
             made.config =
                 Arc::new(config.map_err(|error| format!("{error}; the previous certificate stays in use"))?);
             made.of = parts;
@@ -155,62 +170,67 @@ impl Tls {
     }
 }
 
-fn configured(node: &Node, wanted: &Certificates) -> Result<ServerConfig, String> {
+fn build_config(node: &Node, wanted: &Certificates) -> Result<ServerConfig, String> {
     let provider = Arc::new(crypto::aws_lc_rs::default_provider());
-    let shown = shown(node, wanted, &provider)?;
+    let server_certificate = server_certificate(node, wanted, &provider)?;
     let mut authorities = RootCertStore::empty();
     for authority in &wanted.authorities {
         let added = authorities.add(CertificateDer::from(&**authority));
         added.map_err(|error| format!("a CA certificate for clients cannot be used: {error}"))?;
     }
-    let clients = AnyClient { provider: provider.clone(), authorities: authorities.subjects() };
+    let clients = DeferredClientVerifier { provider: provider.clone(), authorities: authorities.subjects() };
     let config = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12]);
     let config = config.map_err(|error| error.to_string())?.with_client_cert_verifier(Arc::new(clients));
-    let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
+    let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(server_certificate)));
     config.alpn_protocols = wanted.protocols.iter().map(|name| name.to_vec()).collect();
     Ok(config)
 }
 
-fn shown(node: &Node, wanted: &Certificates, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+fn server_certificate(
+    node: &Node,
+    wanted: &Certificates,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, String> {
     match (&wanted.certificate, &wanted.key) {
         (Some(certificate), Some(key)) => certified_key(certificate, key).map_err(|error| error.to_string()),
-        _ => own(node, provider),
+        _ => self_signed_certificate(node, provider),
     }
 }
 
-/// The certificate that the node made, or makes now.
-fn own(node: &Node, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
-    let _one_at_a_time = MAKING.lock();
-    let kept = node.data_dir().map(|directory| directory.join("https.pem"));
-    let is_young = |path: &&PathBuf| {
+/// Loads the node's self-signed certificate, or generates one.
+fn self_signed_certificate(node: &Node, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+    let _one_at_a_time = GENERATION_LOCK.lock();
+    let stored_path = node.data_dir().map(|directory| directory.join("https.pem"));
+    let is_fresh = |path: &&PathBuf| {
         let made = fs::metadata(path).and_then(|file| file.modified());
         made.is_ok_and(|made| made.elapsed().unwrap_or_default() < AGE_MAX)
     };
     let names = names(node);
-    // One that was damaged, or lacks a name, is made anew.
-    let known = kept.as_ref().filter(is_young).and_then(|path| certified_key(path, path).ok());
-    if let Some(known) = known.filter(|known| is_for(known, &names)) {
+    // Regenerate the certificate if it is corrupt or lacks a name.
+    let known = stored_path.as_ref().filter(is_fresh).and_then(|path| certified_key(path, path).ok());
+    if let Some(known) = known.filter(|known| covers(known, &names)) {
         return Ok(known);
     }
-    // Links of other meshes pin the key, so a new certificate keeps it.
-    let previous_key = kept.as_deref().and_then(stored_key);
-    let (certificate, key) = make(node, names, previous_key).map_err(|error| error.to_string())?;
-    if let Some(path) = &kept {
+    // Links from other meshes pin the key, so reuse it.
+    let previous_key = stored_path.as_deref().and_then(stored_key);
+    let (certificate, key) =
+        generate_certificate(node, names, previous_key).map_err(|error| error.to_string())?;
+    if let Some(path) = &stored_path {
         let text = format!("{}{}", pem("CERTIFICATE", &certificate), pem("PRIVATE KEY", key.secret_der()));
         if let Err(error) = replace_own(path, text.as_bytes()) {
-            tracing::warn!(%error, path = %path.display(), "could not save the certificate for browsers; they will see another one after the next start");
+            tracing::warn!(%error, path = %path.display(), "could not save the self-signed HTTPS certificate; it will change at the next start");
         }
     }
     CertifiedKey::from_der(vec![certificate], key, provider).map_err(|error| error.to_string())
 }
 
-/// Returns the key of the certificate that the node made earlier, unless it is missing or damaged.
+/// Returns the key of the previously generated certificate, unless it is missing or corrupt.
 fn stored_key(path: &Path) -> Option<EcdsaKeyPair> {
     let key = PrivateKeyDer::from_pem_file(path).ok()?;
     EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, key.secret_der()).ok()
 }
 
-/// By which names and addresses browsers reach this machine.
+/// Returns the host names and addresses that the generated certificate must cover.
 fn names(node: &Node) -> Vec<String> {
     let mut names = vec!["localhost".to_owned(), "127.0.0.1".into(), "::1".into()];
     names.extend(node.config().admin.http_names.iter().cloned());
@@ -220,7 +240,7 @@ fn names(node: &Node) -> Vec<String> {
     names
 }
 
-fn is_for(certificate: &CertifiedKey, names: &[String]) -> bool {
+fn covers(certificate: &CertifiedKey, names: &[String]) -> bool {
     let certificate = certificate.end_entity_cert().and_then(ParsedCertificate::try_from);
     certificate.is_ok_and(|certificate| {
         let lacks = |name: &String| {
@@ -230,8 +250,8 @@ fn is_for(certificate: &CertifiedKey, names: &[String]) -> bool {
     })
 }
 
-/// Returns a certificate for this machine, and its key, which is generated unless one is given.
-fn make(
+/// Generates a self-signed certificate. Uses `key` if given, and a new key otherwise.
+fn generate_certificate(
     node: &Node,
     names: Vec<String>,
     key: Option<EcdsaKeyPair>,
@@ -252,7 +272,7 @@ fn make(
     Ok((certificate, PrivateKeyDer::Pkcs8(secret.into())))
 }
 
-/// A key of a kind that browsers take, lent to the certificate builder.
+/// Adapts an ECDSA P-256 key to rcgen's signing traits.
 struct BrowserKey(EcdsaKeyPair);
 
 impl PublicKeyData for BrowserKey {
@@ -272,23 +292,23 @@ impl SigningKey for BrowserKey {
     }
 }
 
-/// RFC 7468: lines of 64 characters.
+/// Encodes `der` as PEM with 64-character lines (RFC 7468).
 fn pem(label: &str, der: &[u8]) -> String {
     let text = data_encoding::BASE64.encode(der);
     let lines = text.as_bytes().chunks(64).map(|line| String::from_utf8_lossy(line).into_owned() + "\n");
     format!("-----BEGIN {label}-----\n{}-----END {label}-----\n", lines.collect::<String>())
 }
 
-/// Takes any certificate whose key is proven. Whose it is, and whether it counts, is asked anew at each request, so that revocations
-/// count at once.
+/// Accepts any client certificate whose key the client possesses. The chain is validated on each request
+/// instead, so that revocations apply immediately.
 #[derive(Debug)]
-struct AnyClient {
+struct DeferredClientVerifier {
     provider: Arc<CryptoProvider>,
-    /// Browsers offer their users certificates of these alone.
+    /// Browsers offer only certificates issued by these authorities.
     authorities: Vec<DistinguishedName>,
 }
 
-impl ClientCertVerifier for AnyClient {
+impl ClientCertVerifier for DeferredClientVerifier {
     fn offer_client_auth(&self) -> bool {
         !self.authorities.is_empty()
     }
@@ -325,7 +345,8 @@ impl ClientCertVerifier for AnyClient {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // Whoever asks what it is worth can say what is wrong with it. A failed handshake cannot.
+        // Accept X.509 v1 certificates here. The later validation can explain why they are rejected, which a
+        // failed handshake cannot.
         if let Some(key) = version_one_key(certificate) {
             let key = key.into();
             let known = &self.provider.signature_verification_algorithms;

@@ -1,64 +1,67 @@
-//! What clients send and get about shared state.
+//! JSON types for shared state.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::payload::Payload;
 
-/// What a request is about: an object, or what is in a field of a map. In a query, `path` is repeated for each field.
+/// Identifies an object, or a field of a map. In a query, repeat `path` for each level.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct StatePlace {
+#[schemars(rename = "StatePlace")]
+pub struct StateLocation {
     /// The object's name.
     pub name: String,
-    /// The names of the fields that lead through maps; none for the object itself.
+    /// Field names that lead through nested maps. Empty for the object itself.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub path: Vec<String>,
-    /// `lww`, `mv`, `counter`, `set` or `map`. Needed only where there are several of them in one place.
+    /// `lww`, `mv`, `counter`, `set` or `map`. Required only if several kinds exist at this location.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub realm: Option<String>,
 }
 
-/// One line of `GET /v1/state`, and the answer to `GET /v1/state/get`.
+/// One line of `GET /v1/state`, and the response to `GET /v1/state/get`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StateObject {
     /// The object's name.
     pub name: String,
     /// `lww`, `mv`, `counter`, `set` or `map`.
     pub kind: String,
-    /// The size of all values, elements and names of fields in it; in a list, of a large object, about what it takes in memory.
+    /// Total size in bytes of the values, elements and field names. For a large object in a list, an estimate
+    /// of its memory use.
     pub bytes: usize,
-    /// What is in it. A list leaves out what has more than 1,024 bytes.
+    /// The content. Lists omit content larger than 1,024 bytes.
     #[serde(flatten)]
     pub content: Option<StateContent>,
 }
 
-/// What is in an object, or in a field of a map.
+/// The content of an object or of a map field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum StateContent {
-    /// The value of an `lww`.
+    /// The value of an `lww` register.
     Value(Payload),
-    /// The values of an `mv`, the newest first: several if they were written at the same time.
+    /// The content of an `mv` register.
     Values {
-        /// The values.
+        /// The values, newest first. Concurrent writes leave more than one.
         values: Vec<Payload>,
     },
-    /// The value of a `counter`.
+    /// The content of a `counter`.
     Count {
-        /// The value.
+        /// The current count.
         count: i64,
     },
-    /// The elements of a `set`.
+    /// The content of a `set`.
     Elements {
-        /// The elements.
+        /// The set's elements.
         elements: Vec<Payload>,
     },
-    /// The fields of a `map`.
+    /// The content of a `map`.
     Fields {
-        /// The fields by name. Several have one name if things of different kinds were put there at the same time.
+        /// The fields, ordered by name. A name repeats if values of different kinds were written to it
+        /// concurrently.
         fields: Vec<StateField>,
     },
 }
@@ -66,11 +69,11 @@ pub enum StateContent {
 /// A field of a map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StateField {
-    /// Its name.
+    /// The field's name.
     pub field: String,
-    /// The kind of what is in it.
+    /// The kind of the field's value.
     pub kind: String,
-    /// What is in it.
+    /// The field's value.
     #[serde(flatten)]
     pub content: StateContent,
 }
@@ -78,60 +81,60 @@ pub struct StateField {
 /// Body of `POST /v1/state/change`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeState {
-    /// What is changed. If there is nothing yet, it is created.
+    /// The object or field to change. It is created if it does not exist.
     #[serde(flatten)]
-    pub place: StatePlace,
-    /// How it is changed.
+    pub place: StateLocation,
+    /// The operation to apply.
     #[serde(flatten)]
     pub change: StateEdit,
-    /// How many other nodes must have the change on their disks before the answer comes: 0 to 4.
+    /// Number of other nodes, from 0 to 4, that must persist the change before the response is sent.
     #[serde(default)]
     pub keepers: usize,
 }
 
-/// A change of shared state.
+/// An operation on shared state.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", tag = "change")]
 pub enum StateEdit {
-    /// Writes an `lww` or an `mv`.
+    /// Writes an `lww` or `mv` register.
     Set {
-        /// The value.
+        /// The new value.
         #[serde(flatten)]
         value: Payload,
-        /// After how many milliseconds there is no value any more. Only for an `lww` that is in no map.
+        /// Time to live in milliseconds. Only supported for an `lww` register outside a map.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         for_ms: Option<u64>,
     },
     /// Adds elements to a `set`.
     Add {
-        /// The elements.
+        /// The elements to add.
         elements: Vec<Payload>,
     },
     /// Removes elements from a `set`.
     Remove {
-        /// The elements.
+        /// The elements to remove.
         elements: Vec<Payload>,
     },
-    /// Counts a `counter` up, or down.
+    /// Increments or decrements a `counter`.
     Incr {
-        /// By how much.
+        /// The amount to add, which may be negative.
         by: i64,
     },
-    /// Deletes an object, or a field with all that is in it.
+    /// Deletes an object, or a field and its contents.
     Delete,
 }
 
-/// Answer to `POST /v1/state/change`.
+/// Response to `POST /v1/state/change`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StateChanged {
-    /// The kind of what was changed.
+    /// The kind of the changed object or field.
     pub kind: String,
-    /// Whether there was nothing before.
+    /// Whether the change created the object or field.
     pub created: bool,
-    /// How many elements were added that the set did not have, or removed that it had.
+    /// Number of set elements that were actually added or removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub elements: Option<usize>,
-    /// The value of a `counter` after the change, as this node knows it.
+    /// This node's value of a `counter` after the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<i64>,
 }

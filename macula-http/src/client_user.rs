@@ -1,26 +1,26 @@
-//! Whose process is at the other end of a connection within this machine.
+//! Identifies the Unix user at the other end of a local TCP connection.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
-/// Whose process a client is.
+/// The Unix user that owns a client's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientUser {
-    /// It is on another machine.
+    /// The client is on another machine.
     Elsewhere,
-    /// It is on this machine, and the system does not tell.
+    /// The client is local, but the operating system does not report its user.
     Unknown,
-    /// That of the user with this number.
+    /// The client runs with this user id.
     Known(u32),
 }
 
 impl ClientUser {
-    /// The user who runs this process.
+    /// Returns the effective user id of this process.
     pub fn own() -> u32 {
         rustix::process::geteuid().as_raw()
     }
 
-    /// Whether the client may use what belongs to a user of this machine: as that user or as root, as far as the system tells.
+    /// Returns whether the client runs as `owner` or as root. A local client of unknown user is accepted.
     pub fn may_act_for(self, owner: u32) -> bool {
         match self {
             Self::Elsewhere => false,
@@ -30,17 +30,19 @@ impl ClientUser {
     }
 }
 
-/// How a table shows an address.
-type Form = fn(SocketAddr) -> String;
+/// Formats an address as it appears in a `/proc/net` table.
+type AddrFormat = fn(SocketAddr) -> String;
 
-/// The user of the process that has connected from one address to another, as Linux tells. `None` where the system does not, or if that
-/// process has a network of its own, as in a container.
+/// Returns the user id that owns the socket connected from `from` to `to`.
+///
+/// Returns `None` on systems other than Linux, and if the client is in another network namespace, such as a
+/// container.
 pub(crate) fn user(from: SocketAddr, to: SocketAddr) -> Option<u32> {
-    // Programs may reach an IPv4 address over a socket for IPv6.
-    let tables: [(&str, Form); 2] = [("tcp", short), ("tcp6", long)];
-    tables.into_iter().find_map(|(table, shown)| {
-        let from = shown(from);
-        let to = shown(to);
+    // An IPv6 socket can connect to an IPv4 address, so search both tables.
+    let tables: [(&str, AddrFormat); 2] = [("tcp", format_v4), ("tcp6", format_v6)];
+    tables.into_iter().find_map(|(table, format_addr)| {
+        let from = format_addr(from);
+        let to = format_addr(to);
         let table = fs::read_to_string(format!("/proc/self/net/{table}")).ok()?;
         table.lines().find_map(|line| {
             let mut columns = line.split_whitespace().skip(1);
@@ -50,15 +52,15 @@ pub(crate) fn user(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     })
 }
 
-/// An IPv4 address as it stands in the table; of another one, what is in no table.
-fn short(addr: SocketAddr) -> String {
+/// Formats an address for the `tcp` table. An IPv6 address gives an empty string, which matches no row.
+fn format_v4(addr: SocketAddr) -> String {
     match addr.ip().to_canonical() {
         IpAddr::V4(ip) => format!("{}:{:04X}", words(&ip.octets()), addr.port()),
         IpAddr::V6(_) => String::new(),
     }
 }
 
-fn long(addr: SocketAddr) -> String {
+fn format_v6(addr: SocketAddr) -> String {
     let ip = match addr.ip() {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
         IpAddr::V6(ip) => ip,
@@ -66,7 +68,7 @@ fn long(addr: SocketAddr) -> String {
     format!("{}:{:04X}", words(&ip.octets()), addr.port())
 }
 
-/// The kernel shows four bytes as one number of this machine.
+/// Formats bytes as the kernel does: 32-bit hexadecimal words in native byte order.
 fn words(bytes: &[u8]) -> String {
     let (words, _) = bytes.as_chunks::<4>();
     words.iter().map(|word| format!("{:08X}", u32::from_ne_bytes(*word))).collect()
@@ -80,17 +82,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_its_users() {
+    fn finds_user_of_local_connection() {
         let me = fs::metadata("/proc/self").unwrap().uid();
-        for place in ["127.0.0.1:0", "[::1]:0", "[::]:0"] {
-            // A machine may have no IPv6.
-            let Ok(listener) = TcpListener::bind(place) else { continue };
+        for bind_addr in ["127.0.0.1:0", "[::1]:0", "[::]:0"] {
+            // IPv6 may be unavailable.
+            let Ok(listener) = TcpListener::bind(bind_addr) else { continue };
             let port = listener.local_addr().unwrap().port();
-            let host = if place.starts_with("[::1]") { "[::1]" } else { "127.0.0.1" };
+            let host = if bind_addr.starts_with("[::1]") { "[::1]" } else { "127.0.0.1" };
             let _client = TcpStream::connect(format!("{host}:{port}")).unwrap();
             let (served, from) = listener.accept().unwrap();
             let to = served.local_addr().unwrap();
-            assert_eq!(user(from, to), Some(me), "{place}");
+            assert_eq!(user(from, to), Some(me), "{bind_addr}");
             assert_eq!(user(to, SocketAddr::new(from.ip(), 1)), None);
         }
     }

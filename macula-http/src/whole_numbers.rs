@@ -1,4 +1,4 @@
-//! Whole numbers as some languages write them: `180.0` is 180.
+//! Accepts integers written as floats, such as `180.0`, which some languages produce.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,16 +6,16 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
 use serde_json::value::{RawValue, to_raw_value};
 
-/// Fields that may be such numbers stand no deeper than this in what clients send.
+/// Maximum nesting depth of integer fields in requests.
 const DEPTH_MAX: usize = 4;
 
-/// Above it, such numbers are not exact.
+/// 2^53, above which an `f64` cannot represent every integer.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
-/// What is a client's own content stays as it was written.
+/// Fields with user content, which is never rewritten.
 const CONTENT: [&str; 2] = ["payload", "text"];
 
-/// A whole number from 0 on, as a field of a document or query.
+/// A non-negative integer that may be written as a float.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Whole(pub u64);
 
@@ -25,18 +25,18 @@ impl<'de> Deserialize<'de> for Whole {
     }
 }
 
-/// Reads such a field: `#[serde(deserialize_with = "whole")]`.
+/// Deserializes a [`Whole`] as a `u64`, for use with `#[serde(deserialize_with = "whole")]`.
 ///
 /// # Errors
-/// It is no whole number, or is negative.
+/// The value is not a non-negative integer.
 pub fn whole<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     Whole::deserialize(from).map(|Whole(number)| number)
 }
 
-/// Reads such a field that may be absent.
+/// Deserializes an optional [`Whole`] as an `Option<u64>`.
 ///
 /// # Errors
-/// It is no whole number, or is negative.
+/// The value is not a non-negative integer.
 pub fn whole_if_any<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     Option::<Whole>::deserialize(from).map(|number| number.map(|Whole(number)| number))
 }
@@ -47,7 +47,7 @@ impl Visitor<'_> for Reader {
     type Value = Whole;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a whole number from 0 on")
+        f.write_str("a non-negative whole number")
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<Whole, E> {
@@ -64,13 +64,13 @@ fn exact(number: f64) -> Option<i64> {
     (number.fract() == 0.0 && number.abs() <= EXACT_MAX).then_some(number as i64)
 }
 
-/// A document in which all such numbers are written as `180`, except in payloads; `None` if it is no JSON.
+/// Rewrites integral floats as integers, except in payloads. Returns `None` if the document is not JSON.
 pub(crate) fn with_whole_numbers(document: &[u8]) -> Option<String> {
     let document: &RawValue = serde_json::from_slice(document).ok()?;
-    Some(written(document, DEPTH_MAX)?.get().to_owned())
+    Some(rewrite(document, DEPTH_MAX)?.get().to_owned())
 }
 
-fn written(document: &RawValue, depth_max: usize) -> Option<Box<RawValue>> {
+fn rewrite(document: &RawValue, depth_max: usize) -> Option<Box<RawValue>> {
     let json = document.get();
     if depth_max == 0 {
         return Some(document.to_owned());
@@ -82,13 +82,13 @@ fn written(document: &RawValue, depth_max: usize) -> Option<Box<RawValue>> {
         }
         b'[' => {
             let items: Vec<&RawValue> = serde_json::from_str(json).ok()?;
-            let items = items.into_iter().map(|item| written(item, depth_max - 1));
+            let items = items.into_iter().map(|item| rewrite(item, depth_max - 1));
             to_raw_value(&items.collect::<Option<Vec<_>>>()?).ok()
         }
         b'{' => {
             let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(json).ok()?;
             for (_, field) in fields.iter_mut().filter(|(name, _)| !CONTENT.contains(&name.as_str())) {
-                *field = written(field, depth_max - 1)?;
+                *field = rewrite(field, depth_max - 1)?;
             }
             to_raw_value(&fields).ok()
         }

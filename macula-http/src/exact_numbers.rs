@@ -1,26 +1,28 @@
-//! Keeps the numbers of payloads as they were written. Values round long ones, and make `1.1` of `1.10`.
+//! Preserves the original digits of numbers in payloads. Parsing into a `Value` rounds long numbers and turns
+//! `1.10` into `1.1`.
 
 use std::collections::BTreeMap;
 
 use serde_json::Number;
 use serde_json::value::{RawValue, to_raw_value};
 
-/// Payloads stand no deeper than this in what clients send.
+/// Maximum nesting depth of payloads in requests.
 const DEPTH_MAX: usize = 4;
 
-/// A document in which payloads with such numbers are written out in their field `text`; `None` if it has none.
+/// Moves each payload with such numbers into its `text` field. Returns `None` if the document has no such
+/// numbers or is not JSON.
 pub(crate) fn with_written_numbers(document: &[u8]) -> Option<String> {
     let document = std::str::from_utf8(document).ok().filter(|json| loses_as_value(json))?;
-    Some(written(serde_json::from_str(document).ok()?, DEPTH_MAX)?.get().to_owned())
+    Some(rewrite(serde_json::from_str(document).ok()?, DEPTH_MAX)?.get().to_owned())
 }
 
-fn written(document: &RawValue, depth_max: usize) -> Option<Box<RawValue>> {
+fn rewrite(document: &RawValue, depth_max: usize) -> Option<Box<RawValue>> {
     let json = document.get();
     if depth_max == 0 || !loses_as_value(json) {
         return Some(document.to_owned());
     }
     if let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) {
-        let items = items.into_iter().map(|item| written(item, depth_max - 1));
+        let items = items.into_iter().map(|item| rewrite(item, depth_max - 1));
         return to_raw_value(&items.collect::<Option<Vec<_>>>()?).ok();
     }
     let Ok(mut fields) = serde_json::from_str::<BTreeMap<String, Box<RawValue>>>(json) else {
@@ -33,13 +35,13 @@ fn written(document: &RawValue, depth_max: usize) -> Option<Box<RawValue>> {
         fields.extend([("payload".to_owned(), to_raw_value(&()).ok()?), ("text".to_owned(), text)]);
     } else {
         for field in fields.values_mut() {
-            *field = written(field, depth_max - 1)?;
+            *field = rewrite(field, depth_max - 1)?;
         }
     }
     to_raw_value(&fields).ok()
 }
 
-/// Whether JSON has a number that a value does not keep as it was written.
+/// Returns whether `json` has a number that a round trip through `Value` would change.
 fn loses_as_value(json: &str) -> bool {
     let mut rest = json;
     while let Some(start) = rest.find(|c: char| c == '"' || c == '-' || c.is_ascii_digit()) {
@@ -49,8 +51,8 @@ fn loses_as_value(json: &str) -> bool {
             None => rest.find(|c: char| !c.is_ascii_digit() && !"+-.eE".contains(c)).unwrap_or(rest.len()),
         };
         let (token, behind) = rest.split_at(length);
-        let is_kept = |number: Number| number.to_string() == token;
-        if !token.starts_with('"') && !serde_json::from_str(token).is_ok_and(is_kept) {
+        let keep = |number: Number| number.to_string() == token;
+        if !token.starts_with('"') && !serde_json::from_str(token).is_ok_and(keep) {
             return true;
         }
         rest = behind;
@@ -58,7 +60,7 @@ fn loses_as_value(json: &str) -> bool {
     false
 }
 
-/// Where a string ends whose first quotation mark is in front of `text`.
+/// Returns the offset after the closing quote. `text` starts just after the opening quote.
 fn end_of_string(text: &str) -> usize {
     let mut is_escaped = false;
     let ends = |c: char| {
@@ -82,7 +84,7 @@ mod tests {
         payload: Payload,
     }
 
-    /// What is published of a payload.
+    /// Returns the bytes that a request with this payload would publish.
     fn published(payload: &str) -> String {
         let request = format!(r#"{{"topic": "a", "encoding": "json", "payload": {payload}, "wait_ms": 5}}"#);
         let exact = with_written_numbers(request.as_bytes()).unwrap_or(request);
@@ -102,7 +104,11 @@ mod tests {
         ] {
             assert_eq!(published(payload), payload);
         }
-        assert_eq!(published(r#"{ "a": [21.5, "1.10"] }"#), r#"{"a":[21.5,"1.10"]}"#, "as a value");
+        assert_eq!(
+            published(r#"{ "a": [21.5, "1.10"] }"#),
+            r#"{"a":[21.5,"1.10"]}"#,
+            "other JSON is normalized"
+        );
     }
 
     #[test]
@@ -117,7 +123,7 @@ mod tests {
             assert_eq!(with_written_numbers(kept.as_bytes()), None, "{kept}");
         }
         let deep = "[".repeat(100_000) + "1.10";
-        assert_eq!(with_written_numbers(deep.as_bytes()), None, "it is no JSON");
+        assert_eq!(with_written_numbers(deep.as_bytes()), None, "the document is not JSON");
         let deep = deep + &"]".repeat(100_000);
         assert_eq!(with_written_numbers(deep.as_bytes()).as_ref(), Some(&deep));
     }

@@ -1,0 +1,110 @@
+//! Logging and rate limiting of failed sign-in attempts.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Failures per source and minute that get a detailed error. Further ones get a generic refusal.
+const DETAILED_FAILURES_MAX: u32 = 10;
+
+/// Maximum number of sources tracked separately. Further sources share one counter.
+const SOURCES_MAX: usize = 1_024;
+
+/// Counts failed sign-in attempts per source address.
+///
+/// Valid credentials are never limited, because all clients behind a proxy share one address.
+pub struct SignInLimiter {
+    /// Name of the listener, for log messages.
+    listener_name: &'static str,
+    window: Mutex<Option<Window>>,
+    refused: Counter,
+}
+
+/// The source exceeded its limit of failed attempts, so the cause of the failure must not be revealed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooManyFailures;
+
+/// Start of the current one-minute window, and the failures in it by source.
+type Window = (Instant, HashMap<IpAddr, u32>);
+
+impl SignInLimiter {
+    /// Creates a limiter. `listener_name` appears in log messages, for example `the web console`.
+    pub fn new(listener_name: &'static str) -> Self {
+        Self { listener_name, window: Mutex::default(), refused: Counter::default() }
+    }
+
+    /// Registers the counter of failed attempts.
+    pub fn register(&self, registry: &mut Registry) {
+        let about = "Sign-in attempts rejected for invalid credentials";
+        registry.register("sign_ins_refused", about, self.refused.clone());
+    }
+
+    #[deprecated(since = "0.2.0", note = "renamed to `record_failure`")]
+    #[doc(hidden)]
+    pub fn note(&self, from: IpAddr, what: &str) -> Result<(), TooManyFailures> {
+        self.record_failure(from, what)
+    }
+
+    /// Records a failed attempt.
+    ///
+    /// # Errors
+    /// [`TooManyFailures`] if the source has failed more than ten times in the current minute.
+    pub fn record_failure(&self, from: IpAddr, what: &str) -> Result<(), TooManyFailures> {
+        self.refused.inc();
+        let listener_name = self.listener_name;
+        let mut counted = self.window.lock();
+        if counted.as_ref().is_some_and(|(since, _)| since.elapsed() >= MINUTE) {
+            *counted = None;
+        }
+        let (_, counts) = counted.get_or_insert_with(|| (Instant::now(), HashMap::new()));
+        let source = source(from);
+        let is_new = !counts.contains_key(&source);
+        let source =
+            if is_new && counts.len() >= SOURCES_MAX { Ipv6Addr::UNSPECIFIED.into() } else { source };
+        let count = counts.entry(source).or_default();
+        *count += 1;
+        match *count {
+            1 => tracing::warn!(%from, "rejected a sign-in at {listener_name}: {what}"),
+            DETAILED_FAILURES_MAX => {
+                tracing::warn!(%from, "rejected {DETAILED_FAILURES_MAX} sign-ins at {listener_name} within a minute");
+            }
+            _ => {}
+        }
+        if *count > DETAILED_FAILURES_MAX { Err(TooManyFailures) } else { Ok(()) }
+    }
+}
+
+/// Returns the key under which limits apply to an address: the IPv4 address, or the /64 prefix of an IPv6
+/// address.
+pub fn source(from: IpAddr) -> IpAddr {
+    match from.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),
+        address => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_are_limited_per_source() {
+        let limiter = SignInLimiter::new("this test");
+        let record_failure = |from: &str| limiter.record_failure(from.parse().unwrap(), "no");
+        let accepted: Vec<bool> = (0..12).map(|_| record_failure("192.0.2.1").is_ok()).collect();
+        assert_eq!((accepted[0], accepted[9], accepted[10], accepted[11]), (true, true, false, false));
+        assert_eq!(
+            record_failure("::ffff:192.0.2.1"),
+            Err(TooManyFailures),
+            "an IPv4-mapped address is the same source"
+        );
+        assert_eq!(record_failure("192.0.2.2"), Ok(()));
+        assert_eq!(source("2001:db8::1".parse().unwrap()), source("2001:db8::2".parse().unwrap()));
+    }
+}
