@@ -1,7 +1,7 @@
-//! Prepares the web console's files for `src/web.rs`, which embeds them.
+//! Prepares the web console's files for embedding by `src/web.rs`.
 //!
-//! Browsers ask for modules one by one, and each request takes longer than to run what it brings. So `app.js` is joined with all that it
-//! imports. The modules stay as they are otherwise, and browsers run them unjoined as well.
+//! Bundles `app.js` with its imports, because fetching the modules one by one takes longer than running them.
+//! The sources also run in a browser without bundling.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,19 +9,19 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-/// Folders of modules. The others hold the console's tests and tools.
+/// Directories that contain modules. The others hold the console's tests and tools.
 const MODULES: [&str; 2] = ["lib", "pages"];
 
-/// What the browser begins with.
+/// The entry module.
 const APP: &str = "app.js";
 
-/// The other files that it gets.
+/// Static files that are embedded unchanged.
 const FILES: [&str; 4] = ["icon.svg", "index.html", "style.css", "theme.js"];
 
 fn main() -> io::Result<()> {
     let web = folder("CARGO_MANIFEST_DIR")?.join("web");
     let joined = folder("OUT_DIR")?.join(APP);
-    // For new files as well.
+    // Watch whole directories, so that new files trigger a rebuild.
     for name in MODULES.iter().chain(&FILES).chain([&APP]) {
         println!("cargo::rerun-if-changed={}", web.join(name).display());
     }
@@ -45,15 +45,15 @@ fn folder(variable: &str) -> io::Result<PathBuf> {
     env::var_os(variable).map(PathBuf::from).ok_or_else(|| io::Error::other(format!("no {variable}")))
 }
 
-/// Modules behind one another, each after those that it imports.
+/// A bundle of modules in dependency order.
 struct Script<'a> {
     web: &'a Path,
     text: String,
-    /// Those that were met, and whether they are in the text.
+    /// Modules seen so far, and whether each has been appended to `text`.
     modules: BTreeMap<String, bool>,
 }
 
-/// A module without `import` and `export`.
+/// A module with its `import` and `export` statements rewritten.
 #[derive(Default)]
 struct Module {
     text: String,
@@ -61,11 +61,11 @@ struct Module {
 }
 
 impl Script<'_> {
-    /// Reads a module, and adds what it imports.
+    /// Reads a module and appends its imports to the bundle.
     fn module(&mut self, name: &str) -> io::Result<Module> {
         let mut module = Module::default();
         for line in fs::read_to_string(self.web.join(name))?.lines() {
-            let wrong = || io::Error::other(format!("{name}: this cannot be joined: {line}"));
+            let wrong = || io::Error::other(format!("{name}: cannot bundle this statement: {line}"));
             let line = if let Some(import) = line.strip_prefix("import ") {
                 let (names, from) = import.split_once(" from '").ok_or_else(wrong)?;
                 let from = resolve(name, from.strip_suffix("';").ok_or_else(wrong)?);
@@ -90,11 +90,11 @@ impl Script<'_> {
         Ok(module)
     }
 
-    /// Adds a module, unless it is there.
+    /// Appends a module unless it is already in the bundle.
     fn add(&mut self, name: &str) -> io::Result<()> {
         match self.modules.insert(name.to_owned(), false) {
             Some(true) => {}
-            Some(false) => return Err(io::Error::other(format!("{name} imports itself, by way of others"))),
+            Some(false) => return Err(io::Error::other(format!("{name} is part of an import cycle"))),
             None => {
                 let Module { text, exports } = self.module(name)?;
                 let variable = variable(name);
@@ -111,22 +111,23 @@ impl Script<'_> {
     }
 }
 
-/// What a module exports without a name.
+/// Variable name for a default export.
 const DEFAULT: &str = "$default";
 
-/// Holds what a module exports.
+/// Returns the name of the variable that holds a module's exports.
 fn variable(module: &str) -> String {
     format!("${}", module.trim_end_matches(".js").replace('/', "_"))
 }
 
-/// The name in a declaration; variables may change, and others would not notice.
+/// Returns the name that `line` declares. `let` and `var` are unsupported, because importers would not see
+/// reassignments.
 fn declared_name(line: &str) -> Option<&str> {
     let kinds = ["const ", "class ", "function ", "async function "];
     let rest = kinds.iter().find_map(|kind| line.strip_prefix(kind))?;
     rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().filter(|name| !name.is_empty())
 }
 
-/// The module that another one calls `path`.
+/// Resolves an import path relative to `module`.
 fn resolve(module: &str, path: &str) -> String {
     let mut place: Vec<_> = module.split('/').collect();
     place.pop();

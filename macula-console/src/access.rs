@@ -1,4 +1,4 @@
-//! Signing in and out, and tokens.
+//! Handlers for sessions, tokens and console sign-in.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -12,15 +12,15 @@ use crate::answer::{Answer, Document, done, json};
 use crate::api::{self, ErrorCode, SignedInBy};
 use crate::caller::{Caller, level};
 use crate::failure::Failure;
+use crate::http::{Cookie, Credential, SESSION_LIFETIME};
 use crate::input::{Body, Query, Which};
-use crate::port::{Cookie, Proof, SESSION_LIFETIME};
 use crate::request::Request;
 
 pub(crate) async fn session(request: Request) -> Document<api::Session> {
     json(request.caller.session()?)
 }
 
-/// A session, and the cookie that is its key.
+/// A sign-in response: the session and its cookie.
 pub(crate) struct SignedIn(Cookie, api::Session);
 
 impl Answer for SignedIn {
@@ -34,82 +34,84 @@ impl Answer for SignedIn {
 }
 
 pub(crate) async fn sign_in(request: Request, Body(asked): Body<api::SignIn>) -> Result<SignedIn, Failure> {
-    let door = &request.shared.door;
+    let http_server = &request.shared.http_server;
     let (proof, mut caller) = match asked {
         api::SignIn { token: Some(token), code: None } => {
-            let token = door.user_of(&token, request.source())?;
-            (Proof::Token(token.id.clone()), of_token(&request.node, &token))
+            let token = http_server.authenticate(&token, request.source())?;
+            (Credential::Token(token.id.clone()), token_caller(&request.node, &token))
         }
         api::SignIn { token: None, code: Some(code) }
-            if door.sessions.redeem(&code, request.client_user()) =>
+            if http_server.sessions.redeem(&code, request.client_user()) =>
         {
-            (Proof::Code, of_code())
+            (Credential::Code, code_caller())
         }
         api::SignIn { token: None, code: Some(_) } => {
-            return Err(door.refuse(request.source(), "this code was used before, or is older than a minute"));
+            return Err(
+                http_server.refuse(request.source(), "this code was already used or is older than a minute")
+            );
         }
-        _ => return Err(Failure::invalid("say one of `token` and `code`")),
+        _ => return Err(Failure::invalid("exactly one of `token` and `code` is required")),
     };
-    // A token that gives nothing would sign in somebody who sees nothing but refusals.
+    // Reject a token that grants no role, since every later request of the session would fail.
     caller.check(Some(AdminLevel::Viewer))?;
-    let (cookie, expires_ms) = door.sessions.begin(proof, request.client_user());
-    door.signed_in.inc();
+    let (cookie, expires_ms) = http_server.sessions.begin(proof, request.client_user());
+    http_server.signed_in.inc();
     caller.expires_ms = Some(expires_ms);
     let cookie = request.new_cookie(&cookie, SESSION_LIFETIME);
     Ok(SignedIn(cookie, caller.session()?))
 }
 
-/// Ends the session of a browser. The cookie that it still has is worth nothing.
+/// Ends the caller's session, which invalidates its cookie.
 pub(crate) async fn sign_out(request: Request) -> Document<()> {
     if let Some(cookie) = request.session_cookie() {
-        request.shared.door.sessions.end(&cookie);
-        request.shared.door.streams.recheck();
+        request.shared.http_server.sessions.end(&cookie);
+        request.shared.http_server.streams.recheck();
     }
     done()
 }
 
-/// The owner of a token.
-pub(crate) fn of_token(node: &Node, token: &api::Token) -> Caller {
+/// Returns the caller that `token` authenticates.
+pub(crate) fn token_caller(node: &Node, token: &api::Token) -> Caller {
     let name = token.name.clone();
     let by = Some(SignedInBy::Token);
     let level = level(node, &Principal::User(name.clone()), &[], Some(token.role.into()));
     Caller { name, by, level, expires_ms: token.expires_ms }
 }
 
-/// Whoever got a code at the node's socket.
-pub(crate) fn of_code() -> Caller {
+/// Returns the caller for a one-time code, which was issued through the admin socket.
+pub(crate) fn code_caller() -> Caller {
     Caller { by: Some(SignedInBy::Code), ..Caller::local() }
 }
 
 pub(crate) async fn tokens(request: Request) -> Document<Vec<api::Token>> {
-    json(request.shared.door.tokens.list())
+    json(request.shared.http_server.tokens.list())
 }
 
 pub(crate) async fn create_token(
     request: Request,
     Body(asked): Body<api::CreateToken>,
 ) -> Document<api::NewToken> {
-    json(request.shared.door.tokens.create(asked)?)
+    json(request.shared.http_server.tokens.create(asked)?)
 }
 
 pub(crate) async fn revoke_tokens(
     request: Request,
     Which(api::RevokeTokens { token }): Which<api::RevokeTokens>,
 ) -> Document<Vec<api::Token>> {
-    let door = &request.shared.door;
-    // A revocation that could not be saved is in force too.
-    let revoked = door.tokens.revoke(&token);
-    door.streams.recheck();
+    let http_server = &request.shared.http_server;
+    // The revocation applies even if it could not be saved.
+    let revoked = http_server.tokens.revoke(&token);
+    http_server.streams.recheck();
     json(revoked?)
 }
 
-/// Signs out all browsers, and closes the port that is open for them alone.
+/// Signs out all browsers, and closes the listener if it was opened only for the console.
 pub(crate) async fn close_console(request: Request) -> Document<()> {
-    request.shared.door.sign_out_all();
+    request.shared.http_server.sign_out_all();
     done()
 }
 
-/// Opens a way in for a browser on this machine.
+/// Issues a one-time sign-in link for the web console.
 pub(crate) async fn console(
     request: Request,
     Query(asked): Query<api::OpenConsole>,
@@ -117,8 +119,8 @@ pub(crate) async fn console(
     if request.caller.by != Some(SignedInBy::Socket) {
         return Err(Failure::new(
             ErrorCode::Forbidden,
-            "only `macula_ctl console` on the node's machine gets a code",
+            "sign-in codes are only issued to `macula_ctl console` on the node's machine",
         ));
     }
-    json(request.shared.door.link(&request.shared, &request.node, asked.opens)?)
+    json(request.shared.http_server.link(&request.shared, &request.node, asked.opens)?)
 }

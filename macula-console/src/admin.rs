@@ -1,4 +1,4 @@
-//! The admin socket, served until the node is closed.
+//! Binds the admin socket and serves it until the node closes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,42 +7,42 @@ use std::sync::Arc;
 
 use axum::Extension;
 use macula::Node;
-use macula_http::{LAST_WORDS, serve_local};
+use macula_http::{SHUTDOWN_GRACE, serve_local};
 use tokio::net::UnixListener;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::caller::Caller;
-use crate::listener::Listening;
+use crate::listener::SocketListener;
 use crate::routes::Shared;
 use crate::socket::{SocketFile, listen};
-use crate::{links, routes};
+use crate::{routes, socket_links};
 
-/// Why the socket could not be opened.
+/// An error from opening the admin socket or the HTTP listener.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
     /// Another process already serves this socket.
-    #[error("{}: another node answers there", .0.display())]
+    #[error("{}: another node is listening on this socket", .0.display())]
     InUse(PathBuf),
-    /// The system could not create the socket.
+    /// The socket could not be created.
     #[error("{}: {cause}", path.display())]
     Io {
-        /// The socket.
+        /// Path of the socket.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// The port that `admin.http` names cannot be opened.
+    /// The address in `admin.http` could not be bound.
     #[error("`admin.http`: {addr}: {cause}")]
     Http {
-        /// The address.
+        /// The configured address.
         addr: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// There is no certificate for HTTPS.
+    /// The HTTPS certificate could not be loaded.
     #[error("`admin.https_cert_file`: {0}")]
     Https(String),
 }
@@ -51,7 +51,7 @@ type SetLog = dyn Fn(&str) -> Result<(), String> + Send + Sync;
 
 type LastLines = dyn Fn() -> Vec<String> + Send + Sync;
 
-/// What the API may do to the process around the node.
+/// Hooks through which the admin API controls the process that hosts the node.
 #[derive(Clone)]
 pub struct Control {
     pub(crate) stop: CancellationToken,
@@ -60,8 +60,10 @@ pub struct Control {
 }
 
 impl Control {
-    /// `stop` is cancelled when a client asks for it: the process then shuts the node down. `set_log` changes the
-    /// log level, or says why it cannot.
+    /// Creates the hooks.
+    ///
+    /// `stop` is cancelled when a client requests a shutdown, which the process must then perform. `set_log`
+    /// changes the log level or returns an error message.
     pub fn new(
         stop: CancellationToken,
         set_log: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static,
@@ -69,63 +71,66 @@ impl Control {
         Self { stop, set_log: Arc::new(set_log), last_lines: Arc::new(Vec::<String>::new) }
     }
 
-    /// Shows the last lines of the process's log, which bug reports hold. Without this, there are none.
+    /// Sets the source of the recent log lines that bug reports include. By default there are none.
     #[must_use]
     pub fn with_log(self, last_lines: impl Fn() -> Vec<String> + Send + Sync + 'static) -> Self {
         Self { last_lines: Arc::new(last_lines), ..self }
     }
 }
 
-/// The admin API of one node, on its socket and where `admin.http` says. The socket's file goes when this is dropped, and with the node.
+/// The admin API of one node, served on its Unix socket and on the address in `admin.http`.
+///
+/// The socket file is removed when this value is dropped or the node closes.
 pub struct Admin {
     listener: UnixListener,
-    file: Kept,
+    file: SocketFileGuard,
     shared: Arc<Shared>,
     closed: CancellationToken,
     /// Keeps the node running.
-    keeps: Option<Node>,
+    node_guard: Option<Node>,
 }
 
 impl Admin {
-    /// Opens the socket. Only its user may connect: it has mode 0600, and its directory, if this makes it, 0700.
+    /// Binds the socket with mode 0600, so that only its owner can connect. A missing directory is created
+    /// with mode 0700, and a stale socket file is replaced.
     ///
     /// # Errors
-    /// [`AdminError::InUse`] if a process answers there already; a file that a dead process left is replaced.
+    /// [`AdminError::InUse`] if another process is listening on `path`.
     pub fn bind(path: &Path, node: Node, control: Control) -> Result<Self, AdminError> {
         let admin = Self::open(path, &node, control)?;
-        Ok(Self { keeps: Some(node), ..admin })
+        Ok(Self { node_guard: Some(node), ..admin })
     }
 
-    /// The same, without keeping the node running.
+    /// Like [`Self::bind`], but does not keep the node running.
     pub(crate) fn open(path: &Path, node: &Node, control: Control) -> Result<Self, AdminError> {
         let listener = listen(path)?;
-        let file = Kept(SocketFile::new(path, links::make(path, node)));
+        let file = SocketFileGuard(SocketFile::new(path, socket_links::make(path, node)));
         let shared = Shared::new(node, control);
-        shared.door.start(&shared, node)?;
+        shared.http_server.start(&shared, node)?;
         let closing = file.0.clone();
         let served = Arc::downgrade(&shared);
         node.serves_admin_at(path.to_owned(), move || {
             closing.remove();
             if let Some(shared) = served.upgrade() {
-                shared.door.close();
+                shared.http_server.close();
             }
         });
-        Ok(Self { listener, file, shared, closed: node.closed(), keeps: None })
+        Ok(Self { listener, file, shared, closed: node.closed(), node_guard: None })
     }
 
-    /// Where the socket is.
+    /// Returns the socket's path.
     pub fn path(&self) -> &Path {
         &self.file.0.path
     }
 
-    /// Serves until the node is closed; clients then have a second to take what is on its way to them.
+    /// Serves until the node closes, then gives clients one second to read pending responses.
     pub async fn serve(self) {
-        let Self { listener, file, shared, closed, keeps: _keeps } = self;
+        let Self { listener, file, shared, closed, node_guard: _node_guard } = self;
         let router = routes::router(shared.clone()).layer(Extension(Caller::local()));
         let following = shared.clone();
         let followed = closed.clone();
-        tokio::spawn(async move { following.door.follow(&following, followed).await });
-        let mut listening = Listening::new(listener, file.0.clone());
+        tokio::spawn(async move { following.http_server.watch_config(&following, followed).await });
+        let mut listening = SocketListener::new(listener, file.0.clone());
         let connections = TaskTracker::new();
         while let Some((stream, admission)) = closed.run_until_cancelled(listening.accept()).await {
             connections.spawn(serve_local(Box::new(stream), admission, router.clone(), closed.clone()));
@@ -134,17 +139,17 @@ impl Admin {
         connections.close();
         let drained = async {
             connections.wait().await;
-            shared.door.until_empty().await;
+            shared.http_server.until_empty().await;
         };
-        // A client that does not read must not keep the process.
-        let _ = timeout(LAST_WORDS, drained).await;
+        // A client that stops reading must not block the process from exiting.
+        let _ = timeout(SHUTDOWN_GRACE, drained).await;
     }
 }
 
-/// Keeps the file until this is dropped.
-struct Kept(SocketFile);
+/// Removes the socket file on drop.
+struct SocketFileGuard(SocketFile);
 
-impl Drop for Kept {
+impl Drop for SocketFileGuard {
     fn drop(&mut self) {
         self.0.remove();
     }

@@ -1,10 +1,13 @@
-//! The JSON of the admin API. Server and client share these types.
+//! JSON types of the admin API, shared by the server and its clients.
 //!
-//! Every answer is one JSON document, except `GET /v1/subscribe`, `GET /v1/members/events`, `GET /v1/serve` and its
-//! `/{id}/{call}/parts`, `POST /v1/call-stream`, `GET /v1/elections/observe` and `/campaign`, `GET /v1/locks/hold`,
-//! `GET /v1/logs/tail`, `GET /v1/state/watch` and `GET /v1/events`, which stream one JSON document a line until the client goes away, and
-//! `GET /v1/state`, which has a line for each object. Every failure is an [`ErrorBody`]. A request has at most 8 MiB, which
-//! holds the largest payload in any encoding.
+//! Most routes respond with one JSON document. These stream one document per line:
+//!
+//! - `GET /v1/subscribe`, `/v1/events`, `/v1/members/events`, `/v1/state` and `/v1/state/watch`
+//! - `GET /v1/serve`, `GET /v1/serve/{id}/{call}/parts` and `POST /v1/call-stream`
+//! - `GET /v1/elections/observe`, `/v1/elections/campaign`, `/v1/locks/hold` and `/v1/logs/tail`
+//!
+//! Errors have an [`ErrorBody`]. Request bodies are limited to 8 MiB, which fits the largest payload in any
+//! encoding.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +19,7 @@ mod access;
 mod authz;
 mod calls;
 mod clients;
+mod deprecated;
 mod discovery;
 mod events;
 mod groups;
@@ -33,7 +37,10 @@ pub use calls::{
     Call, CallEvent, CallParts, CallResult, Provider, Registration, ServeEvent, ServePart, ServeReply,
     Strategy,
 };
-pub use clients::{Disconnect, Disconnected, Door, GatewayClient, MeshLink, SetUser, User, UserChanged};
+pub use clients::{
+    Disconnect, Disconnected, GatewayClient, GatewayListener, MeshLink, SetUser, User, UserChanged,
+};
+pub use deprecated::*;
 pub use discovery::{Check, CheckResult, Seed};
 pub use events::{EventLevel, NodeEvent};
 pub use groups::{
@@ -52,124 +59,126 @@ pub use trace::{
     Trace, TraceCall, TraceCause, TraceEntry, TraceNode, TraceOutcome, TracePublish, TraceReason, TraceStep,
 };
 
-/// `GET /v1/status`.
+/// Response to `GET /v1/status`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
     /// The node's name on this machine.
     pub name: String,
-    /// Its id.
+    /// Node id.
     pub id: String,
     /// Software version.
     pub version: String,
     /// Process id.
     pub pid: u32,
-    /// Seconds since start.
+    /// Uptime in seconds.
     pub uptime_s: u64,
-    /// When that was, in milliseconds since 1970; 0 if the node's release is too old to tell.
+    /// Start time in Unix milliseconds, or 0 if the node's release does not report it.
     #[serde(default)]
     pub started_ms: u64,
-    /// Addresses that it listens on.
+    /// Addresses that the node listens on.
     pub listen: Vec<String>,
-    /// Addresses that other nodes are told.
+    /// Addresses advertised to other nodes.
     pub advertise: Vec<String>,
-    /// Where the web console and this API are served over HTTP, as in `http://127.0.0.1:8080`; absent if nowhere.
+    /// URL of the web console and this API, such as `http://127.0.0.1:8080`. Absent if HTTP is disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    /// Where clients that are no nodes are served: see `GET /v1/clients`.
+    /// The gateway's listeners. `GET /v1/clients` lists their clients.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub doors: Vec<Door>,
-    /// The number of such clients that are connected.
+    pub doors: Vec<GatewayListener>,
+    /// Number of connected gateway clients.
     #[serde(default)]
     pub clients: usize,
-    /// The realms that the node is in.
+    /// The realms that the node belongs to.
     pub realms: Vec<String>,
-    /// `healthy`, or what is wrong.
+    /// `healthy`, or a description of the problem.
     pub health: String,
-    /// Whether the node is in a mesh.
+    /// Whether the node has joined a mesh.
     pub mesh: Mesh,
-    /// Who is let into that mesh.
+    /// The mesh's admission settings.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub access: Option<Access>,
-    /// Why its last attempt to join by itself failed, if none has succeeded since.
+    /// Error of the last automatic join attempt. Absent after a successful join.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub join_failure: Option<String>,
-    /// Through whom it may join, as `GET /v1/seeds?all=true` lists them.
+    /// Bootstrap addresses, as listed by `GET /v1/seeds?all=true`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub seeds: Vec<Seed>,
-    /// Live members, this node included.
+    /// Number of live members, including this node.
     pub members: usize,
-    /// Open connections.
+    /// Number of open peer connections.
     pub connections: usize,
-    /// Contacts in the routing table.
+    /// Number of contacts in the routing table.
     pub routing_contacts: usize,
-    /// Local subscriptions.
+    /// Number of local subscriptions.
     pub subscriptions: usize,
-    /// Local procedures.
+    /// Number of locally registered procedures.
     pub registrations: usize,
-    /// What the node holds of shared state; absent if that is nothing.
+    /// Shared state stored on this node. Absent if there is none.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub state: Option<StateHeld>,
     /// The supervised tasks.
     pub tasks: Vec<Task>,
 }
 
-/// Whether a node is in a mesh.
+/// A node's mesh membership status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Mesh {
-    /// It knows other members.
+    /// The node knows other members.
     Joined,
-    /// It knows no other member, and keeps trying to join.
+    /// The node knows no other member and keeps trying to join.
     Alone,
-    /// It was told to leave, and joins only when told to.
+    /// The node left on request and does not rejoin automatically.
     Left,
 }
 
 /// One supervised task.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Task {
-    /// Its name.
+    /// Task name.
     pub name: String,
     /// `running`, `restarting`, `failed` or `stopped`.
     pub state: String,
-    /// How often it was restarted.
+    /// Number of restarts.
     pub restarts: u64,
-    /// The error of its last failure.
+    /// The most recent error.
     pub last_failure: Option<String>,
 }
 
-/// One row of `GET /v1/members`; with `?all=true` the dead and those who left are there too, until they are forgotten.
+/// One element of `GET /v1/members`. With `?all=true`, the list includes dead and departed members that the
+/// node still remembers.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Member {
     /// Node id.
     pub id: String,
-    /// Addresses, best first.
+    /// Addresses in order of preference.
     pub addrs: Vec<String>,
     /// `alive`, `suspect`, `dead` or `left`.
     pub state: String,
-    /// The member's incarnation, which it raises to refute suspicions.
+    /// Incarnation number, which the member increments to refute a suspicion.
     pub incarnation: u64,
     /// The member's tags.
     pub tags: BTreeMap<String, String>,
-    /// Whether this is the node that answers.
+    /// Whether this is the responding node.
     pub is_self: bool,
-    /// Seconds since the state last changed here.
+    /// Seconds since the responding node saw the state change.
     pub since_s: u64,
     /// In a mesh with an authority: `revoked`, or `missing` if the node has no certificate.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub certificate: Option<String>,
 }
 
-/// A row about a node, with the name that the node gives itself. Any node can claim any name: only the id identifies it.
+/// A record about a node, together with the node's self-assigned name. Names are not authenticated: only the
+/// id identifies a node.
 ///
-/// `GET /v1/members` answers with such rows, and `GET /v1/names` with all names by id.
+/// `GET /v1/members` returns such records, and `GET /v1/names` returns all names by id.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Named{R}")]
 pub struct Named<R> {
-    /// The row.
+    /// The record.
     #[serde(flatten)]
     pub row: R,
-    /// The name, if an operator chose one.
+    /// The node's name, if an operator set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
@@ -177,80 +186,82 @@ pub struct Named<R> {
 /// One line of `GET /v1/members/events`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct MemberLine {
-    /// When the node saw it, in milliseconds since 1970.
+    /// Time at which the node observed the event, in Unix milliseconds.
     pub at_ms: u64,
     /// The event.
     #[serde(flatten)]
     pub event: MemberEvent,
 }
 
-/// An event of a [`MemberLine`]. The first one lists the members, and changes follow.
+/// The event in a [`MemberLine`]. The first event lists all members, and later ones report changes.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", tag = "event")]
 pub enum MemberEvent {
-    /// All members, as `GET /v1/members` lists them: at the beginning, and after events were lost.
+    /// The full member list, as in `GET /v1/members`. Sent first, and again after events were lost.
     Members {
-        /// One row each.
+        /// The current members.
         members: Vec<Member>,
     },
-    /// A member is new, was restarted, or is back after it counted as dead.
+    /// A member joined, restarted, or returned after being declared dead.
     Joined(Member),
     /// A member is suspected to be dead.
     Suspected(Member),
     /// A suspected member proved that it is alive.
     Refuted(Member),
-    /// A suspected member did not refute in time: it counts as dead.
+    /// A suspected member did not refute the suspicion in time and was declared dead.
     Confirmed(Member),
     /// A member left.
     Left(Member),
     /// A member's addresses or tags changed.
     Updated(Member),
-    /// Events were lost since the last line, as this client reads too slowly.
+    /// Events were dropped because the client reads too slowly.
     Lagged {
-        /// The number of events.
+        /// Number of dropped events.
         lost: u64,
     },
 }
 
-/// Body of `PATCH /v1/tags`, which like `GET /v1/tags` answers with all tags, by name. It must change something.
+/// Body of `PATCH /v1/tags`. At least one change is required. The response has all tags by name, like
+/// `GET /v1/tags`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeTags {
     /// Tags to set, by name.
     #[serde(default)]
     pub set: BTreeMap<String, String>,
-    /// Names of tags to remove; each must be there.
+    /// Names of tags to remove. Each must exist.
     #[serde(default)]
     pub remove: Vec<String>,
 }
 
-/// One row of `GET /v1/peers`: an open connection.
+/// One element of `GET /v1/peers`: an open connection.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Peer {
     /// Node id.
     pub id: String,
-    /// Where its packets come from.
+    /// The peer's socket address.
     pub remote: String,
     /// Smoothed round-trip time in microseconds.
     pub rtt_us: u64,
-    /// `out` if this node dialled, else `in`.
+    /// `out` if this node opened the connection, otherwise `in`.
     pub direction: String,
     /// Frames sent over this connection.
     pub frames_sent: u64,
     /// Frames received over this connection.
     pub frames_received: u64,
-    /// The peer's software.
+    /// The peer's software identifier.
     pub agent: String,
 }
 
-/// One row of `GET /v1/routing-table`: a bucket.
+/// One element of `GET /v1/routing-table`: a Kademlia bucket.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Bucket {
-    /// The number of leading bits that its contacts share with the node's id; in the last bucket, the minimum.
+    /// Length in bits of the prefix that the contacts share with the node's id. For the last bucket, the
+    /// minimum length.
     pub shared_bits: usize,
     /// Contacts, most recently seen last.
     pub contacts: Vec<BucketContact>,
-    /// The number of contacts that wait for a place.
+    /// Number of replacement contacts waiting for a free slot.
     pub waiting: usize,
 }
 
@@ -259,126 +270,126 @@ pub struct Bucket {
 pub struct BucketContact {
     /// Node id.
     pub id: String,
-    /// Its addresses, each as `host:port`.
+    /// Addresses as `host:port`.
     pub addrs: Vec<String>,
-    /// Seconds since it last answered.
+    /// Seconds since the contact last responded.
     pub seen_s: u64,
     /// Round-trip time in microseconds, if measured.
     pub rtt_us: Option<u64>,
 }
 
-/// `GET /v1/lookup`: what a lookup did and found.
+/// Response to `GET /v1/lookup`: the requests and results of a directory lookup.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Lookup {
     /// The key that was looked up.
     pub key: String,
-    /// Every request, in order.
+    /// All requests, in the order in which they were sent.
     pub questions: Vec<LookupQuestion>,
-    /// The records; if there are very many, a random sample.
+    /// The records found, or a random sample if there are too many.
     pub records: Vec<LookupRecord>,
-    /// The estimated number of all records.
+    /// Estimated total number of records.
     #[serde(default)]
     pub records_estimate: usize,
-    /// How long it took, in microseconds.
+    /// Duration in microseconds.
     pub took_us: u64,
 }
 
-/// The outcome of a request of a lookup.
+/// The outcome of one lookup request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", tag = "outcome")]
 pub enum LookupAnswer {
-    /// It was answered.
+    /// The node responded.
     Answered {
-        /// The number of nodes that it named.
+        /// Number of contacts returned.
         contacts: usize,
-        /// The number of records that it returned.
+        /// Number of records returned.
         records: usize,
     },
-    /// It failed, or timed out.
+    /// The request failed or timed out.
     Failed,
-    /// The lookup ended before an answer came.
+    /// The lookup finished before a response arrived.
     Unanswered,
 }
 
 /// One request of a lookup.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LookupQuestion {
-    /// Its round, from 1: the number of nodes asked one after the other to find this one.
+    /// Round of the lookup, starting at 1: the length of the chain of requests that led to this node.
     pub round: u32,
-    /// When it was sent, in microseconds since the lookup's start.
+    /// Send time in microseconds since the start of the lookup.
     pub asked_us: u64,
-    /// The id of the node that was asked.
+    /// Id of the queried node.
     pub asked: String,
-    /// The number of leading bits that this id shares with the key.
+    /// Length in bits of the prefix that this id shares with the key.
     pub shared_bits: u32,
-    /// The outcome.
+    /// The outcome of the request.
     pub answer: LookupAnswer,
-    /// How long it took, in microseconds; absent without an answer.
+    /// Response time in microseconds. Absent if there was no response.
     pub took_us: Option<u64>,
 }
 
 /// One record that a lookup found.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LookupRecord {
-    /// The id of the node that announced it.
+    /// Id of the node that announced the record.
     pub announcer: String,
-    /// That node's addresses.
+    /// Addresses of that node.
     pub addrs: Vec<String>,
-    /// Its sequence number: of an announcer's records, the highest is the newest.
+    /// Sequence number. A higher number marks a newer record from the same announcer.
     pub sequence: u64,
     /// Size of the value in bytes.
     pub value_bytes: usize,
 }
 
-/// One row of `GET /v1/subscriptions`.
+/// One element of `GET /v1/subscriptions`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Subscription {
-    /// Number of the subscription in this node.
+    /// Subscription id, unique within the node.
     pub id: u64,
-    /// The realm that it is in.
+    /// The subscription's realm.
     pub realm: String,
-    /// The topic or pattern that it subscribes to.
+    /// The subscribed topic or pattern.
     pub pattern: String,
-    /// Filter, if it has one.
+    /// Filter expression, if any.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub filter: Option<String>,
-    /// Queue group, if it is in one.
+    /// Queue group, if any.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub group: Option<String>,
-    /// What happens when its queue is full.
+    /// Behaviour when the queue is full.
     pub lag: Lag,
-    /// Messages in its queue.
+    /// Number of queued messages.
     pub queued: u64,
-    /// Messages it has received.
+    /// Number of delivered messages.
     pub delivered: u64,
-    /// Messages lost because the queue was full.
+    /// Number of messages dropped because the queue was full.
     pub dropped: u64,
 }
 
-/// One row of `GET /v1/config`.
+/// One element of `GET /v1/config`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ConfigEntry {
-    /// Key, as in `membership.protocol_period`.
+    /// Configuration key, such as `membership.protocol_period`.
     pub key: String,
-    /// Its value: a string, a number, a boolean or a list of strings; `null` if it is unset and has no default.
+    /// A string, number, boolean or list of strings. `null` if the key is unset and has no default.
     pub value: Value,
-    /// Where it was set.
+    /// Origin of the value.
     pub source: String,
-    /// Whether it can be changed while the node runs.
+    /// Whether the key can be changed at run time.
     pub runtime: bool,
 }
 
 /// Body of `PUT /v1/config/{key}` and `PUT /v1/log`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SetValue {
-    /// The new value, as in the configuration file.
+    /// The new value, in the syntax of the configuration file.
     pub value: String,
 }
 
 /// Body of `PATCH /v1/config`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SetValues {
-    /// The new values by key, each as in the configuration file.
+    /// The new values by key, in the syntax of the configuration file.
     pub values: BTreeMap<String, String>,
 }
 
@@ -389,18 +400,18 @@ pub struct Address {
     pub addr: String,
 }
 
-/// Answer to `POST /v1/join`.
+/// Response to `POST /v1/join`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Joined {
-    /// The id of the node at the address.
+    /// Id of the node at the given address.
     pub seed: String,
     /// The number of live members after joining, this node included.
     pub members: usize,
-    /// How long it took, in milliseconds.
+    /// Duration in milliseconds.
     pub took_ms: u64,
 }
 
-/// The first line of `POST /v1/stop`, whose answer ends when the node is down.
+/// The first line of `POST /v1/stop`. The response ends when the node has stopped.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Stopping {
     /// Always `stopping`.

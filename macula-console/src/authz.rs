@@ -1,4 +1,4 @@
-//! The policy of a node, and what it says.
+//! Handlers that show the authorization policy and explain its decisions.
 
 use macula::authorization::{Permission, Policy, Principal};
 use schemars::JsonSchema;
@@ -22,20 +22,23 @@ pub(crate) async fn status(request: Request) -> Document<api::PolicyStatus> {
     })
 }
 
-/// Whether somebody may do something.
+/// Query of `GET /v1/authz/explain`.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Asked {
+pub(crate) struct ExplainQuery {
     /// `node:ID`, `user:NAME` or `role:NAME`.
     who: String,
-    /// A key of a policy, such as `publish`.
+    /// A policy key, such as `publish`.
     right: String,
-    /// A name, a pattern, or for `admin` a level.
+    /// A name or pattern, or a level for the `admin` right.
     object: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
 }
 
-pub(crate) async fn explain(request: Request, Query(asked): Query<Asked>) -> Document<api::Explanation> {
+pub(crate) async fn explain(
+    request: Request,
+    Query(asked): Query<ExplainQuery>,
+) -> Document<api::Explanation> {
     let who: Principal = asked.who.parse().map_err(Failure::invalid)?;
     let wanted = Permission::new(&asked.right, &asked.object).map_err(Failure::invalid)?;
     let realm = request.realm(asked.realm.as_deref())?;

@@ -1,4 +1,4 @@
-//! Who sends a request, and what they may do.
+//! The identity and access level of a request's sender.
 
 use axum::http::StatusCode;
 use macula::Node;
@@ -7,63 +7,64 @@ use macula::authorization::{AdminLevel, Permission, Principal};
 use crate::api::{ErrorCode, Session, SignedInBy};
 use crate::failure::Failure;
 
-/// Whoever sends a request.
+/// The sender of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    /// For people: a user's name, a node's id.
+    /// Display name: a user name or node id.
     pub(crate) name: String,
-    /// `None` if they are not signed in.
+    /// `None` if the caller is not authenticated.
     pub(crate) by: Option<SignedInBy>,
-    /// `None` also if a policy gives them nothing.
+    /// `None` if the caller is not authenticated or has no admin role.
     pub(crate) level: Option<AdminLevel>,
-    /// When they have to sign in again.
+    /// Expiry time of the credentials in Unix milliseconds.
     pub(crate) expires_ms: Option<u64>,
 }
 
 impl Caller {
-    /// Whoever can open the node's Unix socket: its own user.
+    /// Returns the caller for the Unix socket, which only the node's own user can open.
     pub(crate) fn local() -> Self {
         let level = Some(AdminLevel::Operator);
         Self { name: "the node's user".into(), by: Some(SignedInBy::Socket), level, expires_ms: None }
     }
 
-    pub(crate) fn nobody() -> Self {
+    pub(crate) fn anonymous() -> Self {
         Self { name: String::new(), by: None, level: None, expires_ms: None }
     }
 
-    /// Whether they may use what is for this level.
+    /// Fails unless the caller has at least the level `needed`.
     pub(crate) fn check(&self, needed: Option<AdminLevel>) -> Result<(), Failure> {
         let Some(needed) = needed.filter(|needed| self.level < Some(*needed)) else { return Ok(()) };
         if self.by.is_none() {
-            return Err(unknown("nobody is signed in"));
+            return Err(unauthorized("not signed in"));
         }
-        let why = format!("`{}` is no {} of this node", self.name, needed.word());
-        Err(Failure::new(ErrorCode::Forbidden, why)
-            .hint(Some("a token or certificate with that role gives this, and where there is a policy, its right `admin` as well")))
+        let why = format!("`{}` does not have the {} role on this node", self.name, needed.word());
+        Err(Failure::new(ErrorCode::Forbidden, why).hint(Some(
+            "use a token or certificate with that role; a policy must also grant it with the `admin` right",
+        )))
     }
 
-    /// Whether they may do what is not for viewers.
     pub(crate) fn check_operator(&self) -> Result<(), Failure> {
         self.check(Some(AdminLevel::Operator))
     }
 
-    /// What `GET /v1/session` says of them.
+    /// Returns the response to `GET /v1/session`.
     pub(crate) fn session(&self) -> Result<Session, Failure> {
         let (Some(by), Some(level)) = (self.by, self.level) else {
-            return Err(unknown("nobody is signed in"));
+            return Err(unauthorized("not signed in"));
         };
         Ok(Session { name: self.name.clone(), role: level.into(), by, expires_ms: self.expires_ms })
     }
 }
 
-/// Refuses somebody who has to sign in first, or again.
-pub(crate) fn unknown(why: &str) -> Failure {
+/// Returns a 401 failure that explains how to sign in.
+pub(crate) fn unauthorized(why: &str) -> Failure {
     Failure::new(ErrorCode::Forbidden, why).status(StatusCode::UNAUTHORIZED).hint(Some(
-        "`macula_ctl console` opens the web console, `macula_ctl token create NAME` makes a token",
+        "open the web console with `macula_ctl console`, or create a token with `macula_ctl token create NAME`",
     ))
 }
 
-/// What somebody may do. A policy only takes away: `own` is what their token or certificate gives them.
+/// Returns the effective access level. `own` is the level of the token or certificate, which a policy can
+/// only lower.
 pub(crate) fn level(
     node: &Node,
     who: &Principal,

@@ -1,10 +1,11 @@
-//! Calls over the admin API.
+//! Handlers for calling procedures and listing their providers.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use data_encoding::BASE64;
 use macula::{Caching, CallRequest, Name, NodeId, PartError, PartSender, ProviderInfo, Reply, ResultStream};
+use macula_http::messaging::CallOptions;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::Mutex;
@@ -31,7 +32,7 @@ pub(crate) async fn call(request: Request, Body(asked): Body<api::Call>) -> Docu
 pub(crate) async fn call_stream(request: Request, Body(asked): Body<api::Call>) -> Stream<CallEvent> {
     if asked.leader_of.is_some() {
         return Err(Failure::invalid(
-            "`leader_of` goes with plain calls: look up the leader, and name it in `to`",
+            "`leader_of` is not supported for streaming calls: look up the leader and pass it in `to`",
         ));
     }
     let call = call_request(&request, &asked)?;
@@ -42,7 +43,7 @@ pub(crate) async fn call_stream(request: Request, Body(asked): Body<api::Call>) 
     } else {
         (None, request.node.call_stream(call).await?)
     };
-    // Dropping the results stops the handler.
+    // Dropping `results` cancels the handler.
     request.stream(LINES_MAX, |lines| async move {
         if let Some(parts) = &parts {
             send(&lines, &CallEvent::Started { id: parts.id }).await?;
@@ -51,10 +52,10 @@ pub(crate) async fn call_stream(request: Request, Body(asked): Body<api::Call>) 
     })
 }
 
-/// Where the parts of a call's request go; `None` once the client has sent all.
-pub(crate) type PartsOfCall = Arc<Mutex<Option<PartSender>>>;
+/// The sender for a call's request parts. `None` after the client has ended the request.
+pub(crate) type CallPartSender = Arc<Mutex<Option<PartSender>>>;
 
-/// The next parts of a request, or its end.
+/// Forwards the next request parts. An empty list ends the request.
 pub(crate) async fn parts(
     request: Request,
     Path(id): Path<u64>,
@@ -70,14 +71,14 @@ pub(crate) async fn parts(
         let bytes = BASE64.decode(part.as_bytes()).map_err(|_| Failure::invalid("a part is not base64"))?;
         parts.as_mut().ok_or_else(over)?.send(bytes).await.map_err(|error| match error {
             PartError::TooLarge { .. } => Failure::invalid(error),
-            // What became of the call is what its results say.
+            // The result stream reports why the call ended.
             _ => over(),
         })?;
     }
     done()
 }
 
-/// Writes the parts of a result as they come, then its end.
+/// Streams the partial results, followed by the final result or error.
 async fn forward(
     mut results: ResultStream,
     lines: &LineSender<CallEvent>,
@@ -86,7 +87,7 @@ async fn forward(
 ) -> Option<()> {
     let end = loop {
         match results.next().await {
-            Ok(Some(part)) => send(lines, &CallEvent::Part(shown(&part, exact))).await?,
+            Ok(Some(part)) => send(lines, &CallEvent::Part(to_api(&part, exact))).await?,
             Ok(None) => break results.reply().await,
             Err(error) => break Err(error),
         }
@@ -100,9 +101,9 @@ async fn forward(
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Procedure {
-    /// Its name.
+    /// Procedure name.
     procedure: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
 }
 
@@ -137,13 +138,10 @@ pub(crate) fn call_request(request: &Request, asked: &api::Call) -> Result<CallR
     let (bytes, content_type) = asked.payload.to_bytes().map_err(Failure::invalid)?;
     let procedure: Name =
         asked.procedure.parse().map_err(|error| Failure::from(macula::Error::Name(error)))?;
-    let mut call = CallRequest::new(procedure)
-        .realm(request.realm(asked.realm.as_deref())?)
-        .payload(bytes)
-        .content_type(content_type)
-        .idempotent(asked.idempotent);
+    let realm = request.realm(asked.realm.as_deref())?;
+    let options = CallOptions { timeout_ms: asked.timeout_ms, idempotent: asked.idempotent };
+    let mut call = options.request(realm, procedure, bytes, content_type);
     call.headers = crate::trace::headers(request, &asked.headers);
-    call.timeout = asked.timeout_ms.map(Duration::from_millis);
     call.strategy = asked.strategy.map(macula::Strategy::from);
     if let Some(to) = &asked.to {
         let to: NodeId =
@@ -155,13 +153,13 @@ pub(crate) fn call_request(request: &Request, asked: &api::Call) -> Result<CallR
 
 pub(crate) fn result(reply: &Reply, exact: bool, started: Instant) -> api::CallResult {
     api::CallResult {
-        payload: shown(reply, exact),
+        payload: to_api(reply, exact),
         took_us: micros(started.elapsed()),
         age_ms: reply.age.map(millis),
     }
 }
 
-fn shown(reply: &Reply, exact: bool) -> api::Payload {
+fn to_api(reply: &Reply, exact: bool) -> api::Payload {
     if exact {
         api::Payload::exact(&reply.payload)
     } else {

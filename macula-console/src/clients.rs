@@ -1,4 +1,4 @@
-//! Clients that are no nodes, and their users.
+//! Handlers for gateway clients, users and links.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use crate::failure::Failure;
 use crate::input::Body;
 use crate::request::Request;
 
-/// Whoever serves them.
-fn doors(node: &Node) -> Result<&Arc<dyn Doors>, Failure> {
+/// Returns the node's gateway, or a failure if it has none.
+fn gateway(node: &Node) -> Result<&Arc<dyn Doors>, Failure> {
     node.doors().ok_or_else(|| {
-        let why = "this node has no gateway, as its program opens none";
-        Failure::not_found(why).hint(Some("`macula_ctl start` does, and so does `NodeBuilder::gateway`"))
+        let why = "this node has no gateway";
+        Failure::not_found(why).hint(Some("start it with `macula_ctl start`, or call `NodeBuilder::gateway`"))
     })
 }
 
@@ -55,39 +55,41 @@ impl From<MeshLink> for api::MeshLink {
     }
 }
 
-/// Those of a node, sorted by user and name.
+/// Returns the gateway's clients, sorted by user and client id.
 pub(crate) fn of(node: &Node) -> Vec<api::GatewayClient> {
-    let found = node.doors().map(|doors| doors.clients()).unwrap_or_default();
+    let found = node.doors().map(|gateway| gateway.clients()).unwrap_or_default();
     let mut clients: Vec<api::GatewayClient> = found.into_iter().map(Into::into).collect();
     clients.sort_by(|a, b| (&a.user, &a.client, a.since_ms).cmp(&(&b.user, &b.client, b.since_ms)));
     clients
 }
 
-/// How many are connected.
+/// Returns the number of connected clients.
 pub(crate) fn connected(node: &Node) -> usize {
-    let clients = node.doors().map(|doors| doors.clients()).unwrap_or_default();
+    let clients = node.doors().map(|gateway| gateway.clients()).unwrap_or_default();
     clients.iter().filter(|client| client.from.is_some()).count()
 }
 
-/// Where they come in.
-pub(crate) fn open(node: &Node) -> Vec<api::Door> {
-    let open = node.doors().map(|doors| doors.open()).unwrap_or_default();
-    open.into_iter().map(|door| api::Door { key: door.key.into(), addr: door.addr.to_string() }).collect()
+/// Returns the gateway's open listeners.
+pub(crate) fn open(node: &Node) -> Vec<api::GatewayListener> {
+    let open = node.doors().map(|gateway| gateway.open()).unwrap_or_default();
+    open.into_iter()
+        .map(|listener| api::GatewayListener { key: listener.key.into(), addr: listener.addr.to_string() })
+        .collect()
 }
 
 pub(crate) async fn clients(request: Request) -> Document<Vec<api::GatewayClient>> {
-    doors(&request.node)?;
+    gateway(&request.node)?;
     json(of(&request.node))
 }
 
 pub(crate) async fn links(request: Request) -> Document<Vec<api::MeshLink>> {
-    doors(&request.node)?;
+    gateway(&request.node)?;
     json(links_of(&request.node))
 }
 
-/// Those of a node to other meshes.
+/// Returns the node's links to other meshes.
 pub(crate) fn links_of(node: &Node) -> Vec<api::MeshLink> {
-    let links = node.doors().map(|doors| doors.links()).unwrap_or_default();
+    let links = node.doors().map(|gateway| gateway.links()).unwrap_or_default();
     links.into_iter().map(Into::into).collect()
 }
 
@@ -95,16 +97,16 @@ pub(crate) async fn disconnect(
     request: Request,
     Body(api::Disconnect { user, client, forget }): Body<api::Disconnect>,
 ) -> Document<api::Disconnected> {
-    let clients = doors(&request.node)?.disconnect(&user, client.as_deref(), forget);
+    let clients = gateway(&request.node)?.disconnect(&user, client.as_deref(), forget);
     if clients == 0 {
         let why = format!("`{}` has no such client here", user.escape_debug());
-        return Err(Failure::not_found(why).hint(Some("`macula_ctl clients` shows who is connected")));
+        return Err(Failure::not_found(why).hint(Some("`macula_ctl clients` lists the clients")));
     }
     json(api::Disconnected { clients })
 }
 
 pub(crate) async fn users(request: Request) -> Document<Vec<api::User>> {
-    let names = doors(&request.node)?.users().map_err(told)?;
+    let names = gateway(&request.node)?.users().map_err(user_failure)?;
     json(names.into_iter().map(|name| api::User { name }).collect())
 }
 
@@ -122,21 +124,21 @@ pub(crate) async fn remove_user(
     let changed = change(&request, name.clone(), None).await?;
     if !changed.0.was_there {
         let why = format!("there is no user `{}`", name.escape_debug());
-        return Err(Failure::not_found(why).hint(Some("`macula_ctl user list` shows those that there are")));
+        return Err(Failure::not_found(why).hint(Some("`macula_ctl user list` lists the users")));
     }
     Ok(changed)
 }
 
-/// Hashing a password takes a while.
+/// Sets or removes a password on a blocking thread, because hashing is slow.
 async fn change(request: &Request, name: String, password: Option<String>) -> Document<api::UserChanged> {
-    let doors = doors(&request.node)?.clone();
+    let gateway = gateway(&request.node)?.clone();
     let user = name.clone();
-    let changed = tokio::task::spawn_blocking(move || doors.set_user(&user, password.as_deref())).await;
+    let changed = tokio::task::spawn_blocking(move || gateway.set_user(&user, password.as_deref())).await;
     let changed = changed.map_err(|error| Failure::new(ErrorCode::Internal, error))?;
-    json(api::UserChanged { name, was_there: changed.map_err(told)? })
+    json(api::UserChanged { name, was_there: changed.map_err(user_failure)? })
 }
 
-fn told(error: UserError) -> Failure {
+fn user_failure(error: UserError) -> Failure {
     match error {
         UserError::Invalid(why) => Failure::invalid(why),
         error => Failure::new(ErrorCode::Internal, error),

@@ -1,4 +1,4 @@
-//! What happened to the node, and what happens.
+//! Handlers for the node's event log and the process log.
 
 use macula::{EventError, Layer};
 use schemars::JsonSchema;
@@ -10,25 +10,25 @@ use crate::failure::Failure;
 use crate::input::Query;
 use crate::request::{Request, now_ms};
 
-/// Which events are wanted.
+/// Query of `GET /v1/events`.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct WhichEvents {
-    /// Whether those that follow are, too.
+pub(crate) struct EventsQuery {
+    /// Whether to keep streaming new events.
     #[serde(default)]
     follow: bool,
-    /// Names of layers, with commas between them; without any, all.
+    /// Comma-separated layer names. Defaults to all layers.
     #[serde(default)]
     layer: String,
-    /// Those that matter at least so much.
+    /// Minimum severity.
     #[serde(default)]
     level: EventLevel,
-    /// The number of past ones.
+    /// Maximum number of past events.
     last: Option<usize>,
 }
 
 pub(crate) async fn events(
     request: Request,
-    Query(WhichEvents { follow, layer, level, last }): Query<WhichEvents>,
+    Query(EventsQuery { follow, layer, level, last }): Query<EventsQuery>,
 ) -> Stream<NodeEvent> {
     let names = layer.split(',').map(str::trim).filter(|name| !name.is_empty());
     let layers: Vec<Layer> =
@@ -69,12 +69,12 @@ pub(crate) async fn events(
     })
 }
 
-/// The last lines of the process's log.
+/// Returns the last lines of the process's log.
 pub(crate) async fn log(request: Request) -> Document<Vec<String>> {
     json((request.shared.control.last_lines)())
 }
 
-/// In the place of events that a client did not read in time.
+/// Returns the event that replaces events which a slow client missed.
 fn gap(number: u64, lost: u64) -> NodeEvent {
     NodeEvent {
         number,
@@ -82,7 +82,7 @@ fn gap(number: u64, lost: u64) -> NodeEvent {
         layer: Layer::Node.to_string(),
         event: "events_lost".into(),
         level: EventLevel::Warn,
-        text: "events were lost, as this client reads too slowly".into(),
+        text: "events were lost because this client reads too slowly".into(),
         fields: [("lost".to_owned(), lost.to_string())].into(),
     }
 }

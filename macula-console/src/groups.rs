@@ -1,4 +1,4 @@
-//! Groups, elections, locks and logs over the admin API.
+//! Handlers for consensus groups, elections, locks and logs.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use macula::{
     CoordinationError, ElectionView, Error, FencingToken, Foreign, Kinship, Leader, LockGuard, LockMode,
     LogOffset, NameError, Node, NodeId, Realm, RealmStatus, Refusal, Retention, VoterId,
 };
+use macula_http::RequiredRight;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -16,24 +17,23 @@ use crate::api::{self, ElectionEvent, ErrorCode, LockEvent, TailLine};
 use crate::failure::Failure;
 use crate::input::{Body, Query};
 use crate::request::{Request, millis};
-use crate::required_right::RequiredRight;
 
-/// How long a client waits for a lock if it does not say.
+/// Default timeout for acquiring a lock.
 const LOCK_WAIT: Duration = Duration::from_secs(3_600);
 
-/// Pause between two tries of a tail whose group does not answer.
+/// Delay before a tail retries while its group is unavailable.
 const TAIL_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct HowSure {
-    /// Whether the leaders are asked which of the voters answer them. It may take a second.
+pub(crate) struct GroupsQuery {
+    /// Whether to ask each leader which voters are responding. This can take a second.
     #[serde(default)]
     ask: bool,
 }
 
 pub(crate) async fn groups(
     request: Request,
-    Query(HowSure { ask }): Query<HowSure>,
+    Query(GroupsQuery { ask }): Query<GroupsQuery>,
 ) -> Document<Vec<api::Group>> {
     let node = &request.node;
     let groups = if ask { node.groups_asked().await? } else { node.groups() };
@@ -49,7 +49,7 @@ pub(crate) fn group(node: &Node, status: &RealmStatus) -> api::Group {
         None => "client",
     };
     let at_rest = node.group_part_at_rest(&status.realm);
-    let kept = member.or(at_rest.as_ref());
+    let log_status = member.or(at_rest.as_ref());
     api::Group {
         realm: status.realm.to_string(),
         group: status.group.map(|group| group.to_string()),
@@ -60,8 +60,8 @@ pub(crate) fn group(node: &Node, status: &RealmStatus) -> api::Group {
         learners: member.map(|member| nodes(&member.learners)).unwrap_or_default(),
         role: role.into(),
         term: member.map(|member| member.term),
-        last: kept.and_then(|kept| kept.last),
-        applied: kept.and_then(|kept| kept.applied),
+        last: log_status.and_then(|log_status| log_status.last),
+        applied: log_status.and_then(|log_status| log_status.applied),
         foreign: status.foreign.map(|Foreign { group, node, kinship }| api::Foreign {
             group: group.to_string(),
             node: node.to_string(),
@@ -120,34 +120,34 @@ pub(crate) async fn recover(
     })
 }
 
-/// An election or a log.
+/// Identifies an election or a log.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "NameInRealm")]
 pub(crate) struct Named {
-    /// Its name.
+    /// Name of the election or log.
     name: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
 }
 
-/// A candidacy in an election.
+/// Query of `GET /v1/elections/campaign`.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Candidacy {
-    /// The election.
+    /// Election name.
     name: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
-    /// What observers see of the candidate.
+    /// The value shown to observers while this candidate is the leader.
     #[serde(default)]
     value: String,
 }
 
-/// A place in a log.
+/// Query of `GET /v1/logs/read` and `GET /v1/logs/tail`.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct PlaceInLog {
-    /// The log.
+pub(crate) struct LogQuery {
+    /// Log name.
     name: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
     /// The first offset to read.
     #[serde(default)]
@@ -162,12 +162,12 @@ fn log(request: &Request, name: &str, realm: Option<&str>) -> Result<macula::Log
     Ok(request.node.log_in(request.realm(realm)?, name)?)
 }
 
-/// A page of a list.
+/// Pagination parameters of a list.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Page {
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
-    /// The last name of the page before; absent for the first page.
+    /// The last name of the previous page. Omit it for the first page.
     after: Option<String>,
 }
 
@@ -196,9 +196,9 @@ impl From<macula::ElectionInfo> for api::Election {
     }
 }
 
-/// What observers see.
+/// Converts an election view to an event for the client.
 fn view(view: &ElectionView, valid: Duration, me: NodeId) -> ElectionEvent {
-    // A node that was elected and may not rely on it any more does not know who leads.
+    // An elected node whose lease is no longer valid does not know the current leader.
     let leader = view.leader.as_ref().filter(|leader| view.is_leader || leader.owner != me);
     let shown = |leader: &Leader| api::Payload::show(&leader.value, "");
     ElectionEvent::View(api::ElectionView {
@@ -215,14 +215,18 @@ pub(crate) async fn observe(
     Query(Named { name, realm }): Query<Named>,
 ) -> Stream<ElectionEvent> {
     let election = election(&request, &name, realm.as_deref())?;
-    // So that the first line is not what nobody has asked for yet.
+    // Fetch the leader first, so that the first line is not an empty initial view.
     election.get_leader().await?;
     let me = request.node.node_id();
-    request.stream(LINES_MAX, |lines| async move { tell(&election, &lines, me).await })
+    request.stream(LINES_MAX, |lines| async move { stream_views(&election, &lines, me).await })
 }
 
-/// Writes each view, and that of a leader again while it is valid.
-async fn tell(election: &macula::Election, lines: &LineSender<ElectionEvent>, me: NodeId) -> Option<()> {
+/// Streams each view. While this node leads, repeats the view after a quarter of the remaining lease.
+async fn stream_views(
+    election: &macula::Election,
+    lines: &LineSender<ElectionEvent>,
+    me: NodeId,
+) -> Option<()> {
     let mut changes = election.changes();
     let mut valid = Duration::ZERO;
     loop {
@@ -235,15 +239,15 @@ async fn tell(election: &macula::Election, lines: &LineSender<ElectionEvent>, me
     }
 }
 
-/// Campaigns as long as the client stays.
+/// Campaigns until the client disconnects.
 pub(crate) async fn campaign(
     request: Request,
     Query(Candidacy { name, realm, value }): Query<Candidacy>,
 ) -> Stream<ElectionEvent> {
     let election = election(&request, &name, realm.as_deref())?;
     if election.is_candidate() {
-        return Err(Failure::new(ErrorCode::Conflict, "this node is a candidate in that election already")
-            .hint(Some("`election observe` shows who leads; `election resign` ends its candidacy")));
+        return Err(Failure::new(ErrorCode::Conflict, "this node is already a candidate in that election")
+            .hint(Some("`election observe` shows the leader; `election resign` ends the candidacy")));
     }
     let right = RequiredRight::new(&request.node, &request.realm(realm.as_deref())?, Right::Elect, &name);
     let (lines, response) = lines(LINES_MAX);
@@ -251,20 +255,20 @@ pub(crate) async fn campaign(
     let down = request.node.closed();
     tokio::spawn(async move {
         let error = election.campaign(value).await.err().map(|error| Failure::from(error).into_info());
-        let stands = error.is_none() || election.is_candidate();
+        let is_candidate = error.is_none() || election.is_candidate();
         if let Some(error) = error {
-            let event = if stands { ElectionEvent::Waits(error) } else { ElectionEvent::Failed(error) };
+            let event = if is_candidate { ElectionEvent::Waits(error) } else { ElectionEvent::Failed(error) };
             let _ = send(&lines, &event).await;
         }
-        if stands {
+        if is_candidate {
             tokio::select! {
                 biased;
                 () = election.resigned() => {
                     let _ = send(&lines, &ElectionEvent::Resigned).await;
-                    // The next candidacy is somebody else's.
+                    // Do not resign again: a new candidacy would belong to another client.
                     return;
                 }
-                _ = right.guard(&lines, tell(&election, &lines, me)) => {}
+                _ = right.guard(&lines, stream_views(&election, &lines, me)) => {}
                 () = lines.closed() => {}
                 () = down.cancelled() => {}
             }
@@ -307,22 +311,22 @@ impl From<macula::LockInfo> for api::Lock {
     }
 }
 
-/// A lock, and how it is wanted.
+/// Query of `GET /v1/locks/hold`.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct WantedLock {
-    /// The lock.
+pub(crate) struct LockQuery {
+    /// Lock name.
     name: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
-    /// Whether others may share it.
+    /// Whether to acquire the lock in shared mode.
     #[serde(default)]
     shared: bool,
-    /// How long to wait, in milliseconds; 0: not at all; absent: an hour.
+    /// Timeout in milliseconds, or 0 to fail immediately if the lock is taken. Defaults to one hour.
     wait_ms: Option<u64>,
 }
 
-/// Holds a lock as long as the client stays.
-pub(crate) async fn hold(request: Request, Query(asked): Query<WantedLock>) -> Stream<LockEvent> {
+/// Holds a lock until the client disconnects.
+pub(crate) async fn hold(request: Request, Query(asked): Query<LockQuery>) -> Stream<LockEvent> {
     let lock = request.node.lock_in(request.realm(asked.realm.as_deref())?, &asked.name)?;
     let (lines, response) = lines(LINES_MAX);
     tokio::spawn(async move {
@@ -338,7 +342,7 @@ pub(crate) async fn hold(request: Request, Query(asked): Query<WantedLock>) -> S
             () = lines.closed() => return,
         };
         match acquired {
-            Ok(guard) => keep(&request.node, guard, lines).await,
+            Ok(guard) => hold_lock(&request.node, guard, lines).await,
             Err(error) => {
                 let _ = send(&lines, &LockEvent::Failed(Failure::from(error).into_info())).await;
             }
@@ -347,7 +351,7 @@ pub(crate) async fn hold(request: Request, Query(asked): Query<WantedLock>) -> S
     Ok(response)
 }
 
-async fn keep(node: &Node, guard: LockGuard, lines: LineSender<LockEvent>) {
+async fn hold_lock(node: &Node, guard: LockGuard, lines: LineSender<LockEvent>) {
     while guard.is_held() {
         let valid = guard.valid_for();
         let held = LockEvent::Held { token: guard.token().to_string(), valid_ms: millis(valid) };
@@ -360,13 +364,13 @@ async fn keep(node: &Node, guard: LockGuard, lines: LineSender<LockEvent>) {
             () = tokio::time::sleep(valid / 4) => {}
         }
     }
-    // If the lines end without that, the client has lost its node, and the lock with it.
+    // During shutdown the stream just ends, which also tells the client that the lock is lost.
     if !guard.is_held() && !node.is_shutting_down() {
         let _ = send(&lines, &LockEvent::Lost).await;
     }
     drop(lines);
     if let Err(error) = guard.release().await {
-        tracing::debug!(%error, "could not release a lock; it is free when the node's session ends");
+        tracing::debug!(%error, "could not release a lock; it will be released when the node's session ends");
     }
 }
 
@@ -374,7 +378,8 @@ pub(crate) async fn append(request: Request, Body(asked): Body<api::Append>) -> 
     append_as(&request, &asked, None).await
 }
 
-/// A route of its own, as a node that does not know tokens would append without a look at them.
+/// Appends with a fencing token. This is a separate route because older nodes would ignore a token field and
+/// append anyway.
 pub(crate) async fn append_fenced(
     request: Request,
     Body(api::AppendFenced { append, token }): Body<api::AppendFenced>,
@@ -399,7 +404,7 @@ async fn append_as(
     json(api::Appended { first: first.0, count })
 }
 
-/// What `u64::MAX` stands for in a [`Retention`].
+/// Converts a [`Retention`], in which `u64::MAX` means no limit.
 fn limits(retention: Retention) -> api::LogLimits {
     let limit = |bound: u64| Some(bound).filter(|bound| *bound < u64::MAX);
     api::LogLimits {
@@ -409,7 +414,7 @@ fn limits(retention: Retention) -> api::LogLimits {
     }
 }
 
-/// Changes the limits that are given, and keeps the others.
+/// Updates the limits in the request and leaves the others unchanged.
 pub(crate) async fn retain(request: Request, Body(asked): Body<api::RetainLog>) -> Document<api::RetainLog> {
     let log = request.node.log_in(request.realm(asked.realm.as_deref())?, &asked.name)?;
     let before = log.info().await?.map(|info| info.retention).unwrap_or_default();
@@ -433,7 +438,7 @@ pub(crate) async fn retain(request: Request, Body(asked): Body<api::RetainLog>) 
 
 pub(crate) async fn delete_log(request: Request, Body(Named { name, realm }): Body<Named>) -> Document<()> {
     let log = log(&request, &name, realm.as_deref())?;
-    // Deleting can be asked for again until it is answered, so the group takes it for done.
+    // Deletion is idempotent so that it can be retried, so the group does not report a missing log.
     if log.info().await?.is_none() {
         return Err(Error::Coordination(Refusal::LogUnknown.into()).into());
     }
@@ -469,7 +474,7 @@ fn entry(entry: &macula::LogEntry) -> api::LogEntry {
 
 pub(crate) async fn read(
     request: Request,
-    Query(PlaceInLog { name, realm, from }): Query<PlaceInLog>,
+    Query(LogQuery { name, realm, from }): Query<LogQuery>,
 ) -> Document<Vec<api::LogEntry>> {
     let page = log(&request, &name, realm.as_deref())?.read(LogOffset(from)).await?;
     if page.log.is_none() {
@@ -481,7 +486,7 @@ pub(crate) async fn read(
 
 pub(crate) async fn tail(
     request: Request,
-    Query(PlaceInLog { name, realm, from }): Query<PlaceInLog>,
+    Query(LogQuery { name, realm, from }): Query<LogQuery>,
 ) -> Stream<TailLine> {
     let mut tail = log(&request, &name, realm.as_deref())?.tail(LogOffset(from));
     request.stream(LINES_MAX, |lines| async move {

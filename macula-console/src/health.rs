@@ -1,4 +1,4 @@
-//! How the node is, for people, supervisors of processes and load balancers; and what it counts.
+//! Handlers for health reports, liveness and readiness probes, and metrics.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -15,12 +15,12 @@ use crate::failure::Failure;
 use crate::input::Query;
 use crate::request::Request;
 
-/// The report, whatever is in it.
+/// Returns the health report with status 200, even if the node is unhealthy.
 pub(crate) async fn report(request: Request) -> Document<Health> {
     json(request.node.health_report().await.into())
 }
 
-/// A document about something that is all right or not, with a status that a load balancer understands.
+/// A probe response, with status 200 if the probe passed and 503 otherwise.
 pub(crate) struct Probed<T> {
     is_fine: bool,
     document: T,
@@ -54,8 +54,8 @@ pub(crate) async fn ready(request: Request) -> Result<Probed<Readiness>, Failure
 }
 
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Wanted {
-    /// By default, what the header `Accept` asks for.
+pub(crate) struct MetricsQuery {
+    /// Exposition format. By default it is negotiated from the `Accept` header.
     format: Option<Format>,
 }
 
@@ -66,7 +66,10 @@ enum Format {
     Prometheus,
 }
 
-pub(crate) async fn metrics(request: Request, Query(wanted): Query<Wanted>) -> Result<Response, Failure> {
+pub(crate) async fn metrics(
+    request: Request,
+    Query(wanted): Query<MetricsQuery>,
+) -> Result<Response, Failure> {
     let format = match wanted.format {
         Some(Format::Openmetrics) => MetricsFormat::OpenMetrics,
         Some(Format::Prometheus) => MetricsFormat::Prometheus,
@@ -79,7 +82,7 @@ pub(crate) async fn metrics(request: Request, Query(wanted): Query<Wanted>) -> R
     Ok(([(CONTENT_TYPE, content_type)], request.node.metrics_as(format)).into_response())
 }
 
-/// The format that the client would rather have. Whoever takes both, or names neither, gets OpenMetrics.
+/// Negotiates the format from an `Accept` header. OpenMetrics wins ties and is the default.
 fn format_for(accepted: &str) -> MetricsFormat {
     let weight = |types: &[&str]| {
         let of = |range: &str| {
@@ -91,7 +94,7 @@ fn format_for(accepted: &str) -> MetricsFormat {
         };
         accepted.split(',').filter_map(of).fold(0.0, f32::max)
     };
-    // A browser shows text, and saves what it does not know.
+    // Browsers display plain text but download unknown media types.
     let text = weight(&["text/plain", "text/html", "text/*"]);
     if text > weight(&["application/openmetrics-text"]) {
         MetricsFormat::Prometheus
@@ -105,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_gets_the_format_that_it_would_rather_have() {
+    fn metrics_format_follows_accept_header() {
         for (accepted, format) in [
             ("", MetricsFormat::OpenMetrics),
             ("*/*", MetricsFormat::OpenMetrics),

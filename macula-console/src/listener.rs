@@ -1,4 +1,4 @@
-//! Lets clients in, also when the process has no file descriptor left.
+//! Accepts connections on the admin socket, even when the process has run out of file descriptors.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -16,16 +16,16 @@ use crate::api::ErrorCode;
 use crate::failure::Failure;
 use crate::socket::SocketFile;
 
-/// Between two tries to let a client in.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Delay before retrying after `accept` fails.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How often it is looked whether the socket's file is still there, while no client comes.
-const WATCH: Duration = Duration::from_secs(2);
+/// Interval between checks that the socket file still exists, while no client connects.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A shortage that comes back within this time is the same one, and not logged again.
-const SAME_SHORTAGE: Duration = Duration::from_secs(600);
+/// A descriptor shortage that recurs within this time is not logged again.
+const SHORTAGE_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// What is answered to a client that came in on the reserve: how the node is, who uses it, and what helps it.
+/// Path prefixes served on the reserve descriptor: those needed to diagnose and fix the shortage.
 const ON_RESERVE: [&str; 9] = [
     "/v1/status",
     "/v1/health",
@@ -38,41 +38,43 @@ const ON_RESERVE: [&str; 9] = [
     "/metrics",
 ];
 
-/// The socket, with one file descriptor in reserve: when all others are in use, one client at a time is let in on it.
-pub(crate) struct Listening {
+/// A Unix listener that keeps one file descriptor in reserve. When all others are in use, it serves one
+/// client at a time with it.
+pub(crate) struct SocketListener {
     listener: UnixListener,
     file: SocketFile,
-    /// The file is gone, and could not be made again.
+    /// Whether the socket file was deleted and could not be recreated.
     is_lost: bool,
     reserve: Option<OwnedFd>,
-    /// When a shortage was last met.
-    short: Option<Instant>,
+    /// Time of the last descriptor shortage.
+    last_shortage: Option<Instant>,
 }
 
-/// How a client was let in.
+/// Whether a connection uses the reserve descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
     Free,
-    /// It has the last file descriptor, and others wait for it.
+    /// The connection holds the last descriptor, and other clients must wait for it.
     OnReserve,
 }
 
-impl Listening {
+impl SocketListener {
     pub(crate) fn new(listener: UnixListener, file: SocketFile) -> Self {
-        Self { listener, file, is_lost: false, reserve: None, short: None }
+        Self { listener, file, is_lost: false, reserve: None, last_shortage: None }
     }
 
-    /// Nobody finds the node without the socket's file.
-    fn keep_file(&mut self) {
+    /// Recreates the socket file if it was deleted, since clients cannot connect without it.
+    fn restore_file(&mut self) {
         let socket = self.file.path.display();
         match self.file.restore() {
             Ok(None) => {}
             Ok(Some(listener)) => {
-                tracing::warn!(%socket, "somebody deleted the admin socket; created it again");
-                (self.listener, self.is_lost) = (listener, false);
+                tracing::warn!(%socket, "another process deleted the admin socket; created it again");
+                self.listener = listener;
+                self.is_lost = false;
             }
             Err(error) if !self.is_lost => {
-                tracing::warn!(%socket, %error, "somebody deleted the admin socket, so clients cannot find this node; will keep trying silently to create it");
+                tracing::warn!(%socket, %error, "another process deleted the admin socket, so clients cannot find this node; will keep trying silently to create it");
                 self.is_lost = true;
             }
             Err(_) => {}
@@ -86,14 +88,14 @@ impl Listening {
         self.reserve.is_some()
     }
 
-    /// Says so once.
+    /// Records a descriptor shortage, and logs it unless it continues a recent one.
     fn note_shortage(&mut self) {
-        let before = self.short.replace(Instant::now());
-        if before.is_none_or(|before| before.elapsed() > SAME_SHORTAGE) {
-            let why =
-                descriptors::shortage().unwrap_or_else(|| "for a moment, no file descriptor was left".into());
+        let before = self.last_shortage.replace(Instant::now());
+        if before.is_none_or(|before| before.elapsed() > SHORTAGE_LOG_INTERVAL) {
+            let why = descriptors::shortage()
+                .unwrap_or_else(|| "the process briefly ran out of file descriptors".into());
             tracing::error!(
-                "only one client at a time is served, and only `status`, `stop` and the like: {why}"
+                "serving only one client at a time, and only basic commands such as `status` and `stop`: {why}"
             );
         }
     }
@@ -101,8 +103,8 @@ impl Listening {
     /// Waits for the next client. Cancel-safe.
     pub(crate) async fn accept(&mut self) -> (UnixStream, Admission) {
         loop {
-            let Ok(accepted) = timeout(WATCH, self.listener.accept()).await else {
-                self.keep_file();
+            let Ok(accepted) = timeout(FILE_CHECK_INTERVAL, self.listener.accept()).await else {
+                self.restore_file();
                 continue;
             };
             match accepted {
@@ -113,20 +115,21 @@ impl Listening {
                 Err(error) if descriptors::is_shortage(&error) => {
                     self.note_shortage();
                     if self.reserve.take().is_none() {
-                        tokio::time::sleep(PAUSE).await;
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a client could not be let in");
-                    tokio::time::sleep(PAUSE).await;
+                    tracing::debug!(%error, "failed to accept a connection");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
     }
 }
 
-/// Refuses what would keep the last file descriptor, and gives it back after each answer.
-pub(crate) async fn spare_reserve(request: Request, next: Next) -> Response {
+/// Middleware that restricts a connection on the reserve descriptor to [`ON_RESERVE`], and closes it after
+/// one response.
+pub(crate) async fn restrict_reserve(request: Request, next: Next) -> Response {
     let admission = request.extensions().get::<Admission>();
     if admission.is_none_or(|admission| *admission == Admission::Free) {
         return next.run(request).await;
@@ -139,7 +142,9 @@ pub(crate) async fn spare_reserve(request: Request, next: Next) -> Response {
             let why =
                 descriptors::shortage().unwrap_or_else(|| "the node has no file descriptor left".into());
             Failure::new(ErrorCode::Overloaded, why)
-                .hint(Some("`macula_ctl subscriptions` and `registrations` show what clients it has"))
+                .hint(Some(
+                    "`macula_ctl subscriptions` and `registrations` list the clients that hold connections",
+                ))
                 .into_response()
         }
     };
@@ -152,16 +157,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_has_the_last_descriptor_only_if_there_is_no_reserve() {
-        let directory = std::env::temp_dir().join(format!("macula-listener-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).unwrap();
-        let socket = directory.join("s");
+    async fn reserve_descriptor_is_unused_without_shortage() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("s");
         let mut listening =
-            Listening::new(UnixListener::bind(&socket).unwrap(), SocketFile::new(&socket, Vec::new()));
+            SocketListener::new(UnixListener::bind(&socket).unwrap(), SocketFile::new(&socket, Vec::new()));
         let (client, (_, admission)) = tokio::join!(UnixStream::connect(&socket), listening.accept());
         client.unwrap();
         assert_eq!(admission, Admission::Free);
-        assert!(listening.reserve.is_some(), "it is there before it is needed");
-        std::fs::remove_dir_all(&directory).unwrap();
+        assert!(listening.reserve.is_some(), "the reserve is allocated in advance");
     }
 }

@@ -1,11 +1,10 @@
-//! What tabs of the web console show, kept current: `GET /v1/live`.
+//! `GET /v1/live`: streams live views to the web console.
 //!
-//! ```text
-//!   node ── each view by itself, for all tabs ──► source: rows by key ── what changed since this tab's last event ──► tab
-//! ```
+//! One task per view polls the node and shares the rows with all browser tabs. Each tab gets the difference
+//! from the rows that it last received, so a slow tab skips intermediate states instead of building up a
+//! queue. A slow view, such as one that needs a group without a majority, does not delay the others.
 //!
-//! Nothing queues up for a tab that reads slowly: it skips states, and gets the latest one next. A view that takes long, such as one of a
-//! group without a majority, holds up no other. [`views`] has the views.
+//! The views are defined in [`views`].
 
 mod history;
 mod realm;
@@ -23,23 +22,23 @@ use tokio::time::{Instant, sleep_until};
 
 pub(crate) use self::source::Sources;
 use self::source::Watched;
-use crate::answer::{Events, LineSender};
+use crate::answer::{Events, LineSender, send_keep_alive};
 use crate::api::{LiveEvent, LiveViews};
 use crate::failure::Failure;
 use crate::input::Input;
 use crate::request::{Request, now_ms};
 use crate::web;
 
-/// After this time without a change, the tab is told that the node is there.
-const QUIET_MAX: Duration = Duration::from_secs(5);
+/// Idle time after which a keep-alive comment is sent.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Maximum number of views of one stream.
+/// Maximum number of views per stream.
 const VIEWS_MAX: usize = 16;
 
-/// Events that wait for the client. Others are made only when there is room.
-const WAITING_MAX: usize = 2;
+/// Maximum number of buffered events per client. Further changes are computed only when there is room.
+const BUFFERED_EVENTS_MAX: usize = 2;
 
-/// The views that a tab asks for, each with a parameter of its own.
+/// The views that a client requests, one per `view` parameter.
 pub(crate) struct Views(BTreeSet<String>);
 
 impl Input for Views {
@@ -64,10 +63,11 @@ pub(crate) async fn live(request: Request, Views(views): Views) -> Result<Events
     sources.history.begin(&request.shared.node);
     let node = request.shared.node.clone();
     let views = views.into_iter().map(|view| sources.watch(view, &node)).collect();
-    request.stream(WAITING_MAX, |events| follow(node, views, events)).map(Events)
+    request.stream(BUFFERED_EVENTS_MAX, |events| follow(node, views, events)).map(Events)
 }
 
-/// Sends what changes until the tab or the node is gone. A tab does not keep a node running.
+/// Streams changes until the client disconnects or the node is dropped. Holds only a weak reference to the
+/// node.
 async fn follow(node: WeakNode, mut views: Vec<Watched>, events: LineSender<LiveEvent>) -> Option<()> {
     let id = node.upgrade()?.node_id().to_string();
     send(&events, &LiveEvent::Hello { node: id, web: web::hash().to_owned(), at_ms: now_ms() }).await?;
@@ -82,8 +82,8 @@ async fn follow(node: WeakNode, mut views: Vec<Watched>, events: LineSender<Live
         }
         tokio::select! {
             _ = select_all(views.iter_mut().map(|view| Box::pin(view.changed()))) => {}
-            () = sleep_until(sent + QUIET_MAX) => {
-                events.send(": still there\n\n".into()).await.ok()?;
+            () = sleep_until(sent + KEEP_ALIVE_INTERVAL) => {
+                send_keep_alive(&events).await?;
                 sent = Instant::now();
             }
         }
@@ -91,7 +91,7 @@ async fn follow(node: WeakNode, mut views: Vec<Watched>, events: LineSender<Live
 }
 
 async fn send(events: &LineSender<LiveEvent>, event: &LiveEvent) -> Option<()> {
-    let json = serde_json::to_string(event).expect("our documents have string keys only");
+    let json = serde_json::to_string(event).expect("all map keys are strings");
     events.send(format!("data: {json}\n\n").into()).await.ok()
 }
 

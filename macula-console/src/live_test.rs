@@ -4,8 +4,8 @@ use axum::http::{Request as HttpRequest, StatusCode};
 use axum::response::Response;
 use axum::{Extension, Router};
 use macula::Node;
+use macula_testkit::in_time;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
@@ -15,20 +15,18 @@ use crate::Control;
 use crate::caller::Caller;
 use crate::routes::{Shared, router};
 
-const DEADLINE: Duration = Duration::from_secs(20);
-
 async fn ask(router: &Router, path: &str) -> Response {
     let request = HttpRequest::get(path).body(Body::empty()).unwrap();
     router.clone().oneshot(request).await.unwrap()
 }
 
-/// The API of a node, for its own user.
+/// Returns the node's router, authenticated as the socket's user.
 fn served(node: &Node) -> Router {
     let router = router(Shared::new(node, Control::new(CancellationToken::new(), |_| Ok(()))));
     router.layer(Extension(Caller::local()))
 }
 
-/// A tab, with the events that it has not looked at.
+/// A simulated browser tab with its unread events.
 struct Tab {
     stream: BodyDataStream,
     events: Vec<Value>,
@@ -41,13 +39,13 @@ impl Tab {
         Self { stream: answer.into_body().into_data_stream(), events: Vec::new() }
     }
 
-    /// The next event of a view; `None` when the stream is over.
+    /// Returns the next event of `view`, or `None` at the end of the stream.
     async fn next(&mut self, view: &str) -> Option<Value> {
         loop {
             if let Some(at) = self.events.iter().position(|event| event["view"] == view) {
                 return Some(self.events.remove(at));
             }
-            let part = timeout(DEADLINE, self.stream.next()).await.expect("it is sent soon")?.unwrap();
+            let part = in_time("the next event", self.stream.next()).await?.unwrap();
             if let Some(event) = part.strip_prefix(b"data: ") {
                 self.events.push(serde_json::from_slice(event).unwrap());
             }
@@ -56,7 +54,7 @@ impl Tab {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tab_gets_all_rows_and_then_what_changes() {
+async fn view_sends_snapshot_then_changes() {
     let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
     let router = served(&node);
     assert_eq!(ask(&router, "/v1/live").await.status(), StatusCode::BAD_REQUEST);
@@ -71,7 +69,7 @@ async fn a_tab_gets_all_rows_and_then_what_changes() {
     assert_eq!(
         (&none["all"], &none["changed"]),
         (&json!(true), &json!({})),
-        "a tab is told that there are none"
+        "an empty view still sends a snapshot"
     );
 
     let subscription = node.subscribe("home.kitchen").await.unwrap();
@@ -82,12 +80,12 @@ async fn a_tab_gets_all_rows_and_then_what_changes() {
     assert_eq!(tab.next("subscriptions").await.unwrap()["gone"], json!([key]));
 
     node.shutdown().await;
-    // A tab does not hold up the end of the node, which may have been shown as one that leaves.
+    // An open tab must not block shutdown. It may first receive the node's departure.
     while tab.next("members").await.is_some() {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_status_of_an_idle_node_does_not_change_by_itself() {
+async fn node_view_omits_ages() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = silent.local_addr().unwrap().to_string();
     let before = now_ms();
@@ -97,13 +95,17 @@ async fn the_status_of_an_idle_node_does_not_change_by_itself() {
     let status = &shown["changed"]["node"];
     let started_ms = status["started_ms"].as_u64().unwrap();
     assert!((before..=now_ms()).contains(&started_ms), "{before} {status}");
-    assert_eq!((&status["uptime_s"], &status["seeds"]), (&json!(null), &json!(null)), "they are ages");
+    assert_eq!(
+        (&status["uptime_s"], &status["seeds"]),
+        (&json!(null), &json!(null)),
+        "fields with ages are omitted"
+    );
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_view_that_takes_long_holds_up_no_other() {
-    // Nobody answers there, so the node waits for somebody who knows a group.
+async fn slow_view_does_not_block_others() {
+    // The seed never responds, so the node keeps waiting to learn about a group.
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = silent.local_addr().unwrap().to_string();
     let node = Node::builder().listen("127.0.0.1:0").seed(&seed).start().await.unwrap();

@@ -1,4 +1,4 @@
-//! The members of the mesh, and what this one says about itself.
+//! Handlers for the member list and the node's tags.
 
 use std::collections::BTreeMap;
 
@@ -13,27 +13,27 @@ use crate::input::{Body, Query};
 use crate::request::{Request, now_ms, texts};
 
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct WhichMembers {
-    /// Whether the dead and those who left are wanted, too.
+pub(crate) struct MembersQuery {
+    /// Whether to include dead and departed members.
     #[serde(default)]
     all: bool,
 }
 
 pub(crate) async fn members(
     request: Request,
-    Query(WhichMembers { all }): Query<WhichMembers>,
+    Query(MembersQuery { all }): Query<MembersQuery>,
 ) -> Document<Vec<api::Named<api::Member>>> {
     let node = &request.node;
     let mut rows = present(node);
     if all {
-        rows.extend(node.gone_members().iter().map(|member| shown(node, member)));
+        rows.extend(node.gone_members().iter().map(|member| to_api(node, member)));
     }
     let mut names = names_of(node);
     let named = rows.into_iter().map(|row| api::Named { name: names.remove(&row.id), row });
     json(named.collect())
 }
 
-/// What members call themselves, by id.
+/// Returns the members' self-assigned names by id.
 pub(crate) async fn names(request: Request) -> Document<BTreeMap<String, String>> {
     json(names_of(&request.node))
 }
@@ -43,14 +43,14 @@ fn names_of(node: &Node) -> BTreeMap<String, String> {
 }
 
 fn present(node: &Node) -> Vec<api::Member> {
-    node.members().iter().map(|member| shown(node, member)).collect()
+    node.members().iter().map(|member| to_api(node, member)).collect()
 }
 
-/// Writes the members and what changes. What a slow client does not take waits in the receiver's bounded queue; what is lost there is
-/// counted, and the list sent again.
+/// Streams the member list, then each change. If a slow client overflows the bounded event queue, it gets the
+/// number of lost events and the list again.
 pub(crate) async fn events(request: Request) -> Stream<api::Named<MemberLine>> {
     let node = request.node.clone();
-    // Before the list is taken, so that no change falls between them.
+    // Subscribe before reading the list, so that no change is missed.
     let mut events = node.member_events();
     request.stream(LINES_MAX, |lines| async move {
         send(&lines, MemberEvent::Members { members: present(&node) }, None).await?;
@@ -58,10 +58,11 @@ pub(crate) async fn events(request: Request) -> Stream<api::Named<MemberLine>> {
             match events.recv().await {
                 Ok(event) => {
                     let member = event.member();
-                    // A member that left says nothing any more.
+                    // Prefer the name recorded with the event, since a departed member no longer advertises
+                    // one.
                     let name =
                         events.name().or_else(|| node.name_of(&member.id())).map(|name| name.to_string());
-                    if let Some(event) = named(&event, shown(&node, member)) {
+                    if let Some(event) = named(&event, to_api(&node, member)) {
                         send(&lines, event, name).await?;
                     }
                 }
@@ -75,7 +76,7 @@ pub(crate) async fn events(request: Request) -> Stream<api::Named<MemberLine>> {
     })
 }
 
-/// Writes a line with the time, and the name of the member that it is about.
+/// Sends an event with the current time and the member's name.
 async fn send(
     lines: &LineSender<api::Named<MemberLine>>,
     event: MemberEvent,
@@ -84,7 +85,7 @@ async fn send(
     answer::send(lines, &api::Named { row: MemberLine { at_ms: now_ms(), event }, name }).await
 }
 
-/// `None` for kinds of events that this API does not have.
+/// Converts a membership event. Returns `None` for kinds that the API does not expose.
 fn named(event: &Event, member: api::Member) -> Option<MemberEvent> {
     Some(match event {
         Event::Joined(_) => MemberEvent::Joined(member),
@@ -97,7 +98,7 @@ fn named(event: &Event, member: api::Member) -> Option<MemberEvent> {
     })
 }
 
-fn shown(node: &Node, member: &macula::Member) -> api::Member {
+fn to_api(node: &Node, member: &macula::Member) -> api::Member {
     api::Member {
         is_self: member.contact.id == node.node_id(),
         since_s: node.since(member.since).as_secs(),
@@ -106,7 +107,7 @@ fn shown(node: &Node, member: &macula::Member) -> api::Member {
     }
 }
 
-/// What is wrong with a member's certificate, if anything.
+/// Returns `revoked` or `missing` if the member has no valid certificate.
 pub(crate) fn certificate(node: &Node, member: &macula::Member) -> Option<String> {
     let mesh = node.mesh();
     let id = member.id();
@@ -117,7 +118,7 @@ pub(crate) fn certificate(node: &Node, member: &macula::Member) -> Option<String
     }
 }
 
-/// As somebody else's node sees it, who does not say since when.
+/// Fields that depend on the observing node get default values.
 impl From<&macula::Member> for api::Member {
     fn from(member: &macula::Member) -> Self {
         Self {
@@ -133,7 +134,7 @@ impl From<&macula::Member> for api::Member {
     }
 }
 
-/// Whether the node is in a mesh: see [`api::Mesh`].
+/// Returns the node's membership status.
 pub(crate) fn mesh(node: &Node) -> api::Mesh {
     match node.members().len() {
         _ if node.has_left() => api::Mesh::Left,
@@ -146,13 +147,13 @@ pub(crate) async fn tags(request: Request) -> Document<BTreeMap<String, String>>
     json(macula::Tags::clone(&request.node.tags()))
 }
 
-/// Answers with the tags after the change.
+/// Changes tags and returns the resulting set.
 pub(crate) async fn change_tags(
     request: Request,
     Body(api::ChangeTags { set, remove }): Body<api::ChangeTags>,
 ) -> Document<BTreeMap<String, String>> {
     if set.is_empty() && remove.is_empty() {
-        return Err(Failure::invalid("no change: say what to `set`, or what to `remove`"));
+        return Err(Failure::invalid("no change: specify `set` or `remove`"));
     }
     let before = request.node.tags();
     if let Some(missing) = remove.iter().find(|name| !before.contains_key(*name)) {

@@ -1,4 +1,4 @@
-//! Closed meshes: authority, certificates, tickets.
+//! Handlers for the mesh's authority, certificates and tickets.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::failure::Failure;
 use crate::input::{Body, Query, Which};
 use crate::request::{Request, now_ms, texts};
 
-/// Who is let in, and the node's certificate. Whose certificate is outdated is left out: to find that out, all have to be checked.
+/// Returns the admission settings and the node's certificate. Leaves `outdated` empty, because computing it
+/// verifies every member's certificate.
 pub(crate) fn access(node: &Node) -> api::Access {
     let mesh = node.mesh();
     let certificate = mesh.certificate().map(|certificate| api::Certificate {
@@ -79,7 +80,7 @@ pub(crate) async fn renew(request: Request) -> Document<api::Access> {
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Rotation {
-    /// Whether somebody else may have the former authority's key: then nothing new counts that is signed with it.
+    /// Whether the old key may be compromised. If set, nothing newly signed with it is accepted.
     #[serde(default)]
     at_once: bool,
 }
@@ -111,13 +112,13 @@ pub(crate) async fn revoke(
     let id = node.parse().map_err(Failure::invalid)?;
     let mesh = request.node.mesh();
     let holds_key = if undo { mesh.readmit(id).await.map(|()| false)? } else { mesh.revoke(id).await? };
-    request.shared.door.streams.recheck();
+    request.shared.http_server.streams.recheck();
     json(api::Revoked { node, revoked: !undo, holds_key })
 }
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Export {
-    /// Whether the authority's private key is wanted, too.
+    /// Whether to include the authority's private key.
     #[serde(default)]
     key: bool,
 }
@@ -171,17 +172,17 @@ pub(crate) async fn invite(request: Request, Body(asked): Body<api::Invite>) -> 
 
 pub(crate) async fn tickets(request: Request) -> Document<Vec<api::Ticket>> {
     let tickets = request.node.mesh().invitations();
-    json(tickets.iter().map(shown).collect())
+    json(tickets.iter().map(to_api).collect())
 }
 
 pub(crate) async fn withdraw(
     request: Request,
     Which(api::TicketText { ticket }): Which<api::TicketText>,
 ) -> Document<api::Ticket> {
-    json(shown(&request.node.mesh().withdraw(&ticket).await?))
+    json(to_api(&request.node.mesh().withdraw(&ticket).await?))
 }
 
-fn shown(invitation: &Invitation) -> api::Ticket {
+fn to_api(invitation: &Invitation) -> api::Ticket {
     let state = match invitation.end(UnixMillis(now_ms())) {
         None => "good",
         Some(Refused::Used) => "used",

@@ -1,4 +1,4 @@
-//! Publish and subscribe over the admin API.
+//! Handlers for publishing, subscribing and retained values.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula::authorization::Right;
 use macula::{Error, Message, Publish, SubscribeOptions, Subscription};
+use macula_http::RequiredRight;
+use macula_http::messaging::check_lifetime;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::mpsc::WeakSender;
@@ -17,12 +19,11 @@ use crate::api::{self, SubscribeEvent};
 use crate::failure::Failure;
 use crate::input::{Body, Query};
 use crate::request::{Request, millis, texts};
-use crate::required_right::RequiredRight;
 
-/// How long a new subscription waits for its node to join the mesh.
-const JOINING_MAX: Duration = Duration::from_secs(5);
+/// Maximum time that a new subscription waits for the node to join the mesh.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest queue that a client may ask for, in messages.
+/// Maximum queue length that a client can request, in messages.
 const QUEUE_MESSAGES_MAX: NonZeroUsize = NonZeroUsize::new(1_000_000).expect("not zero");
 
 pub(crate) async fn publish(
@@ -30,7 +31,7 @@ pub(crate) async fn publish(
     Body(asked): Body<api::Publish>,
 ) -> Document<api::Sent<api::Published>> {
     let published = request.node.publish_with(message(&request, &asked)?).await?;
-    json(api::Sent { silent: silent(&request, &asked, &published)?, published: handed(published) })
+    json(api::Sent { silent: silent(&request, &asked, &published)?, published: delivery_counts(published) })
 }
 
 pub(crate) async fn publish_retained(
@@ -40,10 +41,10 @@ pub(crate) async fn publish_retained(
     let retained = request.node.publish_retained(retained_message(&request, &asked)?).await?;
     let macula::Retained { published, holders } = retained;
     let silent = silent(&request, &asked, &published)?;
-    json(api::Sent { published: api::Retained { holders, published: handed(published) }, silent })
+    json(api::Sent { published: api::Retained { holders, published: delivery_counts(published) }, silent })
 }
 
-/// Subscribers that may miss a message that was sent.
+/// Returns the unresponsive subscribers, which may miss the message.
 fn silent(
     request: &Request,
     asked: &api::Publish,
@@ -52,15 +53,15 @@ fn silent(
     if published.peers == 0 {
         return Ok(Vec::new());
     }
-    let shown = |silent: macula::SilentNode| api::SilentNode {
+    let to_api = |silent: macula::SilentNode| api::SilentNode {
         node: silent.node.to_string(),
         silent_ms: millis(silent.silent_for),
     };
     let realm = request.realm(asked.realm.as_deref())?;
-    Ok(request.node.silent_subscribers(&realm, &asked.topic)?.into_iter().map(shown).collect())
+    Ok(request.node.silent_subscribers(&realm, &asked.topic)?.into_iter().map(to_api).collect())
 }
 
-fn handed(published: macula::Published) -> api::Published {
+fn delivery_counts(published: macula::Published) -> api::Published {
     api::Published {
         peers: published.peers,
         local: published.local,
@@ -75,9 +76,9 @@ fn handed(published: macula::Published) -> api::Published {
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Topics {
-    /// A topic, or a pattern that matches several.
+    /// A topic or pattern.
     pattern: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
 }
 
@@ -90,7 +91,7 @@ pub(crate) async fn retained(
         topic: value.topic.to_string(),
         publisher: value.publisher.to_string(),
         payload: api::Payload::show(&value.payload.bytes, &value.payload.content_type),
-        headers: shown_headers(&value.payload.headers),
+        headers: headers_to_api(&value.payload.headers),
     };
     let values = found.values.into_iter().map(value).collect();
     json(api::RetainedFound { values, failed: found.failed })
@@ -98,9 +99,9 @@ pub(crate) async fn retained(
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Topic {
-    /// The topic.
+    /// Topic name.
     topic: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
 }
 
@@ -136,10 +137,8 @@ pub(crate) async fn publish_acknowledged(
 
 /// Builds a message that is not retained.
 pub(crate) fn message(request: &Request, asked: &api::Publish) -> Result<Publish, Failure> {
-    if asked.for_ms.is_some() {
-        return Err(Failure::invalid("`for_ms` applies only to retained messages")
-            .hint(Some("leave it out, or use `POST /v1/publish-retained`")));
-    }
+    let hint = "leave it out, or use `POST /v1/publish-retained`";
+    check_lifetime(asked.for_ms, false).map_err(|failure| failure.hint(Some(hint)))?;
     retained_message(request, asked)
 }
 
@@ -161,22 +160,22 @@ fn retained_message(request: &Request, asked: &api::Publish) -> Result<Publish, 
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Subscribe {
-    /// A topic, or a pattern that matches several.
+    /// A topic or pattern.
     pattern: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
-    /// Which messages are wanted, as in `json.amount > 10`.
+    /// Filter expression, such as `json.amount > 10`.
     filter: Option<String>,
     /// Queue group: each message goes to one of its members.
     group: Option<String>,
-    /// What happens when the queue is full.
+    /// Behaviour when the queue is full.
     lag: Option<api::Lag>,
     /// Length of the queue, in messages.
     queue: Option<NonZeroUsize>,
-    /// Whether the retained values of the topics are wanted first.
+    /// Whether to start with the retained values of the matching topics.
     #[serde(default)]
     retained: bool,
-    /// Whether the client only looks on: traces and surveys leave it out.
+    /// Whether this is a monitoring subscription, which traces and surveys omit.
     #[serde(default)]
     look: bool,
 }
@@ -201,15 +200,17 @@ impl Subscribe {
 }
 
 pub(crate) async fn subscribe(request: Request, Query(asked): Query<Subscribe>) -> Stream<SubscribeEvent> {
-    // Whoever takes messages from others, or holds up publishers, does more than look.
+    // Queue groups take messages away from other members and `wait` slows publishers, so neither is
+    // read-only.
     if asked.group.is_some() || asked.lag == Some(api::Lag::Wait) {
         request.caller.check_operator()?;
     }
     let node = &request.node;
     let realm = request.realm(asked.realm.as_deref())?;
     let options = asked.options()?;
-    // A client that is told that it has subscribed expects the mesh to know. A mesh that cannot be joined is no reason not to listen.
-    let _ = timeout(JOINING_MAX, node.arrived()).await;
+    // Wait for the join, so that `subscribed` means that the mesh knows the subscription. If joining fails,
+    // subscribe anyway.
+    let _ = timeout(JOIN_TIMEOUT, node.arrived()).await;
     let right = RequiredRight::new(node, &realm, Right::Subscribe, &asked.pattern);
     let subscription = match asked.retained {
         true => node.subscribe_with_retained(realm, &asked.pattern, options).await?,
@@ -232,7 +233,7 @@ pub(crate) async fn subscribe(request: Request, Query(asked): Query<Subscribe>) 
     })
 }
 
-/// Writes what arrives, until the subscription ends.
+/// Streams messages until the subscription ends.
 async fn forward(mut subscription: Subscription, lines: &LineSender<SubscribeEvent>) -> Option<()> {
     let mut lost = subscription.retained().lost;
     loop {
@@ -242,26 +243,29 @@ async fn forward(mut subscription: Subscription, lines: &LineSender<SubscribeEve
             send(lines, &SubscribeEvent::Lagged { lost: lagged - lost }).await?;
             lost = lagged;
         }
-        let text = line(&SubscribeEvent::Message(shown(&message)));
-        lines.send(Bytes::from_owner(Line { text, message, lines: lines.downgrade() })).await.ok()?;
+        let text = line(&SubscribeEvent::Message(to_api(&message)));
+        lines
+            .send(Bytes::from_owner(PendingMessage { text, message, lines: lines.downgrade() }))
+            .await
+            .ok()?;
     }
 }
 
-/// A message on its way to the client. It is dropped, and so acknowledged, when it has been written to the socket; if the
-/// client goes away before that, it is declined.
-struct Line {
+/// A message buffered for the client. Dropping it after the socket write acknowledges the message. If the
+/// client disconnects first, the message is declined.
+struct PendingMessage {
     text: Vec<u8>,
     message: Message,
     lines: WeakSender<Bytes>,
 }
 
-impl AsRef<[u8]> for Line {
+impl AsRef<[u8]> for PendingMessage {
     fn as_ref(&self) -> &[u8] {
         &self.text
     }
 }
 
-impl Drop for Line {
+impl Drop for PendingMessage {
     fn drop(&mut self) {
         if self.lines.upgrade().is_none_or(|lines| lines.is_closed()) {
             self.message.decline();
@@ -269,12 +273,12 @@ impl Drop for Line {
     }
 }
 
-fn shown_headers(headers: &macula::Headers) -> BTreeMap<String, String> {
+fn headers_to_api(headers: &macula::Headers) -> BTreeMap<String, String> {
     let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
     headers.iter().map(|(name, value)| (name.to_owned(), text(value))).collect()
 }
 
-fn shown(message: &Message) -> api::Message {
+fn to_api(message: &Message) -> api::Message {
     api::Message {
         topic: message.topic.to_string(),
         realm: message.realm.to_string(),
@@ -282,6 +286,6 @@ fn shown(message: &Message) -> api::Message {
         sequence: message.sequence,
         retained: message.is_retained,
         payload: api::Payload::show(&message.payload, &message.content_type),
-        headers: shown_headers(&message.headers),
+        headers: headers_to_api(&message.headers),
     }
 }

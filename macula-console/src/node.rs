@@ -1,4 +1,4 @@
-//! How the node is, its configuration, and changes to it.
+//! Handlers for the node's status, configuration, seeds and lifecycle.
 
 use std::collections::BTreeSet;
 
@@ -20,19 +20,19 @@ use crate::reconfigure;
 use crate::request::{Request, micros, millis, now_ms, texts};
 use crate::state;
 
-/// The key of a ticket, which lets others into the mesh.
+/// Configuration key of the join ticket, which is a secret.
 const TICKET: &str = "bootstrap.ticket";
 
-/// The key of the seeds that the node was given, to which it may add others.
+/// Configuration key of the seeds, which can also change at run time.
 const SEEDS: &str = "bootstrap.seeds";
 
 pub(crate) async fn status(request: Request) -> Document<api::Status> {
-    let http = request.shared.door.url(&request.node);
-    json(api::Status { http, ..status_of(&request.node).await? })
+    let http = request.shared.http_server.url(&request.node);
+    json(api::Status { http, ..node_status(&request.node).await? })
 }
 
-/// Without where it is served over HTTP.
-pub(crate) async fn status_of(node: &Node) -> Result<api::Status, Failure> {
+/// Returns the node's status, with `http` unset.
+pub(crate) async fn node_status(node: &Node) -> Result<api::Status, Failure> {
     let tasks = node.tasks().into_iter().map(|task| api::Task {
         name: task.name.to_string(),
         state: task.state.to_string(),
@@ -62,7 +62,7 @@ pub(crate) async fn status_of(node: &Node) -> Result<api::Status, Failure> {
         mesh: mesh(node),
         access: Some(access(node)),
         join_failure: node.join_failure().map(|failure| failure.to_string()),
-        seeds: ways_in(node),
+        seeds: bootstrap_seeds(node),
         members: node.members().len(),
         connections: node.peers().len(),
         routing_contacts: node.routing_table().await?.len(),
@@ -107,23 +107,27 @@ pub(crate) async fn routing_table(request: Request) -> Document<Vec<api::Bucket>
     json(table.buckets.iter().map(bucket).collect())
 }
 
-/// What to look up: one of the three.
+/// Query of `GET /v1/lookup`. Exactly one field must be set.
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Sought {
-    /// A key of the directory.
+pub(crate) struct LookupQuery {
+    /// A directory key.
     key: Option<String>,
-    /// A topic or pattern, whose subscribers are wanted.
+    /// A topic or pattern, to look up its subscribers.
     topic: Option<String>,
-    /// A procedure, whose providers are wanted.
+    /// A procedure name, to look up its providers.
     procedure: Option<String>,
 }
 
-pub(crate) async fn lookup(request: Request, Query(sought): Query<Sought>) -> Document<api::Lookup> {
+pub(crate) async fn lookup(request: Request, Query(sought): Query<LookupQuery>) -> Document<api::Lookup> {
     let node = &request.node;
     let key: Key = match sought {
-        Sought { key: Some(key), topic: None, procedure: None } => key.parse().map_err(Failure::invalid)?,
-        Sought { key: None, topic: Some(topic), procedure: None } => node.topic_key(&topic)?,
-        Sought { key: None, topic: None, procedure: Some(procedure) } => node.procedure_key(&procedure)?,
+        LookupQuery { key: Some(key), topic: None, procedure: None } => {
+            key.parse().map_err(Failure::invalid)?
+        }
+        LookupQuery { key: None, topic: Some(topic), procedure: None } => node.topic_key(&topic)?,
+        LookupQuery { key: None, topic: None, procedure: Some(procedure) } => {
+            node.procedure_key(&procedure)?
+        }
         _ => return Err(Failure::invalid("exactly one of `key`, `topic` and `procedure` is needed")),
     };
     let (trace, found) = node.lookup(key).await?;
@@ -208,7 +212,7 @@ impl From<macula::RegistrationInfo> for api::Registration {
     }
 }
 
-/// A value as JSON has it; a duration as it is written, with its unit.
+/// Converts a configuration value to JSON. Durations become strings with a unit.
 fn json_value(value: config::Value) -> Value {
     match value {
         config::Value::Text(text) => text.into(),
@@ -220,8 +224,9 @@ fn json_value(value: config::Value) -> Value {
     }
 }
 
-/// A key with the value that is in force: seeds may have been added and removed since they were configured.
-fn in_force(request: &Request, entry: Entry) -> api::ConfigEntry {
+/// Returns an entry with its effective value. Redacts the ticket, and reflects seeds that changed at run
+/// time.
+fn effective_entry(request: &Request, entry: Entry) -> api::ConfigEntry {
     let node = &request.node;
     let shown = api::ConfigEntry {
         key: entry.key.name.to_owned(),
@@ -248,11 +253,11 @@ fn in_force(request: &Request, entry: Entry) -> api::ConfigEntry {
 
 pub(crate) async fn config(request: Request) -> Document<Vec<api::ConfigEntry>> {
     let entries = request.node.config_entries().into_iter();
-    json(entries.map(|entry| in_force(&request, entry)).collect())
+    json(entries.map(|entry| effective_entry(&request, entry)).collect())
 }
 
 pub(crate) async fn config_get(request: Request, Path(key): Path<String>) -> Document<api::ConfigEntry> {
-    json(in_force(&request, request.node.get_config(&key)?))
+    json(effective_entry(&request, request.node.get_config(&key)?))
 }
 
 pub(crate) async fn config_set(
@@ -261,7 +266,7 @@ pub(crate) async fn config_set(
     Body(api::SetValue { value }): Body<api::SetValue>,
 ) -> Document<api::ConfigEntry> {
     let mut changed = reconfigure::set(&request, vec![(key, value)]).await?;
-    json(in_force(&request, changed.remove(0)))
+    json(effective_entry(&request, changed.remove(0)))
 }
 
 pub(crate) async fn config_set_all(
@@ -269,7 +274,7 @@ pub(crate) async fn config_set_all(
     Body(api::SetValues { values }): Body<api::SetValues>,
 ) -> Document<Vec<api::ConfigEntry>> {
     let changed = reconfigure::set(&request, values.into_iter().collect()).await?;
-    json(changed.into_iter().map(|entry| in_force(&request, entry)).collect())
+    json(changed.into_iter().map(|entry| effective_entry(&request, entry)).collect())
 }
 
 pub(crate) async fn log(
@@ -280,8 +285,8 @@ pub(crate) async fn log(
     done()
 }
 
-/// Everybody through whom the node may join, and what came of it.
-fn ways_in(node: &Node) -> Vec<api::Seed> {
+/// Returns all bootstrap addresses with the result of their last attempt.
+fn bootstrap_seeds(node: &Node) -> Vec<api::Seed> {
     let row = |target: TargetStatus| api::Seed {
         addr: target.addr,
         source: target.origin.to_string(),
@@ -293,32 +298,32 @@ fn ways_in(node: &Node) -> Vec<api::Seed> {
 }
 
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct WhichSeeds {
-    /// Whether nodes on the local network and peers of the last run are wanted, too.
+pub(crate) struct SeedsQuery {
+    /// Whether to include nodes on the local network and peers from the previous run.
     #[serde(default)]
     all: bool,
 }
 
 pub(crate) async fn seeds(
     request: Request,
-    Query(WhichSeeds { all }): Query<WhichSeeds>,
+    Query(SeedsQuery { all }): Query<SeedsQuery>,
 ) -> Document<Vec<api::Seed>> {
     let seeds: BTreeSet<_> = request.node.seeds().into_iter().map(|entry| entry.seed.to_string()).collect();
     let is_wanted = |row: &api::Seed| all || seeds.contains(&row.addr);
-    json(ways_in(&request.node).into_iter().filter(is_wanted).collect())
+    json(bootstrap_seeds(&request.node).into_iter().filter(is_wanted).collect())
 }
 
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Checked {
-    /// `host:port` of another node that is to be looked at, too.
+pub(crate) struct CheckQuery {
+    /// `host:port` of another node to check as well.
     addr: Option<String>,
 }
 
 pub(crate) async fn check(
     request: Request,
-    Query(Checked { addr }): Query<Checked>,
+    Query(CheckQuery { addr }): Query<CheckQuery>,
 ) -> Document<Vec<api::Check>> {
-    // It has this node send to an address of the client's choice.
+    // This makes the node send packets to an address that the client chooses.
     if addr.is_some() {
         request.caller.check_operator()?;
     }
@@ -354,7 +359,7 @@ pub(crate) async fn join(
     Body(api::Address { addr }): Body<api::Address>,
 ) -> Document<api::Joined> {
     let joined = request.node.join(&addr).await?;
-    // Among seeds that all nodes share, a node's own address does no harm; here somebody meant another node.
+    // A node's own address is harmless in a shared seed list, but in an explicit join it is a mistake.
     if joined.seed == request.node.node_id() {
         return Err(Failure::join_to_itself(&addr));
     }
@@ -374,7 +379,7 @@ fn handover_failure(node: &Node) -> Option<api::HandoverFailure> {
     Some(api::HandoverFailure { objects: error.objects, message })
 }
 
-/// Answers at once, and ends the answer when the node is down.
+/// Requests a shutdown. Responds immediately, and ends the stream when the node has stopped.
 pub(crate) async fn stop(request: Request) -> Stream<api::StopEvent> {
     let (lines, response) = lines(LINES_MAX);
     send(&lines, &api::StopEvent { event: "stopping".into(), handover_failure: None }).await;

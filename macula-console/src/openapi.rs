@@ -1,4 +1,4 @@
-//! The description of the admin API, made of its routes.
+//! The OpenAPI document of the admin API.
 
 use std::sync::OnceLock;
 
@@ -10,7 +10,7 @@ use crate::answer::{Document, json as document};
 use crate::request::Request;
 use crate::routes::sections;
 
-/// It is the same for all nodes of a process, and anybody may ask for it.
+/// Cached because the document is the same for all nodes, and its route needs no authentication.
 static DESCRIPTION: OnceLock<Value> = OnceLock::new();
 
 pub(crate) async fn page(_: Request) -> Document<&'static Value> {
@@ -18,12 +18,11 @@ pub(crate) async fn page(_: Request) -> Document<&'static Value> {
 }
 
 fn description() -> Value {
-    let token =
-        json!({ "type": "http", "scheme": "bearer", "description": "A token of `macula_ctl token create`." });
-    let certificate = json!({ "type": "mutualTLS", "description": "The certificate of a node of the mesh." });
+    let token = json!({ "type": "http", "scheme": "bearer", "description": "A token from `macula_ctl token create`." });
+    let certificate = json!({ "type": "mutualTLS", "description": "The certificate of a mesh node." });
     let session = json!({
         "type": "apiKey", "in": "cookie", "name": "macula-ID",
-        "description": "The cookie of `POST /v1/session`. ID is the beginning of the node's id.",
+        "description": "The cookie set by `POST /v1/session`. ID is the short form of the node id.",
     });
     let about = About {
         title: "Macula admin API",

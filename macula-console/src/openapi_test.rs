@@ -1,5 +1,4 @@
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -7,6 +6,7 @@ use axum::http::{Method, Request as HttpRequest};
 use axum::{Extension, Router};
 use macula::Node;
 use macula_http::openapi::operation_id;
+use macula_testkit::TIMEOUT;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
@@ -17,11 +17,11 @@ use crate::Control;
 use crate::caller::Caller;
 use crate::routes::{Shared, router};
 
-/// The description, to hold answers to.
+/// Validates responses against the OpenAPI document.
 struct Described(Value);
 
 impl Described {
-    /// Whether a value is as a schema says, with no field that the schema does not name.
+    /// Checks that `value` matches `schema` and has no undocumented fields.
     fn accepts(&self, schema: &Value, value: &Value) -> Result<(), String> {
         let named = self.named(schema, value)?;
         let mut fields = value.as_object().into_iter().flatten().map(|(name, _)| name);
@@ -31,7 +31,7 @@ impl Described {
         }
     }
 
-    /// The fields that a schema names, or `*` for any, if the value is as it says.
+    /// Validates `value`, and returns the field names that `schema` declares. `*` stands for any name.
     fn named<'s>(&'s self, schema: &'s Value, value: &Value) -> Result<BTreeSet<&'s str>, String> {
         let Value::Object(rules) = schema else { return Ok(["*"].into()) };
         let mut named = BTreeSet::new();
@@ -79,16 +79,16 @@ impl Described {
                     count == 1 || (count > 1 && keyword == "anyOf")
                 }
                 "description" | "default" | "format" | "minimum" | "maximum" => true,
-                _ => panic!("this test does not know `{keyword}`"),
+                _ => panic!("unsupported schema keyword `{keyword}`"),
             };
             if !is_kept {
-                return Err(format!("{value} breaks `{keyword}`: {rule}"));
+                return Err(format!("{value} violates `{keyword}`: {rule}"));
             }
         }
         Ok(named)
     }
 
-    /// Asks for something, and holds the answer to what is said about it. Of a stream, that is its first line.
+    /// Sends a request and validates the response. For a stream, only the first line is validated.
     async fn ask(&self, router: &Router, method: &Method, path: &str, body: Option<Value>) -> (u16, Value) {
         let request = HttpRequest::builder().method(method).uri(path);
         let request = request.header(CONTENT_TYPE, "application/json");
@@ -103,7 +103,7 @@ impl Described {
         let Some(content) = described["content"].get(&media_type) else { return (status, Value::Null) };
         let mut text = answer.into_body().into_data_stream();
         let mut read = Vec::new();
-        while let Ok(Some(part)) = timeout(Duration::from_secs(20), text.next()).await {
+        while let Ok(Some(part)) = timeout(TIMEOUT, text.next()).await {
             read.extend_from_slice(&part.unwrap());
             if media_type != "application/json" {
                 break;
@@ -133,7 +133,7 @@ fn has_type(name: &Value, value: &Value) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_answers_as_its_description_says() {
+async fn responses_match_openapi_document() {
     let node = Node::builder().listen("127.0.0.1:0").tag("zone", "hall").start().await.unwrap();
     let control = Control::new(CancellationToken::new(), |_| Ok(()));
     let router = router(Shared::new(&node, control)).layer(Extension(Caller::local()));
@@ -169,7 +169,7 @@ async fn a_node_answers_as_its_description_says() {
     let missing = described.ask(&router, &Method::POST, "/v1/call", Some(json!({}))).await;
     assert_eq!((missing.0, &missing.1["error"]["code"]), (422, &json!("invalid")));
 
-    // Whatever can be asked for without saying more.
+    // Check every GET route that has no required parameters.
     for (path, operations) in described.0["paths"].as_object().unwrap() {
         let Some(get) = operations.get("get").filter(|_| !path.contains("check")) else { continue };
         let needs = |parameter: &Value| parameter["required"] == true;
@@ -181,8 +181,8 @@ async fn a_node_answers_as_its_description_says() {
 }
 
 #[test]
-fn whoever_changes_something_is_an_operator() {
-    // Viewers may ask what would become of a message or a call. To send one, they need more.
+fn mutating_routes_require_operator() {
+    // Viewers may run traces as dry runs. The handlers require an operator otherwise.
     let may_only_ask = |path: &str| path == "/v1/session" || path.starts_with("/v1/trace/");
     for route in sections().iter().flat_map(|section| &section.routes) {
         if route.method != Method::GET && !may_only_ask(route.path) {
@@ -192,9 +192,9 @@ fn whoever_changes_something_is_an_operator() {
 }
 
 #[test]
-fn generated_clients_have_a_name_for_each_route() {
+fn operation_ids_are_unique() {
     let mut names = BTreeSet::new();
     for route in sections().iter().flat_map(|section| &section.routes) {
-        assert!(names.insert(operation_id(route)), "{} {}: its name is taken", route.method, route.path);
+        assert!(names.insert(operation_id(route)), "{} {}: duplicate operation id", route.method, route.path);
     }
 }

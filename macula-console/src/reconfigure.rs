@@ -1,4 +1,5 @@
-//! Configuration changes through the admin API. A change is in effect when the response is sent, or it is undone entirely.
+//! Configuration changes through the admin API. A change is in effect when the response is sent, or it is
+//! undone entirely.
 
 use macula::config::Entry;
 use macula::{ConfigError, Node};
@@ -23,7 +24,7 @@ const GATEWAY_PAIR: [&str; 2] = ["gateway.cert_file", "gateway.key_file"];
 pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) -> Result<Vec<Entry>, Failure> {
     let node = &request.node;
     // Deleted sessions cannot be restored, so the gateway enforces nothing until the outcome is known.
-    let _deferral = node.doors().map(|doors| doors.defer_revocations());
+    let _deferral = node.doors().map(|gateway| gateway.defer_revocations());
     // A policy ends subscriptions as soon as it is set, so it comes after all steps that can fail.
     let policy_index = values.iter().position(|(key, _)| key == POLICY_FILE);
     let policy = policy_index.map(|index| (index, values.remove(index)));
@@ -32,7 +33,7 @@ pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) ->
         Some(advice) => failure.hint(Some(advice.as_str())),
         None => failure,
     };
-    let known = gateway_troubles(node);
+    let known = gateway_errors(node);
     let change = node.set_configs(values.clone()).map_err(|error| match error {
         ConfigError::Invalid { key, .. } if is_of_pair(key) => advise(error.into()),
         error => error.into(),
@@ -54,7 +55,7 @@ pub(crate) async fn set(request: &Request, mut values: Vec<(String, String)>) ->
         return Err(failure);
     }
     // A new policy or host name can take rights away.
-    request.shared.door.streams.recheck();
+    request.shared.http_server.streams.recheck();
     Ok(entries)
 }
 
@@ -71,21 +72,21 @@ fn half_of_pair(keys: &[&str]) -> Option<String> {
     ))
 }
 
-/// Notifies every part that the keys concern, and returns the first failure.
+/// Applies the changed keys to each affected component, and returns the first failure.
 async fn apply(request: &Request, keys: &[&str], known: &[(String, String)]) -> Result<(), Failure> {
     let node = &request.node;
     let shared = &request.shared;
     let is_admin_certificate = keys.iter().any(|key| ADMIN_PAIR.contains(key));
     let mut result = Ok(());
     if keys.contains(&LOG_LEVEL) {
-        // As the configuration has parsed it: without quotes, in lower case.
+        // Pass the parsed value, which is unquoted and in lower case.
         result = (shared.control.set_log)(&node.config().log.level).map_err(Failure::invalid);
     }
     if keys.contains(&ADMIN_HTTP) {
-        result = result.and(shared.door.change(shared, node).await.map_err(admin_failure));
+        result = result.and(shared.http_server.change(shared, node).await.map_err(admin_failure));
     }
     if is_admin_certificate {
-        result = result.and(shared.door.follow_certificate().map_err(admin_failure));
+        result = result.and(shared.http_server.reload_certificate().map_err(admin_failure));
     }
     // The gateway uses the admin port's certificate unless it has its own.
     if is_admin_certificate
@@ -101,22 +102,23 @@ fn admin_failure(error: AdminError) -> Failure {
     Failure::new(ErrorCode::Conflict, error).hint(hint)
 }
 
-fn gateway_troubles(node: &Node) -> Vec<(String, String)> {
-    node.doors().map(|doors| doors.troubles()).unwrap_or_default()
+fn gateway_errors(node: &Node) -> Vec<(String, String)> {
+    node.doors().map(|gateway| gateway.troubles()).unwrap_or_default()
 }
 
-/// `known` lists the gateway's troubles from before the change.
+/// Reloads the gateway, and fails if the change caused an error. `known` lists its errors from before the
+/// change.
 async fn apply_to_gateway(node: &Node, keys: &[&str], known: &[(String, String)]) -> Result<(), Failure> {
-    let Some(doors) = node.doors() else { return Ok(()) };
-    let failed = doors.follow().await.err();
-    // `follow` reports a trouble only once, and the gateway's own periodic check may have come first.
+    let Some(gateway) = node.doors() else { return Ok(()) };
+    let failed = gateway.follow().await.err();
+    // The reload reports each error only once, and the gateway's periodic check may have seen it first.
     let is_caused = |trouble: &(String, String)| {
         let (error, _) = trouble;
         failed.as_ref() == Some(error)
             || keys.iter().any(|key| error.starts_with(&format!("`{key}`")))
             || error.starts_with(&format!("`{GATEWAY_PREFIX}")) && !known.contains(trouble)
     };
-    let caused = doors.troubles().into_iter().find(is_caused);
+    let caused = gateway.troubles().into_iter().find(is_caused);
     match caused.or(failed.map(|error| (error, String::new()))) {
         Some((error, fix)) => {
             Err(Failure::new(ErrorCode::Conflict, error).hint(Some(&*fix).filter(|fix| !fix.is_empty())))

@@ -1,4 +1,4 @@
-//! A request to the admin API.
+//! The request type that admin API handlers take.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::{Deref, DerefMut};
@@ -9,17 +9,17 @@ use axum::extract;
 use macula::{Error, Node, Realm};
 use macula_http::answer::{self, LineSender, Stream};
 use macula_http::state::realm;
-use macula_http::{ClientUser, Line, Received};
+use macula_http::{ClientUser, ConnectionInfo, Received};
 
 use crate::caller::Caller;
 use crate::failure::Failure;
-use crate::port::{Cookie, cookie, new_cookie};
+use crate::http::{Cookie, cookie, new_cookie};
 use crate::routes::Shared;
 
-/// Longest request of somebody who is not signed in.
-const STRANGERS_BYTES_MAX: usize = 4_096;
+/// Maximum body size for a caller without an access level.
+const ANONYMOUS_BODY_BYTES_MAX: usize = 4_096;
 
-/// A request, and what its handler may use.
+/// A request together with its node, caller and shared state.
 pub(crate) struct Request {
     pub(crate) node: Node,
     pub(crate) caller: Caller,
@@ -42,51 +42,51 @@ impl DerefMut for Request {
 }
 
 impl Request {
-    /// Takes all of it, its body as well.
+    /// Reads the whole request, including its body.
     pub(crate) async fn receive(
         request: extract::Request,
         caller: Caller,
         shared: Arc<Shared>,
     ) -> Result<Self, Failure> {
         let node = shared.node.upgrade().ok_or(Error::Closed)?;
-        let bytes_max = caller.level.is_none().then_some(STRANGERS_BYTES_MAX);
+        let bytes_max = caller.level.is_none().then_some(ANONYMOUS_BODY_BYTES_MAX);
         let received = Received::all(request, bytes_max).await?;
         Ok(Self { node, caller, shared, received })
     }
 
-    /// How it came; `None` over the Unix socket.
-    fn line(&self) -> Option<&Line> {
+    /// Returns the connection information, or `None` on the Unix socket.
+    fn line(&self) -> Option<&ConnectionInfo> {
         self.head.extensions.get()
     }
 
-    /// Where the client is.
+    /// Returns the client's address.
     pub(crate) fn source(&self) -> IpAddr {
         self.line().map_or(Ipv4Addr::LOCALHOST.into(), |line| line.from)
     }
 
-    /// Whose process the client is.
+    /// Returns the Unix user that owns the client's process.
     pub(crate) fn client_user(&self) -> ClientUser {
-        self.line().map_or(ClientUser::Unknown, Line::user)
+        self.line().map_or(ClientUser::Unknown, ConnectionInfo::user)
     }
 
-    /// The session that the client's browser names.
+    /// Returns the value of the session cookie.
     pub(crate) fn session_cookie(&self) -> Option<String> {
         cookie(&self.head.headers, &self.node)
     }
 
-    /// Has the client's browser name a session for this time.
+    /// Builds the session cookie, marked `Secure` if the client uses HTTPS.
     pub(crate) fn new_cookie(&self, session: &str, lifetime: Duration) -> Cookie {
         let proxied = self.head.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
         let is_encrypted = proxied || self.line().is_some_and(|line| line.is_encrypted);
         new_cookie(&self.node, session, lifetime, is_encrypted)
     }
 
-    /// The realm of this name; without one, the node's first.
+    /// Parses a realm name, or returns the node's first realm if `name` is `None`.
     pub(crate) fn realm(&self, name: Option<&str>) -> Result<Realm, Failure> {
         realm(&self.node, name)
     }
 
-    /// Answers with the lines that `write` sends, until the client goes away or the node is closed.
+    /// Streams the lines that `write` sends, until the client disconnects or the node closes.
     pub(crate) fn stream<T, W>(&self, waiting_max: usize, write: impl FnOnce(LineSender<T>) -> W) -> Stream<T>
     where
         T: 'static,
@@ -100,7 +100,7 @@ pub(crate) fn texts<T: ToString>(items: &[T]) -> Vec<String> {
     items.iter().map(ToString::to_string).collect()
 }
 
-/// Milliseconds since 1970.
+/// Returns the current time in Unix milliseconds.
 pub(crate) fn now_ms() -> u64 {
     millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! Every route carries out a request as written, or refuses it.
+//! Checks that every route either honours all of a request or rejects it.
 
 use axum::Extension;
 use axum::body::{Body, to_bytes};

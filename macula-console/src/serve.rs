@@ -1,7 +1,8 @@
-//! Procedures that are answered by a client of the admin API, such as a shell script.
+//! Procedures implemented by a client of the admin API, such as a shell script.
 //!
-//! The client opens `GET /v1/serve`: the procedure is registered for as long as it reads that stream. Each call is a
-//! line of the stream, each reply a `POST /v1/serve/{id}`. The parts of a streamed request are a stream of their own.
+//! The procedure is registered while the client keeps `GET /v1/serve` open. Each call arrives as a line of
+//! that stream, and the client replies with `POST /v1/serve/{id}`. A streamed request has a separate stream
+//! for its parts.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use data_encoding::BASE64;
 use macula::authorization::Right;
 use macula::{Call, HandlerError, RegisterOptions, Reply, RequestParts};
+use macula_http::RequiredRight;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -22,37 +24,37 @@ use crate::api::{Payload, ServeEvent, ServePart, ServeReply};
 use crate::failure::Failure;
 use crate::input::{Body, Path, Query};
 use crate::request::{Request, millis};
-use crate::required_right::RequiredRight;
 
-/// Maximum number of parts of a request that wait for the client, each of at most 1 MiB: behind them its caller is held up.
+/// Maximum number of request parts, of up to 1 MiB each, buffered for the client before the caller sees
+/// backpressure.
 const PARTS_WAITING_MAX: usize = 4;
 
-/// One client that serves a procedure. Calls that wait are bounded by the registration's concurrency.
+/// A client that serves a procedure. The registration's concurrency limit bounds the pending calls.
 pub(crate) struct Server {
     lines: LineSender<ServeEvent>,
     next: AtomicU64,
     waiting: Mutex<HashMap<u64, Pending>>,
 }
 
-/// A call that the client works on.
+/// A call that is waiting for the client's reply.
 struct Pending {
     call: Arc<Call>,
-    /// Until the client asks for them.
+    /// `None` after the client has requested the parts, or if the call has none.
     parts: Option<RequestParts>,
     reply: oneshot::Sender<Result<Reply, HandlerError>>,
 }
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Offer {
-    /// The procedure.
+    /// Procedure name.
     procedure: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
     /// Maximum number of concurrent calls.
     concurrency: u32,
-    /// How long callers may cache an answer, in milliseconds; absent: not at all.
+    /// Time in milliseconds for which callers may cache a result. By default, results are not cached.
     cache_ms: Option<u32>,
-    /// What the procedure does, for people.
+    /// Human-readable description of the procedure.
     #[serde(default)]
     description: String,
 }
@@ -74,7 +76,8 @@ pub(crate) async fn serve(request: Request, Query(offer): Query<Offer>) -> Strea
         cache_for: offer.cache_ms.map(|millis| Duration::from_millis(millis.into())),
     };
     let entry = request.shared.servers.add(server.clone());
-    // The client replies under this number, and calls may come before the registration returns: this is the first line.
+    // Send the id before registering: the client needs it to reply, and calls can arrive before `register_in`
+    // returns.
     send(&server.lines, &ServeEvent::Registered { id: entry.id, procedure: offer.procedure.clone() }).await;
     let right = RequiredRight::new(&request.node, &realm, Right::Register, &offer.procedure);
     let registration = request.node.register_in(realm, &offer.procedure, options, handler).await?;
@@ -86,7 +89,7 @@ pub(crate) async fn serve(request: Request, Query(offer): Query<Offer>) -> Strea
             () = down.cancelled() => {}
         }
         drop(entry);
-        // A node that is down has withdrawn everything already.
+        // A closed node has already withdrawn its registrations.
         if !down.is_cancelled() {
             registration.unregister().await;
         }
@@ -100,29 +103,35 @@ pub(crate) async fn reply(
     Body(reply): Body<ServeReply>,
 ) -> Document<()> {
     let server = request.shared.servers.get(id);
-    let server = server.ok_or_else(|| Failure::not_found(format!("no client serves under number {id}")))?;
-    let nobody = || Failure::not_found(format!("nobody waits for call {} any more", reply.call));
+    let server =
+        server.ok_or_else(|| Failure::not_found(format!("there is no serving client with id {id}")))?;
+    let call_ended = || Failure::not_found(format!("call {} is no longer waiting for a reply", reply.call));
     if let (false, None, None) = (reply.parts.is_empty(), &reply.result, &reply.error) {
         let call = server.waiting.lock().get(&reply.call).map(|pending| pending.call.clone());
-        let call = call.ok_or_else(nobody)?;
+        let call = call.ok_or_else(call_ended)?;
         for part in &reply.parts {
-            call.progress(printed(part)?).await.map_err(|_| nobody())?;
+            call.progress(decode_output(part)?).await.map_err(|_| call_ended())?;
         }
         return done();
     }
-    let pending = server.waiting.lock().remove(&reply.call).ok_or_else(nobody)?;
-    // A caller that gave up in this very moment is no error of the client.
-    let _ = pending.reply.send(outcome(reply)?);
+    let pending = server.waiting.lock().remove(&reply.call).ok_or_else(call_ended)?;
+    let outcome = match (reply.parts.is_empty(), reply.result, reply.error) {
+        (true, Some(result), None) => Ok(decode_output(&result)?),
+        (true, None, Some(error)) => Err(HandlerError::new(error)),
+        _ => return Err(Failure::invalid("a reply needs exactly one of `parts`, `result` and `error`")),
+    };
+    // The caller may have just cancelled, which is not the client's fault.
+    let _ = pending.reply.send(outcome);
     done()
 }
 
-/// The parts of a call's request, as its caller sends them.
+/// Streams the parts of a call's request.
 pub(crate) async fn parts(request: Request, Path((id, call)): Path<(u64, u64)>) -> Stream<ServePart> {
     let server = request.shared.servers.get(id);
     let parts = server.and_then(|server| server.waiting.lock().get_mut(&call)?.parts.take());
-    let mut parts =
-        parts.ok_or_else(|| Failure::not_found(format!("call {call} has no parts to fetch, or is over")))?;
-    // Dropping the parts tells the caller that no more are taken.
+    let mut parts = parts
+        .ok_or_else(|| Failure::not_found(format!("call {call} has no parts to fetch, or has ended")))?;
+    // Dropping `parts` tells the caller that no more are accepted.
     request.stream(PARTS_WAITING_MAX, |lines| async move {
         while let Some(part) = parts.next().await {
             send(&lines, &ServePart { part: BASE64.encode(&part) }).await?;
@@ -131,21 +140,13 @@ pub(crate) async fn parts(request: Request, Path((id, call)): Path<(u64, u64)>) 
     })
 }
 
-/// What a program printed.
-fn printed(text: &str) -> Result<Reply, Failure> {
+/// Decodes a program's base64 output into a reply.
+fn decode_output(text: &str) -> Result<Reply, Failure> {
     let bytes = BASE64.decode(text.as_bytes()).map_err(|_| Failure::invalid("a reply is not base64"))?;
-    // What a program prints ends with a line break that is not part of its result.
+    // The trailing newline of the output is not part of the result.
     let bytes = bytes.strip_suffix(b"\n").map(<[u8]>::to_vec).unwrap_or(bytes);
     let (bytes, content_type) = Payload::from_input(&bytes).to_bytes().map_err(Failure::invalid)?;
     Ok(Reply::new(bytes).content_type(content_type))
-}
-
-fn outcome(reply: ServeReply) -> Result<Result<Reply, HandlerError>, Failure> {
-    match (reply.parts.is_empty(), reply.result, reply.error) {
-        (true, Some(result), None) => Ok(Ok(printed(&result)?)),
-        (true, None, Some(error)) => Ok(Err(HandlerError::new(error))),
-        _ => Err(Failure::invalid("a reply has one of `parts`, `result` and `error`")),
-    }
 }
 
 impl Server {
@@ -156,7 +157,7 @@ impl Server {
         let call = Arc::new(call);
         let has_parts = parts.is_some();
         self.waiting.lock().insert(id, Pending { call: call.clone(), parts, reply });
-        let mut waiting = Waiting { server: self, call: id, answered: false };
+        let mut waiting = PendingGuard { server: self, call: id, answered: false };
         let event = ServeEvent::Call {
             call: id,
             caller: call.caller.to_string(),
@@ -166,7 +167,7 @@ impl Server {
             streamed: call.takes_progress(),
             parts: has_parts,
         };
-        // Without its client the procedure is withdrawn: it has not failed.
+        // A disconnected client counts as a stopped provider, not as a handler error.
         send(&self.lines, &event).await.ok_or_else(HandlerError::stopped)?;
         let outcome = tokio::select! {
             outcome = answered => outcome.map_err(|_| HandlerError::stopped())?,
@@ -177,19 +178,19 @@ impl Server {
     }
 }
 
-/// A call that the client works on. Dropped unanswered (the caller gave up), the client is told to stop.
-struct Waiting<'a> {
+/// Removes a pending call on drop, and notifies the client if the call was cancelled.
+struct PendingGuard<'a> {
     server: &'a Server,
     call: u64,
     answered: bool,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
         self.server.waiting.lock().remove(&self.call);
         if !self.answered {
             let line = line(&ServeEvent::Cancelled { call: self.call });
-            // With no room for the line the client stops at the deadline that it was given.
+            // If the buffer is full, the client still stops at the call's deadline.
             let _ = self.server.lines.try_send(line.into());
         }
     }

@@ -1,4 +1,5 @@
-//! The admin socket's file: for its user alone, made again if it is deleted while the node runs, and gone with the node.
+//! Creates the admin socket's file with owner-only access, recreates it if it is deleted, and removes it at
+//! shutdown.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,23 +14,24 @@ use parking_lot::Mutex;
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::UnixListener;
 
-use crate::{AdminError, links};
+use crate::{AdminError, socket_links};
 
-/// Clients that wait to be let in, at most; the system may allow fewer.
+/// Listen backlog. The operating system may cap it.
 const BACKLOG: i32 = 1_024;
 
-/// Opens a socket, unless another process answers there.
+/// Binds the socket, unless another process is listening on it.
 pub(crate) fn listen(path: &Path) -> Result<UnixListener, AdminError> {
     let failed = |cause| AdminError::Io { path: path.to_owned(), cause };
     let directory =
         path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // Programs refuse a runtime directory that others may enter.
+    // Other programs reject a runtime directory that is accessible to other users.
     if !directory.exists() {
         create_private(directory).map_err(failed)?;
     }
-    // Of two processes that start at the same time, the second one sees the first. Where directories cannot be locked, chance decides.
+    // Lock the directory, so that the second of two concurrent starts sees the first. Without lock support,
+    // they race.
     let _turn = File::open(directory).ok().filter(|directory| directory.lock().is_ok());
-    // A link leads to a node of the same name that has its socket elsewhere, and can do without.
+    // A symlink belongs to a node of the same name whose socket is elsewhere, so it can be replaced.
     if !path.is_symlink() && UnixStream::connect(path).is_ok() {
         return Err(AdminError::InUse(path.to_owned()));
     }
@@ -40,7 +42,7 @@ pub(crate) fn listen(path: &Path) -> Result<UnixListener, AdminError> {
     closed_to_others(path).map_err(failed)
 }
 
-/// Nobody can connect to a socket before it listens, and by then it is its user's alone.
+/// Sets the mode before listening, so that other users never get a chance to connect.
 fn closed_to_others(path: &Path) -> io::Result<UnixListener> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&SockAddr::unix(path)?)?;
@@ -50,11 +52,11 @@ fn closed_to_others(path: &Path) -> io::Result<UnixListener> {
     UnixListener::from_std(OwnedFd::from(socket).into())
 }
 
-/// The file of an open socket, and links to it.
+/// The file of a bound socket, and the symlinks to it.
 #[derive(Clone)]
 pub(crate) struct SocketFile {
     pub(crate) path: PathBuf,
-    /// `None` once it was removed for good.
+    /// `None` after [`Self::remove`].
     identity: Arc<Mutex<Option<Identity>>>,
     links: Arc<[PathBuf]>,
 }
@@ -72,8 +74,8 @@ impl SocketFile {
         Self { path: path.to_owned(), identity, links: links.into() }
     }
 
-    /// Opens the socket again if its file is gone, as when systemd deletes a user's runtime directory at their last logout. What
-    /// another process has put there stays.
+    /// Binds the socket again if its file is gone, as when systemd deletes the runtime directory at logout. A
+    /// file that another process created is left alone.
     pub(crate) fn restore(&self) -> Result<Option<UnixListener>, AdminError> {
         let mut known = self.identity.lock();
         let is_gone = identity(&self.path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
@@ -85,12 +87,12 @@ impl SocketFile {
         Ok(Some(listener))
     }
 
-    /// Removes all for good, unless another process has put its own there.
+    /// Removes the file and its symlinks permanently, unless another process has replaced the file.
     pub(crate) fn remove(&self) {
         let known = self.identity.lock().take();
         if known.is_some() && identity(&self.path).ok() == known {
-            links::remove(&self.links, &self.path);
-            // If it is gone already, that is what was wanted.
+            socket_links::remove(&self.links, &self.path);
+            // The file may already be gone.
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -103,12 +105,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_that_was_deleted_is_made_again_while_its_node_runs_and_nobody_elses_is_touched() {
+    async fn deleted_socket_is_restored_and_foreign_socket_is_kept() {
         let place = tempfile::tempdir().unwrap();
-        let (run, path) = (place.path().join("run"), place.path().join("run/macula/s"));
+        let run = place.path().join("run");
+        let path = run.join("macula/s");
         let _deleted = listen(&path).unwrap();
         let file = SocketFile::new(&path, Vec::new());
-        assert!(file.restore().unwrap().is_none(), "it is there");
+        assert!(file.restore().unwrap().is_none(), "the file still exists");
         fs::remove_dir_all(&run).unwrap();
         let listener = file.restore().unwrap();
         UnixStream::connect(&path).unwrap();
@@ -119,10 +122,10 @@ mod tests {
         let elsewhere = place.path().join("other");
         let _other = StdUnixListener::bind(&elsewhere).unwrap();
         fs::rename(&elsewhere, &path).unwrap();
-        assert!(file.restore().unwrap().is_none(), "it is another one's");
+        assert!(file.restore().unwrap().is_none(), "the file belongs to another process");
         file.remove();
         UnixStream::connect(&path).unwrap();
         fs::remove_file(&path).unwrap();
-        assert!(file.restore().unwrap().is_none(), "its node has ended");
+        assert!(file.restore().unwrap().is_none(), "a removed socket is not restored");
     }
 }

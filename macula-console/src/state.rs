@@ -1,4 +1,4 @@
-//! Shared state over the admin API. What is said about it is in [`macula_http::state`].
+//! Handlers for shared state. The logic shared with the gateway is in [`macula_http::state`].
 
 use macula::{Node, ObjectInfo};
 use macula_http::state::{self, content, size};
@@ -14,22 +14,23 @@ mod watch;
 
 pub(crate) use watch::watch;
 
-/// Most bytes of content that a list shows; and what an object with so much may take in memory.
+/// Maximum content size that a list includes.
 const LISTED_BYTES_MAX: usize = 1_024;
+/// Memory size above which a list does not read an object's content.
 const LISTED_MEMORY_MAX: usize = 16 * LISTED_BYTES_MAX;
 
 #[derive(Deserialize, JsonSchema)]
-pub(crate) struct Beginning {
-    /// How the names begin.
+pub(crate) struct ListQuery {
+    /// Only lists objects whose name starts with this prefix.
     #[serde(default)]
     prefix: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     realm: Option<String>,
 }
 
 pub(crate) async fn list(
     request: Request,
-    Query(Beginning { prefix, realm }): Query<Beginning>,
+    Query(ListQuery { prefix, realm }): Query<ListQuery>,
 ) -> Stream<api::StateObject> {
     let state = request.node.state_in(request.realm(realm.as_deref())?);
     let objects = state.objects(&prefix, LISTED_MEMORY_MAX).await?;
@@ -49,7 +50,7 @@ fn listed(ObjectInfo { id, bytes, view, .. }: ObjectInfo) -> api::StateObject {
     api::StateObject { name, kind, bytes, content: shown.and_then(content) }
 }
 
-pub(crate) async fn get(request: Request, asked: api::StatePlace) -> Document<api::StateObject> {
+pub(crate) async fn get(request: Request, asked: api::StateLocation) -> Document<api::StateObject> {
     json(state::get(&request.node, asked).await?)
 }
 
@@ -60,7 +61,7 @@ pub(crate) async fn change(
     json(state::change(&request.node, asked).await?)
 }
 
-/// What the node holds, if it holds anything.
+/// Returns the amount of shared state on the node, or `None` if there is none.
 pub(crate) fn held(node: &Node) -> Option<api::StateHeld> {
     let mut held = api::StateHeld::default();
     for status in node.realms().into_iter().filter_map(|realm| node.state_in(realm).status().ok()) {

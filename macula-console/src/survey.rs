@@ -1,4 +1,4 @@
-//! What the nodes of a realm subscribe to and offer: each is asked.
+//! Handler that queries the nodes of a realm for their subscriptions and procedures.
 
 use macula::trace::{TracedAnswer, TracedEntry, TracedNode};
 use macula::{Error, Node, Realm};
@@ -15,7 +15,7 @@ pub(crate) async fn survey(
     json(nodes(&request.node, request.realm(realm.as_deref())?).await?)
 }
 
-/// All that were asked, and what they said.
+/// Runs a survey and returns one entry per queried node.
 pub(crate) async fn nodes(node: &Node, realm: Realm) -> Result<Vec<SurveyedNode>, Error> {
     Ok(node.survey(realm).await?.iter().map(SurveyedNode::from).collect())
 }
@@ -25,8 +25,8 @@ impl From<&TracedNode> for SurveyedNode {
         let silent = match &node.answer {
             TracedAnswer::Told => None,
             TracedAnswer::Refused(why) | TracedAnswer::Silent(why) => Some(why.clone()),
-            TracedAnswer::Busy => Some("it is asked too much at the moment".to_owned()),
-            _ => Some("its release is too old to tell".to_owned()),
+            TracedAnswer::Busy => Some("the node is busy with other queries".to_owned()),
+            _ => Some("the node's release is too old to support this query".to_owned()),
         };
         Self {
             node: node.id.to_string(),

@@ -1,4 +1,4 @@
-//! Why a message or a call does not arrive, over the admin API.
+//! Handlers that trace the delivery of a message or call.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,19 +17,20 @@ use crate::input::Body;
 use crate::messages::message;
 use crate::request::{Request, micros};
 
-/// The headers of a trace's context, as the W3C has defined them.
+/// The W3C Trace Context headers.
 const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
 
-/// Most headers that a message takes.
+/// Maximum number of headers of a message.
 const HEADERS_MAX: usize = 32;
 
-/// Longest value of one of them.
+/// Maximum length of a propagated trace header's value.
 const TRACE_HEADER_BYTES_MAX: usize = 512;
 
-/// Longest time that subscribers are waited for.
+/// Upper bound of the time to wait for subscribers.
 const WITHIN_MAX: Duration = Duration::from_secs(60);
 
-/// The headers that a message or a call is to have, and those that say to which trace the request belongs, if there is room.
+/// Returns `asked` with the request's trace context added, unless it has its own or the header limit would be
+/// exceeded.
 pub(crate) fn headers(request: &Request, asked: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mut headers = asked.clone();
     if headers.len() + TRACE_HEADERS.len() > HEADERS_MAX || headers.contains_key(TRACE_HEADERS[0]) {
@@ -52,26 +53,26 @@ pub(crate) async fn publish(request: Request, Body(asked): Body<api::TracePublis
     }
     let begun = Instant::now();
     let trace = request.node.trace_publish(message(&request, &asked.message)?, options).await?;
-    json(shown(&request.node, trace, false, begun))
+    json(to_api(&request.node, trace, false, begun))
 }
 
 pub(crate) async fn call(request: Request, Body(asked): Body<api::TraceCall>) -> Document<api::Trace> {
     check(&request, asked.dry_run)?;
     if asked.call.leader_of.is_some() || asked.call.parts {
-        return Err(Failure::invalid("a trace makes plain calls: leave out `leader_of` and `parts`"));
+        return Err(Failure::invalid("a trace supports only plain calls: leave out `leader_of` and `parts`"));
     }
     let call = call_request(&request, &asked.call)?;
     let begun = Instant::now();
     let trace = request.node.trace_call(call, TraceOptions::default().dry_run(asked.dry_run)).await?;
-    json(shown(&request.node, trace, asked.call.exact, begun))
+    json(to_api(&request.node, trace, asked.call.exact, begun))
 }
 
-/// Who may only look may ask who would get something, and not send it.
+/// Requires an operator unless this is a dry run.
 fn check(request: &Request, is_dry_run: bool) -> Result<(), Failure> {
     if is_dry_run { Ok(()) } else { request.caller.check_operator() }
 }
 
-fn shown(node: &Node, trace: Trace, exact: bool, begun: Instant) -> api::Trace {
+fn to_api(node: &Node, trace: Trace, exact: bool, begun: Instant) -> api::Trace {
     let (reply, error) = match trace.reply {
         Some(Ok(reply)) => (Some(result(&reply, exact, begun)), None),
         Some(Err(error)) => (None, Some(Failure::from(Error::Call(error)).into_info())),
@@ -147,11 +148,11 @@ fn row(node: &Node, traced: TracedNode) -> api::TraceNode {
         rtt_us: traced.rtt.map(micros),
         note: match traced.answer {
             TracedAnswer::Told => None,
-            TracedAnswer::Refused(why) => Some(format!("it refuses this: {why}")),
-            TracedAnswer::TooOld => Some("its release is too old to tell".into()),
-            TracedAnswer::Busy => Some("it is asked too much at the moment".into()),
-            TracedAnswer::Silent(why) => Some(format!("it does not tell: {why}")),
-            _ => Some("it does not tell".into()),
+            TracedAnswer::Refused(why) => Some(format!("the node refused the query: {why}")),
+            TracedAnswer::TooOld => Some("the node's release is too old to support this query".into()),
+            TracedAnswer::Busy => Some("the node is busy with other queries".into()),
+            TracedAnswer::Silent(why) => Some(format!("the node did not respond: {why}")),
+            _ => Some("the node did not respond".into()),
         },
         entries: traced.entries.into_iter().map(entry).collect(),
     }

@@ -1,9 +1,9 @@
-//! The web console's files, embedded in the program.
+//! Serves the web console's embedded files.
 //!
-//! `/` is the document. What it loads is below `/web/{hash}/`, where the hash is that of all files together: browsers keep them for ever, and
-//! another release has other addresses. All addresses are relative, so that a reverse proxy may serve the console below any path.
+//! `/` is the page, and its assets are under `/web/{hash}/`. The hash covers all files, so browsers can cache
+//! them indefinitely. All URLs are relative, so a reverse proxy can serve the console under any path.
 //!
-//! `build.rs` joins all modules to one script, as a request for each takes longer than to run them.
+//! `build.rs` bundles the JavaScript modules into one script.
 
 use std::borrow::Cow;
 use std::env;
@@ -19,31 +19,32 @@ use crate::failure::Failure;
 use crate::input::IgnoredQuery;
 use crate::request::Request;
 
-/// A file's name below `web`, and its content.
+/// A file's path relative to `web`, and its content.
 type File = (&'static str, &'static [u8]);
 
 include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
-/// Names a folder whose files are served in place of the embedded ones, so that changes show without compiling. Browsers get each module by
-/// itself then. Debug builds only.
+/// Environment variable with a directory to serve instead of the embedded files, so that edits show without
+/// recompiling. Modules are then served unbundled. Debug builds only.
 const FOLDER: &str = "MACULA_CONSOLE_WEB";
 
-/// Browsers run our files alone, send data to this node alone, and let no script write markup: what users publish stays text.
+/// Allows scripts and connections only from this origin, and forbids scripts to write markup, so that
+/// published content cannot inject HTML.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// The document.
+/// Serves the page.
 pub(crate) async fn index(_: Request, _: IgnoredQuery) -> Result<Response, Failure> {
     let document = read("index.html").ok_or_else(missing)?;
     let document = String::from_utf8_lossy(&document).replace("\"web/", &format!("\"web/{}/", hash()));
     Ok(answer("index.html", document.into_bytes().into(), "no-cache"))
 }
 
-/// What the document loads.
+/// Serves an asset.
 pub(crate) async fn file(mut request: Request, _: IgnoredQuery) -> Result<Response, Failure> {
     let (asked, name): (String, String) = request.path().await?;
     let content = read(&name).ok_or_else(missing)?;
-    // A page of another release gets this one's files, but must not keep them under its address.
+    // A page from another release gets the current files, which must not be cached under its hash.
     let keep =
         if asked == HASH && hash() == HASH { "public, max-age=31536000, immutable" } else { "no-store" };
     Ok(answer(&name, content, keep))
@@ -53,7 +54,7 @@ fn missing() -> Failure {
     Failure::not_found("the console has no such file")
 }
 
-/// What changes when any of the files does.
+/// Returns the hash that identifies this version of the files.
 pub(crate) fn hash() -> &'static str {
     if folder().is_some() { "folder" } else { HASH }
 }
@@ -93,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_document_loads_is_embedded() {
+    fn page_assets_are_embedded() {
         let document = String::from_utf8(read("index.html").unwrap().into_owned()).unwrap();
         let loaded: Vec<_> =
             document.split("\"web/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn no_module_is_loaded_by_itself() {
+    fn bundle_has_no_imports_or_exports() {
         let script = String::from_utf8(read("app.js").unwrap().into_owned()).unwrap();
         let loads = script.lines().find(|line| line.starts_with("import ") || line.starts_with("export "));
         assert_eq!(loads, None);

@@ -1,4 +1,4 @@
-//! [`WithAdmin`]: the admin socket of a node that lives in an application.
+//! Adds the admin socket to a node that is embedded in an application.
 
 use std::error::Error;
 use std::sync::mpsc;
@@ -7,10 +7,11 @@ use std::thread;
 use macula::{Node, NodeBuilder};
 use tokio_util::sync::CancellationToken;
 
-use crate::links::namesakes;
+use crate::socket_links::numbered_paths;
 use crate::{Admin, AdminError, Control};
 
-/// Gives a program's own node its admin socket, so that `macula_ctl` sees it as it sees one that `macula_ctl start` runs:
+/// Adds the admin socket to an embedded node, so that `macula_ctl` can manage it like one started with
+/// `macula_ctl start`.
 ///
 /// ```
 /// use macula::Node;
@@ -30,12 +31,17 @@ use crate::{Admin, AdminError, Control};
 /// # }
 /// ```
 ///
-/// The socket is served by a thread of its own, however busy the program is, and its file goes with the node. It needs no data
-/// directory. Where another process has a node of the same name, this one's socket gets a number: `macula_ctl --node thermostat-2`,
-/// and `macula_ctl nodes` lists both. With the key `admin.socket` set, there is that place and no other.
+/// The socket runs on a dedicated thread, so it stays responsive when the application is busy. It needs no
+/// data directory, and its file is removed when the node closes.
+///
+/// If another process has a node with the same name, the socket gets a numeric suffix, as in
+/// `macula_ctl --node thermostat-2`, and `macula_ctl nodes` lists both. If `admin.socket` is set, only that
+/// path is used.
 pub trait WithAdmin: Sized {
-    /// Opens the admin socket when the node starts. `macula_ctl stop` shuts the node down then, which the program sees by
-    /// [`Node::closed`]; the log stays the program's own.
+    /// Opens the admin socket when the node starts.
+    ///
+    /// `macula_ctl stop` shuts the node down, which the application can observe with [`Node::closed`]. The
+    /// log level cannot be changed through the socket.
     #[must_use]
     fn admin(self) -> Self;
 
@@ -55,17 +61,18 @@ impl WithAdmin for NodeBuilder {
     }
 }
 
-/// Why the program did not start.
+/// Converts the error into a startup error with advice.
 fn explained(error: AdminError) -> Box<dyn Error + Send + Sync> {
     match error {
         AdminError::Http { .. } | AdminError::Https(_) => error.into(),
         error => {
-            format!("the admin socket could not be opened: {error}; the key `admin.socket` moves it").into()
+            format!("the admin socket could not be opened: {error}; set `admin.socket` to use another path")
+                .into()
         }
     }
 }
 
-/// Serves the socket on a thread of its own; returns once it is open.
+/// Serves the socket on a dedicated thread, and returns once it is bound.
 fn serve(node: &Node, control: Option<Control>) -> Result<(), AdminError> {
     let (opened, is_open) = mpsc::sync_channel(1);
     let path = node.admin_socket().to_owned();
@@ -80,7 +87,7 @@ fn serve(node: &Node, control: Option<Control>) -> Result<(), AdminError> {
             drop(node);
             match admin {
                 Ok(admin) => {
-                    // Whoever started the node waits for this.
+                    // The thread that started the node is blocked on this.
                     let _ = opened.send(Ok(()));
                     admin.serve().await;
                 }
@@ -89,31 +96,31 @@ fn serve(node: &Node, control: Option<Control>) -> Result<(), AdminError> {
         });
     };
     thread::Builder::new().name("macula-admin".into()).spawn(body).map_err(failed)?;
-    is_open
-        .recv()
-        .unwrap_or_else(|_| Err(failed(std::io::Error::other("the thread of the admin socket died"))))
+    is_open.recv().unwrap_or_else(|_| {
+        Err(failed(std::io::Error::other("the admin socket's thread exited unexpectedly")))
+    })
 }
 
-/// Who says `stop` shuts the node down.
+/// Returns hooks that shut the node down on `stop` and refuse to change the log level.
 fn shutting_down(node: &Node) -> Control {
     let stop = CancellationToken::new();
     let weak = node.downgrade();
-    let told = stop.clone();
+    let stop_requested = stop.clone();
     tokio::spawn(async move {
-        told.cancelled().await;
+        stop_requested.cancelled().await;
         if let Some(node) = weak.upgrade() {
             node.shutdown().await;
         }
     });
-    Control::new(stop, |_| Err("the log of this node is its program's, which sets the level itself".into()))
+    Control::new(stop, |_| Err("the log level of this node is controlled by its application".into()))
 }
 
-/// Opens the socket at its place, or beside it if another process has a node of this name.
+/// Binds the default path, or a numbered one if another process has a node with this name.
 fn open(node: &Node, control: &Control) -> Result<Admin, AdminError> {
     let wanted = node.admin_socket().to_owned();
     let is_chosen = node.config().admin.socket.is_some();
     let mut outcome = Err(AdminError::InUse(wanted.clone()));
-    for place in namesakes(wanted.clone()) {
+    for place in numbered_paths(wanted.clone()) {
         outcome = Admin::open(&place, node, control.clone());
         if is_chosen || !matches!(outcome, Err(AdminError::InUse(_))) {
             break;
@@ -123,7 +130,7 @@ fn open(node: &Node, control: &Control) -> Result<Admin, AdminError> {
         && admin.path() != wanted
     {
         let reached_by = admin.path().file_stem().unwrap_or_default().display();
-        tracing::warn!(node = %node.name(), %reached_by, "another process has a node of this name; `--node` takes another one for this");
+        tracing::warn!(node = %node.name(), %reached_by, "another process has a node with this name; pass the value of `reached_by` to `--node`");
     }
     outcome
 }

@@ -1,16 +1,16 @@
-//! Who may use this API over HTTP.
+//! Sessions, tokens and roles for access over HTTP.
 
 use macula::authorization::AdminLevel;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What somebody may do.
+/// An access level of the admin API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// See everything and change nothing.
+    /// Read-only access.
     Viewer,
-    /// See and change everything.
+    /// Full access.
     Operator,
 }
 
@@ -29,86 +29,87 @@ impl From<AdminLevel> for Role {
     }
 }
 
-/// `GET /v1/session`, and the answer to `POST /v1/session`: who is signed in. 401 if nobody is.
+/// Response to `GET` and `POST /v1/session`: the authenticated client. Unauthenticated clients get status
+/// 401.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Session {
     /// The name of the user or token, or the id of the node.
     pub name: String,
-    /// What they may do.
+    /// The client's effective role.
     pub role: Role,
-    /// How they got in.
+    /// The authentication method.
     pub by: SignedInBy,
-    /// When they have to sign in again, in milliseconds since 1970; absent if never.
+    /// Expiry time in Unix milliseconds. Absent if the credentials do not expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
 }
 
-/// How a client signed in.
+/// An authentication method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum SignedInBy {
-    /// Over the node's Unix socket, which only its user can open.
+    /// The node's Unix socket, which only the node's user can open.
     Socket,
-    /// With a token.
+    /// An access token.
     Token,
-    /// With the certificate of a node.
+    /// A node certificate.
     Certificate,
-    /// With a code from `macula_ctl console`.
+    /// A one-time code from `macula_ctl console`.
     Code,
 }
 
-/// Body of `POST /v1/session`: one of the two.
+/// Body of `POST /v1/session`. Exactly one field must be set.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SignIn {
-    /// A token.
+    /// An access token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// A code from `macula_ctl console`. It works once.
+    /// A one-time code from `macula_ctl console`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
 }
 
-/// Body of `POST /v1/tokens`, which answers with a [`NewToken`].
+/// Body of `POST /v1/tokens`, which returns a [`NewToken`].
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateToken {
-    /// Whose it is: policies know them as `user:NAME`.
+    /// Name of the token's user. Policies refer to it as `user:NAME`.
     pub name: String,
-    /// What it lets them do at most.
+    /// The highest role that the token grants.
     pub role: Role,
-    /// How long it is good, in milliseconds; absent: until it is revoked.
+    /// Lifetime in milliseconds. If absent, the token is valid until it is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
 }
 
-/// A token that was just made.
+/// A newly created token.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NewToken {
-    /// Its text, which is kept nowhere.
+    /// The secret. The node does not store it, so it cannot be retrieved later.
     pub token: String,
-    /// Its id.
+    /// Token id.
     pub id: String,
-    /// Whether it outlives the node's process. Without a data directory it does not.
+    /// Whether the token survives a restart, which requires a data directory.
     pub kept: bool,
 }
 
-/// One row of `GET /v1/tokens`, and of the answer to `DELETE /v1/tokens`.
+/// One element of the responses to `GET` and `DELETE /v1/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Token {
-    /// Its id.
+    /// Token id.
     pub id: String,
-    /// Whose it is.
+    /// Name of the token's user.
     pub name: String,
-    /// What it lets them do at most.
+    /// The highest role that the token grants.
     pub role: Role,
-    /// When it was made, in milliseconds since 1970.
+    /// Creation time in Unix milliseconds.
     pub created_ms: u64,
-    /// When it ends, in milliseconds since 1970; absent if it does not.
+    /// Expiry time in Unix milliseconds. Absent if the token does not expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
-    /// When it was last used, in milliseconds since 1970, as far as is known.
+    /// Time of the last known use, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_ms: Option<u64>,
 }
@@ -117,27 +118,27 @@ pub struct Token {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeTokens {
-    /// A name, all of whose tokens end, or the beginning of a token's id.
+    /// A user name, to revoke all of that user's tokens, or a prefix of a token id.
     pub token: String,
 }
 
 /// Query of `POST /v1/console`.
 #[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]
 pub struct OpenConsole {
-    /// Whether a program is started with the address, so that all users of the machine may see it: it then works for the node's own user alone,
-    /// where the system tells whose a connection is.
+    /// Whether the URL will be passed on a command line, where other local users can see it. The code is then
+    /// valid only for the node's own user, on systems that report the owner of a connection.
     #[serde(default)]
     pub opens: bool,
 }
 
-/// Answer to `POST /v1/console`.
+/// Response to `POST /v1/console`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ConsoleLink {
-    /// Opens the web console on this machine, signed in. It works once, within a minute.
+    /// Sign-in URL for a browser on this machine. It can be used once, within a minute.
     pub url: String,
-    /// The same for other machines, if they can reach it.
+    /// Sign-in URL for other machines, if they can reach the listener.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub elsewhere: Option<String>,
-    /// Whether the port is open for signed-in browsers alone, as `admin.http` is not set.
+    /// Whether the listener was opened only for the console, because `admin.http` is not set.
     pub temporary: bool,
 }

@@ -1,50 +1,51 @@
-//! Who may do what.
+//! Authorization policy status and explanations.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/authz`: the policy that a node holds itself and others to.
+/// Response to `GET /v1/authz`: the policy that the node enforces.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PolicyStatus {
-    /// Its file; absent without a policy, when everything is allowed.
+    /// Path of the policy file. Absent if there is no policy, in which case everything is allowed.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub file: Option<String>,
-    /// Seconds for which it has been in force.
+    /// Seconds since the policy took effect.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub since_s: Option<u64>,
-    /// The number of its rules.
+    /// Number of rules.
     pub rules: usize,
-    /// What may be a mistake in it.
+    /// Likely mistakes in the policy.
     pub warnings: Vec<String>,
-    /// Why the file as it is now is not in force; the policy from before is.
+    /// Error from reloading the file. The previous policy remains in effect.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub trouble: Option<String>,
 }
 
-/// `GET /v1/authz/explain?who=…&right=…&object=…&realm=…`: whether somebody may do something.
+/// Response to `GET /v1/authz/explain`: whether a principal may perform an action.
 ///
-/// `who` is `node:ID`, `user:NAME` or `role:NAME`, `right` a key of a policy such as `publish`, and `object` a name, a pattern, or for `admin`
-/// a level. Without `realm`, it is the node's first one.
+/// In the query, `who` is `node:ID`, `user:NAME` or `role:NAME`, and `right` is a policy key such as
+/// `publish`. `object` is a name or pattern, or a level for the `admin` right. `realm` defaults to the node's
+/// first realm.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
-    /// Whether it is allowed.
+    /// Whether the action is allowed.
     pub allowed: bool,
-    /// The reason, for people.
+    /// Human-readable reason for the decision.
     pub reason: String,
-    /// The rules that allow it; several if only together they do.
+    /// The rules that allow the action. There are several if no single rule suffices.
     pub rules: Vec<PolicyRule>,
 }
 
 /// A rule of a policy.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PolicyRule {
-    /// Its section, as in `[role.sensor]`.
+    /// Section of the policy file, such as `[role.sensor]`.
     pub section: String,
-    /// Its key, as in `publish`.
+    /// The granted right, such as `publish`.
     pub right: String,
-    /// The pattern, or the level of administration.
+    /// The pattern or admin level.
     pub value: String,
-    /// Its file and line.
+    /// File name and line number.
     pub source: String,
 }
 

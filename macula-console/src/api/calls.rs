@@ -7,53 +7,53 @@ use serde::{Deserialize, Serialize};
 
 use super::{ErrorInfo, Payload};
 
-/// One row of `GET /v1/registrations`.
+/// One element of `GET /v1/registrations`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Registration {
     /// The procedure's name.
     pub procedure: String,
-    /// The realm in which it is offered.
+    /// The realm in which the procedure is registered.
     pub realm: String,
-    /// Calls that run now.
+    /// Number of calls in progress.
     pub in_flight: u64,
     /// Maximum number of concurrent calls.
     pub concurrency_max: u64,
-    /// Calls so far.
+    /// Total number of calls.
     pub calls: u64,
-    /// Calls that failed.
+    /// Number of failed calls.
     pub errors: u64,
-    /// How long callers may cache an answer, in milliseconds; absent if they may not.
+    /// Time in milliseconds for which callers may cache a result. Absent if caching is disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_ms: Option<u64>,
 }
 
-/// One row of `GET /v1/providers`.
+/// One element of `GET /v1/providers`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Provider {
     /// Node id.
     pub id: String,
-    /// Addresses, best first.
+    /// Addresses in order of preference.
     pub addrs: Vec<String>,
-    /// Whether this is the node that answers.
+    /// Whether this is the responding node.
     pub is_self: bool,
-    /// Its description of the procedure.
+    /// The provider's description of the procedure.
     pub description: String,
-    /// Maximum number of concurrent calls, as the provider says; 0 if it does not say.
+    /// Advertised maximum number of concurrent calls, or 0 if unknown.
     pub concurrency_max: u32,
-    /// Calls that run there, as far as this node knows.
+    /// Last known number of calls in progress at the provider.
     pub load: u32,
-    /// Whether it failed recently, so that others are chosen first.
+    /// Whether other providers are preferred because this one failed recently.
     pub penalised: bool,
-    /// How long an answer may be cached, in milliseconds; absent if it may not.
+    /// Time in milliseconds for which a result may be cached. Absent if caching is disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_ms: Option<u64>,
 }
 
-/// How a provider is chosen.
+/// Strategy for selecting a provider.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Strategy {
-    /// This node, if it offers the procedure; else any.
+    /// This node if it provides the procedure, otherwise any provider.
     LocalFirst,
     /// Each provider in turn.
     RoundRobin,
@@ -82,57 +82,57 @@ impl From<Strategy> for macula::Strategy {
 pub struct Call {
     /// The procedure's name.
     pub procedure: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     #[serde(default)]
     pub realm: Option<String>,
-    /// The request that the handler gets.
+    /// The payload passed to the handler.
     #[serde(flatten)]
     pub payload: Payload,
-    /// Deadline in milliseconds; the node's default if absent.
+    /// Timeout in milliseconds. Defaults to the node's configured timeout.
     #[serde(default)]
     pub timeout_ms: Option<u64>,
     /// Whether the call may be retried at another provider although the handler may have run.
     #[serde(default)]
     pub idempotent: bool,
-    /// Whether the result is wanted in base64, whatever it is.
+    /// Whether to always return the result as base64.
     #[serde(default)]
     pub exact: bool,
-    /// The node to call, and no other.
+    /// Id of the only node that may handle the call.
     #[serde(default)]
     pub to: Option<String>,
-    /// The election whose leader to call; not with `call-stream`.
+    /// Name of an election whose leader should handle the call. Not supported by `call-stream`.
     #[serde(default)]
     pub leader_of: Option<String>,
-    /// How to choose among providers; the node's default if absent.
+    /// Provider selection strategy. Defaults to the node's configured strategy.
     #[serde(default)]
     pub strategy: Option<Strategy>,
-    /// Whether to ask a provider even if the node has a cached answer.
+    /// Whether to bypass the node's result cache.
     #[serde(default)]
     pub fresh: bool,
     /// Headers for the handler, by name.
     #[serde(default)]
     pub headers: BTreeMap<String, String>,
-    /// With `call-stream`: parts of the request follow, with `POST /v1/call-stream/{id}`.
+    /// Whether further request parts follow through `POST /v1/call-stream/{id}`. Only for `call-stream`.
     #[serde(default)]
     pub parts: bool,
 }
 
-/// Body of `POST /v1/call-stream/{id}`. The answer comes once the provider has room for more.
+/// Body of `POST /v1/call-stream/{id}`. The response is sent once the provider can accept more parts.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CallParts {
-    /// The next parts of the request, each in base64; empty at the end.
+    /// The next request parts, in base64. An empty list ends the request.
     pub parts: Vec<String>,
 }
 
-/// Answer to `POST /v1/call`.
+/// Response to `POST /v1/call`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CallResult {
-    /// The result.
+    /// The handler's result.
     #[serde(flatten)]
     pub payload: Payload,
-    /// How long it took, in microseconds.
+    /// Duration in microseconds.
     pub took_us: u64,
-    /// For a cached answer: how long ago its call began, in milliseconds.
+    /// For a cached result, milliseconds since the original call started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
 }
@@ -141,16 +141,16 @@ pub struct CallResult {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", tag = "event")]
 pub enum CallEvent {
-    /// The call has begun, and takes parts. The first line, if parts were announced.
+    /// The call has started and accepts request parts. Sent first if `parts` was set.
     Started {
-        /// Number of the call: goes into `POST /v1/call-stream/{id}`.
+        /// Call id for `POST /v1/call-stream/{id}`.
         id: u64,
     },
-    /// A part of the result, before its end.
+    /// A partial result.
     Part(Payload),
-    /// The handler's result.
+    /// The final result.
     Result(CallResult),
-    /// The call failed after it had begun.
+    /// The call failed after it had started.
     Failed(ErrorInfo),
 }
 
@@ -160,14 +160,14 @@ pub enum CallEvent {
 pub enum ServeEvent {
     /// The procedure is registered.
     Registered {
-        /// Number of this serving client: goes into `POST /v1/serve/{id}`.
+        /// Registration id for `POST /v1/serve/{id}`.
         id: u64,
         /// The procedure's name.
         procedure: String,
     },
-    /// A call to be answered.
+    /// An incoming call.
     Call {
-        /// Number of the call: goes into the [`ServeReply`].
+        /// Call id for the [`ServeReply`].
         call: u64,
         /// The caller's node id.
         caller: String,
@@ -175,24 +175,25 @@ pub enum ServeEvent {
         timeout_ms: u64,
         /// Arguments, in base64.
         arguments: String,
-        /// Headers that came with it.
+        /// The call's headers.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         headers: BTreeMap<String, String>,
-        /// Whether the caller takes parts of the result before its end.
+        /// Whether the caller accepts partial results.
         #[serde(default)]
         streamed: bool,
-        /// Whether `GET /v1/serve/{id}/{call}/parts` has parts of the request.
+        /// Whether request parts are available from `GET /v1/serve/{id}/{call}/parts`.
         #[serde(default)]
         parts: bool,
     },
-    /// The caller has given up on a call: stop working on it.
+    /// The caller cancelled a call. The client should stop working on it.
     Cancelled {
-        /// Number of the call.
+        /// Call id.
         call: u64,
     },
 }
 
-/// One line of `GET /v1/serve/{id}/{call}/parts`, which ends when the caller has sent all. It can be requested once.
+/// One line of `GET /v1/serve/{id}/{call}/parts`. The stream ends after the last part and can be requested
+/// only once.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ServePart {
     /// The next part of the request, in base64.
@@ -202,13 +203,13 @@ pub struct ServePart {
 /// Body of `POST /v1/serve/{id}`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ServeReply {
-    /// Number of the call.
+    /// Call id.
     pub call: u64,
-    /// The next parts of the result, each in base64, before its end. The request is answered once the caller has room for more.
+    /// Partial results, in base64. The response is sent once the caller can accept more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<String>,
     /// The result in base64, if the handler succeeded.
     pub result: Option<String>,
-    /// The error, if it failed.
+    /// The error message, if the handler failed.
     pub error: Option<String>,
 }

@@ -1,74 +1,75 @@
-//! Clients that are no nodes, and their users.
+//! Gateway clients, users and links.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A port for clients that are no nodes.
+/// A gateway listener for MQTT, HTTP or WebSocket clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Door {
-    /// The configuration key that opens it, as in `gateway.mqtt`.
+#[schemars(rename = "Door")]
+pub struct GatewayListener {
+    /// The configuration key that enables the listener, such as `gateway.mqtt`.
     pub key: String,
-    /// Where it is.
+    /// The listening address.
     pub addr: String,
 }
 
-/// One row of `GET /v1/clients`: a client that is no node.
+/// One element of `GET /v1/clients`: a gateway client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GatewayClient {
-    /// Its user, who is `user:NAME` in a policy.
+    /// The client's user name. Policies refer to it as `user:NAME`.
     pub user: String,
-    /// What it calls itself, such as MQTT's client id. It may be empty.
+    /// Client-chosen identifier, such as the MQTT client id. May be empty.
     pub client: String,
-    /// How it talks: `mqtt`, `http` or `websocket`.
+    /// `mqtt`, `http` or `websocket`.
     pub protocol: String,
-    /// Where it is; absent while it is away and something is kept for it.
+    /// Remote address. Absent for a disconnected client with a persistent session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// Since when it has been connected, or away, in milliseconds since 1970.
+    /// Time at which the client connected or disconnected, in Unix milliseconds.
     pub since_ms: u64,
-    /// Messages that it published since then.
+    /// Number of messages received from the client since `since_ms`.
     pub received: u64,
-    /// Messages that it got since then.
+    /// Number of messages sent to the client since `since_ms`.
     pub sent: u64,
-    /// Messages of it that were not taken: too large, say, or forbidden.
+    /// Number of the client's messages that were rejected, for example as too large or forbidden.
     #[serde(default)]
     pub refused: u64,
-    /// For how long it was not read from, as it sent more than it may, in milliseconds.
+    /// Total time in milliseconds for which the client was throttled by its rate limit.
     #[serde(default)]
     pub paused_ms: u64,
-    /// Messages that wait for it.
+    /// Number of messages queued for the client.
     pub queued: u64,
-    /// Their size in bytes.
+    /// Size of the queued messages in bytes.
     pub queued_bytes: u64,
-    /// Messages that it did not get, as too many waited.
+    /// Number of messages dropped because the queue was full.
     pub dropped: u64,
-    /// The number of its subscriptions.
+    /// Number of subscriptions.
     pub subscriptions: usize,
 }
 
-/// One row of `GET /v1/links`: a link to another mesh.
+/// One element of `GET /v1/links`: a link to another mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MeshLink {
-    /// Its name here, or the user that it is if it was dialled from there.
+    /// The configured name of an outgoing link, or the user name of an incoming one.
     pub name: String,
-    /// The door that it leads to, or the address from which it was dialled.
+    /// The remote gateway of an outgoing link, or the source address of an incoming one.
     pub with: String,
-    /// Why it is down; absent while it is up.
+    /// The reason why the link is down. Absent while it is up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
-    /// How long it has been up or down, in seconds.
+    /// Seconds since the link went up or down.
     pub since_s: u64,
-    /// Messages that went to the other mesh.
+    /// Number of messages sent to the other mesh.
     pub sent: u64,
-    /// Messages that came from there and were published here.
+    /// Number of messages received from the other mesh and published locally.
     pub received: u64,
-    /// Calls that went or came.
+    /// Number of calls in either direction.
     pub calls: u64,
-    /// Messages for the other mesh that wait until the link is up.
+    /// Number of outgoing messages queued until the link is up.
     pub waiting: u64,
-    /// Messages for the other mesh for which there was no room, or that had taken too many links.
+    /// Number of outgoing messages dropped because the queue was full or the hop limit was reached.
     pub dropped: u64,
-    /// Messages and calls that came from there and may not pass.
+    /// Number of incoming messages and calls that were not permitted.
     pub refused: u64,
 }
 
@@ -76,27 +77,27 @@ pub struct MeshLink {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Disconnect {
-    /// Whose clients to disconnect.
+    /// The user whose clients are disconnected.
     pub user: String,
-    /// Only the one that calls itself this.
+    /// Restricts the request to the client with this identifier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
-    /// Also drops their subscriptions, and the messages that wait for them.
+    /// Whether to also delete the clients' subscriptions and queued messages.
     #[serde(default)]
     pub forget: bool,
 }
 
-/// Answer to `DELETE /v1/clients`.
+/// Response to `DELETE /v1/clients`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Disconnected {
-    /// How many there were.
+    /// Number of matching clients.
     pub clients: usize,
 }
 
-/// One row of `GET /v1/users`: who has a password for MQTT, HTTP and WebSocket.
+/// One element of `GET /v1/users`: a user with a gateway password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct User {
-    /// The name, as in `user:NAME` of a policy.
+    /// User name. Policies refer to it as `user:NAME`.
     pub name: String,
 }
 
@@ -104,17 +105,17 @@ pub struct User {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetUser {
-    /// The name.
+    /// User name.
     pub name: String,
-    /// The new password. Only its hash is kept.
+    /// The new password. Only its hash is stored.
     pub password: String,
 }
 
-/// Answer to `PUT` and `DELETE /v1/users`.
+/// Response to `PUT` and `DELETE /v1/users`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct UserChanged {
-    /// The name.
+    /// User name.
     pub name: String,
-    /// Whether there was such a user before.
+    /// Whether the user existed before the request.
     pub was_there: bool,
 }

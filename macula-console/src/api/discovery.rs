@@ -1,40 +1,42 @@
-//! Through whom a node may join, and what keeps it from that.
+//! Seeds and diagnostic checks.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// One row of `GET /v1/seeds`: somebody through whom the node may join. With `?all=true`, nodes on the local network are there too, and those
-/// peers of its last run that it has tried.
+/// One element of `GET /v1/seeds`: an address through which the node can join. With `?all=true`, the list
+/// includes nodes on the local network and the peers from the previous run that were tried.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Seed {
     /// `host:port`, or a domain whose SRV records name hosts and ports.
     pub addr: String,
-    /// Who named it: `configuration`, `environment`, `added at run time`, `local network`, `last run` or `` `join` ``.
+    /// Origin of the address: `configuration`, `environment`, `added at run time`, `local network`,
+    /// `last run` or `` `join` ``.
     pub source: String,
-    /// Seconds since the last attempt ended; absent if there was none.
+    /// Seconds since the last join attempt ended. Absent if there was none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tried_s: Option<u64>,
-    /// Why that attempt failed; absent if it succeeded.
+    /// Error of the last attempt. Absent if it succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// Whether the node got into its mesh through this one.
+    /// Whether the node joined its mesh through this address.
     #[serde(default)]
     pub joined: bool,
 }
 
-/// One row of `GET /v1/check` or `GET /v1/check/production`: something that was looked at. With `?addr=`, the first looks at the node
-/// there too.
+/// One element of `GET /v1/check` or `GET /v1/check/production`. With `?addr=`, `GET /v1/check` also checks
+/// the node at that address.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Check {
-    /// What was looked at: `node`, `mesh`, `certificate`, `realm`, `dns`, `udp`, `mtu`, `clock`, `multicast`, `buckets`, `quorum`, `versions`,
-    /// `policy` or `configuration`. For production also `access`, `rights`, `renewal`, `data`, `voters`, `machines`, `seeds`, `gateway`, `admin`,
-    /// `files`, `buffers` or `settings`. Others may follow.
+    /// The subject of the check: `node`, `mesh`, `certificate`, `realm`, `dns`, `udp`, `mtu`, `clock`,
+    /// `multicast`, `buckets`, `quorum`, `versions`, `policy` or `configuration`. Production checks add
+    /// `access`, `rights`, `renewal`, `data`, `voters`, `machines`, `seeds`, `gateway`, `admin`, `files`,
+    /// `buffers` and `settings`. Later releases may add more.
     pub check: String,
-    /// How it is.
+    /// The verdict.
     pub result: CheckResult,
-    /// What was found.
+    /// Description of the finding.
     pub found: String,
-    /// What to do about it, if it is not as it should be.
+    /// Suggested fix, if the check did not pass.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mend: Option<String>,
 }
@@ -43,11 +45,11 @@ pub struct Check {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CheckResult {
-    /// As it should be.
+    /// The check passed.
     Ok,
-    /// It works, but not as well as it could, or not for long.
+    /// The check found a problem that degrades the node or will cause a failure later.
     Warning,
-    /// It does not work.
+    /// The check failed.
     Failure,
 }
 

@@ -1,22 +1,22 @@
-//! What happened to a node.
+//! The node's event log.
 
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How much a [`NodeEvent`] matters.
+/// Severity of a [`NodeEvent`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum EventLevel {
-    /// Part of a healthy mesh's life.
+    /// Routine activity in a healthy mesh.
     #[default]
     Debug,
-    /// Worth knowing, and nothing to act on.
+    /// A notable event that needs no action.
     Info,
-    /// Something does not work as it should, or for a while.
+    /// Degraded operation or a temporary failure.
     Warn,
-    /// Something failed.
+    /// A failure.
     Error,
 }
 
@@ -31,23 +31,24 @@ impl From<macula::Severity> for EventLevel {
     }
 }
 
-/// One line of `GET /v1/events`: something that happened to the node. If a client reads too slowly, `events_lost` takes the place of what it
-/// missed.
+/// One line of `GET /v1/events`. If the client reads too slowly, an `events_lost` event replaces the events
+/// that it missed.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NodeEvent {
-    /// Its number since the node's start.
+    /// Sequence number since the node started.
     pub number: u64,
-    /// When, in milliseconds since 1970.
+    /// Time of the event in Unix milliseconds.
     pub at_ms: u64,
-    /// Where: `transport`, `membership`, `directory`, `pubsub`, `rpc`, `coordination`, `state` or `node`.
+    /// The originating layer: `transport`, `membership`, `directory`, `pubsub`, `rpc`, `coordination`,
+    /// `state` or `node`.
     pub layer: String,
-    /// What programs know it by, as in `member_dead`.
+    /// Machine-readable event name, such as `member_dead`.
     pub event: String,
-    /// How much it matters.
+    /// Severity.
     pub level: EventLevel,
-    /// The same for people.
+    /// Human-readable description.
     pub text: String,
-    /// What it is about, by name.
+    /// Event details by name.
     #[serde(default)]
     pub fields: BTreeMap<String, String>,
 }

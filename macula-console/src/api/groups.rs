@@ -5,45 +5,48 @@ use serde::{Deserialize, Serialize};
 
 use super::{ErrorInfo, Payload};
 
-/// One element of `GET /v1/groups`: the group of a realm, and the node's part in it.
+/// One element of `GET /v1/groups`: a realm's consensus group and this node's role in it.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Group {
     /// The realm.
     pub realm: String,
-    /// The group's id; absent while none is known.
+    /// Group id. Absent if no group is known.
     pub group: Option<String>,
-    /// The leader's node id; absent while the group has no majority.
+    /// The leader's node id. Absent while the group has no majority.
     pub leader: Option<String>,
     /// The voters' node ids.
     pub voters: Vec<String>,
-    /// Voters that are dead or do not answer the leader: as this node last heard, or, with `?ask=true`, as the leader says now.
+    /// Voters that are dead or not responding to the leader. This is cached information unless `?ask=true` is
+    /// set.
     pub silent: Vec<String>,
-    /// Whether a majority of the voters is there, as far as this node knows.
+    /// Whether a majority of the voters is available, as far as this node knows.
     pub has_majority: bool,
-    /// Members without a vote, as far as this node knows as a member.
+    /// Non-voting members. Reported only if this node is a member.
     pub learners: Vec<String>,
-    /// `leader`, `voter`, `learner`, or `client` for a node that is no member.
+    /// `leader`, `voter`, `learner`, or `client` for a node outside the group.
     pub role: String,
-    /// The term, for members.
+    /// The current Raft term, if this node is a member.
     pub term: Option<u64>,
-    /// The index of the last command in this member's log, or in the copy on the disk of a node that takes no
-    /// part.
+    /// Index of the last command in this node's log. For an inactive member, it is read from the copy on
+    /// disk.
     pub last: Option<u64>,
-    /// The index of the last command that it has applied, or knows to be committed.
+    /// Index of the last command that this node has applied or knows to be committed.
     pub applied: Option<u64>,
-    /// Another group in the same realm: one of the two must be abandoned.
+    /// A conflicting group in the same realm. One of the two must be abandoned.
     pub foreign: Option<Foreign>,
-    /// Whether the group was recovered, and grants no elections and locks until all earlier leases have expired. Only members know.
+    /// Whether the group was recovered and grants no elections or locks until all earlier leases have
+    /// expired. Reported only by members.
     pub recovering: bool,
-    /// The time until it grants them, in milliseconds, if this node leads it.
+    /// Milliseconds until a recovered group grants leases again. Reported only by the leader.
     pub grants_in_ms: Option<u64>,
-    /// Why this member has stopped taking part.
+    /// The reason why this member stopped participating.
     pub stopped: Option<String>,
-    /// Why this node does not keep the group as it should, and what to do: it has no data directory, or cannot read what is there.
+    /// Explanation and suggested fix if the node cannot persist the group, because its data directory is
+    /// missing or unreadable.
     #[serde(default)]
     pub unkept: Option<String>,
-    /// Whether this node has a copy of the group on its disk, usable or not, from which the group could be recovered. Absent in nodes of the
-    /// first release.
+    /// Whether the node has a copy of the group on disk, usable or not, as a possible source for recovery.
+    /// Nodes of the first release omit this field.
     #[serde(default)]
     pub has_part: Option<bool>,
 }
@@ -51,51 +54,51 @@ pub struct Group {
 /// A second group in the same realm.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Foreign {
-    /// The other group.
+    /// Id of the other group.
     pub group: String,
-    /// A node that belongs to it.
+    /// Id of a node in that group.
     pub node: String,
-    /// `stranger`: both were founded; `older`: it is what this group was before it was recovered; `newer`: this group became
-    /// it when it was recovered without this node.
+    /// Relation to this group: `stranger` if they were founded independently, `older` if this group was
+    /// recovered from it, or `newer` if it was recovered from this group without this node.
     pub kinship: String,
 }
 
-/// Body of `POST /v1/groups/manage`: exactly one change.
+/// Body of `POST /v1/groups/manage`. Exactly one of `add`, `remove` and `transfer` must be set.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Manage {
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     #[serde(default)]
     pub realm: Option<String>,
-    /// The node to make a voter.
+    /// Id of the node to add as a voter.
     #[serde(default)]
     pub add: Option<String>,
-    /// The node to remove from the group.
+    /// Id of the node to remove from the group.
     #[serde(default)]
     pub remove: Option<String>,
-    /// The voter that is to lead; `any`: any but the present leader.
+    /// Id of the voter that should become leader, or `any` for any voter other than the current leader.
     #[serde(default)]
     pub transfer: Option<String>,
 }
 
-/// Body of requests that name nothing but a realm.
+/// A request whose only parameter is a realm.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct InRealm {
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     #[serde(default)]
     pub realm: Option<String>,
 }
 
-/// Answer to `POST /v1/groups/abandon`.
+/// Response to `POST /v1/groups/abandon`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Abandoned {
-    /// The group that was given up.
+    /// Id of the abandoned group.
     pub group: String,
 }
 
 /// Body of `POST /v1/groups/recover`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Recover {
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     #[serde(default)]
     pub realm: Option<String>,
     /// Whether to recover even a group that seems healthy.
@@ -103,27 +106,27 @@ pub struct Recover {
     pub force: bool,
 }
 
-/// Answer to `POST /v1/groups/recover`.
+/// Response to `POST /v1/groups/recover`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Recovered {
     /// The old group's id.
     pub replaced: String,
     /// The new group's id. The node is its only member.
     pub group: String,
-    /// Its epoch: the first number of its fencing tokens.
+    /// The new group's epoch, which is the first component of its fencing tokens.
     pub epoch: u64,
-    /// The index of the last command that the node had.
+    /// Index of the last command in the node's log.
     pub last: u64,
-    /// The number of its commands that may not have been committed, and are kept.
+    /// Number of commands that were kept although they may not have been committed.
     pub uncertain: u64,
     /// The other voters of the old group.
     pub lost: Vec<String>,
 }
 
-/// One element of `GET /v1/elections`, and what its observers see.
+/// One element of `GET /v1/elections`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Election {
-    /// Its name.
+    /// Election name.
     pub election: String,
     /// The leader's node id.
     pub leader: String,
@@ -131,11 +134,11 @@ pub struct Election {
     pub value: Payload,
     /// The fencing token.
     pub token: String,
-    /// The number of those that wait.
+    /// Number of waiting candidates.
     pub waiting: usize,
 }
 
-/// Answer to `POST /v1/elections/resign`.
+/// Response to `POST /v1/elections/resign`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Resigned {
     /// Whether the node was a candidate.
@@ -146,28 +149,29 @@ pub struct Resigned {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum ElectionEvent {
-    /// The election as this node sees it. Repeated while this node leads, so that the client notices if the node hangs.
+    /// This node's view of the election. Repeated while the node is leader, so that the client can detect a
+    /// hung node.
     View(ElectionView),
-    /// The node resigned at another client's request; nothing follows.
+    /// The node resigned at another client's request. This ends the stream.
     Resigned,
-    /// Why the group cannot take the candidacy yet. The node becomes a candidate as soon as it can.
+    /// The group cannot accept the candidacy yet. The node becomes a candidate as soon as possible.
     Waits(ErrorInfo),
-    /// It failed; nothing follows.
+    /// An error occurred. This ends the stream.
     Failed(ErrorInfo),
 }
 
 /// An election as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ElectionView {
-    /// Whether this node leads, with a valid lease.
+    /// Whether this node is the leader and has a valid lease.
     pub is_leader: bool,
-    /// The leader's node id, as last heard.
+    /// Node id of the last known leader.
     pub leader: Option<String>,
     /// The value that the leader campaigned with.
     pub value: Option<Payload>,
     /// The leader's fencing token.
     pub token: Option<String>,
-    /// If this node leads: how long its lease is valid, in milliseconds, unless another line follows.
+    /// Remaining lease time in milliseconds, if this node is the leader. A later line may extend it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_ms: Option<u64>,
 }
@@ -175,59 +179,60 @@ pub struct ElectionView {
 /// One element of `GET /v1/locks`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Lock {
-    /// Its name.
+    /// Lock name.
     pub lock: String,
     /// `exclusive` or `shared`.
     pub mode: String,
-    /// The node that holds it; of several that share it, the first one.
+    /// Node id of the holder. For a shared lock, the first holder.
     pub holder: String,
     /// The number of holders.
     pub holders: usize,
-    /// The number of those that wait.
+    /// Number of waiting requests.
     pub waiting: usize,
 }
 
-/// One line of `GET /v1/locks/hold`, which holds the lock until the client goes away. When the node is stopped the lines end, and the
-/// lock is lost with it.
+/// One line of `GET /v1/locks/hold`, which holds the lock until the client disconnects. If the node stops,
+/// the stream ends and the lock is lost.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum LockEvent {
-    /// The lock is held. Repeated, so that the client notices if the node hangs.
+    /// The lock is held. Repeated so that the client can detect a hung node.
     Held {
         /// The fencing token.
         token: String,
-        /// How long the lease is valid, in milliseconds, unless another line follows.
+        /// Remaining lease time in milliseconds. A later line may extend it.
         valid_ms: u64,
     },
-    /// The lock is lost: the node's session ended, or its lease expired. Nothing follows.
+    /// The lock was lost because the node's session ended or its lease expired. This ends the stream.
     Lost,
-    /// It failed; nothing follows.
+    /// An error occurred. This ends the stream.
     Failed(ErrorInfo),
 }
 
 /// Body of `POST /v1/logs/append`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Append {
-    /// The log.
+    /// Log name.
     pub log: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     #[serde(default)]
     pub realm: Option<String>,
     /// The entries, in order.
     pub entries: Vec<Payload>,
 }
 
-/// Body of `POST /v1/logs/append_fenced`: that of `POST /v1/logs/append`, with a token.
+/// Body of `POST /v1/logs/append_fenced`: an append request with a fencing token.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AppendFenced {
-    /// The entries and their log.
+    /// The log and the entries to append.
     #[serde(flatten)]
     pub append: Append,
-    /// The fencing token of an election or a lock. If the log has an entry with a newer one, the request is refused with `conflict`.
+    /// The fencing token of an election or a lock. If the log has an entry with a newer one, the request is
+    /// refused with `conflict`.
     pub token: String,
 }
 
-/// Answer to `POST /v1/logs/append` and `POST /v1/logs/append_fenced`.
+/// Response to `POST /v1/logs/append` and `POST /v1/logs/append_fenced`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Appended {
     /// The offset of the first entry.
@@ -239,38 +244,39 @@ pub struct Appended {
 /// One element of `GET /v1/logs`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Log {
-    /// Its name.
+    /// Log name.
     pub log: String,
-    /// The oldest offset that is kept.
+    /// Offset of the oldest retained entry.
     pub first: u64,
-    /// The offset that the next entry gets.
+    /// Offset of the next entry to be appended.
     pub next: u64,
-    /// Bytes of all entries that are kept.
+    /// Total size of the retained entries in bytes.
     pub bytes: u64,
-    /// Its limits.
+    /// Retention limits.
     #[serde(default)]
     pub retention: LogLimits,
 }
 
-/// The limits of a log; by default it keeps everything.
+/// Retention limits of a log. By default, all entries are retained.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogLimits {
-    /// Maximum number of entries; null: no limit.
+    /// Maximum number of entries, or null for no limit.
     pub entries: Option<u64>,
-    /// Maximum size of all entries in bytes; null: no limit.
+    /// Maximum total size in bytes, or null for no limit.
     pub bytes: Option<u64>,
-    /// Maximum age of an entry in milliseconds; null: no limit.
+    /// Maximum age of an entry in milliseconds, or null for no limit.
     pub age_ms: Option<u64>,
 }
 
-/// Body of `POST /v1/logs/retain`, and the answer.
+/// Body and response of `POST /v1/logs/retain`. In a request, 0 removes a limit and null leaves it unchanged.
+/// In a response, null means no limit.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RetainLog {
-    /// The log.
+    /// Log name.
     pub name: String,
-    /// The realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     pub realm: Option<String>,
-    /// Maximum number of entries. 0 lifts the limit, and null keeps it; in the answer, null is no limit. So for the next two.
+    /// Maximum number of entries.
     pub entries: Option<u64>,
     /// Maximum size of all entries in bytes.
     pub bytes: Option<u64>,
@@ -284,14 +290,14 @@ pub struct RetainLog {
 pub enum TailLine {
     /// The next entry.
     Entry(LogEntry),
-    /// Entries that were sent are lost: the tail goes back.
+    /// Entries that were already sent have been lost, and the stream resumes at an earlier offset.
     Rewound {
-        /// Why, and to which entry.
+        /// The cause and the offset at which the stream resumes.
         rewound: String,
     },
-    /// It failed; nothing follows.
+    /// An error occurred. This ends the stream.
     Failed {
-        /// Why following the log failed.
+        /// The error.
         failed: ErrorInfo,
     },
 }
@@ -299,11 +305,11 @@ pub enum TailLine {
 /// One element of `GET /v1/logs/read`, and one line of `GET /v1/logs/tail`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LogEntry {
-    /// Its offset in the log.
+    /// The entry's offset in the log.
     pub offset: u64,
-    /// When it was appended, in milliseconds since 1970, by the clock of the group's leader.
+    /// Append time in Unix milliseconds, by the group leader's clock.
     pub at_ms: u64,
-    /// The entry.
+    /// The entry's content.
     #[serde(flatten)]
     pub entry: Payload,
 }

@@ -1,38 +1,38 @@
-//! How a node is.
+//! Health reports and probes.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/health`, and `GET /health`, which answers with the status 503 if the node is unhealthy.
+/// Response to `GET /v1/health` and `GET /health`. The latter has status 503 if the node is unhealthy.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Health {
-    /// The worst of the checks.
+    /// The worst result among the checks.
     pub status: HealthStatus,
-    /// Whether it does no good to start the node's process anew.
+    /// False if the node's process should be restarted.
     pub live: bool,
-    /// Whether the node can be given work.
+    /// Whether the node is ready to accept work.
     pub ready: bool,
-    /// Why it is not live.
+    /// The reason why `live` is false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_live: Option<String>,
-    /// Why it is not ready.
+    /// The reason why `ready` is false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
-    /// All that was looked at.
+    /// Results of the individual checks.
     pub checks: Vec<HealthCheck>,
 }
 
-/// `GET /health/live`, with the status 200 or 503.
+/// Response to `GET /health/live`, with status 200 or 503.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Liveness {
     /// False if the node's process must be restarted.
     pub live: bool,
 }
 
-/// `GET /health/ready`, with the status 200 or 503.
+/// Response to `GET /health/ready`, with status 200 or 503.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Readiness {
-    /// Whether the node can be given work.
+    /// Whether the node is ready to accept work.
     pub ready: bool,
 }
 
@@ -40,25 +40,26 @@ pub struct Readiness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
-    /// All is well.
+    /// All checks passed.
     Healthy,
-    /// It works, but not as it should.
+    /// The node works, but at least one check has a warning.
     Degraded,
-    /// A part of it does not work.
+    /// At least one check failed.
     Unhealthy,
 }
 
-/// One thing that a node's health depends on.
+/// The result of one health check.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct HealthCheck {
-    /// What was looked at: `tasks`, `identity`, `listener`, `membership`, `routing_table`, `pubsub`, `rpc`, `mesh`, `files`, `policy`, `disk`,
-    /// `store`, `group`, `state` or `certificate`; others may follow.
+    /// The subject of the check: `tasks`, `identity`, `listener`, `membership`, `routing_table`, `pubsub`,
+    /// `rpc`, `mesh`, `files`, `policy`, `disk`, `store`, `group`, `state` or `certificate`. Later releases
+    /// may add more.
     pub name: String,
-    /// How it is.
+    /// The verdict.
     pub status: HealthCheckStatus,
-    /// What was found.
+    /// Description of the finding.
     pub message: String,
-    /// What to do about it, if it is not as it should be.
+    /// Suggested fix, if the check did not pass.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mend: Option<String>,
 }
@@ -67,11 +68,11 @@ pub struct HealthCheck {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthCheckStatus {
-    /// As it should be.
+    /// The check passed.
     Ok,
-    /// It works, but not as well as it could, or not for long.
+    /// The check found a problem that degrades the node or will cause a failure later.
     Warning,
-    /// It does not work.
+    /// The check failed.
     Failed,
 }
 

@@ -1,4 +1,4 @@
-//! What the web console shows, kept current.
+//! Live views for the web console.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +12,16 @@ use super::ErrorInfo;
 /// Query of `GET /v1/live`.
 #[derive(Clone, Debug, JsonSchema)]
 pub struct LiveViews {
-    /// The views to show, each with a parameter of its own: `node`, `names`, `members`, `peers`, `directory`, `subscriptions`, `registrations`,
-    /// `events`, `health`, `metrics` and others.
+    /// The views to stream, one per `view` parameter. They include `node`, `names`, `members`, `peers`,
+    /// `directory`, `subscriptions`, `registrations`, `events`, `health` and `metrics`.
     pub view: Vec<String>,
 }
 
-/// One event of `GET /v1/live?view=…&view=…`, a stream of server-sent events.
+/// One server-sent event of `GET /v1/live`.
 ///
-/// A view is a table of rows by key. The first event of each view has all its rows, those that follow only what changed. A client that reads
-/// slowly gets fewer events, but always the latest state. After at most 5 s of silence there is a comment, so that a client notices when it
-/// has lost contact.
+/// A view is a table of keyed rows. Its first event has all rows, and later events have only changes. A slow
+/// client skips intermediate states but always gets the latest one. An idle stream carries a comment at least
+/// every 5 s, so that the client can detect a broken connection.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[serde(tag = "event", rename_all = "lowercase")]
 pub enum LiveEvent {
@@ -29,63 +29,63 @@ pub enum LiveEvent {
     Hello {
         /// The node's id.
         node: String,
-        /// Changes with the files of the console: a page with another one is of another release.
+        /// Hash of the console's files. A page with a different hash belongs to another release.
         web: String,
-        /// The node's time, in milliseconds since 1970.
+        /// The node's current time in Unix milliseconds.
         at_ms: u64,
     },
     /// Rows of a view.
     Rows {
-        /// The view, as it was asked for.
+        /// The view's name, as requested.
         view: String,
-        /// Whether this begins with all rows of the view: what was sent before, and is in none of them, is gone.
+        /// Whether this event starts a full snapshot, which replaces all earlier rows.
         all: bool,
-        /// Whether the next event of the view belongs to this one.
+        /// Whether the update continues in the view's next event.
         more: bool,
         /// New and changed rows.
         #[schemars(with = "BTreeMap<String, Value>")]
         changed: BTreeMap<String, Box<RawValue>>,
-        /// Keys of rows that are gone.
+        /// Keys of removed rows.
         gone: Vec<String>,
     },
-    /// A view cannot be shown at the moment.
+    /// A view is currently unavailable.
     Failed {
-        /// The view.
+        /// The view's name.
         view: String,
-        /// Why the view cannot be shown.
+        /// The cause.
         error: ErrorInfo,
     },
 }
 
-/// A row of the live view `names`, which has all members that are there or were lately, by id.
+/// A row of the live view `names`, which lists current and recent members by id.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LiveName {
-    /// The name that the node gives itself, if an operator chose one.
+    /// The node's self-assigned name, if an operator set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// `alive`, `suspect`, `dead` or `left`.
     pub state: String,
 }
 
-/// A row of the live view `members`, which has the same members.
+/// A row of the live view `members`, which lists current and recent members by id.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LiveMember {
     /// Node id.
     pub id: String,
-    /// Its name, as in [`LiveName`].
+    /// The node's self-assigned name, if an operator set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Addresses, best first.
+    /// Addresses in order of preference.
     pub addrs: Vec<String>,
     /// `alive`, `suspect`, `dead` or `left`.
     pub state: String,
-    /// When that state began, in milliseconds since 1970.
+    /// Time of the last state change in Unix milliseconds.
     pub since_ms: u64,
-    /// The member's incarnation, which it raises to refute suspicions.
+    /// Incarnation number, which the member increments to refute a suspicion.
     pub incarnation: u64,
     /// The member's tags.
     pub tags: BTreeMap<String, String>,
-    /// Whether this is the node that answers.
+    /// Whether this is the responding node.
     pub is_self: bool,
     /// In a mesh with an authority: `revoked`, or `missing` if the node has no certificate.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -95,11 +95,12 @@ pub struct LiveMember {
 /// A row of the live view `directory`: a bucket of the routing table.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LiveBucket {
-    /// The number of leading bits that its contacts share with the node's id; in the last bucket, the minimum.
+    /// Length in bits of the prefix that the contacts share with the node's id. For the last bucket, the
+    /// minimum length.
     pub shared_bits: usize,
     /// Contacts, most recently seen last.
     pub contacts: Vec<LiveContact>,
-    /// The number of contacts that wait for a place.
+    /// Number of replacement contacts waiting for a free slot.
     pub waiting: usize,
 }
 
@@ -108,45 +109,46 @@ pub struct LiveBucket {
 pub struct LiveContact {
     /// Node id.
     pub id: String,
-    /// When it last answered, in milliseconds since 1970.
+    /// Time of the last response in Unix milliseconds.
     pub seen_ms: u64,
     /// Round-trip time in microseconds, if measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rtt_us: Option<u64>,
 }
 
-/// A row of the live view `metrics`, which has all metrics of the node by name.
+/// A row of the live view `metrics`, which lists the node's metrics by name.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LiveMetric {
-    /// What it counts or measures.
+    /// The metric's help text.
     pub about: String,
     /// `counter`, `gauge` or `histogram`.
     pub kind: String,
-    /// The number of lines in its chart.
+    /// Number of series in the metric's chart.
     pub lines: usize,
 }
 
-/// A row of the live view `history RANGE METRIC…`, where the range is `short`, 15 minutes, or `long`, 12 hours: a metric over time. The node
-/// remembers it from the moment that the console has a port.
+/// A row of the live view `history RANGE METRIC…`: a metric's time series. The range is `short` (15 minutes)
+/// or `long` (12 hours). Recording starts when the console's listener opens.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LiveHistory {
-    /// What it counts or measures.
+    /// The metric's help text.
     pub about: String,
-    /// `counter`, whose values are what was added in a second; `gauge`; or `histogram`, of which there are quantiles.
+    /// `counter` (values are rates per second), `gauge`, or `histogram` (values are quantiles).
     pub kind: String,
-    /// Time between two values, in milliseconds.
+    /// Interval between values in milliseconds.
     pub step_ms: u64,
-    /// The time of the last value of each line, in milliseconds since 1970.
+    /// Time of the last value of each series, in Unix milliseconds.
     pub end_ms: u64,
-    /// The lines of its chart.
+    /// The metric's series.
     pub lines: Vec<LiveLine>,
 }
 
 /// One series of a metric's history.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LiveLine {
-    /// What tells it from the metric's other lines: labels as in `reason="full"`, with commas between them, and the quantile.
+    /// Comma-separated labels that identify the series, such as `reason="full"`, followed by the quantile for
+    /// a histogram.
     pub labels: String,
-    /// Its values; null where there is none.
+    /// The values, oldest first. Missing values are null.
     pub values: Vec<Option<f32>>,
 }

@@ -1,38 +1,39 @@
-//! The JSON of closed meshes: authority, certificates, tickets.
+//! Mesh admission: the certificate authority, certificates and tickets.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// `GET /v1/mesh`, and what its other pages answer with unless they say something else.
+/// The mesh's admission settings. Response to `GET /v1/mesh` and most other `/v1/mesh` routes.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Access {
-    /// Whether nodes let in only those that have a certificate.
+    /// Whether only nodes with a certificate are admitted.
     pub closed: bool,
-    /// The name of the mesh; absent if it has no authority.
+    /// Mesh name. Absent if the mesh has no authority.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub name: Option<String>,
     /// The SHA-256 of the authority's certificate, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub fingerprint: Option<String>,
-    /// Whether this node holds the authority's key, and certifies others.
+    /// Whether this node holds the authority's key and can issue certificates.
     #[serde(default)]
     pub holds_key: bool,
-    /// Whether the key is here, but needs its passphrase since the node was started.
+    /// Whether this node's copy of the key must be unlocked with its passphrase after a restart.
     #[serde(default)]
     pub key_locked: bool,
-    /// The ids of other nodes that do.
+    /// Ids of other nodes that hold the key.
     #[serde(default)]
     pub holders: Vec<String>,
     /// The ids of members that have no certificate.
     #[serde(default)]
     pub without_certificate: Vec<String>,
-    /// The ids of nodes that are revoked.
+    /// Ids of revoked nodes.
     #[serde(default)]
     pub revoked: Vec<String>,
-    /// The ids of members whose certificate is of a former authority.
+    /// Ids of members whose certificate was issued by a former authority.
     #[serde(default)]
     pub outdated: Vec<String>,
-    /// Whether certificates of other authorities count as well, as they do for a time after the authority was replaced.
+    /// Whether certificates from former authorities are still trusted, as they are for a while after a
+    /// rotation.
     #[serde(default)]
     pub former_believed: bool,
     /// This node's certificate, if an authority issued it.
@@ -43,31 +44,32 @@ pub struct Access {
 /// A node's certificate.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Certificate {
-    /// The name of the authority that issued it.
+    /// Name of the issuing authority.
     pub issuer: String,
-    /// The realms that it lets the node into; absent if it names none: then all.
+    /// The realms that the node may join. Absent if it may join all realms.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub realms: Option<Vec<String>>,
-    /// The roles that policies know the node by.
+    /// The node's roles in authorization policies.
     pub roles: Vec<String>,
-    /// When it ends, as in `2027-01-31 12:00 UTC`.
+    /// Expiry time as text, such as `2027-01-31 12:00 UTC`.
     pub until: String,
-    /// The same, in milliseconds since 1970.
+    /// Expiry time in Unix milliseconds.
     pub expires_ms: u64,
 }
 
-/// Body of `POST /v1/mesh`: makes an authority.
+/// Body of `POST /v1/mesh`, which creates a certificate authority.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateMesh {
     /// The name of the mesh.
     pub name: String,
-    /// Realms of this node; empty: those that it is in.
+    /// Realms for this node's certificate. Defaults to its current realms.
     #[serde(default)]
     pub realms: Vec<String>,
 }
 
-/// Body of `POST /v1/mesh/join`, and of `DELETE /v1/mesh/tickets`, which also takes the beginning of a ticket's id.
+/// Body of `POST /v1/mesh/join` and `DELETE /v1/mesh/tickets`. The latter also accepts a prefix of a ticket
+/// id.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TicketText {
@@ -75,38 +77,39 @@ pub struct TicketText {
     pub ticket: String,
 }
 
-/// Body of `POST /v1/mesh/close`. `POST /v1/mesh/open` has none.
+/// Body of `POST /v1/mesh/close`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CloseMesh {
-    /// Whether to shut out members that have no certificate.
+    /// Whether to close the mesh even if that excludes members without a certificate.
     #[serde(default)]
     pub force: bool,
 }
 
-/// Body of `POST /v1/mesh/revoke`, which answers with a [`Revoked`].
+/// Body of `POST /v1/mesh/revoke`, which returns a [`Revoked`].
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Revoke {
     /// The node's id.
     pub node: String,
-    /// Whether its certificates are to count again.
+    /// Whether to undo an earlier revocation.
     #[serde(default)]
     pub undo: bool,
 }
 
-/// What became of a node.
+/// The revocation status of a node.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Revoked {
-    /// Its id.
+    /// Node id.
     pub node: String,
-    /// Whether it is revoked.
+    /// Whether the node is now revoked.
     pub revoked: bool,
-    /// Whether it holds the authority's key, and could certify itself.
+    /// Whether the node holds the authority's key and could issue itself a new certificate.
     pub holds_key: bool,
 }
 
-/// Body of `POST /v1/mesh/import`, and answer to `GET /v1/mesh/export`, which has the key with `?key=true`.
+/// Body of `POST /v1/mesh/import`, and response to `GET /v1/mesh/export`. An export includes the key only
+/// with `?key=true`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuthorityText {
@@ -114,73 +117,73 @@ pub struct AuthorityText {
     pub pem: String,
 }
 
-/// Body of `POST /v1/mesh/passphrase`, which keeps the authority's key under a passphrase, and of `POST /v1/mesh/unlock`.
+/// Body of `POST /v1/mesh/passphrase`, which encrypts the authority's key, and of `POST /v1/mesh/unlock`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Passphrase {
-    /// The passphrase; absent: the key is to be kept without one.
+    /// The passphrase. Omit it to store the key unencrypted.
     #[serde(default)]
     pub passphrase: Option<String>,
 }
 
-/// Body of `POST /v1/mesh/tickets`, which answers with a [`NewTicket`].
+/// Body of `POST /v1/mesh/tickets`, which returns a [`NewTicket`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Invite {
-    /// The realms that it lets nodes into; empty: those of this node.
+    /// The realms that invited nodes may join. Defaults to this node's realms.
     #[serde(default)]
     pub realms: Vec<String>,
-    /// The roles that it gives them.
+    /// Roles granted to invited nodes.
     #[serde(default)]
     pub roles: Vec<String>,
-    /// How long it is good, in milliseconds; absent: an hour.
+    /// Lifetime in milliseconds. Defaults to one hour.
     #[serde(default)]
     pub expires_ms: Option<u64>,
-    /// The number of nodes that it lets in; absent: one.
+    /// Number of nodes that can use the ticket. Defaults to 1.
     #[serde(default)]
     pub count: Option<u32>,
-    /// Whether they get the authority's key as well.
+    /// Whether invited nodes also receive the authority's key.
     #[serde(default)]
     pub authority: bool,
 }
 
-/// A ticket that was just made.
+/// A newly created ticket.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NewTicket {
-    /// Its text, which is kept nowhere.
+    /// The secret ticket. The node does not store it, so it cannot be retrieved later.
     pub ticket: String,
-    /// Its id.
+    /// Ticket id.
     pub id: String,
-    /// The addresses of this node that it names.
+    /// This node's addresses, as embedded in the ticket.
     pub addrs: Vec<String>,
 }
 
-/// One row of `GET /v1/mesh/tickets`, and answer to `DELETE /v1/mesh/tickets`.
+/// One element of `GET /v1/mesh/tickets`, and the response to `DELETE /v1/mesh/tickets`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Ticket {
-    /// Its id.
+    /// Ticket id.
     pub id: String,
     /// `good`, `used`, `expired` or `withdrawn`.
     pub state: String,
-    /// The number of nodes that it lets in.
+    /// Number of nodes that can use the ticket.
     pub count: u32,
-    /// Those that it has let in.
+    /// The nodes that have used the ticket.
     pub used: Vec<TicketUse>,
-    /// The realms that it lets nodes into.
+    /// The realms that invited nodes may join.
     pub realms: Vec<String>,
-    /// The roles that it gives them.
+    /// Roles granted to invited nodes.
     pub roles: Vec<String>,
-    /// When it ends, in milliseconds since 1970.
+    /// Expiry time in Unix milliseconds.
     pub expires_ms: u64,
 }
 
-/// A node that a ticket has let in.
+/// One use of a ticket.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TicketUse {
-    /// Its id.
+    /// Id of the admitted node.
     pub id: String,
-    /// What it called itself.
+    /// The node's self-assigned name.
     pub name: String,
-    /// When, in milliseconds since 1970.
+    /// Time of use in Unix milliseconds.
     pub at_ms: u64,
 }

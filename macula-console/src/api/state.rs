@@ -1,50 +1,52 @@
 //! Shared state.
 
 pub use macula_http::state::{
-    ChangeState, StateChanged, StateContent, StateEdit, StateField, StateObject, StatePlace,
+    ChangeState, StateChanged, StateContent, StateEdit, StateField, StateLocation, StateObject,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Payload;
 
-/// One line of `GET /v1/state/watch`: what is in one place, or what is different there. The first lines are what there is.
+/// One line of `GET /v1/state/watch`: a change to an object or a map field. The first lines report the
+/// current content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StateLine {
     /// `lww`, `mv`, `counter` or `set`.
     pub kind: String,
-    /// The names of the fields that lead there through maps.
+    /// Field names that lead to the value through nested maps.
     pub path: Vec<String>,
-    /// What is different.
+    /// The change.
     #[serde(flatten)]
-    pub news: StateNews,
+    pub news: StateDelta,
 }
 
-/// What changed in one place of a shared object.
+/// A change to a shared object or a map field.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
-pub enum StateNews {
-    /// The elements of a set that are different.
+#[schemars(rename = "StateNews")]
+pub enum StateDelta {
+    /// Elements of a set changed.
     Elements {
-        /// They are in it now.
+        /// The added elements.
         added: Vec<Payload>,
-        /// They were in it.
+        /// The removed elements.
         removed: Vec<Payload>,
     },
-    /// There is nothing any more.
+    /// The value was deleted or has expired.
     Gone {
         /// Always `true`.
         gone: bool,
     },
-    /// What there is.
+    /// The new content.
     Content(StateContent),
 }
 
-/// What a node holds of shared state: its own, and what it keeps for others.
+/// Amount of shared state on a node, including replicas held for other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StateHeld {
     /// The number of objects.
     pub objects: usize,
-    /// About what they take in memory, in bytes.
+    /// Approximate memory use in bytes.
     pub bytes: usize,
 }

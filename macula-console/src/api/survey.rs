@@ -1,19 +1,19 @@
-//! What nodes subscribe to and offer.
+//! Subscriptions and procedures across the nodes of a realm.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// One element of `GET /v1/survey`, and a row of the live view `survey REALM`: a node, and what it has.
+/// One element of `GET /v1/survey`, and a row of the live view `survey REALM`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SurveyedNode {
     /// Node id.
     pub node: String,
-    /// Why it does not say what it has; absent if it does.
+    /// The reason why the node reported nothing. Absent if it responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent: Option<String>,
-    /// Its subscriptions and procedures, as far as this node may know them.
+    /// The node's subscriptions and procedures that the surveying node is allowed to see.
     pub entries: Vec<SurveyEntry>,
-    /// Whether it may have more: a node tells 256 at most.
+    /// Whether the list may be truncated. A node reports at most 256 entries.
     #[serde(default)]
     pub cut: bool,
 }
@@ -21,22 +21,22 @@ pub struct SurveyedNode {
 /// A subscription or a procedure in a survey.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SurveyEntry {
-    /// What is said of it everywhere.
+    /// Fields shared with traces.
     #[serde(flatten)]
     pub entry: NodeEntry,
-    /// Whether it is a procedure.
+    /// Whether the entry is a procedure rather than a subscription.
     pub procedure: bool,
-    /// What a procedure does, in its provider's words.
+    /// The provider's description of a procedure.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
-    /// Whether there is no room for another message or call.
+    /// Whether the queue or the concurrency limit is exhausted.
     pub full: bool,
 }
 
 /// A subscription or a procedure of a node.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NodeEntry {
-    /// The subscription's pattern, or the procedure.
+    /// The subscription's pattern or the procedure's name.
     pub name: String,
     /// A subscription's filter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -44,8 +44,8 @@ pub struct NodeEntry {
     /// A subscription's queue group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// Messages in its queue, or calls that run.
+    /// Number of queued messages or calls in progress.
     pub waiting: u64,
-    /// Messages that it lost, or calls that failed.
+    /// Number of dropped messages or failed calls.
     pub lost: u64,
 }

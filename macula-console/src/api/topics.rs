@@ -1,4 +1,4 @@
-//! What is published, retained and received.
+//! Publishing, retained values and subscriptions.
 
 use std::collections::BTreeMap;
 
@@ -12,30 +12,32 @@ use super::Payload;
 pub struct Publish {
     /// The topic to publish to.
     pub topic: String,
-    /// Realm; the node's first one if absent.
+    /// Realm name. Defaults to the node's first realm.
     #[serde(default)]
     pub realm: Option<String>,
-    /// What to publish.
+    /// The message's content.
     #[serde(flatten)]
     pub payload: Payload,
     /// The message's headers, by name.
     #[serde(default)]
     pub headers: BTreeMap<String, String>,
-    /// How long it may wait for room in full queues, in milliseconds; if absent, it is dropped there.
+    /// Time in milliseconds to wait for space in full queues. If absent, the message is dropped for those
+    /// queues.
     #[serde(default)]
     pub wait_ms: Option<u64>,
-    /// For how long a retained message is the topic's value, in milliseconds; if absent, until it is replaced or cleared.
+    /// Lifetime of a retained message in milliseconds. If absent, it is retained until it is replaced or
+    /// cleared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_ms: Option<u64>,
 }
 
-/// What happens to a message for a subscription whose queue is full.
+/// Behaviour of a subscription whose queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Lag {
-    /// The oldest messages are dropped, and counted.
+    /// The oldest messages are dropped and counted.
     DropOldest,
-    /// The new one waits for as long as its publisher allows; then it is dropped, and counted.
+    /// The new message waits as long as its publisher allows, and is then dropped and counted.
     Wait,
 }
 
@@ -63,49 +65,49 @@ pub struct PublishAcknowledged {
     /// The message.
     #[serde(flatten)]
     pub message: Publish,
-    /// How long to wait for acknowledgements, in milliseconds.
+    /// Timeout for acknowledgements in milliseconds.
     pub within_ms: u64,
 }
 
-/// Answer to `POST /v1/publish-acknowledged`: who took the message, and who did not.
+/// Response to `POST /v1/publish-acknowledged`: the delivery result per subscriber.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Acknowledged {
-    /// Whether every subscriber took it.
+    /// Whether every subscriber accepted the message.
     pub complete: bool,
     /// Nodes on which every matching subscription accepted the message.
     pub taken: Vec<String>,
-    /// Nodes that did not take it, as far as is known.
+    /// Nodes that did not acknowledge the message.
     pub missed: Vec<Missed>,
     /// Queue groups in which a member accepted the message, with that member's node.
     pub groups: BTreeMap<String, String>,
-    /// Queue groups of which no member took it.
+    /// Queue groups in which no member accepted the message.
     pub unserved: Vec<String>,
-    /// Remote nodes that may subscribe, as the directory counted them without naming them.
+    /// Number of possible subscriber nodes that the directory counted but did not identify.
     pub unnamed: usize,
-    /// Look-ups of subscribers that did not succeed in time.
+    /// Number of subscriber lookups that did not finish in time.
     pub unresolved: usize,
 }
 
-/// A node that did not take a message.
+/// A node that did not acknowledge a message.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Missed {
-    /// Its id.
+    /// Node id.
     pub node: String,
-    /// Why, in words.
+    /// Human-readable reason.
     pub reason: String,
 }
 
-/// One row of `GET /v1/trees`: subscribers to one pattern that pass messages on to each other, as they are too many for
-/// their publishers.
+/// One element of `GET /v1/trees`: a fan-out tree. Subscribers relay messages to each other when there are
+/// too many for publishers to reach directly.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Tree {
-    /// The realm of its subscriptions.
+    /// The subscribers' realm.
     pub realm: String,
     /// The subscribers' pattern.
     pub pattern: String,
     /// Neighbours to which this node pushes messages.
     pub eager: Vec<String>,
-    /// Neighbours to which it announces them.
+    /// Neighbours to which this node only announces messages.
     pub lazy: Vec<String>,
     /// Whether publishers know that this node is in the tree.
     pub announced: bool,
@@ -113,79 +115,80 @@ pub struct Tree {
     pub hops: u32,
 }
 
-/// Answer to `POST /v1/publish` and `POST /v1/publish-retained`: who the message was sent to, and who may miss it.
+/// Response to `POST /v1/publish` and `POST /v1/publish-retained`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Sent{P}")]
 pub struct Sent<P> {
-    /// Who it was sent to.
+    /// Delivery counts.
     #[serde(flatten)]
     pub published: P,
-    /// Subscribers that do not answer, though they are connected. They get the message if they answer before their connection is given up.
-    /// Left out if there are none.
+    /// Subscribers that are connected but unresponsive. They get the message if they recover before the
+    /// connection times out. Omitted if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<SilentNode>,
 }
 
-/// A subscriber's node that is connected but does not answer.
+/// A subscriber's node that is connected but unresponsive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SilentNode {
-    /// Its id.
+    /// Node id.
     pub node: String,
-    /// How long it has not answered, in milliseconds.
+    /// Milliseconds since the node last responded.
     pub silent_ms: u64,
 }
 
-/// Who a message was sent to. Only `POST /v1/publish-acknowledged` says who took it.
+/// Delivery counts of a published message. Only `POST /v1/publish-acknowledged` confirms receipt.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Published {
-    /// Remote nodes to which the message was sent.
+    /// Number of remote nodes to which the message was sent.
     pub peers: usize,
-    /// Subscriptions of this node that have it in their queues.
+    /// Number of local subscriptions that queued the message.
     pub local: usize,
-    /// Copies that were dropped because the queue of a remote node, or of a subscription of this node, was full.
+    /// Number of copies dropped because the queue of a remote node or local subscription was full.
     pub dropped: usize,
-    /// Remote nodes that could not be connected in time.
+    /// Number of remote nodes that could not be reached in time.
     pub failed: usize,
-    /// Remote nodes that may miss it, as the directory counted them without naming them.
+    /// Number of remote nodes that may miss the message, because the directory counted them but did not
+    /// identify them.
     pub unnamed: usize,
-    /// Remote nodes that get it from others, through a fan-out tree.
+    /// Number of remote nodes that get the message through a fan-out tree.
     #[serde(default)]
     pub by_trees: usize,
-    /// Queue groups of which a member got it.
+    /// Number of queue groups in which a member got the message.
     #[serde(default)]
     pub groups: usize,
-    /// Queue groups of which no member could get it.
+    /// Number of queue groups in which no member could get the message.
     #[serde(default)]
     pub unserved: usize,
 }
 
-/// What became of a message that is retained.
+/// The result of publishing a retained message.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Retained {
-    /// Nodes that keep the value.
+    /// Number of nodes that store the value.
     pub holders: usize,
-    /// Who the message was sent to.
+    /// Delivery counts.
     #[serde(flatten)]
     pub published: Published,
 }
 
-/// Answer to `GET /v1/retained`.
+/// Response to `GET /v1/retained`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RetainedFound {
     /// The retained value of each topic.
     pub values: Vec<RetainedValue>,
-    /// Look-ups without a full answer: there may be more values.
+    /// Number of incomplete lookups. If it is not 0, more values may exist.
     pub failed: usize,
 }
 
 /// A retained value.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RetainedValue {
-    /// The topic that it was published to.
+    /// The value's topic.
     pub topic: String,
-    /// Who published it.
+    /// The publisher's node id.
     pub publisher: String,
-    /// What was published.
+    /// The message's content.
     #[serde(flatten)]
     pub payload: Payload,
     /// The message's headers, by name.
@@ -193,7 +196,7 @@ pub struct RetainedValue {
     pub headers: BTreeMap<String, String>,
 }
 
-/// Answer to `DELETE /v1/retained`.
+/// Response to `DELETE /v1/retained`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RetainedCleared {
     /// Whether the topic had a value that this node may clear.
@@ -204,27 +207,27 @@ pub struct RetainedCleared {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase", tag = "event")]
 pub enum SubscribeEvent {
-    /// The subscription is announced, and receives what is published from now on.
+    /// The subscription was announced and receives messages published from now on.
     Subscribed {
-        /// The topic or pattern that it subscribes to.
+        /// The subscribed topic or pattern.
         pattern: String,
-        /// Nodes that hold the announcement.
+        /// Number of nodes that store the announcement.
         holders: usize,
-        /// Retained values that follow, if they were asked for.
+        /// Number of retained values that follow, if requested.
         #[serde(default)]
         retained: usize,
-        /// Retained values that found no room in the queue.
+        /// Number of retained values that did not fit in the queue.
         #[serde(default)]
         retained_lost: u64,
-        /// Look-ups of retained values that failed or took too long.
+        /// Number of lookups of retained values that failed or timed out.
         #[serde(default)]
         retained_failed: usize,
     },
     /// A message.
     Message(Message),
-    /// Messages were lost since the last line, as this client reads too slowly.
+    /// Messages were dropped because the client reads too slowly.
     Lagged {
-        /// The number of messages.
+        /// Number of messages dropped since the previous line.
         lost: u64,
     },
 }
@@ -232,18 +235,18 @@ pub enum SubscribeEvent {
 /// A delivered message.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Message {
-    /// The topic that it was published to.
+    /// The message's topic.
     pub topic: String,
-    /// The realm that it was published in.
+    /// The message's realm.
     pub realm: String,
-    /// Who published it.
+    /// The publisher's node id.
     pub publisher: String,
-    /// Its number among the publisher's messages on this topic.
+    /// Sequence number per publisher and topic.
     pub sequence: u64,
-    /// Whether it is a retained value, published before the subscription was made.
+    /// Whether this is a retained value from before the subscription started.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub retained: bool,
-    /// What was published.
+    /// The message's content.
     #[serde(flatten)]
     pub payload: Payload,
     /// The message's headers, by name.
@@ -251,37 +254,37 @@ pub struct Message {
     pub headers: BTreeMap<String, String>,
 }
 
-/// A topic in use: a row of the live view `topics REALM PATTERN`, by topic.
+/// An active topic: a row of the live view `topics REALM PATTERN`, keyed by topic.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TopicInUse {
     /// The topic's name.
     pub topic: String,
-    /// Messages since somebody began to look.
+    /// Number of messages since the view was opened.
     pub messages: u64,
-    /// When the last one came, in milliseconds since 1970.
+    /// Arrival time of the last message in Unix milliseconds.
     pub at_ms: u64,
-    /// Who published it.
+    /// Node id of the last message's publisher.
     pub publisher: String,
-    /// Whether it is a retained value, published before somebody looked.
+    /// Whether the last message is a retained value from before the view was opened.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub retained: bool,
-    /// The size of its content in bytes.
+    /// Size of the last message's content in bytes.
     pub bytes: usize,
-    /// Its content; of more than 1,024 bytes, the beginning.
+    /// The last message's content, truncated to 1,024 bytes.
     #[serde(flatten)]
     pub payload: Payload,
-    /// Its headers, as far as they have no more than 1,024 bytes.
+    /// The last message's headers, up to a total of 1,024 bytes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub headers: BTreeMap<String, String>,
 }
 
-/// The row of the same view with the empty key: counts of all that came.
+/// Totals of the live view `topics`, in the row with the empty key.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TopicsSeen {
-    /// Messages on all topics.
+    /// Number of messages on all topics.
     pub messages: u64,
-    /// Messages that came faster than the node could count them.
+    /// Number of messages that arrived too fast to be counted by topic.
     pub lost: u64,
-    /// Topics that were forgotten, as there are more than 10,000.
+    /// Number of topics evicted because of the limit of 10,000.
     pub forgotten: u64,
 }

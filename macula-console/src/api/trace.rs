@@ -1,173 +1,175 @@
-//! What became of a message or a call, and why.
+//! Delivery traces of messages and calls.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Call, CallResult, ErrorInfo, NodeEntry, Publish};
 
-/// Body of `POST /v1/trace/publish`, which publishes a message, follows it to its subscribers, and answers with a [`Trace`].
+/// Body of `POST /v1/trace/publish`, which publishes a message and returns a [`Trace`] of its delivery.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TracePublish {
     /// The message.
     #[serde(flatten)]
     pub message: Publish,
-    /// Whether to ask only who would get it, and send nothing.
+    /// Whether to only determine the recipients, without sending the message.
     #[serde(default)]
     pub dry_run: bool,
-    /// How long to wait until subscribers have taken it, in milliseconds; 2,000 if absent.
+    /// Timeout for acknowledgements in milliseconds. Defaults to 2,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub within_ms: Option<u64>,
 }
 
-/// Body of `POST /v1/trace/call`, which makes a call, follows it to its provider, and answers with a [`Trace`].
+/// Body of `POST /v1/trace/call`, which makes a call and returns its [`Trace`].
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TraceCall {
-    /// The call; without `leader_of` and `parts`.
+    /// The call. `leader_of` and `parts` are not supported.
     #[serde(flatten)]
     pub call: Call,
-    /// Whether to ask only who would answer, and call nobody.
+    /// Whether to only determine the provider, without making the call.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// What became of a message or a call, and why.
+/// The delivery trace of a message or call.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Trace {
     /// The topic or procedure.
     pub name: String,
     /// The realm.
     pub realm: String,
-    /// Whether nothing was sent: `outcome` says what would have happened.
+    /// Whether this was a dry run, in which case `outcome` is a prediction.
     pub dry_run: bool,
-    /// How it ended.
+    /// The overall result.
     pub outcome: TraceOutcome,
-    /// The same in a sentence, for people.
+    /// Human-readable summary of the result.
     pub summary: String,
-    /// Why it did not arrive, or not everywhere; the likeliest reason first. Empty if all is well.
+    /// Reasons for a failed or partial delivery, most likely first. Empty on success.
     pub reasons: Vec<TraceReason>,
-    /// What happened, in order of time.
+    /// The steps taken, in chronological order.
     pub steps: Vec<TraceStep>,
-    /// The nodes that have something to do with it, or might have; this node may be one of them.
+    /// Nodes that were or might have been involved, possibly including this one.
     pub nodes: Vec<TraceNode>,
-    /// Live members of the mesh, this node included.
+    /// Number of live members, including this node.
     pub members: usize,
-    /// How many of them were asked: in a large mesh, not all are.
+    /// Number of members queried. In a large mesh this is a subset.
     pub asked: usize,
-    /// The answer to a call.
+    /// The result of a successful call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<CallResult>,
-    /// Why a call failed.
+    /// The error of a failed call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<ErrorInfo>,
-    /// How long all of it took, in microseconds.
+    /// Total duration in microseconds.
     pub took_us: u64,
 }
 
-/// How it ended for a message or a call.
+/// The overall result of a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TraceOutcome {
-    /// Every subscriber has the message, or the call was answered.
+    /// Every subscriber received the message, or the call returned a result.
     Arrived,
-    /// Some subscribers have it, others do not.
+    /// Only some subscribers received the message.
     Partly,
-    /// Somebody should have got it, and nobody did.
+    /// There were intended recipients, but none was reached.
     Lost,
-    /// Nobody subscribes to the topic, or offers the procedure.
+    /// The topic has no subscribers, or the procedure has no providers.
     Nobody,
 }
 
-/// Why something did not arrive.
+/// A reason why a message or call was not delivered.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TraceReason {
-    /// The kind of reason, for programs.
+    /// Machine-readable category.
     pub cause: TraceCause,
-    /// What is wrong, for people.
+    /// Human-readable description.
     pub text: String,
-    /// What to do about it.
+    /// Suggested fix.
     pub mend: String,
-    /// The node that it is about.
+    /// Id of the affected node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// With `name`: what exists instead, a pattern or a procedure. With `realm`: the other realm.
+    /// For the cause `name`, a similar pattern or procedure that exists. For `realm`, the other realm.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instead: Option<String>,
 }
 
-/// Kinds of reasons.
+/// Category of a delivery problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum TraceCause {
-    /// The name is another one: there is one much like it.
+    /// The name does not match, but a similar one exists.
     Name,
-    /// A subscription's filter does not let the message through.
+    /// A subscription's filter rejects the message.
     Filter,
-    /// A policy forbids it.
+    /// A policy denies the operation.
     Right,
-    /// It is in another realm.
+    /// The recipient is in another realm.
     Realm,
-    /// A queue is full, or a provider has no room for another call.
+    /// A queue is full, or a provider is at its concurrency limit.
     Full,
-    /// A node is dead, or does not answer.
+    /// A node is dead or unresponsive.
     Dead,
-    /// This node is in no mesh.
+    /// This node has not joined a mesh.
     Alone,
     /// The procedure's handler failed.
     Handler,
-    /// Nobody has anything like it.
+    /// No matching or similar subscription or procedure exists.
     Nobody,
-    /// Anything else.
+    /// Any other cause.
     Other,
 }
 
-/// Something that happened on the way.
+/// One step of a trace.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TraceStep {
-    /// What: `check` the rights, `lookup` who is concerned, `ask` them, `deliver` a message, `call` a provider.
+    /// The stage: `check` (authorization), `lookup` (finding recipients), `ask` (querying them), `deliver` or
+    /// `call`.
     pub what: String,
-    /// When it began, in microseconds since the trace did.
+    /// Start time in microseconds since the start of the trace.
     pub at_us: u64,
-    /// How long it took, in microseconds.
+    /// Duration in microseconds.
     pub took_us: u64,
-    /// At which node; absent where it happened at the node that traces.
+    /// Id of the node involved. Absent for steps on the tracing node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// What came of it, for people.
+    /// Human-readable result.
     pub text: String,
-    /// Whether it went well.
+    /// Whether the step succeeded.
     pub ok: bool,
 }
 
-/// A node, and what it has.
+/// A node in a trace, with its relevant subscriptions or procedures.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TraceNode {
     /// Node id.
     pub id: String,
-    /// Its name, if an operator chose one.
+    /// The node's name, if an operator set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Whether it is the node that traces.
+    /// Whether this is the tracing node.
     pub is_self: bool,
-    /// Round-trip time in microseconds, if it is connected.
+    /// Round-trip time in microseconds, if the node is connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rtt_us: Option<u64>,
-    /// What it says, or why it says nothing: a refusal, no answer, or that its release is too old to tell. Absent if `entries` say it.
+    /// The reason why the node reported nothing: it refused, did not respond, or runs an older release.
+    /// Absent if it responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// Its subscriptions or procedures of that name, and those that are much like it.
+    /// The node's subscriptions or procedures with matching or similar names.
     pub entries: Vec<TraceEntry>,
 }
 
-/// A subscription or a procedure that has something to do with it.
+/// A subscription or procedure that is relevant to a trace.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TraceEntry {
-    /// What is said of it everywhere.
+    /// Fields shared with surveys.
     #[serde(flatten)]
     pub entry: NodeEntry,
-    /// Its realm.
+    /// The entry's realm.
     pub realm: String,
-    /// Why it gets nothing of this; absent if it does, or would.
+    /// The reason why this entry does not receive the message or call. Absent if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<TraceCause>,
 }

@@ -1,7 +1,7 @@
-//! Metrics over time: what the console's charts show.
+//! Metric history for the console's charts.
 //!
-//! From the moment that the console has a port until the node is down, the node's metrics are read every 5 s. Of each line of a chart there are the last
-//! 15 minutes in steps of 5 s, and the last 12 hours in steps of 2 minutes, 2 KB in all.
+//! Metrics are sampled every 5 s, from when the console's listener opens until the node closes. Each series
+//! keeps 15 minutes at 5 s resolution and 12 hours at 2 minute resolution, about 2 KB in total.
 
 mod metrics;
 
@@ -18,47 +18,47 @@ use self::metrics::{Metrics, levels};
 use crate::api::{LiveHistory, LiveLine, LiveMetric};
 use crate::request::{millis, now_ms};
 
-/// Time between two readings.
+/// Sampling interval.
 const STEP: Duration = Duration::from_secs(5);
 
-/// Readings of the last 15 minutes.
+/// Number of samples in the short history (15 minutes).
 const SHORT_MAX: usize = 180;
 
-/// So many readings make one of the long history.
+/// Number of samples averaged into one value of the long history.
 const READINGS_IN_LONG_STEP: usize = 24;
 
-/// Steps of the last 12 hours.
+/// Number of values in the long history (12 hours).
 const LONG_MAX: usize = 360;
 
-/// Maximum number of lines: a node has some hundred, and each realm adds some.
+/// Maximum number of series. A node has a few hundred, and each realm adds some.
 const LINES_MAX: usize = 1000;
 
-/// How far back a history goes.
+/// The time span of a history.
 #[derive(Clone, Copy)]
 pub(super) enum Range {
     Short,
     Long,
 }
 
-/// The metrics of one node over time.
+/// The recorded metrics of one node.
 #[derive(Default)]
 pub(crate) struct History {
     has_begun: AtomicBool,
-    kept: Mutex<Kept>,
+    recording: Mutex<Recording>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct Recording {
     latest: Option<(Instant, Metrics)>,
     readings: usize,
-    /// When the latest step of the short and the long history ended.
+    /// Time of the latest value in the short and in the long history.
     ends_ms: [u64; 2],
-    /// By metric and labels. The latest value is the last one, and missing ones are not numbers.
+    /// Short and long history by metric name and labels, oldest first. Missing values are NaN.
     lines: BTreeMap<(String, String), [VecDeque<f32>; 2]>,
 }
 
 impl History {
-    /// Begins to read the node's metrics, unless that has begun.
+    /// Starts sampling, unless it is already running.
     pub(crate) fn begin(self: &Arc<Self>, node: &WeakNode) {
         let Some(closed) = node.upgrade().map(|node| node.closed()) else { return };
         if self.has_begun.swap(true, Ordering::Relaxed) {
@@ -75,15 +75,15 @@ impl History {
                     _ = steps.tick() => {}
                 }
                 let Some(node) = node.upgrade() else { return };
-                history.kept.lock().take(Instant::now(), now_ms(), Metrics::read(&node.metrics()));
+                history.recording.lock().take(Instant::now(), now_ms(), Metrics::read(&node.metrics()));
             }
         });
     }
 
-    /// All metrics, by name.
+    /// Returns all metrics by name.
     pub(super) fn metrics(&self) -> Vec<(String, LiveMetric)> {
-        let kept = self.kept.lock();
-        let Some((_, metrics)) = &kept.latest else { return Vec::new() };
+        let recording = self.recording.lock();
+        let Some((_, metrics)) = &recording.latest else { return Vec::new() };
         let row = |(name, about): (&String, &metrics::Metric)| {
             let metric =
                 LiveMetric { about: about.help.clone(), kind: about.kind.clone(), lines: about.lines() };
@@ -92,12 +92,12 @@ impl History {
         metrics.by_name.iter().map(row).collect()
     }
 
-    /// What a metric was over time; `None` if there is no such metric.
+    /// Returns a metric's history, or `None` if the metric does not exist.
     pub(super) fn of(&self, name: &str, range: Range) -> Option<LiveHistory> {
-        let kept = self.kept.lock();
-        let metric = kept.latest.as_ref()?.1.by_name.get(name)?;
+        let recording = self.recording.lock();
+        let metric = recording.latest.as_ref()?.1.by_name.get(name)?;
         let first = (name.to_owned(), String::new());
-        let lines = kept.lines.range(first..).take_while(|((of, _), _)| of == name);
+        let lines = recording.lines.range(first..).take_while(|((of, _), _)| of == name);
         let line = |((_, labels), values): (&(String, String), &[VecDeque<f32>; 2])| LiveLine {
             labels: labels.clone(),
             values: values[range as usize].iter().map(|value| value.is_finite().then_some(*value)).collect(),
@@ -110,13 +110,13 @@ impl History {
             about: metric.help.clone(),
             kind: metric.kind.clone(),
             step_ms: millis(step),
-            end_ms: kept.ends_ms[range as usize],
+            end_ms: recording.ends_ms[range as usize],
             lines: lines.map(line).collect(),
         })
     }
 }
 
-impl Kept {
+impl Recording {
     fn take(&mut self, at: Instant, at_ms: u64, metrics: Metrics) {
         let before = self.latest.take();
         let passed = before.as_ref().map_or(STEP, |(before, _)| at.duration_since(*before));
@@ -148,7 +148,7 @@ fn push(values: &mut VecDeque<f32>, value: f32, max: usize) {
     values.push_back(value);
 }
 
-/// Of those that are numbers.
+/// Returns the mean of the finite values.
 fn mean<'a>(values: impl Iterator<Item = &'a f32>) -> f32 {
     let (sum, count) = values
         .filter(|value| value.is_finite())
@@ -160,7 +160,7 @@ fn mean<'a>(values: impl Iterator<Item = &'a f32>) -> f32 {
 mod tests {
     use super::*;
 
-    /// A counter that stands at `total`.
+    /// Returns a sample with one counter at `total`.
     fn sent(total: usize) -> Metrics {
         Metrics::read(&format!(
             "# HELP sent Frames.\n# TYPE sent counter\nsent_total{{lane=\"a\"}} {total}\n# EOF\n"
@@ -168,12 +168,12 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_becomes_a_rate_that_is_kept_for_a_bounded_time() {
+    fn counter_is_recorded_as_bounded_rate_history() {
         let history = History::default();
         let start = Instant::now();
         for reading in 0..SHORT_MAX + 3 * READINGS_IN_LONG_STEP {
             let at = STEP * reading as u32;
-            history.kept.lock().take(start + at, millis(at), sent(10 * reading));
+            history.recording.lock().take(start + at, millis(at), sent(10 * reading));
         }
         let short = history.of("sent", Range::Short).unwrap();
         assert_eq!(short.lines.len(), 1);
@@ -186,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_counted_any_more_leaves_a_gap_and_then_goes() {
+    fn vanished_series_leaves_gap_then_expires() {
         let history = History::default();
         let start = Instant::now();
         let take = |reading: u32, metrics| {
-            history.kept.lock().take(start + STEP * reading, u64::from(reading), metrics);
+            history.recording.lock().take(start + STEP * reading, u64::from(reading), metrics);
         };
         take(0, sent(0));
         take(1, sent(5));

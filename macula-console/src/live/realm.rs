@@ -1,7 +1,7 @@
-//! Live views of one realm: topics in use, what nodes have, elections, locks, logs.
+//! Live views of one realm: active topics, the survey, elections, locks and logs.
 //!
-//! Their names say the realm, as in `elections home`; without it, they show the node's first one. `topics home kitchen.#` also says which
-//! topics.
+//! The realm follows the view's name, as in `elections home`, and defaults to the node's first realm.
+//! `topics` also takes a pattern, as in `topics home kitchen.#`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use super::views::{View, rows, view};
 use crate::failure::Failure;
 use crate::{api, survey};
 
-/// What a node answers at once.
+/// Page size of the node's list operations.
 const PAGE_ROWS: usize = 256;
 
-/// Lists are read page by page until they have so many rows.
+/// Number of rows after which no further page is read.
 const ROWS_MAX: usize = 2_000;
 
-/// All nodes are asked for a survey, so there is none each second.
+/// Refresh interval of the survey, which is expensive because it queries other nodes.
 const SURVEY_PERIOD: Duration = Duration::from_secs(5);
 
-/// The view of this name, if it is one of these.
+/// Returns the view called `name`, or `None` if it is not a realm view.
 pub(super) fn named(name: &str, arguments: &str) -> Result<Option<View>, Failure> {
     let (realm, pattern) = arguments.split_once(' ').unwrap_or((arguments, "#"));
     let realm = Some(realm).filter(|realm| !realm.is_empty());
@@ -65,7 +65,7 @@ pub(super) fn named(name: &str, arguments: &str) -> Result<Option<View>, Failure
     }))
 }
 
-/// All pages of a list, by name.
+/// Reads a paginated list into rows keyed by name.
 async fn listed<I, N, R>(
     page: impl Fn(Option<N>) -> Answer<Vec<I>> + Send,
     name: fn(&I) -> N,

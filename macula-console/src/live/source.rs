@@ -1,4 +1,4 @@
-//! Sources of live rows, each shared by all tabs that show it.
+//! Polling tasks that produce the rows of live views. All tabs that show a view share one task.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
@@ -20,32 +20,34 @@ use crate::failure::Failure;
 /// Rows as JSON, by key.
 pub(crate) type Rows = BTreeMap<String, Box<RawValue>>;
 
-/// What was read last, or why it could not be; `None` until there was time for it.
+/// The result of the latest poll, or `None` before the first one completes.
 type Latest = Option<Result<Arc<Rows>, ErrorInfo>>;
 
-/// Maximum number of rows in an event, so that a browser never works long on one.
+/// Maximum number of rows per event, which bounds the browser's work for each event.
 const ROWS_MAX: usize = 500;
 
-/// Maximum number of views that all tabs show together: some remember what they have seen. A tab shows about five, most of which it shares.
+/// Maximum number of distinct views across all tabs, because some views accumulate state. A tab shows about
+/// five, most of them shared.
 const SOURCES_MAX: usize = 64;
 
-/// Where tabs get their rows.
+/// The registry of running view sources.
 #[derive(Default)]
 pub(crate) struct Sources {
-    /// What is remembered even if no tab is open.
+    /// Metric history, which is recorded even while no tab is open.
     pub(crate) history: Arc<History>,
-    /// The sources that are in use, by the name of their view.
+    /// Running sources by view name.
     used: Mutex<HashMap<String, Weak<Source>>>,
 }
 
-/// It is dropped, with all that its view needs, when no tab shows it any more.
+/// The polling task of one view. It stops when the last tab that shows the view is closed.
 struct Source {
     latest: watch::Receiver<Latest>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Sources {
-    /// Begins to watch a view. One that cannot be shown says so in place of its rows, and does not keep others from being shown.
+    /// Subscribes to a view. If the view is unavailable, the subscription reports the error instead of rows,
+    /// so that other views still work.
     pub(super) fn watch(&self, name: String, node: &WeakNode) -> Watched {
         let source = self.source(&name, node).map_err(Failure::into_info);
         let source = source.map(|source| (source.latest.clone(), source));
@@ -59,8 +61,8 @@ impl Sources {
             return Ok(source);
         }
         if used.len() >= SOURCES_MAX {
-            let why = format!("all tabs together show {SOURCES_MAX} views already");
-            return Err(Failure::new(ErrorCode::Overloaded, why).hint(Some("close some of them")));
+            let why = format!("the limit of {SOURCES_MAX} live views across all tabs is reached");
+            return Err(Failure::new(ErrorCode::Overloaded, why).hint(Some("close some tabs")));
         }
         let view = views::named(name, &self.history)?;
         let (sender, latest) = watch::channel(None);
@@ -71,12 +73,12 @@ impl Sources {
     }
 }
 
-/// Reads a view again and again, and tells when something has changed.
+/// Polls a view periodically and publishes the result whenever it changes.
 async fn read(view: View, node: WeakNode, latest: watch::Sender<Latest>) {
-    let mut looks = interval(view.period);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(view.period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        looks.tick().await;
+        ticks.tick().await;
         let Some(node) = node.upgrade() else { return };
         let now = (view.read)(node).await.map(Arc::new).map_err(Failure::into_info);
         latest.send_if_modified(|latest| {
@@ -101,23 +103,23 @@ fn is_same(one: &Result<Arc<Rows>, ErrorInfo>, other: &Result<Arc<Rows>, ErrorIn
     }
 }
 
-/// A view that a tab shows.
+/// One tab's subscription to a view.
 pub(super) struct Watched {
     name: String,
     source: Result<(watch::Receiver<Latest>, Arc<Source>), ErrorInfo>,
     sent: Sent,
 }
 
-/// What the tab has.
+/// The state last sent to the tab.
 enum Sent {
     Nothing,
     Rows(Arc<Rows>),
-    /// This message, in place of rows.
+    /// An error with this message.
     Failure(String),
 }
 
 impl Watched {
-    /// The events after which the tab has the latest rows.
+    /// Returns the events that bring the tab up to date.
     pub(super) fn changes(&mut self) -> Vec<LiveEvent> {
         let latest = match &mut self.source {
             Ok((latest, _)) => latest.borrow_and_update().clone(),
@@ -137,11 +139,11 @@ impl Watched {
         }
     }
 
-    /// Returns when there may be some. Cancel-safe.
+    /// Waits until the view may have changed. Cancel-safe.
     pub(super) async fn changed(&mut self) {
         let Ok((latest, _)) = &mut self.source else { return pending().await };
         if latest.changed().await.is_err() {
-            let why = "the node cannot show this any more: what reads it has failed";
+            let why = "the task that reads this view has failed";
             self.source = Err(Failure::new(ErrorCode::Internal, why).into_info());
         }
     }
@@ -155,7 +157,8 @@ impl Watched {
     }
 }
 
-/// The events that make `after` of `before`. Without any rows before, there is at least one, so that a tab knows that there are none.
+/// Returns the events that turn `before` into `after`. If `before` is `None`, there is always at least one
+/// event, so that the tab learns about an empty view.
 fn difference(view: &str, before: Option<&Rows>, after: &Rows) -> Vec<LiveEvent> {
     let changed = after.iter().filter(|(key, row)| {
         let known = before.and_then(|before| before.get(*key));
@@ -183,11 +186,11 @@ mod tests {
 
     use super::*;
 
-    /// What a tab does with events.
+    /// Applies events as the web console does.
     fn apply(rows: &mut BTreeMap<String, String>, events: Vec<LiveEvent>) {
         for event in events {
             let LiveEvent::Rows { all, changed, gone, .. } = event else { panic!("{event:?}") };
-            assert!(changed.len() <= ROWS_MAX, "a browser works too long on {}", changed.len());
+            assert!(changed.len() <= ROWS_MAX, "too many rows in one event: {}", changed.len());
             if all {
                 rows.clear();
             }
@@ -203,7 +206,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_tab_that_follows_has_the_rows_of_the_node(
+        fn applying_events_reproduces_rows(
             states in prop::collection::vec(prop::collection::btree_map(0..2000_u16, 0..3_u8, 0..1200), 1..4),
         ) {
             let mut tab = BTreeMap::from([("old".to_owned(), "1".to_owned())]);

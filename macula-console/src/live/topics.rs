@@ -1,7 +1,8 @@
-//! The topics in use: what is published under a pattern, counted while somebody looks.
+//! The live view of active topics.
 //!
-//! Macula keeps no list of topics, as nothing but its messages makes one. So a subscription of this node's own sees what is published, and
-//! ends when nobody looks any more. Retained values come first, so that quiet topics are there as well.
+//! Topics exist only through their messages, so the mesh has no list of them. The view subscribes to a
+//! pattern while it is open and counts what arrives. It also requests retained values, so that idle topics
+//! appear.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,27 +18,27 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::api::{Encoding, Payload, TopicInUse, TopicsSeen};
 use crate::request::now_ms;
 
-/// Maximum number of topics that are remembered. When there are more, a quarter is forgotten: those that have been silent for longest.
+/// Maximum number of tracked topics. At the limit, the least recently active quarter is evicted.
 const TOPICS_MAX: usize = 10_000;
 
-/// What is kept of a topic's last message, in bytes: the beginning of its content.
-const BEGINNING_BYTES_MAX: usize = 1_024;
+/// Maximum number of payload bytes stored from a topic's last message.
+const PREFIX_BYTES_MAX: usize = 1_024;
 
-/// Maximum size of the headers that are kept of it, names and values together.
+/// Maximum total size of the header names and values stored from a topic's last message.
 const HEADER_BYTES_MAX: usize = 1_024;
 
-/// The topics under one pattern.
+/// Tracks the topics that match one pattern.
 pub(super) struct TopicsInUse {
-    /// The node's first one if absent.
+    /// `None` for the node's first realm.
     realm: Option<Realm>,
     pattern: String,
-    /// Since the first look.
+    /// Initialized by the first call to [`Self::rows`].
     watching: OnceCell<Watching>,
 }
 
 struct Watching {
-    seen: Arc<Mutex<Seen>>,
-    /// Ends the subscription.
+    seen: Arc<Mutex<TopicStats>>,
+    /// Ends the subscription when dropped.
     _task: AbortOnDropHandle<()>,
 }
 
@@ -46,7 +47,7 @@ impl TopicsInUse {
         Self { realm, pattern, watching: OnceCell::new() }
     }
 
-    /// What was seen until now, as [`Seen::rows`]. The first look subscribes.
+    /// Returns the current rows, as in [`TopicStats::rows`]. The first call subscribes.
     pub(super) async fn rows(&self, node: &Node) -> Result<BTreeMap<String, Box<RawValue>>, Error> {
         let watching = self.watching.get_or_try_init(|| self.subscribe(node)).await?;
         Ok(watching.seen.lock().rows())
@@ -57,24 +58,24 @@ impl TopicsInUse {
         let options = SubscribeOptions::default();
         let subscription = node.subscribe_with_retained(realm, &self.pattern, options).await?;
         node.overlook(&subscription);
-        let seen = Arc::new(Mutex::new(Seen::default()));
+        let seen = Arc::new(Mutex::new(TopicStats::default()));
         let task = AbortOnDropHandle::new(tokio::spawn(watch(subscription, seen.clone())));
         Ok(Watching { seen, _task: task })
     }
 }
 
-async fn watch(mut subscription: Subscription, seen: Arc<Mutex<Seen>>) {
+async fn watch(mut subscription: Subscription, seen: Arc<Mutex<TopicStats>>) {
     while let Some(message) = subscription.recv().await {
-        let last = Last::from(&message);
+        let last = LastMessage::from(&message);
         let mut seen = seen.lock();
         seen.summary.lost = subscription.lagged();
         seen.take(&message.topic, now_ms(), last);
     }
 }
 
-/// What was published since somebody began to look.
+/// Statistics since the view was opened.
 #[derive(Default)]
-struct Seen {
+struct TopicStats {
     topics: HashMap<Name, Topic>,
     summary: TopicsSeen,
 }
@@ -82,14 +83,14 @@ struct Seen {
 struct Topic {
     messages: u64,
     at_ms: u64,
-    last: Last,
-    /// Its row, once it was read, until the next message.
+    last: LastMessage,
+    /// Cached JSON row, cleared by the next message.
     row: Option<Box<RawValue>>,
 }
 
-/// The last message of a topic, copied: a slice of it would keep the whole packet that it came in.
-struct Last {
-    beginning: Vec<u8>,
+/// A copy of a topic's last message. A slice would keep the whole network packet alive.
+struct LastMessage {
+    prefix: Vec<u8>,
     bytes: usize,
     content_type: Arc<str>,
     headers: BTreeMap<String, String>,
@@ -97,7 +98,7 @@ struct Last {
     is_retained: bool,
 }
 
-impl From<&Message> for Last {
+impl From<&Message> for LastMessage {
     fn from(message: &Message) -> Self {
         let mut room = HEADER_BYTES_MAX;
         let header = |(name, value): (&str, &Bytes)| {
@@ -105,7 +106,7 @@ impl From<&Message> for Last {
             Some((name.to_owned(), String::from_utf8_lossy(value).into_owned()))
         };
         Self {
-            beginning: message.payload[..message.payload.len().min(BEGINNING_BYTES_MAX)].to_vec(),
+            prefix: message.payload[..message.payload.len().min(PREFIX_BYTES_MAX)].to_vec(),
             bytes: message.payload.len(),
             content_type: message.content_type.clone(),
             headers: message.headers.iter().map_while(header).collect(),
@@ -115,18 +116,18 @@ impl From<&Message> for Last {
     }
 }
 
-impl Last {
+impl LastMessage {
     fn payload(&self) -> Payload {
-        if self.bytes == self.beginning.len() {
-            return Payload::show(&self.beginning, &self.content_type);
+        if self.bytes == self.prefix.len() {
+            return Payload::show(&self.prefix, &self.content_type);
         }
-        match std::str::from_utf8(&self.beginning) {
+        match std::str::from_utf8(&self.prefix) {
             Ok(text) => text_payload(text),
-            // The cut went through a character.
+            // The truncation split a character.
             Err(error) if error.error_len().is_none() => {
-                text_payload(&String::from_utf8_lossy(&self.beginning[..error.valid_up_to()]))
+                text_payload(&String::from_utf8_lossy(&self.prefix[..error.valid_up_to()]))
             }
-            Err(_) => Payload::exact(&self.beginning),
+            Err(_) => Payload::exact(&self.prefix),
         }
     }
 }
@@ -135,9 +136,9 @@ fn text_payload(text: &str) -> Payload {
     Payload { encoding: Encoding::Text, payload: text.into(), text: None }
 }
 
-impl Seen {
-    fn take(&mut self, name: &Name, now_ms: u64, last: Last) {
-        // A retained value is no message of today.
+impl TopicStats {
+    fn take(&mut self, name: &Name, now_ms: u64, last: LastMessage) {
+        // Retained values predate the view, so they are not counted.
         let messages = u64::from(!last.is_retained);
         self.summary.messages += messages;
         if let Some(topic) = self.topics.get_mut(name) {
@@ -145,13 +146,13 @@ impl Seen {
             return;
         }
         if self.topics.len() >= TOPICS_MAX {
-            self.forget();
+            self.evict();
         }
         self.topics.insert(name.clone(), Topic { messages, at_ms: now_ms, last, row: None });
     }
 
-    /// Forgets the quarter that has been silent for longest.
-    fn forget(&mut self) {
+    /// Evicts the least recently active quarter of the topics.
+    fn evict(&mut self) {
         let mut times: Vec<_> = self.topics.values().map(|topic| topic.at_ms).collect();
         let (_, limit, _) = times.select_nth_unstable(TOPICS_MAX / 4);
         let limit = *limit;
@@ -165,7 +166,7 @@ impl Seen {
         self.summary.forgotten += (before - self.topics.len()) as u64;
     }
 
-    /// All topics as JSON, by name, and with the empty name the counts of all that came.
+    /// Returns one JSON row per topic, and the totals under the empty key.
     fn rows(&mut self) -> BTreeMap<String, Box<RawValue>> {
         let topics = self.topics.iter_mut().map(|(name, topic)| {
             let row = topic.row.take().unwrap_or_else(|| json(&topic.shown(name)));
@@ -178,7 +179,7 @@ impl Seen {
 }
 
 fn json(document: &impl Serialize) -> Box<RawValue> {
-    to_raw_value(document).expect("our documents have string keys only")
+    to_raw_value(document).expect("all map keys are strings")
 }
 
 impl Topic {
@@ -201,9 +202,9 @@ mod tests {
     use super::*;
     use crate::api;
 
-    fn last(content: &[u8]) -> Last {
-        Last {
-            beginning: content[..content.len().min(BEGINNING_BYTES_MAX)].to_vec(),
+    fn last(content: &[u8]) -> LastMessage {
+        LastMessage {
+            prefix: content[..content.len().min(PREFIX_BYTES_MAX)].to_vec(),
             bytes: content.len(),
             content_type: api::JSON.into(),
             headers: BTreeMap::new(),
@@ -213,8 +214,8 @@ mod tests {
     }
 
     #[test]
-    fn topics_are_counted_and_the_silent_ones_forgotten() {
-        let mut seen = Seen::default();
+    fn topics_are_counted_and_idle_ones_evicted() {
+        let mut seen = TopicStats::default();
         for at in 0..TOPICS_MAX as u64 {
             seen.take(&format!("topic.t{at}").parse().unwrap(), at, last(b"1"));
         }
@@ -224,19 +225,19 @@ mod tests {
         let rows = seen.rows();
         let summary: TopicsSeen = serde_json::from_str(rows[""].get()).unwrap();
         assert_eq!((summary.messages, summary.forgotten), (TOPICS_MAX as u64 + 2, TOPICS_MAX as u64 / 4));
-        assert!(!rows.contains_key("topic.t1"), "it was silent for longest");
+        assert!(!rows.contains_key("topic.t1"), "the least recently active topic is evicted");
         seen.take(&first, TOPICS_MAX as u64, last(b"4"));
         let row: TopicInUse = serde_json::from_str(seen.rows()["topic.t0"].get()).unwrap();
-        assert_eq!((row.messages, row.payload.payload), (3, 4.into()), "it spoke lately");
+        assert_eq!((row.messages, row.payload.payload), (3, 4.into()), "a recently active topic is kept");
     }
 
     #[test]
-    fn of_a_long_message_its_beginning_is_kept() {
-        let text = "é".repeat(BEGINNING_BYTES_MAX);
+    fn long_payload_is_truncated() {
+        let text = "é".repeat(PREFIX_BYTES_MAX);
         let shown = last(format!("x{text}").as_bytes()).payload();
         assert_eq!(shown.encoding, Encoding::Text);
         let shown = shown.payload.as_str().unwrap().to_owned();
-        assert!(shown.len() >= BEGINNING_BYTES_MAX - 1 && !shown.contains('\u{fffd}'), "{shown}");
+        assert!(shown.len() >= PREFIX_BYTES_MAX - 1 && !shown.contains('\u{fffd}'), "{shown}");
         assert_eq!(last(&[0xff; 5000]).payload().encoding, Encoding::Base64);
     }
 }

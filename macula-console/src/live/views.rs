@@ -1,4 +1,4 @@
-//! The live views: what each one shows, by key.
+//! Definitions of the live views.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,25 +18,26 @@ use crate::clients;
 use crate::failure::Failure;
 use crate::groups::group;
 use crate::members::certificate;
-use crate::node::status_of;
+use crate::node::node_status;
 use crate::request::{micros, millis, now_ms, texts};
 
-/// How often a view is read, unless it says otherwise.
+/// Default polling interval of a view.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Two clocks that differ by less still go together.
+/// Smallest change of the wall clock that is treated as an adjustment rather than jitter.
 const CLOCK_SET_MS: u64 = 1000;
 
 type Answer = Pin<Box<dyn Future<Output = Result<Rows, Failure>> + Send>>;
 
-/// How to read a view's rows, and how often. They are read only while a tab shows the view, and what this captures lives for as long.
+/// A function that reads a view's rows, and its polling interval. It is polled, and its captured state kept,
+/// only while a tab shows the view.
 pub(super) struct View {
     pub(super) read: Box<dyn Fn(Node) -> Answer + Send + Sync>,
     pub(super) period: Duration,
 }
 
 impl View {
-    /// For what costs more than others.
+    /// Sets the polling interval.
     pub(super) fn every(self, period: Duration) -> Self {
         Self { period, ..self }
     }
@@ -49,36 +50,37 @@ where
     View { read: Box::new(move |node| -> Answer { Box::pin(read(node)) }), period: PERIOD }
 }
 
-/// Rows that change only if what they say does: they have times of day, and no ages.
+/// Serializes keyed rows. Rows should hold timestamps rather than ages, so that they do not change on every
+/// poll.
 pub(super) fn rows<K: ToString, R: Serialize>(
     items: impl IntoIterator<Item = (K, R)>,
 ) -> Result<Rows, Failure> {
     let row = |(key, row): (K, R)| {
-        let json = to_raw_value(&row).expect("our documents have string keys only");
+        let json = to_raw_value(&row).expect("all map keys are strings");
         (key.to_string(), json)
     };
     Ok(items.into_iter().map(row).collect())
 }
 
-/// The view of this name, which may have arguments behind it, with spaces between them.
+/// Returns the view for `asked`, which is a name followed by space-separated arguments.
 pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure> {
     let (name, arguments) = asked.split_once(' ').unwrap_or((asked, ""));
-    let times = TimesOfDay::default();
+    let times = WallClock::default();
     let history = history.clone();
     let view = match name {
         "node" => view(move |node| {
             let start_ms = times.start_ms(&node);
             async move {
-                let status = status_of(&node).await?;
-                // Seeds have ages as well.
+                let status = node_status(&node).await?;
+                // Omit the seeds, because they contain ages.
                 let status = api::Status { started_ms: start_ms, seeds: Vec::new(), ..status };
                 rows([("node", without("uptime_s", status))])
             }
         }),
-        "names" => view(|node| async move { rows(everybody(&node).map(|member| name_of(&node, &member))) }),
+        "names" => view(|node| async move { rows(all_members(&node).map(|member| name_of(&node, &member))) }),
         "members" => view(move |node| {
             let start_ms = times.start_ms(&node);
-            async move { rows(everybody(&node).map(|member| member_of(&node, start_ms, &member))) }
+            async move { rows(all_members(&node).map(|member| member_of(&node, start_ms, &member))) }
         }),
         "clients" => view(|node| async move {
             let clients = clients::of(&node).into_iter();
@@ -134,7 +136,7 @@ pub(super) fn named(asked: &str, history: &Arc<History>) -> Result<View, Failure
     Ok(view)
 }
 
-/// A document without its age, which changes each second.
+/// Serializes `document` without the field `age`, which would change every second.
 fn without(age: &str, document: impl Serialize) -> Value {
     let mut row = json!(document);
     if let Some(row) = row.as_object_mut() {
@@ -143,13 +145,13 @@ fn without(age: &str, document: impl Serialize) -> Value {
     row
 }
 
-/// A client has its place in the table by who it is: two connections without a name are told apart by their place.
+/// Returns a client's row key. Clients without an id are distinguished by their index.
 fn key_of(client: &api::GatewayClient, at: usize) -> String {
     let place = if client.client.is_empty() { at.to_string() } else { String::new() };
     format!("{} {} {} {place}", client.user, client.client, client.protocol)
 }
 
-/// The last events, by numbers that sort as text.
+/// Returns the last events, keyed by zero-padded numbers so that they sort as text.
 fn latest_events(node: &Node, last: usize) -> Vec<(String, api::NodeEvent)> {
     let mut events = node.events();
     let mut kept = Vec::new();
@@ -160,7 +162,7 @@ fn latest_events(node: &Node, last: usize) -> Vec<(String, api::NodeEvent)> {
     latest.map(|event| (format!("{:012}", event.number), api::NodeEvent::from(&**event))).collect()
 }
 
-/// Metrics over time: the range, then their names.
+/// Returns the `history` view. Its arguments are the range and the metric names.
 fn over_time(history: Arc<History>, arguments: &str) -> View {
     let (range, metrics) = arguments.split_once(' ').unwrap_or((arguments, ""));
     let range = if range == "long" { Range::Long } else { Range::Short };
@@ -172,8 +174,8 @@ fn over_time(history: Arc<History>, arguments: &str) -> View {
     })
 }
 
-/// The members that are there, and those that are gone.
-fn everybody(node: &Node) -> impl Iterator<Item = Member> + use<> {
+/// Returns both departed and current members.
+fn all_members(node: &Node) -> impl Iterator<Item = Member> + use<> {
     let mut gone = node.gone_members();
     gone.extend(node.members().iter().cloned());
     gone.into_iter()
@@ -210,19 +212,21 @@ async fn directory(node: Node, start_ms: u64) -> Result<Rows, Failure> {
     rows(table.buckets.iter().map(|bucket| {
         let contacts = bucket.contacts.iter().map(contact).collect();
         let bucket = LiveBucket { shared_bits: bucket.shared_bits, contacts, waiting: bucket.waiting };
-        // Keys are sorted as text.
+        // Zero-padded because keys are sorted as text.
         (format!("{:03}", bucket.shared_bits), bucket)
     }))
 }
 
-/// What makes times of day of a node's moments: the same ones at each look, or all rows would change each time.
+/// Converts the node's monotonic times to wall-clock times. The offset is cached, since jitter would change
+/// every row on each poll.
 #[derive(Default)]
-struct TimesOfDay {
+struct WallClock {
     start_ms: AtomicU64,
 }
 
-impl TimesOfDay {
-    /// When the node's clock started, in milliseconds since 1970. It changes only if somebody sets the system's clock.
+impl WallClock {
+    /// Returns the start of the node's clock in Unix milliseconds. It changes only when the system clock is
+    /// adjusted.
     fn start_ms(&self, node: &Node) -> u64 {
         let start_ms = now_ms().saturating_sub(millis(node.since(Default::default())));
         let before = self.start_ms.load(Ordering::Relaxed);

@@ -1,26 +1,26 @@
-//! What changes in shared state, place by place: a large set or map is not sent again for each change.
+//! Streams changes to shared state as deltas, so that a large set or map is not resent for each change.
 
 use std::collections::BTreeMap;
 
 use macula::authorization::Right;
 use macula::{Kind, Shared, View};
-use macula_http::state::{chosen, content, objects, shown};
+use macula_http::RequiredRight;
+use macula_http::state::{content, objects, requested_kind, to_payload};
 use tokio::task::JoinSet;
 
 use crate::answer::{LINES_MAX, LineSender, Stream, send};
-use crate::api::{StateLine, StateNews, StatePlace};
+use crate::api::{StateDelta, StateLine, StateLocation};
 use crate::request::Request;
-use crate::required_right::RequiredRight;
 
-/// The names of the fields that lead to something, and its kind.
+/// The field names that lead to a value, and the value's kind.
 type Path = (Vec<String>, Kind);
 
-/// What is in an object, without the maps around it.
-type Places = BTreeMap<Path, View>;
+/// The values of an object by path, with nested maps flattened.
+type Leaves = BTreeMap<Path, View>;
 
-/// Watches all objects of a name, unless one kind is chosen: there need not be any yet.
-pub(crate) async fn watch(request: Request, asked: StatePlace) -> Stream<StateLine> {
-    let chosen = chosen(&asked)?;
+/// Watches the objects with a name, optionally of one kind only. They need not exist yet.
+pub(crate) async fn watch(request: Request, asked: StateLocation) -> Stream<StateLine> {
+    let chosen = requested_kind(&asked)?;
     let realm = request.realm(asked.realm.as_deref())?;
     let right = RequiredRight::new(&request.node, &realm, Right::State, &asked.name);
     let mut objects = objects(&request.node, &asked).await?;
@@ -38,7 +38,7 @@ pub(crate) async fn watch(request: Request, asked: StatePlace) -> Stream<StateLi
         }
         let all = async {
             while let Some(ended) = watching.join_next().await {
-                // The client is gone.
+                // `None` means that the client has disconnected.
                 ended.ok().flatten()?;
             }
             Some(())
@@ -49,55 +49,59 @@ pub(crate) async fn watch(request: Request, asked: StatePlace) -> Stream<StateLi
 
 async fn follow(object: &Shared, path: &[String], lines: &LineSender<StateLine>) -> Option<()> {
     let mut changes = object.changes();
-    let mut known = Places::new();
+    let mut previous = Leaves::new();
     while let Some(view) = changes.next().await {
-        let mut places = Places::new();
+        let mut leaves = Leaves::new();
         if object.exists(&[]) {
-            spread(view, (Vec::new(), object.id().kind), &mut places);
+            flatten(view, (Vec::new(), object.id().kind), &mut leaves);
         }
-        places.retain(|(at, _), _| at.starts_with(path));
-        for line in news(&known, &places) {
+        leaves.retain(|(at, _), _| at.starts_with(path));
+        for line in diff(&previous, &leaves) {
             send(lines, &line).await?;
         }
-        known = places;
+        previous = leaves;
     }
     Some(())
 }
 
-fn spread(view: View, (path, kind): Path, places: &mut Places) {
+fn flatten(view: View, (path, kind): Path, leaves: &mut Leaves) {
     match view {
         View::Map(fields) => {
             for ((field, kind), view) in fields {
-                spread(view, ([&path[..], &[field]].concat(), kind), places);
+                flatten(view, ([&path[..], &[field]].concat(), kind), leaves);
             }
         }
         View::Lww(None) => {}
-        view => _ = places.insert((path, kind), view),
+        view => _ = leaves.insert((path, kind), view),
     }
 }
 
-/// What is different, place by place.
-fn news(before: &Places, after: &Places) -> Vec<StateLine> {
+/// Returns one line for each path whose value differs.
+fn diff(before: &Leaves, after: &Leaves) -> Vec<StateLine> {
     let gone = before.iter().filter(|(path, _)| !after.contains_key(*path));
-    let gone = gone.map(|(path, _)| (path, StateNews::Gone { gone: true }));
-    let new = after.iter().filter_map(|(path, view)| Some((path, different(before.get(path), view)?)));
-    let line =
-        |((path, kind), news): (&Path, _)| StateLine { kind: kind.to_string(), path: path.clone(), news };
+    let gone = gone.map(|(path, _)| (path, StateDelta::Gone { gone: true }));
+    let new = after.iter().filter_map(|(path, view)| Some((path, delta_of(before.get(path), view)?)));
+    let line = |((path, kind), delta): (&Path, _)| StateLine {
+        kind: kind.to_string(),
+        path: path.clone(),
+        news: delta,
+    };
     gone.chain(new).map(line).collect()
 }
 
-fn different(before: Option<&View>, after: &View) -> Option<StateNews> {
+fn delta_of(before: Option<&View>, after: &View) -> Option<StateDelta> {
     if before == Some(after) {
         return None;
     }
-    let View::Set(after) = after else { return content(after.clone()).map(StateNews::Content) };
+    let View::Set(after) = after else { return content(after.clone()).map(StateDelta::Content) };
     let (added, removed) = match before {
-        Some(View::Set(before)) => {
-            (after.difference(before).map(shown).collect(), before.difference(after).map(shown).collect())
-        }
-        _ => (after.iter().map(shown).collect(), Vec::new()),
+        Some(View::Set(before)) => (
+            after.difference(before).map(to_payload).collect(),
+            before.difference(after).map(to_payload).collect(),
+        ),
+        _ => (after.iter().map(to_payload).collect(), Vec::new()),
     };
-    Some(StateNews::Elements { added, removed })
+    Some(StateDelta::Elements { added, removed })
 }
 
 #[cfg(test)]
@@ -106,10 +110,10 @@ mod tests {
 
     use super::*;
 
-    fn places(view: View, kind: Kind) -> Places {
-        let mut places = Places::new();
-        spread(view, (Vec::new(), kind), &mut places);
-        places
+    fn leaves(view: View, kind: Kind) -> Leaves {
+        let mut leaves = Leaves::new();
+        flatten(view, (Vec::new(), kind), &mut leaves);
+        leaves
     }
 
     fn set(elements: &[&'static str]) -> View {
@@ -117,23 +121,23 @@ mod tests {
     }
 
     fn lines(before: View, after: View, kind: Kind) -> serde_json::Value {
-        serde_json::to_value(news(&places(before, kind), &places(after, kind))).unwrap()
+        serde_json::to_value(diff(&leaves(before, kind), &leaves(after, kind))).unwrap()
     }
 
     #[test]
-    fn only_the_elements_that_are_different_are_told() {
-        let ada = shown(&"ada".into());
-        let ben = shown(&"ben".into());
-        let told = lines(set(&["ada", "cleo"]), set(&["ben", "cleo"]), Kind::Set);
+    fn set_delta_has_only_changed_elements() {
+        let ada = to_payload(&"ada".into());
+        let ben = to_payload(&"ben".into());
+        let sent = lines(set(&["ada", "cleo"]), set(&["ben", "cleo"]), Kind::Set);
         assert_eq!(
-            told,
+            sent,
             serde_json::json!([{ "kind": "set", "path": [], "added": [ben], "removed": [ada] }])
         );
         assert_eq!(lines(set(&["ada"]), set(&["ada"]), Kind::Set), serde_json::json!([]));
     }
 
     #[test]
-    fn of_a_map_only_the_fields_that_are_different_are_told() {
+    fn map_delta_has_only_changed_fields() {
         let map = |fields: Vec<(&str, Kind, View)>| {
             View::Map(fields.into_iter().map(|(field, kind, view)| ((field.into(), kind), view)).collect())
         };
@@ -144,10 +148,10 @@ mod tests {
             ("lamps", Kind::Set, set(&["ceiling"])),
         ]);
         let after = map(vec![("hall", Kind::Map, count(2)), ("lamps", Kind::Set, set(&["ceiling"]))]);
-        let told = serde_json::json!([
+        let sent = serde_json::json!([
             { "kind": "lww", "path": ["colour"], "gone": true },
             { "kind": "counter", "path": ["hall", "visits"], "count": 2 },
         ]);
-        assert_eq!(lines(before, after, Kind::Map), told);
+        assert_eq!(lines(before, after, Kind::Map), sent);
     }
 }

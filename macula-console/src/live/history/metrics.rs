@@ -1,42 +1,42 @@
-//! Reads metrics from their text format, and makes levels of them that can be drawn.
+//! Parses the metrics text format and derives chart values from it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Quantiles of histograms that are drawn.
+/// The quantiles charted for histograms.
 const QUANTILES: [(&str, f64); 2] = [("p50", 0.5), ("p99", 0.99)];
 
-/// All metrics at a moment.
+/// One sample of all metrics.
 #[derive(Default)]
 pub(super) struct Metrics {
     pub(super) by_name: BTreeMap<String, Metric>,
 }
 
-/// A metric, by its name without suffixes such as `_total`.
+/// A metric family. Its name excludes suffixes such as `_total`.
 #[derive(Default)]
 pub(super) struct Metric {
     pub(super) help: String,
     /// `counter`, `gauge`, `histogram`, …
     pub(super) kind: String,
-    /// Counters and gauges, by labels as they are written.
+    /// Counter or gauge values, keyed by label text.
     values: BTreeMap<String, f64>,
-    /// Histograms: by labels, the number of values up to each bound.
+    /// Histogram buckets as (upper bound, cumulative count), keyed by label text.
     buckets: BTreeMap<String, Vec<(f64, f64)>>,
 }
 
 impl Metric {
-    /// The number of its lines in a chart.
+    /// Returns the number of series in the metric's chart.
     pub(super) fn lines(&self) -> usize {
         self.values.len() + self.buckets.len() * QUANTILES.len()
     }
 }
 
 impl Metrics {
-    /// Lines that are not as expected are skipped: it is our own text.
+    /// Parses the node's own metrics output, skipping unrecognized lines.
     pub(super) fn read(text: &str) -> Self {
         let mut metrics = Self::default();
         for line in text.lines() {
-            // As none was read for this one.
+            // `None` means that the line was not recognized.
             let _ = match line.strip_prefix("# ") {
                 Some(about) => metrics.read_about(about),
                 None => metrics.read_sample(line),
@@ -75,7 +75,8 @@ impl Metrics {
     }
 }
 
-/// Takes the bound of a bucket out of its labels. Quotes within their values are escaped.
+/// Splits the `le` label from the other labels. The search is safe because quotes inside label values are
+/// escaped.
 fn without_bound(labels: &str) -> Option<(String, f64)> {
     let at = if labels.starts_with("le=\"") { 0 } else { labels.find(",le=\"")? + 1 };
     let (bound, after) = labels[at + "le=\"".len()..].split_once('"')?;
@@ -84,8 +85,10 @@ fn without_bound(labels: &str) -> Option<(String, f64)> {
     Some((others.trim_start_matches(',').to_owned(), bound))
 }
 
-/// What a chart shows of all metrics, by name and labels: of gauges their value, of counters how much is added in a second, of histograms quantiles
-/// of what was added since the reading before. What cannot be told is not a number.
+/// Returns the chart value of each series, keyed by name and labels.
+///
+/// Gauges give their value, counters their rate per second, and histograms the quantiles of the observations
+/// since `before`. Unknown values are NaN.
 pub(super) fn levels(
     before: Option<&Metrics>,
     after: &Metrics,
@@ -96,7 +99,7 @@ pub(super) fn levels(
         let before = before.and_then(|before| before.by_name.get(name));
         for (labels, value) in &metric.values {
             let level = match &*metric.kind {
-                // A new line counts from zero, if there was a reading before.
+                // A new series starts at zero, provided that the metric was sampled before.
                 "counter" => before.map_or(f64::NAN, |before| {
                     (value - before.values.get(labels).unwrap_or(&0.0)) / passed.as_secs_f64()
                 }),
@@ -117,7 +120,8 @@ pub(super) fn levels(
     levels
 }
 
-/// The value below which this share of the values lies that were added, as far as the bounds of the buckets tell. `None` if none were added.
+/// Estimates a quantile of the observations between two samples by interpolating within a bucket. Returns
+/// `None` if there were none.
 fn quantile_of(before: &[(f64, f64)], after: &[(f64, f64)], share: f64) -> Option<f64> {
     let added = |at: usize| after[at].1 - before.get(at).map_or(0.0, |(_, count)| *count);
     let all = added(after.len().checked_sub(1)?);
@@ -152,7 +156,7 @@ members 7
 ";
 
     #[test]
-    fn the_bound_of_a_bucket_is_no_label_of_its_line() {
+    fn bucket_bound_is_removed_from_labels() {
         for labels in ["le=\"0.5\",role=\"a\"", "role=\"a\",le=\"0.5\""] {
             assert_eq!(without_bound(labels), Some(("role=\"a\"".into(), 0.5)), "{labels}");
         }

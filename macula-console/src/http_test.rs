@@ -1,9 +1,10 @@
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use macula::Node;
 use macula::authorization::Policy;
 use macula_http::ClientUser;
+use macula_testkit::{in_time, reserve_addr, reserve_port, wait_for, wait_until};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -17,14 +18,14 @@ use crate::Control;
 use crate::api::{CreateToken, Role};
 use crate::routes::Shared;
 
-/// A node that is served at a free port of the loopback.
+/// A node that serves HTTP on a free loopback port.
 struct Served {
     node: Node,
     shared: Arc<Shared>,
     place: tempfile::TempDir,
 }
 
-/// What came back.
+/// A parsed HTTP response.
 struct Reply {
     status: u16,
     head: String,
@@ -37,22 +38,22 @@ impl Served {
         let builder = Node::builder().listen("127.0.0.1:0").data_dir(place.path());
         let node = builder.set("admin.http", "0").start().await.unwrap();
         let shared = Shared::new(&node, Control::new(CancellationToken::new(), |_| Ok(())));
-        shared.door.start(&shared, &node).unwrap();
+        shared.http_server.start(&shared, &node).unwrap();
         Self { node, shared, place }
     }
 
     fn link(&self) -> String {
-        self.shared.door.link(&self.shared, &self.node, false).unwrap().url
+        self.shared.http_server.link(&self.shared, &self.node, false).unwrap().url
     }
 
-    /// `127.0.0.1:PORT`
+    /// Returns the listener's address as `127.0.0.1:PORT`.
     fn host(&self) -> String {
         self.link().split('/').nth(2).unwrap().to_owned()
     }
 
     fn token(&self, name: &str, role: Role) -> String {
         let asked = CreateToken { name: name.into(), role, expires_ms: None };
-        format!("authorization: Bearer {}", self.shared.door.tokens.create(asked).unwrap().token)
+        format!("authorization: Bearer {}", self.shared.http_server.tokens.create(asked).unwrap().token)
     }
 
     async fn ask(&self, line: &str, headers: &[&str], body: &Value) -> Reply {
@@ -66,7 +67,7 @@ impl Served {
     }
 }
 
-/// Sends one request, `GET /path`, and reads the answer to its end.
+/// Sends one request, given as `METHOD /path`, and reads the whole response.
 async fn ask(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     host: &str,
@@ -83,7 +84,7 @@ async fn ask(
         "{line} HTTP/1.1\r\n{host}{extra}connection: close\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
-    // Who is refused at once may be gone before the body.
+    // The server may reject the request and close before the body is written.
     let _ = stream.write_all(body.as_bytes()).await;
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
@@ -97,11 +98,13 @@ const STATUS: &str = "GET /v1/status";
 const PUBLISH: &str = "POST /v1/publish";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_let_in_whom_they_name_and_no_further_than_their_role_and_the_policy() {
+async fn token_access_is_limited_by_role_and_policy() {
     let served = Served::start().await;
-    let nobody = served.ask(STATUS, &[], &Value::Null).await;
-    assert_eq!((nobody.status, &nobody.body["error"]["code"]), (401, &json!("forbidden")));
-    assert!(nobody.head.contains("www-authenticate: bearer") && nobody.head.contains("default-src 'none'"));
+    let anonymous = served.ask(STATUS, &[], &Value::Null).await;
+    assert_eq!((anonymous.status, &anonymous.body["error"]["code"]), (401, &json!("forbidden")));
+    assert!(
+        anonymous.head.contains("www-authenticate: bearer") && anonymous.head.contains("default-src 'none'")
+    );
     assert_eq!(served.status("GET /openapi.json", &[]).await, 200);
     assert_eq!(served.status(STATUS, &["authorization: Bearer macula_guessed"]).await, 401);
 
@@ -109,7 +112,7 @@ async fn tokens_let_in_whom_they_name_and_no_further_than_their_role_and_the_pol
     assert_eq!((served.status(STATUS, &[&anna]).await, served.status(PUBLISH, &[&anna]).await), (200, 403));
     assert_eq!((served.status(STATUS, &[&ben]).await, served.status(PUBLISH, &[&ben]).await), (200, 200));
     let taking = "GET /v1/subscribe?pattern=home.door&group=workers";
-    assert_eq!(served.status(taking, &[&anna]).await, 403, "it would take messages from others");
+    assert_eq!(served.status(taking, &[&anna]).await, 403, "a viewer must not join a queue group");
 
     assert_eq!(served.status("GET /v1/mesh/tickets", &[&anna]).await, 403);
     assert_eq!(served.status("GET /v1/mesh/tickets", &[&ben]).await, 200);
@@ -119,51 +122,49 @@ async fn tokens_let_in_whom_they_name_and_no_further_than_their_role_and_the_pol
             json!({ "topic": "home.door", "encoding": "text", "payload": "open", "dry_run": dry_run });
         served.ask("POST /v1/trace/publish", &[&anna], &asked).await.status
     };
-    assert_eq!((trace(true).await, trace(false).await), (200, 403), "she may ask, and not send");
+    assert_eq!((trace(true).await, trace(false).await), (200, 403), "a viewer may only do dry runs");
 
     let policy = "[user.anna]\nadmin = \"operator\"\n";
     served.node.set_policy(Some(Policy::parse("policy.toml", policy).unwrap()));
-    assert_eq!(served.status(PUBLISH, &[&anna]).await, 403, "her token is for looking");
+    assert_eq!(served.status(PUBLISH, &[&anna]).await, 403, "a policy cannot raise a token's role");
     assert_eq!(served.status(STATUS, &[&anna]).await, 200);
-    assert_eq!(served.status(STATUS, &[&ben]).await, 403, "the policy does not name him");
+    assert_eq!(served.status(STATUS, &[&ben]).await, 403, "the policy has no rule for this user");
 
-    served.shared.door.tokens.revoke("anna").unwrap();
+    served.shared.http_server.tokens.revoke("anna").unwrap();
     assert_eq!(served.status(STATUS, &[&anna]).await, 401);
     served.node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_read_without_an_end_ends_with_the_token() {
+async fn stream_ends_when_token_is_revoked() {
     let served = Served::start().await;
     let token = served.token("anna", Role::Viewer);
-    let tokens = &served.shared.door.tokens;
+    let tokens = &served.shared.http_server.tokens;
     let headers = [&*token];
     let reading = served.ask("GET /v1/subscribe?pattern=home.door", &headers, &Value::Null);
     let revoking = async {
-        while served.node.subscriptions().is_empty() {
-            tokio::task::yield_now().await;
-        }
+        wait_until("the subscription", || !served.node.subscriptions().is_empty()).await;
         tokens.revoke("anna").unwrap();
     };
     let both = async { tokio::join!(reading, revoking).0 };
-    let read = tokio::time::timeout(Duration::from_secs(20), both).await.expect("it ends");
+    let read = in_time("the end of the stream", both).await;
     assert_eq!(read.status, 200);
     served.node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_browser_signs_in_with_a_code_and_pages_from_elsewhere_get_nothing() {
+async fn code_sign_in_works_and_cross_site_requests_fail() {
     let served = Served::start().await;
     let link = served.link();
     let code = json!({ "code": link.split_once("code=").unwrap().1 });
     let signed_in = served.ask("POST /v1/session", &[], &code).await;
     assert_eq!((signed_in.status, &signed_in.body["role"]), (200, &json!("operator")));
-    assert_eq!(served.ask("POST /v1/session", &[], &code).await.status, 401, "it works once");
+    assert_eq!(served.ask("POST /v1/session", &[], &code).await.status, 401, "a code works only once");
 
     let cookie = signed_in.head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).unwrap();
     assert!(cookie.contains("httponly") && cookie.contains("samesite=strict"), "{cookie}");
-    // The value is as it was, since `head` is in small letters.
-    let (value, _) = served.shared.door.sessions.begin(super::Proof::Code, ClientUser::Unknown);
+    // `head` is lower-cased, which corrupts the cookie value, so create a second session.
+    let (value, _) = served.shared.http_server.sessions.begin(super::Credential::Code, ClientUser::Unknown);
     let cookie = format!("cookie: a=René; {}={value}", cookie.split('=').next().unwrap());
     let session = served.ask("GET /v1/session", &[&cookie], &Value::Null).await;
     assert_eq!((session.status, &session.body["by"]), (200, &json!("code")));
@@ -176,9 +177,13 @@ async fn a_browser_signs_in_with_a_code_and_pages_from_elsewhere_get_nothing() {
     ] {
         assert!(matches!(served.status(STATUS, &[&cookie, elsewhere]).await, 401 | 403), "{elsewhere}");
     }
-    let opened = served.shared.door.link(&served.shared, &served.node, true).unwrap().url;
+    let opened = served.shared.http_server.link(&served.shared, &served.node, true).unwrap().url;
     let code = json!({ "code": opened.split_once("code=").unwrap().1 });
-    assert_eq!(served.ask("POST /v1/session", &[], &code).await.status, 200, "this process is its user's");
+    assert_eq!(
+        served.ask("POST /v1/session", &[], &code).await.status,
+        200,
+        "the client runs as the node's user"
+    );
     let metrics = served.node.metrics();
     for counted in ["sign_ins_total 2", "sign_ins_refused_total 1"] {
         assert!(metrics.contains(&format!("\nmacula_http_{counted}\n")), "{counted}: {metrics}");
@@ -211,7 +216,7 @@ async fn host_and_origin_are_checked_on_every_route() {
 async fn clients_of_a_proxy_are_remote_and_have_their_own_limits() {
     let served = Served::start().await;
     served.node.set_config("security.trusted_proxies", "127.0.0.1").unwrap();
-    let link = served.shared.door.link(&served.shared, &served.node, true).unwrap().url;
+    let link = served.shared.http_server.link(&served.shared, &served.node, true).unwrap().url;
     let code = json!({ "code": link.split_once("code=").unwrap().1 });
     assert_eq!(served.ask("POST /v1/session", &["via: 1.1 proxy"], &code).await.status, 401);
     assert_eq!(served.ask("POST /v1/session", &[], &code).await.status, 200);
@@ -240,8 +245,7 @@ async fn begin(served: &Served, line: &str, headers: &str, expected: &str) -> Tc
 
 async fn rest_of(mut stream: TcpStream) -> String {
     let mut rest = String::new();
-    let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_string(&mut rest));
-    read.await.expect("the response ends").unwrap();
+    in_time("the end of the response", stream.read_to_string(&mut rest)).await.unwrap();
     rest
 }
 
@@ -250,7 +254,8 @@ async fn nothing_is_streamed_once_a_revocation_has_returned() {
     let served = Served::start().await;
     let operator = served.token("ben", Role::Operator);
     let cookie = || {
-        let (value, _) = served.shared.door.sessions.begin(super::Proof::Code, ClientUser::Unknown);
+        let (value, _) =
+            served.shared.http_server.sessions.begin(super::Credential::Code, ClientUser::Unknown);
         format!("cookie: macula-{}={value}", served.node.node_id().short())
     };
     let signed_out = cookie();
@@ -274,64 +279,68 @@ async fn a_request_is_refused_if_its_token_is_revoked_before_the_body_arrives() 
     let token = served.token("anna", Role::Operator);
     let headers = format!("{token}\r\nexpect: 100-continue\r\ncontent-length: {}", body.len());
     let mut stream = begin(&served, "POST /v1/tokens", &headers, "Continue\r\n\r\n").await;
-    served.shared.door.tokens.revoke("anna").unwrap();
+    served.shared.http_server.tokens.revoke("anna").unwrap();
     stream.write_all(body.as_bytes()).await.unwrap();
     assert!(rest_of(stream).await.starts_with("HTTP/1.1 401"));
-    assert!(served.shared.door.tokens.list().is_empty());
+    assert!(served.shared.http_server.tokens.list().is_empty());
     served.node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_port_follows_the_configuration() {
     let served = Served::start().await;
-    let door = &served.shared.door;
+    let http_server = &served.shared.http_server;
     let first = served.host();
-    // The system picked a port that is in use now.
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    // Occupy the port, so that the first change fails.
+    let taken = std::net::TcpListener::bind(reserve_addr()).unwrap();
     served.node.set_config("admin.http", taken.local_addr().unwrap().port()).unwrap();
-    assert!(door.change(&served.shared, &served.node).await.is_err());
-    assert_eq!(served.host(), first, "the old one is open still");
+    assert!(http_server.change(&served.shared, &served.node).await.is_err());
+    assert_eq!(served.host(), first, "the old listener stays open");
 
     drop(taken);
-    door.change(&served.shared, &served.node).await.unwrap();
+    http_server.change(&served.shared, &served.node).await.unwrap();
     assert_ne!(served.host(), first);
     served.node.set_config("admin.http", "").unwrap();
-    door.change(&served.shared, &served.node).await.unwrap();
-    let link = door.link(&served.shared, &served.node, false).unwrap();
-    assert!(link.temporary, "`macula_ctl console` opens one where there is none");
+    http_server.change(&served.shared, &served.node).await.unwrap();
+    let link = http_server.link(&served.shared, &served.node, false).unwrap();
+    assert!(link.temporary, "`macula_ctl console` opens a listener on demand");
     assert_eq!(served.status("GET /openapi.json", &[]).await, 200);
     let host = served.host();
     served.node.shutdown().await;
-    while TcpStream::connect(&host).await.is_ok() {
-        tokio::task::yield_now().await;
-    }
+    let is_closed = async || TcpStream::connect(&host).await.err().ok_or("still open");
+    wait_for("the listener to close", is_closed).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn browsers_find_a_restarted_node_where_it_was() {
+async fn console_port_is_reopened_after_restart() {
     let place = tempfile::tempdir().unwrap();
     let start = async || {
         let node = Node::builder().listen("127.0.0.1:0").data_dir(place.path()).start().await.unwrap();
         let shared = Shared::new(&node, Control::new(CancellationToken::new(), |_| Ok(())));
-        shared.door.start(&shared, &node).unwrap();
+        shared.http_server.start(&shared, &node).unwrap();
         (node, shared)
     };
     let (node, shared) = start().await;
-    assert_eq!(shared.door.url(&node), None);
-    let link = shared.door.link(&shared, &node, false).unwrap().url;
-    let (cookie, _) = shared.door.sessions.begin(super::Proof::Code, ClientUser::Unknown);
+    assert_eq!(shared.http_server.url(&node), None);
+    let link = shared.http_server.link(&shared, &node, false).unwrap().url;
+    let (cookie, _) = shared.http_server.sessions.begin(super::Credential::Code, ClientUser::Unknown);
     node.shutdown().await;
     // `Admin` does this as part of the shutdown.
-    shared.door.close();
-    let host = link.split('/').nth(2).unwrap();
+    shared.http_server.close();
+    let on_demand_port = link.split('/').nth(2).unwrap().parse::<SocketAddr>().unwrap().port();
+    assert_eq!(shared.http_server.sessions.port(), Some(on_demand_port));
+    // Another process could take the freed port before the restart, so save a reserved one instead.
+    let port = reserve_port();
+    shared.http_server.sessions.save_port(port);
+    let host = &format!("127.0.0.1:{port}");
 
     let (node, shared) = start().await;
-    assert_eq!(shared.door.url(&node), Some(format!("http://{host}")));
+    assert_eq!(shared.http_server.url(&node), Some(format!("http://{host}")));
     let cookie = format!("cookie: macula-{}={cookie}", node.node_id().short());
     let stream = TcpStream::connect(host).await.unwrap();
     assert_eq!(ask(stream, host, "GET /v1/session", &[&cookie], &Value::Null).await.status, 200);
-    shared.door.sign_out_all();
-    assert_eq!((shared.door.url(&node), shared.door.sessions.port()), (None, None));
+    shared.http_server.sign_out_all();
+    assert_eq!((shared.http_server.url(&node), shared.http_server.sessions.port()), (None, None));
     node.shutdown().await;
 }
 
@@ -339,34 +348,34 @@ async fn browsers_find_a_restarted_node_where_it_was() {
 async fn the_certificate_follows_the_configuration() {
     let served = Served::start().await;
     let node = &served.node;
-    let tls = &served.shared.door.tls;
+    let tls = &served.shared.http_server.tls;
     let read = |name: &str| std::fs::read(served.place.path().join(name)).unwrap();
     tls.config().unwrap();
     let first = read("https.pem");
     node.set_config("admin.http_names", "macula.example.org").unwrap();
-    tls.follow().unwrap();
+    tls.reload().unwrap();
     let second = read("https.pem");
-    assert_ne!(first, second, "it lacked a name");
+    assert_ne!(first, second, "a new name regenerates the certificate");
 
     let chosen = served.place.path().join("chosen.pem");
     std::fs::write(&chosen, &first).unwrap();
     node.set_config("admin.https_cert_file", chosen.display()).unwrap();
-    tls.follow().unwrap();
+    tls.reload().unwrap();
     std::fs::write(&chosen, "half of").unwrap();
-    assert!(tls.follow().is_err() && tls.follow().is_err(), "it is tried until it can be used");
-    assert!(tls.config().is_ok(), "what was good before is used on");
+    assert!(tls.reload().is_err() && tls.reload().is_err(), "reloading fails until the file is fixed");
+    assert!(tls.config().is_ok(), "the previous certificate stays in use");
     node.set_config("admin.https_cert_file", "").unwrap();
-    tls.follow().unwrap();
+    tls.reload().unwrap();
     assert_eq!(read("https.pem"), second);
     served.node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_of_the_mesh_gets_in_with_its_certificate_if_the_policy_says_so() {
+async fn node_certificate_is_authorized_by_policy() {
     let served = Served::start().await;
     served.node.mesh().create("home", Vec::new()).await.unwrap();
-    // The first HTTPS client has the node make a certificate.
-    served.shared.door.tls.config().unwrap();
+    // Generate the certificate, as the first HTTPS connection would.
+    served.shared.http_server.tls.config().unwrap();
     let file = |name: &str| served.place.path().join(name);
     let mut known = RootCertStore::empty();
     known.add(CertificateDer::from_pem_file(file("https.pem")).unwrap()).unwrap();
@@ -383,10 +392,14 @@ async fn a_node_of_the_mesh_gets_in_with_its_certificate_if_the_policy_says_so()
         let stream = connector.connect(ServerName::try_from("localhost").unwrap(), stream).await.unwrap();
         ask(stream, &host, STATUS, headers, &Value::Null).await.status
     };
-    assert_eq!(status(&[]).await, 403, "it is known, and no viewer");
+    assert_eq!(status(&[]).await, 403, "the node is authenticated but has no role");
     let policy = format!("[node.{}]\nadmin = \"viewer\"\n", served.node.node_id());
     served.node.set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
     assert_eq!(status(&[]).await, 200);
-    assert_eq!(status(&["sec-fetch-site: cross-site"]).await, 401, "a page from elsewhere has a browser ask");
+    assert_eq!(
+        status(&["sec-fetch-site: cross-site"]).await,
+        401,
+        "cross-site requests ignore the certificate"
+    );
     served.node.shutdown().await;
 }

@@ -1,4 +1,5 @@
-//! Where the admin API is served over HTTP: it follows `admin.http`, and opens a port for `macula_ctl console` where that is not set.
+//! The HTTP listener of the admin API. It follows `admin.http`. If that is unset, `macula_ctl console` opens
+//! a loopback port on demand.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -10,7 +11,10 @@ use axum::middleware::from_fn_with_state;
 use macula::Node;
 use macula::file::is_pipe;
 use macula::tls_files::certified_key;
-use macula_http::{Certificates, Guesses, OpenStreams, Places, Plain, Port, Tls, TooMany, serve_http};
+use macula_http::{
+    Certificates, ConnectionLimits, OpenStreams, PlaintextPolicy, Port, SignInLimiter, Tls, TooManyFailures,
+    serve_http,
+};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::net::TcpListener;
@@ -21,45 +25,45 @@ use super::sessions::Sessions;
 use super::tokens::Tokens;
 use crate::AdminError;
 use crate::api::{self, ErrorCode};
-use crate::caller::unknown;
+use crate::caller::unauthorized;
 use crate::failure::Failure;
 use crate::routes::{self, Shared};
 
-/// How often it is looked whether the configuration or its certificate has changed.
-const LOOK: Duration = Duration::from_secs(2);
+/// Interval between checks for changes to the configuration or certificate.
+const CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a port may take to be free again that this node itself had.
-const RELEASE: Duration = Duration::from_millis(20);
-const RELEASES_MAX: usize = 50;
+/// Delay between attempts to bind a port that this node has just closed.
+const REBIND_DELAY: Duration = Duration::from_millis(20);
+const REBIND_ATTEMPTS_MAX: usize = 50;
 
-/// A browser tab takes one or two connections.
+/// Maximum number of connections. A browser tab uses one or two.
 const CONNECTIONS_MAX: usize = 256;
 
-/// Maximum number of connections of one other machine, or of one client of a trusted proxy.
-const CONNECTIONS_OF_ONE_MAX: usize = 64;
+/// Maximum number of connections per remote address, or per client of a trusted proxy.
+const CONNECTIONS_PER_SOURCE_MAX: usize = 64;
 
-/// What the port is called in the log.
+/// Name of the listener in log messages.
 const NAME: &str = "the web console";
 
-pub(crate) struct Door {
+pub(crate) struct HttpServer {
     pub(crate) tokens: Tokens,
     pub(crate) sessions: Sessions,
     /// Must be rechecked after each change that takes a right away.
     pub(crate) streams: OpenStreams,
-    guesses: Guesses,
+    sign_in_limiter: SignInLimiter,
     pub(super) tls: Arc<Tls>,
-    open: Mutex<Option<Open>>,
-    /// Held while a port is opened or closed.
+    open: Mutex<Option<OpenListener>>,
+    /// Held while the listener is opened or closed.
     changing: tokio::sync::Mutex<()>,
-    /// Of all ports that this opens, one after the other.
-    places: Places,
-    /// Browsers that signed in.
+    /// Shared by all successive listeners.
+    places: ConnectionLimits,
+    /// Number of successful browser sign-ins.
     pub(crate) signed_in: Counter,
 }
 
-/// An open port; dropped, it closes.
-struct Open {
-    /// What `admin.http` said; `None`: it is there for `macula_ctl console`.
+/// An open listener, which closes when dropped.
+struct OpenListener {
+    /// The value of `admin.http`, or `None` if the listener was opened for `macula_ctl console`.
     wanted: Option<SocketAddr>,
     at: SocketAddr,
     stop: CancellationToken,
@@ -67,47 +71,49 @@ struct Open {
     listener: Weak<socket2::Socket>,
 }
 
-impl Drop for Open {
+impl Drop for OpenListener {
     fn drop(&mut self) {
         self.stop.cancel();
-        // On Linux this frees the port at once. Other systems refuse it, and free the port when the accept task ends.
+        // On Linux this frees the port at once. Other systems refuse it, and free the port when the accept
+        // task ends.
         if let Some(listener) = self.listener.upgrade() {
             let _ = listener.shutdown(std::net::Shutdown::Both);
         }
     }
 }
 
-/// A port that only this machine reaches; 0 is any that is free.
+/// Returns a loopback address. Port 0 selects a free port.
 fn loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-impl Door {
-    /// Closed, with the tokens and sessions of the node's last run.
+impl HttpServer {
+    /// Loads the stored tokens and sessions. Does not start listening.
     pub(crate) fn new(node: &Node) -> Self {
         Self {
             tokens: Tokens::open(node.data_dir()),
             sessions: Sessions::open(node.data_dir()),
             streams: OpenStreams::default(),
-            guesses: Guesses::new(NAME),
+            sign_in_limiter: SignInLimiter::new(NAME),
             tls: Tls::new(node, certificates),
             open: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
-            places: Places::new(CONNECTIONS_MAX, CONNECTIONS_OF_ONE_MAX).with_trusted_proxies(node),
+            places: ConnectionLimits::new(CONNECTIONS_MAX, CONNECTIONS_PER_SOURCE_MAX)
+                .with_trusted_proxies(node),
             signed_in: Counter::default(),
         }
     }
 
-    /// Opens the port that the configuration names when the node starts, or the one where signed-in browsers look for it.
+    /// Starts listening on `admin.http`, or on the previous console port if browsers are still signed in.
     pub(crate) fn start(&self, shared: &Arc<Shared>, node: &Node) -> Result<(), AdminError> {
         node.add_metrics("http", |registry| {
             self.places.register(registry);
-            self.guesses.register(registry);
-            registry.register("sign_ins", "Browsers that signed in", self.signed_in.clone());
+            self.sign_in_limiter.register(registry);
+            registry.register("sign_ins", "Successful browser sign-ins", self.signed_in.clone());
         });
         let config = node.config();
         if let (None, Some(chain)) = (config.admin.http, &config.admin.https_cert_file) {
-            // No listener reads the files yet, but they are wrong all the same.
+            // No listener needs the files yet, but report errors in them at startup.
             let key = config.admin.https_key_file.as_ref().unwrap_or(chain);
             if !is_pipe(chain) && !is_pipe(key) {
                 certified_key(chain, key).map_err(|error| AdminError::Https(error.to_string()))?;
@@ -115,7 +121,7 @@ impl Door {
         }
         let opened = match (node.config().admin.http, self.sessions.port()) {
             (Some(wanted), _) => Some(self.listen(shared, node, wanted, Some(wanted))?),
-            // Somebody else may have it by now. Then `macula_ctl console` opens another one.
+            // Another process may have taken the port. `macula_ctl console` then opens a new one.
             (None, Some(port)) => self.listen(shared, node, loopback(port), None).ok(),
             (None, None) => None,
         };
@@ -123,25 +129,25 @@ impl Door {
         Ok(())
     }
 
-    /// Takes over what has changed in the configuration, until the node is closed.
-    pub(crate) async fn follow(&self, shared: &Arc<Shared>, closed: CancellationToken) {
-        let mut told = String::new();
-        while closed.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_some() {
+    /// Applies configuration changes periodically until the node closes.
+    pub(crate) async fn watch_config(&self, shared: &Arc<Shared>, closed: CancellationToken) {
+        let mut last_error = String::new();
+        while closed.run_until_cancelled(tokio::time::sleep(CONFIG_CHECK_INTERVAL)).await.is_some() {
             let Some(node) = shared.node.upgrade() else { return };
-            self.tokens.save_again();
+            self.tokens.retry_save();
             self.streams.recheck();
             let port = self.change(shared, &node).await;
-            let now = match port.and(self.follow_certificate()) {
+            let now = match port.and(self.reload_certificate()) {
                 Ok(()) => String::new(),
                 Err(error) => error.to_string(),
             };
-            if !now.is_empty() && now != told {
+            if !now.is_empty() && now != last_error {
                 tracing::warn!(
                     error = now,
-                    "the web console is not served as configured; will keep trying silently"
+                    "could not apply the web console's configuration; will keep trying silently"
                 );
             }
-            told = now;
+            last_error = now;
         }
     }
 
@@ -150,13 +156,13 @@ impl Door {
         *self.open.lock() = None;
     }
 
-    /// Uses the configured certificate from now on, if it has changed.
-    pub(crate) fn follow_certificate(&self) -> Result<(), AdminError> {
+    /// Reloads the certificate if it has changed.
+    pub(crate) fn reload_certificate(&self) -> Result<(), AdminError> {
         if self.open.lock().is_some() {
-            // A certificate without its key may be the first of two changes. Health reports it.
+            // The certificate may have been changed ahead of its key. The health report shows the error.
             let _ = self.tls.load_configured();
         }
-        self.tls.follow().map_err(AdminError::Https)
+        self.tls.reload().map_err(AdminError::Https)
     }
 
     /// Waits until no client is connected.
@@ -164,7 +170,7 @@ impl Door {
         self.places.until_empty().await;
     }
 
-    /// Listens where the configuration says from now on.
+    /// Opens, moves or closes the listener to match `admin.http`.
     pub(crate) async fn change(&self, shared: &Arc<Shared>, node: &Node) -> Result<(), AdminError> {
         let _one_at_a_time = self.changing.lock().await;
         let wanted = node.config().admin.http;
@@ -178,13 +184,13 @@ impl Door {
         let had = self.open.lock().as_ref().map(|open| open.at.port());
         let mut opened = self.listen(shared, node, addr, wanted);
         if had == Some(addr.port()) {
-            // The same port at another address: the old one has to go first.
+            // The port is unchanged, so the old listener must close before the new one can bind.
             *self.open.lock() = None;
-            for _ in 0..RELEASES_MAX {
+            for _ in 0..REBIND_ATTEMPTS_MAX {
                 if opened.is_ok() {
                     break;
                 }
-                tokio::time::sleep(RELEASE).await;
+                tokio::time::sleep(REBIND_DELAY).await;
                 opened = self.listen(shared, node, addr, wanted);
             }
         }
@@ -198,10 +204,10 @@ impl Door {
         node: &Node,
         addr: SocketAddr,
         wanted: Option<SocketAddr>,
-    ) -> Result<Open, AdminError> {
+    ) -> Result<OpenListener, AdminError> {
         let failed = |cause: io::Error| AdminError::Http { addr, cause };
         if !addr.ip().is_loopback() {
-            // What is wrong with its certificate is to be known now, and not at the first client.
+            // Report certificate errors now rather than at the first handshake.
             self.tls.config().map_err(AdminError::Https)?;
         } else if wanted.is_some() {
             self.tls.load_configured().map_err(AdminError::Https)?;
@@ -214,49 +220,49 @@ impl Door {
         let at = listener.local_addr().map_err(failed)?;
         let stop = node.closed().child_token();
         let router = routes::router(shared.clone()).layer(from_fn_with_state(shared.clone(), guard));
-        // Whoever opens the console wants to see what was before.
+        // Start recording now, so that charts have data when the console is opened.
         shared.sources.history.begin(&shared.node);
         let tls = self.tls.clone();
         let places = self.places.clone();
         let closing = stop.clone();
-        let port = Port { name: NAME, plain: Plain::ThisMachine, tls, places, stop: stop.clone() };
+        let port = Port { name: NAME, plain: PlaintextPolicy::ThisMachine, tls, places, stop: stop.clone() };
         tokio::spawn(async move {
             port.run(listener, move |stream, line| serve_http(stream, line, router.clone(), closing.clone()))
                 .await;
             drop(handle);
         });
-        tracing::info!(%at, "the web console and the admin API are served over HTTP");
-        Ok(Open { wanted, at, stop, listener: weak_handle })
+        tracing::info!(%at, "serving the web console and the admin API over HTTP");
+        Ok(OpenListener { wanted, at, stop, listener: weak_handle })
     }
 
-    /// Whose token this is.
-    pub(crate) fn user_of(&self, token: &str, from: IpAddr) -> Result<api::Token, Failure> {
+    /// Validates a token and returns its metadata. A failure counts as a failed sign-in.
+    pub(crate) fn authenticate(&self, token: &str, from: IpAddr) -> Result<api::Token, Failure> {
         let user = self.tokens.check(token);
-        user.ok_or_else(|| self.refuse(from, "this token is unknown, revoked, or over"))
+        user.ok_or_else(|| self.refuse(from, "this token is unknown, revoked or expired"))
     }
 
-    /// Refuses somebody who showed something that is no good.
+    /// Records a failed sign-in and returns the error for the client.
     pub(crate) fn refuse(&self, from: IpAddr, why: &str) -> Failure {
-        match self.guesses.note(from, why) {
-            Ok(()) => unknown(why),
-            Err(TooMany) => {
-                let why = "there were too many failed attempts to sign in from this address: wait a minute";
+        match self.sign_in_limiter.record_failure(from, why) {
+            Ok(()) => unauthorized(why),
+            Err(TooManyFailures) => {
+                let why = "too many failed attempts to sign in from this address: wait a minute";
                 Failure::new(ErrorCode::Forbidden, why).status(StatusCode::TOO_MANY_REQUESTS)
             }
         }
     }
 
-    /// Where it is open: for other machines, if they can reach it.
+    /// Returns the listener's URL, preferring an address that other machines can reach.
     pub(crate) fn url(&self, node: &Node) -> Option<String> {
         let mut at = self.open.lock().as_ref()?.at;
-        // Nobody can open `https://0.0.0.0:8443`.
+        // A wildcard address such as `0.0.0.0` is not usable in a URL.
         if let Some(own) = node.contact().addrs.first().filter(|_| at.ip().is_unspecified()) {
             at.set_ip(own.ip());
         }
         Some(format!("http{}://{at}", if at.ip().is_loopback() { "" } else { "s" }))
     }
 
-    /// Ends all sessions, and closes a port that nobody configured.
+    /// Ends all sessions, and closes the listener if it was opened on demand.
     pub(crate) fn sign_out_all(&self) {
         self.sessions.end_all();
         self.streams.recheck();
@@ -266,8 +272,8 @@ impl Door {
         }
     }
 
-    /// A way in for the node's own user. If the configuration opens no port, one of the loopback is open from now on. `opens` is as in
-    /// [`Sessions::code`].
+    /// Returns a one-time sign-in link, opening a loopback listener if none is open. See [`Sessions::code`]
+    /// for `opens`.
     pub(crate) fn link(
         &self,
         shared: &Arc<Shared>,
@@ -278,14 +284,16 @@ impl Door {
         if open.is_none() {
             let opened = self.listen(shared, node, loopback(0), None);
             let opened = opened.map_err(|error| Failure::new(ErrorCode::Internal, error))?;
-            self.sessions.keep_port(opened.at.port());
+            self.sessions.save_port(opened.at.port());
             *open = Some(opened);
         }
-        let Some(Open { wanted, at, .. }) = &*open else { unreachable!("it was opened above") };
+        let Some(OpenListener { wanted, at, .. }) = &*open else {
+            unreachable!("the listener was opened above")
+        };
         let code = self.sessions.code(opens);
         let url = |scheme: &str, ip| format!("{scheme}://{}/#code={code}", SocketAddr::new(ip, at.port()));
         let here = match at.ip() {
-            // `[::]` takes IPv4 as well.
+            // `[::]` also accepts IPv4.
             ip if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
             ip => ip,
         };
@@ -302,7 +310,7 @@ impl Door {
     }
 }
 
-/// What HTTPS shows. A node of the mesh may show its own certificate.
+/// Returns the listener's TLS settings. Mesh nodes may authenticate with their certificates.
 fn certificates(node: &Node) -> Certificates {
     let config = node.config();
     Certificates {

@@ -1,4 +1,4 @@
-//! Who a request over HTTP is from, and whether a page of somebody else sent it.
+//! Authentication and cross-site protection for requests over HTTP.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +10,17 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use macula::authorization::{AdminLevel, Principal};
 use macula::{Error, Node};
-use macula_http::Line;
-use macula_http::headers::{check_host, check_page, credentials, harmless, text};
+use macula_http::ConnectionInfo;
+use macula_http::headers::{add_security_headers, check_host, check_page, credentials, text};
 
-use super::sessions::Proof;
-use crate::access::{of_code, of_token};
+use super::sessions::Credential;
+use crate::access::{code_caller, token_caller};
 use crate::api::SignedInBy;
-use crate::caller::{Caller, level, unknown};
+use crate::caller::{Caller, level, unauthorized};
 use crate::failure::Failure;
 use crate::routes::Shared;
 
-/// Finds out who asks, and leaves the rest to the route.
+/// Middleware that identifies the caller. Each route checks the access level itself.
 pub(super) async fn guard(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
     let mut response = match admit(&shared, &head, Attempt::First) {
@@ -30,12 +30,12 @@ pub(super) async fn guard(State(shared): State<Arc<Shared>>, request: Request, n
             head.extensions.insert(caller);
             head.extensions.insert(admitted.clone());
             let response = next.run(Request::from_parts(head, body)).await;
-            response.map(|body| shared.door.streams.track(body, move || admitted.check().is_ok()))
+            response.map(|body| shared.http_server.streams.track(body, move || admitted.check().is_ok()))
         }
         Err(failure) => failure.into_response(),
     };
     let is_unknown = response.status() == StatusCode::UNAUTHORIZED;
-    harmless(response.headers_mut());
+    add_security_headers(response.headers_mut());
     if is_unknown {
         response.headers_mut().insert("www-authenticate", HeaderValue::from_static("Bearer"));
     }
@@ -69,45 +69,47 @@ const PUBLIC_PATHS: [&str; 3] = ["/health/live", "/health/ready", "/openapi.json
 fn admit(shared: &Shared, head: &Parts, attempt: Attempt) -> Result<Caller, Failure> {
     let node = shared.node.upgrade().ok_or(Error::Closed)?;
     let headers = &head.headers;
-    let line = head.extensions.get::<Line>().ok_or(Error::Closed)?;
+    let line = head.extensions.get::<ConnectionInfo>().ok_or(Error::Closed)?;
     let config = node.config();
     check_page(headers, &config.admin.http_names, line.is_local)?;
-    // A password is for a proxy, which may pass it on.
+    // Ignore Basic credentials, which are meant for a proxy that may have passed them on.
     let sent = text(headers, "authorization").filter(|sent| credentials(sent, "basic").is_none());
     if let Some(sent) = sent {
-        let wrong = || Failure::invalid("the header looks like `Authorization: Bearer TOKEN`");
+        let wrong = || Failure::invalid("expected the header `Authorization: Bearer TOKEN`");
         let token = credentials(sent, "bearer").ok_or_else(wrong)?;
         let token = match attempt {
-            Attempt::First => shared.door.user_of(token, line.from)?,
+            Attempt::First => shared.http_server.authenticate(token, line.from)?,
             Attempt::Recheck => shared
-                .door
+                .http_server
                 .tokens
                 .check(token)
-                .ok_or_else(|| unknown("this token was revoked or has expired"))?,
+                .ok_or_else(|| unauthorized("this token was revoked or has expired"))?,
         };
-        return Ok(of_token(&node, &token));
+        return Ok(token_caller(&node, &token));
     }
-    // Browsers show certificates and cookies whoever has them ask, and take pages of other ports for the same site.
+    // Browsers attach certificates and cookies regardless of which page made the request, and treat other
+    // ports as the same site.
     let is_other_site =
         text(headers, "sec-fetch-site").is_some_and(|site| !matches!(site, "same-origin" | "none"));
-    let certified = if is_other_site { None } else { of_certificate(&node, line) };
+    let certified = if is_other_site { None } else { certificate_caller(&node, line) };
     if let Err(failure) = check_host(headers, &config.admin.http_names) {
         let path = head.uri.path();
         return match certified {
-            // Monitoring systems use names of their own.
+            // Monitoring systems may use their own host names.
             Some(caller) if !path.starts_with("/v1/") => Ok(caller),
-            _ if PUBLIC_PATHS.contains(&path) => Ok(Caller::nobody()),
+            _ if PUBLIC_PATHS.contains(&path) => Ok(Caller::anonymous()),
             _ => Err(failure),
         };
     }
     if is_other_site {
-        return Ok(Caller::nobody());
+        return Ok(Caller::anonymous());
     }
-    Ok(certified.or_else(|| of_session(shared, &node, (headers, line))).unwrap_or_else(Caller::nobody))
+    Ok(certified.or_else(|| session_caller(shared, &node, headers, line)).unwrap_or_else(Caller::anonymous))
 }
 
-/// A node of the mesh, by the certificate that the connection showed. Without a policy, its role is that of the same name.
-fn of_certificate(node: &Node, line: &Line) -> Option<Caller> {
+/// Authenticates a mesh node by its client certificate. Without a policy, the certificate needs the role
+/// `operator` or `viewer`.
+fn certificate_caller(node: &Node, line: &ConnectionInfo) -> Option<Caller> {
     let chain: Vec<&[u8]> = line.chain.iter().map(|certificate| &**certificate).collect();
     let certified = (!chain.is_empty()).then(|| node.mesh().certified(&chain)).flatten()?;
     let has = |level: &AdminLevel| certified.roles.iter().any(|role| role == level.word());
@@ -121,21 +123,26 @@ fn of_certificate(node: &Node, line: &Line) -> Option<Caller> {
     Some(Caller { name, by, level, expires_ms: None })
 }
 
-/// A browser that is signed in.
-fn of_session(shared: &Shared, node: &Node, (headers, line): (&HeaderMap, &Line)) -> Option<Caller> {
-    let session = shared.door.sessions.find(&cookie(headers, node)?, line.user())?;
+/// Authenticates a browser by its session cookie.
+fn session_caller(
+    shared: &Shared,
+    node: &Node,
+    headers: &HeaderMap,
+    line: &ConnectionInfo,
+) -> Option<Caller> {
+    let session = shared.http_server.sessions.find(&cookie(headers, node)?, line.user())?;
     let expires_ms = Some(session.expires_ms());
     let caller = match session.proof {
-        Proof::Code => of_code(),
-        Proof::Token(id) => of_token(node, &shared.door.tokens.get(&id)?),
+        Credential::Code => code_caller(),
+        Credential::Token(id) => token_caller(node, &shared.http_server.tokens.get(&id)?),
     };
     Some(Caller { expires_ms, ..caller })
 }
 
-/// What a browser is told to remember.
+/// The value of a `Set-Cookie` header.
 pub(crate) type Cookie = HeaderValue;
 
-/// The session that a browser names.
+/// Returns the value of this node's session cookie.
 pub(crate) fn cookie(headers: &HeaderMap, node: &Node) -> Option<String> {
     let name = cookie_name(node);
     // The header also has the cookies of other applications on this host, which may contain any bytes.
@@ -145,7 +152,7 @@ pub(crate) fn cookie(headers: &HeaderMap, node: &Node) -> Option<String> {
     pairs.find(|(found, _)| *found == name).map(|(_, value)| value.to_owned())
 }
 
-/// Names a session for this time. Scripts do not see it, and other sites' pages do not have it sent.
+/// Builds the session cookie. It is hidden from scripts and not sent with cross-site requests.
 pub(crate) fn new_cookie(node: &Node, value: &str, lifetime: Duration, is_encrypted: bool) -> Cookie {
     let name = cookie_name(node);
     let age = lifetime.as_secs();
@@ -154,7 +161,8 @@ pub(crate) fn new_cookie(node: &Node, value: &str, lifetime: Duration, is_encryp
     cookie.try_into().expect("names and secrets are ASCII letters, digits, `-` and `_`")
 }
 
-/// Browsers send the cookies of a host to all of its ports, and a machine may have several nodes.
+/// Includes the node id, because browsers share cookies between all ports of a host and a machine may run
+/// several nodes.
 fn cookie_name(node: &Node) -> String {
     format!("macula-{}", node.node_id().short())
 }

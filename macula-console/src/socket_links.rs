@@ -1,4 +1,4 @@
-//! Links to the admin socket, where clients of other sessions look for it by the node's name.
+//! Symlinks to the admin socket, so that clients in other login sessions can find it by node name.
 
 use std::fs;
 use std::io;
@@ -9,42 +9,42 @@ use std::path::{Path, PathBuf};
 use macula::Node;
 use macula::data_dir::{Places, create_private};
 
-/// Nodes of one name on one machine, at most.
-const NAMESAKES_MAX: usize = 100;
+/// Maximum number of nodes with the same name on one machine.
+const SAME_NAME_NODES_MAX: usize = 100;
 
-/// Makes them, and returns those that there are now. One that leads to another node which answers is left to it.
+/// Creates the symlinks and returns their paths. A link to another running node is left alone.
 pub(crate) fn make(socket: &Path, node: &Node) -> Vec<PathBuf> {
     let Ok(socket) = std::path::absolute(socket) else { return Vec::new() };
     let config = node.config();
-    // One of several nodes of a name has a number in that of its socket, which is what it is found by.
+    // If several nodes share a name, the socket's file name has a numeric suffix, which the links need too.
     let found_by = socket.file_name().filter(|_| config.admin.socket.is_none());
     let wanted = Places::from_environment().admin_links(&config).into_iter();
     let free = wanted.filter(|link| *link != socket).filter_map(|link| match found_by {
         Some(name) => Some(link.with_file_name(name)).filter(|link| is_free(link)),
-        None => namesakes(link).find(|link| is_free(link)),
+        None => numbered_paths(link).find(|link| is_free(link)),
     });
     let is_made = |link: &PathBuf| {
         let made = replace(link, &socket);
         if let Err(error) = &made {
-            tracing::debug!(link = %link.display(), %error, "clients of other sessions will not find the node by its name");
+            tracing::debug!(link = %link.display(), %error, "could not create a link to the admin socket; clients in other sessions will not find the node by name");
         }
         made.is_ok()
     };
     free.filter(is_made).collect()
 }
 
-/// Where a node may have its socket or link: the place of its name, then those with a number behind it.
-pub(crate) fn namesakes(place: PathBuf) -> impl Iterator<Item = PathBuf> {
-    let name = place.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-    let numbered = |number| place.with_file_name(format!("{name}-{number}.sock"));
-    let others: Vec<_> = (2..=NAMESAKES_MAX).map(numbered).collect();
-    std::iter::once(place).chain(others)
+/// Returns the candidate paths for a socket or link: `path` itself, then variants with a numeric suffix.
+pub(crate) fn numbered_paths(path: PathBuf) -> impl Iterator<Item = PathBuf> {
+    let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+    let numbered = |number| path.with_file_name(format!("{name}-{number}.sock"));
+    let others: Vec<_> = (2..=SAME_NAME_NODES_MAX).map(numbered).collect();
+    std::iter::once(path).chain(others)
 }
 
-/// Whether nobody listens there. Where that cannot be told, somebody may.
+/// Returns whether no process listens at `link`. Unexpected errors count as in use.
 fn is_free(link: &Path) -> bool {
     let error = UnixStream::connect(link).err().map(|error| error.kind());
-    // A path that is too long for a socket can still be that of a link.
+    // `InvalidInput` means that the path is too long for a socket, but it can still be a symlink.
     use io::ErrorKind::{ConnectionRefused, InvalidInput, NotFound};
     matches!(error, Some(ConnectionRefused | InvalidInput | NotFound))
 }
@@ -57,11 +57,11 @@ fn replace(link: &Path, socket: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes those that still lead to the socket: another node of the same name may have taken one over.
+/// Removes the links that still point to `socket`. Another node with the same name may have replaced some.
 pub(crate) fn remove(links: &[PathBuf], socket: &Path) {
     let Ok(socket) = std::path::absolute(socket) else { return };
     for link in links.iter().filter(|link| fs::read_link(link).is_ok_and(|leads_to| leads_to == socket)) {
-        // If it is gone already, that is what was wanted.
+        // The link may already be gone.
         let _ = fs::remove_file(link);
     }
 }

@@ -1,0 +1,13 @@
+//! Former names of renamed types.
+
+#[deprecated(since = "0.2.0", note = "renamed to `GatewayListener`")]
+#[doc(hidden)]
+pub type Door = super::GatewayListener;
+
+#[deprecated(since = "0.2.0", note = "renamed to `StateDelta`")]
+#[doc(hidden)]
+pub type StateNews = super::StateDelta;
+
+#[deprecated(since = "0.2.0", note = "renamed to `StateLocation`")]
+#[doc(hidden)]
+pub type StatePlace = super::StateLocation;
