@@ -1,7 +1,7 @@
-//! An election and a log that outlive their leader, with no more of Macula than this crate and the transport.
+//! An election and a log that survive the loss of their leader, using only this crate and the transport.
 //!
-//! `cargo run -p macula-platform --example platform_alone` runs three nodes on the loopback and ends by itself after some
-//! seconds.
+//! `cargo run -p macula-platform --example platform_alone` starts three nodes on the loopback interface and
+//! exits after a few seconds.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 
 type Layer = Coordination<QuicTransport, RedbStore>;
 
-/// Hands what arrives to the layer. Another layer on the same transport gets its frames here as well: each frame says
-/// which service it is for.
+/// Routes inbound streams to the layer. Each frame names its service, so other layers could share the
+/// transport.
 struct Route(Layer);
 
 impl Inbound<QuicTransport> for Route {
@@ -34,14 +34,14 @@ impl Inbound<QuicTransport> for Route {
     async fn on_lane(&self, _from: NodeId, _lane: LaneId, _frame: Frame) {}
 
     async fn on_stream(&self, from: NodeId, first: Frame, tx: QuicTx, rx: QuicRx) {
-        // A stream that nobody takes is dropped, which tells the peer so.
+        // Dropping an unhandled stream resets it.
         if first.kind().service() == Service::Platform {
             self.0.on_stream(from, first, tx, rx).await;
         }
     }
 }
 
-/// Who is connected is around: a membership layer would know better.
+/// Treats connected peers as the membership. A real deployment would use a membership layer.
 struct Connected(QuicTransport);
 
 impl Liveness for Connected {
@@ -56,7 +56,7 @@ impl Peers for Connected {
     }
 }
 
-/// A running node. Dropped, it is dead: its tasks end at once, without a goodbye.
+/// A running node. Dropping it aborts its tasks, which simulates a crash.
 struct Node {
     name: &'static str,
     transport: QuicTransport,
@@ -64,8 +64,11 @@ struct Node {
     _tasks: JoinSet<()>,
 }
 
-/// Starts a node on a free port. What it keeps is gone with it: for more, open a `RedbStore` on a file.
-#[allow(clippy::disallowed_methods, reason = "the library takes randomness as a seed: here it is drawn")]
+/// Starts a node on a free port with an in-memory store. Open a `RedbStore` on a file for persistence.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the library takes a seed, which the application has to generate"
+)]
 fn start(name: &'static str, founding: Founding) -> Result<Node, Box<dyn Error>> {
     let config = QuicConfig::new(Identity::generate(), "127.0.0.1:0".parse()?);
     let transport = QuicTransport::bind(config, Arc::new(AddressBook::new(1_000)))?;
@@ -79,7 +82,7 @@ fn start(name: &'static str, founding: Founding) -> Result<Node, Box<dyn Error>>
     };
     let config = CoordinationConfig { founding, ..CoordinationConfig::default() };
     let layer = Coordination::new(environment, [Realm::default()], &config);
-    // Cancelling it would end both tasks in order. Here they go on until the node is dropped.
+    // Cancelling this token would shut down gracefully. Here the tasks run until the node is dropped.
     let stop = CancellationToken::new();
     let mut tasks = JoinSet::new();
     let running = layer.clone();
@@ -91,7 +94,7 @@ fn start(name: &'static str, founding: Founding) -> Result<Node, Box<dyn Error>>
     Ok(Node { name, transport, layer, _tasks: tasks })
 }
 
-/// Until all three know that they vote, the group cannot do without its founder.
+/// Returns whether the node sees three voters. Once all do, the group can survive the loss of its founder.
 fn is_voter_of_three(node: &Node) -> bool {
     let group = node.layer.status().remove(0).member;
     group.is_some_and(|group| group.voters.len() == 3 && !group.is_changing)
@@ -111,8 +114,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     for node in &nodes {
-        let standing = node.layer.election(&realm, "matchmaking".parse()?)?.campaign(Bytes::new()).await?;
-        println!("{} stands for election: {standing:?}", node.name);
+        let grant_status =
+            node.layer.election(&realm, "matchmaking".parse()?)?.campaign(Bytes::new()).await?;
+        println!("{} stands for election: {grant_status:?}", node.name);
         let offset = node.layer.log(&realm, "orders".parse()?)?.append(node.name).await?;
         println!("{} appended entry {offset}", node.name);
     }
@@ -120,7 +124,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    println!("anna, who founded the group and leads the election, dies without a word");
+    println!("anna, who founded the group and leads the election, crashes");
     drop(nodes.remove(0));
     let bert = nodes[0].layer.election(&realm, "matchmaking".parse()?)?;
     let mut changes = bert.changes();

@@ -1,5 +1,5 @@
-//! How fast the linearizability checker is: eight registers, 20,000 operations each by eight processes at once, a few of
-//! which never hear what came of theirs.
+//! Benchmarks the linearizability checker on eight registers, each with 20,000 operations from eight
+//! concurrent processes. A few operations have unknown outcomes.
 //!
 //! ```sh
 //! cargo run --release -p macula-platform --features testing --example checker_speed
@@ -19,13 +19,13 @@ const PROCESSES: u64 = 8;
 
 type Line = Event<u64, RegisterCall, RegisterReturn>;
 
-/// A real register, used by processes whose operations overlap.
+/// Simulates a register used by processes with overlapping operations.
 fn record(key: u64, unknown_permille: u64, rng: &mut StdRng) -> Vec<Line> {
     let mut state = None;
     let mut events = Vec::new();
     let mut free_at = [0; PROCESSES as usize];
     for number in 0..OPERATIONS {
-        // It takes effect here, and lasts for as long as some seven others.
+        // The linearization point. Each operation overlaps with about seven others.
         let at = (number + 1) * 100;
         let process = number % PROCESSES;
         let begin = free_at[process as usize].max(at.saturating_sub(rng.random_range(0..350)));

@@ -1,10 +1,10 @@
-//! The example in `examples/`, run as its users run it.
+//! Runs the `platform_alone` example and checks its output.
 
 use std::process::Command;
 
-/// Cargo puts examples beside the folder of this test.
+/// Cargo builds examples into a sibling of this test's directory.
 #[test]
-fn an_election_and_a_log_outlive_their_leader() {
+fn election_and_log_survive_their_leader() {
     let test = std::env::current_exe().unwrap();
     let example = test.parent().and_then(std::path::Path::parent).unwrap().join("examples/platform_alone");
     let output = Command::new(&example).output().unwrap_or_else(|error| {

@@ -1,11 +1,11 @@
-//! What objects cost: measured.
+//! Measures the memory used by objects and groups.
 
 use std::time::Duration;
 
 use allocation_counter::measure;
 use macula_platform::{
-    Answer, Command, Effects, Group, GroupId, GroupStatus, LogIndex, MemoryStore, Nonce, Objects, Request,
-    RequestId, Standing, Timing, VoterId,
+    Answer, Command, Effects, GrantStatus, Group, GroupId, GroupStatus, LogIndex, MemoryStore, Nonce,
+    Objects, Request, RequestId, Timing, VoterId,
 };
 use macula_proto::{NodeId, UnixMillis};
 use macula_transport::Transport as _;
@@ -24,7 +24,7 @@ fn session_of(objects: &mut Objects) -> macula_platform::SessionId {
     session
 }
 
-/// Held bytes after each election has a leader with a value as long as an address.
+/// Each election has a leader whose value is the size of an address.
 #[test]
 fn ten_thousand_elections_take_two_megabytes() {
     let mut objects = Objects::default();
@@ -38,12 +38,12 @@ fn ten_thousand_elections_take_two_megabytes() {
                 value: "192.168.100.100:4433".into(),
             };
             let answer = objects.apply(LogIndex(n + 2), asked(campaign), &mut Effects::default());
-            assert!(matches!(answer, Answer::Standing(Standing::Granted(_))), "{answer:?}");
+            assert!(matches!(answer, Answer::Standing(GrantStatus::Granted(_))), "{answer:?}");
         }
     });
     let bytes = held.bytes_current as u64;
     println!(
-        "{} bytes an election, {} of a snapshot",
+        "{} bytes per election, {} in a snapshot",
         bytes / ELECTIONS,
         objects.encode().len() as u64 / ELECTIONS
     );
@@ -56,17 +56,17 @@ fn ten_thousand_elections_take_two_megabytes() {
         );
     });
     assert_eq!(objects.counts().elections, 0);
-    // An empty map and the counter of the node stay.
+    // An empty map and the node's usage counter remain.
     assert!(
         -freed.bytes_current as u64 + 1_000 >= bytes,
-        "{} of {bytes} bytes came back",
+        "only {} of {bytes} bytes were freed",
         -freed.bytes_current
     );
 }
 
-/// Held bytes after a group of one member has begun to work, engine, tables and all that is made once a process.
+/// Measures a running single-member group, including the engine and one-time allocations.
 #[test]
-fn a_group_takes_less_than_three_megabytes() {
+fn group_takes_less_than_three_megabytes() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let transport = MemoryNetwork::new(1).node(1);
     let me = VoterId { node: transport.local().id, storage: 1 };
@@ -76,12 +76,12 @@ fn a_group_takes_less_than_three_megabytes() {
             let store = MemoryStore::default().into();
             let group = Group::<MemoryStore>::open(GroupId(1), me, transport, store, Timing::LAN).await;
             let group = group.expect("the store is empty");
-            group.found([me].into()).await.expect("nobody founded it");
+            group.found([me].into()).await.expect("founding should succeed");
             let leads = group.wait_until(Duration::from_secs(10), GroupStatus::is_leader).await;
             assert!(leads.is_some());
             for index in 0..100 {
                 let open = Request::OpenSession { nonce: Nonce(index), ttl: Duration::from_secs(1) };
-                group.propose(&asked(open)).await.expect("it leads");
+                group.propose(&asked(open)).await.expect("the proposal should commit");
             }
             group
         }));

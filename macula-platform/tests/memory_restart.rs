@@ -1,4 +1,4 @@
-//! What a member needs while it starts does not grow with its logs: measured, in a process of its own.
+//! Checks, in a child process, that a member's memory at startup does not grow with its logs.
 #![cfg(target_os = "linux")]
 
 use std::path::Path;
@@ -13,13 +13,13 @@ use macula_proto::{NodeId, UnixMillis};
 use macula_transport::Transport as _;
 use macula_transport::memory::MemoryNetwork;
 
-/// Names the store to the process that is measured: it runs the same test, which then only starts the member.
+/// Passes the store's path to the child process, which runs the same test but only starts the member.
 const STORE: &str = "MEMORY_RESTART_STORE";
 
-/// The entries of one append, with 64 bytes each.
+/// Number of 64-byte entries per append.
 const ENTRIES: usize = 1_000;
 
-/// How much more a member may need for 6.4 MB of entries than for 64 kB.
+/// Additional memory allowed for 6.4 MB of entries compared with 64 kB.
 const MORE_BYTES_MAX: u64 = 12 << 20;
 
 async fn member(path: &Path) -> Group<RedbStore> {
@@ -31,16 +31,16 @@ async fn member(path: &Path) -> Group<RedbStore> {
 
 async fn leads(group: &Group<RedbStore>) {
     let leads = group.wait_until(Duration::from_secs(20), GroupStatus::is_leader).await;
-    assert!(leads.is_some(), "it is the only voter");
+    assert!(leads.is_some(), "the sole voter should become the leader");
 }
 
 async fn append(path: &Path, appends: u64) {
     let group = member(path).await;
-    group.found([group.me()].into()).await.expect("nobody founded it");
+    group.found([group.me()].into()).await.expect("founding should succeed");
     leads(&group).await;
     let ask = async |request| {
         let command = Command::Asked { by: NodeId::from_bytes([1; 32]), stamp: UnixMillis(0), request };
-        group.propose(&command).await.expect("it leads")
+        group.propose(&command).await.expect("the proposal should commit")
     };
     let log = || "orders".parse().expect("a name");
     let opened = ask(Request::OpenWriter { log: log(), nonce: Nonce(1) }).await;
@@ -53,24 +53,22 @@ async fn append(path: &Path, appends: u64) {
     group.stop().await;
 }
 
-/// The most memory that a member took until it led again.
+/// Returns the peak memory of a member that restarts and becomes the leader again.
 fn peak_of_restart(appends: u64) -> u64 {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("groups.redb");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(append(&path, appends));
-    let myself = std::env::current_exe().expect("a test has a program");
+    let myself = std::env::current_exe().expect("path of the test binary");
     let mut measured = Process::new(myself);
-    measured
-        .args(["--exact", "a_restart_takes_no_more_memory_for_long_logs", "--nocapture"])
-        .env(STORE, &path);
-    let output = measured.output().expect("it runs");
+    measured.args(["--exact", "restart_memory_does_not_grow_with_the_log", "--nocapture"]).env(STORE, &path);
+    let output = measured.output().expect("the child process should run");
     let said = String::from_utf8_lossy(&output.stdout);
     let peak = said.lines().find_map(|line| line.strip_prefix("peak ")?.parse().ok());
     peak.unwrap_or_else(|| panic!("{said}{}", String::from_utf8_lossy(&output.stderr)))
 }
 
-/// Starts the member, and says how much memory that took at most.
+/// Starts the member and prints the peak memory use.
 fn start(path: &Path) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
@@ -78,14 +76,14 @@ fn start(path: &Path) {
         leads(&group).await;
         group.stop().await;
     });
-    let status = std::fs::read_to_string("/proc/self/status").expect("Linux has it");
+    let status = std::fs::read_to_string("/proc/self/status").expect("procfs should be mounted");
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
     let peak: u64 = peak.and_then(|peak| peak.trim().parse().ok()).expect("a number of kB");
     println!("\npeak {}", peak * 1024);
 }
 
 #[test]
-fn a_restart_takes_no_more_memory_for_long_logs() {
+fn restart_memory_does_not_grow_with_the_log() {
     if let Some(path) = std::env::var_os(STORE) {
         return start(Path::new(&path));
     }

@@ -1,9 +1,9 @@
-//! Was it linearizable? Checks recorded histories of registers, locks, elections and logs.
+//! A linearizability checker for histories of registers, locks, elections and logs.
 //!
-//! A history says when each operation was begun, and when it ended with what. It is linearizable if every operation can be
-//! given one instant between the two at which it takes effect, such that the results are those of a plain object used by
-//! one after the other (Herlihy & Wing 1990). An operation whose outcome is not known – its process was killed, or stopped
-//! waiting – may have taken effect at any time since it began, or may do so later, or never.
+//! A history records the invocation and response of each operation. It is linearizable if each operation can
+//! be assigned an instant between the two such that the results match a sequential execution (Herlihy & Wing
+//! 1990). An operation with an unknown outcome, because its process crashed or timed out, may take effect at
+//! any time after its invocation, or never.
 //!
 //! ```
 //! use macula_platform::checker::{Event, History, Outcome, check};
@@ -20,12 +20,13 @@
 //!     event(2, 35, read(None)),
 //! ])?;
 //! let failure = check(&history, |_| Register::default()).unwrap_err();
-//! assert!(failure.to_string().contains("key \"x\""), "what was read once cannot be unwritten: {failure}");
+//! assert!(failure.to_string().contains("key \"x\""), "a write cannot be undone: {failure}");
 //! # Ok::<(), macula_platform::checker::HistoryError>(())
 //! ```
 //!
-//! Keys are independent objects, and are checked one by one. The search is Wing and Gong's (1993) with Lowe's memory of what
-//! was tried (2017). [`overlaps`] checks the stronger claim for leases: at no instant do two nodes rely on the same thing.
+//! Keys are independent and are checked separately. The search is Wing and Gong's (1993) with Lowe's
+//! memoization (2017). [`overlaps`] checks the stronger property of leases, that two nodes never hold the
+//! same one at the same instant.
 
 mod failure;
 mod history;
@@ -41,26 +42,26 @@ use std::fmt::Debug;
 
 use model::Model;
 
-/// What a check looked at.
+/// Statistics of a successful check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Checked {
-    /// Keys.
+    /// Number of keys.
     pub keys: usize,
-    /// Operations that were done, and those whose outcome is not known.
+    /// Number of operations, including those with an unknown outcome.
     pub operations: usize,
-    /// Operations whose outcome is not known.
+    /// Number of operations with an unknown outcome.
     pub unknown: usize,
-    /// Steps of the search.
+    /// Number of search steps.
     pub steps: u64,
 }
 
-/// Steps of the search for one key, after which [`check`] gives up.
+/// Maximum number of search steps per key before [`check`] gives up.
 pub const STEPS_MAX: u64 = 50_000_000;
 
-/// Checks each key of a history against a model of its own.
+/// Checks each key of `history` against its own instance of the model.
 ///
 /// # Errors
-/// [`Failure`] for the first key that is not linearizable, or that could not be decided within [`STEPS_MAX`] steps.
+/// [`Failure`] for the first key that is not linearizable or cannot be decided within [`STEPS_MAX`] steps.
 pub fn check<K, M>(
     history: &History<K, M::Call, M::Return>,
     mut model: impl FnMut(&K) -> M,

@@ -1,4 +1,4 @@
-//! Every decoder of this crate under one name, for tests that feed them garbage.
+//! Entry points for fuzzing the consensus decoders.
 
 use std::fmt::Debug;
 
@@ -7,21 +7,21 @@ use macula_proto::{Frame, FrameDecoder, NodeId, Realm, UnixMillis, decode};
 use prost::Message as _;
 
 use crate::consensus::group::wire_forms::{
-    Ask, Interest, Look, Question, Remembered, Replica, Reply, VoterState, change_in, change_out,
+    Ask, Interest, Query, Question, Remembered, Replica, Reply, VoterState, change_in, change_out,
 };
 use crate::consensus::lease::{KeepAlive, KeptAlive};
 use crate::consensus::objects::{
     Answer, Command, Effects, Epoch, LockMode, LogIndex, Nonce, Objects, Request, RequestId, SessionId,
     WriterSequence,
 };
-use crate::consensus::raft::{Kept, codec};
+use crate::consensus::raft::{DurableState, codec};
 pub use crate::consensus::store::fuzzing::{journal_record, log_row};
 use crate::consensus::{GroupId, VoterId};
 
-/// Feeds bytes to every decoder of what groups read from the disk and from other nodes. Returns how many took them.
+/// Feeds `input` to every decoder for stored and received data. Returns how many accepted it.
 ///
 /// # Panics
-/// If what was decoded is not the same after it was encoded and decoded again.
+/// If a decoded value does not survive a round trip.
 pub fn decode_all(input: &[u8]) -> usize {
     let bytes = Bytes::copy_from_slice(input);
     let taken = [
@@ -48,12 +48,12 @@ pub fn decode_all(input: &[u8]) -> usize {
     taken.into_iter().filter(|taken| *taken).count() + frames(bytes).iter().map(decode_frame).sum::<usize>()
 }
 
-/// Whether a text is that of [`FileFences`](crate::consensus::FileFences).
+/// Returns whether `text` is a valid [`FileFences`](crate::consensus::FileFences) file.
 pub fn fences_file(text: &str) -> bool {
     crate::consensus::fence::file::read(text).is_ok()
 }
 
-/// Whether it is one; then it is the same after another turn.
+/// Returns whether `bytes` decode, and asserts that the value survives a round trip.
 fn settles<D: PartialEq + Debug>(
     bytes: &Bytes,
     decode: impl Fn(Bytes) -> Option<D>,
@@ -61,7 +61,7 @@ fn settles<D: PartialEq + Debug>(
 ) -> bool {
     let Some(first) = decode(bytes.clone()) else { return false };
     let again = encode(&first).and_then(|bytes| decode(bytes.into()));
-    assert_eq!(again.as_ref(), Some(&first), "after another turn");
+    assert_eq!(again.as_ref(), Some(&first), "the value changed in a round trip");
     true
 }
 
@@ -71,7 +71,7 @@ fn frames(bytes: Bytes) -> Vec<Frame> {
     std::iter::from_fn(|| decoder.next_frame().ok().flatten()).collect()
 }
 
-/// A frame goes to each decoder of frames, whatever its kind says.
+/// Feeds a frame to every frame decoder, regardless of its kind.
 fn decode_frame(frame: &Frame) -> usize {
     let bytes = frame.to_bytes();
     let frame_of = |bytes: Bytes| frames(bytes).pop();
@@ -97,7 +97,7 @@ fn decode_frame(frame: &Frame) -> usize {
     taken.into_iter().filter(|taken| *taken).count()
 }
 
-/// Something valid for each decoder, to begin with.
+/// Returns valid inputs for the decoders, as a seed corpus.
 pub fn samples() -> Vec<Bytes> {
     let (objects, commands, answers, changes) = history();
     let mut samples: Vec<Vec<u8>> = commands.iter().map(Command::encode).collect();
@@ -107,23 +107,25 @@ pub fn samples() -> Vec<Bytes> {
     let number = 7;
     let keep_alive = KeepAlive { session, number };
     samples.push(keep_alive.encode());
-    samples.push(KeptAlive { to: keep_alive, outcome: crate::consensus::lease::Kept::Alive }.encode());
+    samples.push(
+        KeptAlive { to: keep_alive, outcome: crate::consensus::lease::KeepAliveOutcome::Alive }.encode(),
+    );
     let voter = VoterId { node: NodeId::from_bytes([3; 32]), storage: 5 };
     let questions = [
         Question::Where,
         Question::KeepAlive(keep_alive),
-        Question::Look(Look::Elections(None)),
+        Question::Query(Query::Elections(None)),
         Question::Offer(voter, crate::consensus::GroupVersion::NEWEST),
         Question::Withdraw(voter.node),
         Question::Manage(crate::consensus::Manage::Transfer(Some(voter.node))),
         Question::Outgrow(Epoch(7)),
         Question::Compare(VoterState {
             voter,
-            kept: Kept::default(),
+            durable: DurableState::default(),
             starts: vec![70, 50],
-            of_asker: Remembered::default(),
+            of_requester: Remembered::default(),
             floor: None,
-            is_doubted: true,
+            is_unconfirmed: true,
         }),
     ];
     let asks = questions.into_iter().filter_map(|question| {
@@ -137,7 +139,7 @@ pub fn samples() -> Vec<Bytes> {
 
 type History = (Objects, Vec<Command>, Vec<Answer>, Vec<crate::consensus::Change>);
 
-/// A little of everything.
+/// Runs a short history that uses every kind of object.
 fn history() -> History {
     let mut objects = Objects::default();
     let mut commands = Vec::new();

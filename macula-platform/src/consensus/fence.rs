@@ -1,8 +1,8 @@
-//! At the resource: who comes with an old fencing token is refused.
+//! Fencing: lets a resource reject clients with stale tokens.
 //!
-//! A process may be stopped for any time between seeing that it holds a lock and using what the lock protects; when it goes
-//! on, somebody else may hold it. No lease helps against that, only the resource does: it remembers the largest token
-//! that it saw, and refuses smaller ones.
+//! A process can be paused indefinitely between checking that it holds a lock and using the protected
+//! resource, and the lock may have moved on by the time it resumes. No lease can prevent this. The resource
+//! itself must remember the largest token it has seen and reject smaller ones.
 
 pub(crate) mod file;
 
@@ -15,51 +15,52 @@ use crate::consensus::objects::FencingToken;
 
 pub use file::{Damage, FENCES_MAX, FileFences, FileFencesError};
 
-/// The largest tokens that a resource saw under one name.
+/// The largest tokens that a resource has seen for one name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Seen {
-    /// From those who had it alone.
+    /// Largest token of an exclusive holder.
     pub exclusive: FencingToken,
-    /// From anybody.
+    /// Largest token of any holder.
     pub any: FencingToken,
 }
 
-/// Where the largest tokens are kept.
+/// Storage for the largest tokens seen.
 pub trait Fences {
-    /// Why they cannot be kept.
+    /// The storage's error type.
     type Error: std::error::Error;
 
-    /// What was seen under `name`.
+    /// Returns the tokens stored for `name`.
     fn seen(&self, name: &Name) -> Seen;
 
-    /// Keeps what was seen under `name`, as durable as the resource itself, before it returns.
+    /// Stores the tokens for `name`. On return, they must be as durable as the resource itself.
     ///
     /// # Errors
-    /// It is not certain that it is kept.
+    /// Fails if the tokens may not have been stored.
     fn keep(&mut self, name: &Name, seen: Seen) -> Result<(), Self::Error>;
 }
 
-/// Why somebody is not let in.
+/// The reason for rejecting a token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FenceError<E> {
-    /// Somebody was granted it later, and was here already.
-    #[error("`{name}`: token {given} is older than {seen}, which was here before")]
+    /// The resource has already seen a newer token.
+    #[error("`{name}`: token {given} is older than {seen}, which has already been seen")]
     Old {
-        /// Under which name.
+        /// The name of the lock or election.
         name: Name,
-        /// The token that came.
+        /// The rejected token.
         given: FencingToken,
-        /// The largest one that came before.
+        /// The largest token seen before.
         seen: FencingToken,
     },
-    /// The token cannot be kept, so it is not let in.
+    /// The token could not be stored, so access is denied.
     #[error(transparent)]
     Keep(#[from] E),
 }
 
-/// Checks fencing tokens for a resource, such as a file, a table or a device.
+/// Checks fencing tokens on behalf of a resource, such as a file, a table or a device.
 ///
-/// Ask it at each use, in one step with the use itself: both under one lock, or in one transaction.
+/// Check the token on every access, atomically with the access itself: under the same lock or in the same
+/// transaction.
 ///
 /// ```
 /// use macula_platform::{FencedStore, FencingToken, MemoryFences};
@@ -70,11 +71,12 @@ pub enum FenceError<E> {
 /// let (anna, bert): (FencingToken, FencingToken) = ("0.17".parse()?, "0.23".parse()?);
 ///
 /// gate.admit(&inventory, anna)?;
-/// // Anna's process is stopped, her lease ends, and Bert is granted the lock.
+/// // Anna's process is paused, her lease expires, and Bert is granted the lock.
 /// gate.admit(&inventory, bert)?;
-/// // Anna's process goes on.
+/// // Anna's process resumes.
 /// let refused = gate.admit(&inventory, anna).unwrap_err();
-/// assert_eq!(refused.to_string(), "`inventory`: token 0.17 is older than 0.23, which was here before");
+/// let message = "`inventory`: token 0.17 is older than 0.23, which has already been seen";
+/// assert_eq!(refused.to_string(), message);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug, Default)]
@@ -83,29 +85,29 @@ pub struct FencedStore<F> {
 }
 
 impl<F: Fences> FencedStore<F> {
-    /// Checks tokens against what `fences` remembers.
+    /// Creates a checker backed by `fences`.
     pub const fn new(fences: F) -> Self {
         Self { fences }
     }
 
-    /// Lets in who was granted `name` alone, or leads it.
+    /// Admits an exclusive holder or the leader of an election.
     ///
     /// # Errors
-    /// [`FenceError::Old`] if somebody was here whose token is larger.
+    /// [`FenceError::Old`] if a larger token has been seen.
     pub fn admit(&mut self, name: &Name, token: FencingToken) -> Result<(), FenceError<F::Error>> {
         self.let_in(name, token, true)
     }
 
-    /// Lets in who was granted `name` together with others. Those share it in any order, but nobody comes before one who had
-    /// it alone later.
+    /// Admits a shared holder. Shared holders may arrive in any order, but not after a later exclusive
+    /// holder.
     ///
     /// # Errors
-    /// [`FenceError::Old`] if somebody was here who had it alone, and whose token is larger.
+    /// [`FenceError::Old`] if a larger exclusive token has been seen.
     pub fn admit_shared(&mut self, name: &Name, token: FencingToken) -> Result<(), FenceError<F::Error>> {
         self.let_in(name, token, false)
     }
 
-    /// What was seen under `name`.
+    /// Returns the largest tokens seen for `name`.
     pub fn seen(&self, name: &Name) -> Seen {
         self.fences.seen(name)
     }
@@ -130,7 +132,7 @@ impl<F: Fences> FencedStore<F> {
     }
 }
 
-/// Tokens in memory: for a resource that is empty after a restart as well.
+/// In-memory token storage, for resources that also lose their contents on restart.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryFences {
     seen: BTreeMap<Name, Seen>,

@@ -1,4 +1,4 @@
-//! A node's part in the coordination of its realms.
+//! A node's participation in the consensus group of each of its realms.
 
 mod access;
 mod api;
@@ -19,25 +19,38 @@ pub use api::lock::{Lock, LockGuard};
 pub use api::log::{Log, LogPage, LogTail};
 pub use config::{CoordinationConfig, Founding};
 pub use error::CoordinationError;
-pub use member::recover::{Foreign, Kinship, Recovered};
+pub use member::recover::{GroupLineage, Recovered, RivalGroup};
 pub use metrics::GroupMetrics;
 pub use peers::Peers;
 #[cfg(feature = "testing")]
-pub use plant::Plant;
+pub use plant::CoordinationBug;
 pub use service::{Coordination, CoordinationEnvironment};
 pub use status::RealmStatus;
 pub use wire::message::Manage;
 
-/// What goes over the wire, for those who feed its decoders.
+/// Wire types, exposed to the decoder fuzz tests.
 #[cfg(feature = "testing")]
 pub(crate) mod wire_forms {
     pub(crate) use crate::consensus::group::member::compare::{Remembered, VoterState};
     pub(crate) use crate::consensus::group::member::replica::Replica;
     pub(crate) use crate::consensus::group::session::feed::{Interest, change_in, change_out};
-    pub(crate) use crate::consensus::group::session::seen::Look;
+    pub(crate) use crate::consensus::group::session::query::Query;
     pub(crate) use crate::consensus::group::wire::message::{Ask, Question, Reply};
 }
 
 #[cfg(test)]
 #[path = "group/service_test.rs"]
 mod tests;
+
+#[deprecated(since = "0.2.0", note = "renamed to `GroupLineage`")]
+#[doc(hidden)]
+pub use GroupLineage as Kinship;
+
+#[deprecated(since = "0.2.0", note = "renamed to `RivalGroup`")]
+#[doc(hidden)]
+pub type Foreign = RivalGroup;
+
+#[cfg(feature = "testing")]
+#[deprecated(since = "0.2.0", note = "renamed to `CoordinationBug`")]
+#[doc(hidden)]
+pub use CoordinationBug as Plant;

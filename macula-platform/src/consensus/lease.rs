@@ -1,58 +1,72 @@
-//! Sessions in time: who keeps them alive, who ends them, and for how long their nodes may rely on them.
+//! Session leases: renewal, expiry, and how long a node may rely on its session.
 //!
 //! ```text
-//!   Holder (the session's node)             Keeper (the group's leader)
-//!      │ sent: counts from here                │
-//!      ├── KeepAlive ────────────────────────▶ │ arrived: the full time to live begins again
-//!      │                                       ├── a round with a quorum begins
-//!      │                                       ◀── confirmed: still the leader
-//!      │ ◀──────────────────────── KeptAlive ──┤
-//!      │ valid until sent + TTL − margin       │ ends the session at arrived + TTL, or later
+//! Holder (session owner)                  LeaseTable (group leader)
+//!    │ sent: the lease counts from here      │
+//!    ├── KeepAlive ────────────────────────▶ │ arrived: the TTL restarts
+//!    │                                       ├── start a quorum round
+//!    │                                       ◀── leadership confirmed
+//!    │ ◀──────────────────────── KeptAlive ──┤
+//!    │ valid until sent + TTL − margin       │ expires at arrived + TTL or later
 //! ```
 //!
-//! **A holder's lease is over before anybody else can be granted what its session holds.** The holder counts from a moment
-//! before the leader does, for a shorter time; the margin makes up for clocks that run at different speeds. An answer
-//! needs a round that began after the keep-alive arrived, so a leader that was deposed without knowing answers nothing,
-//! and whoever is leader later gives every session its full time to live again at its first commit, which is later.
+//! **A holder's lease ends before anything its session holds can be granted to another node.** The holder
+//! starts counting before the leader does, and for a shorter time. The margin covers clock drift. A reply
+//! requires a quorum round that started after the keep-alive arrived, so a deposed leader cannot renew a
+//! lease. A new leader gives every session a full time to live (TTL) at its first commit, which comes later.
 //!
-//! Both are pure: time comes in as a parameter. A holder's clock must go on while the machine sleeps (`CLOCK_BOOTTIME`); the leader's must
-//! not jump ahead, see [`SteadyClock`]. They are never compared.
+//! Both sides are pure state machines that take the time as a parameter. The holder's clock must advance
+//! during suspend (`CLOCK_BOOTTIME`), and the leader's must not jump forward (see [`SteadyClock`]). The two
+//! clocks are never compared.
 //!
 //! ```
 //! use std::time::Duration;
 //! use macula_platform::SessionId;
-//! use macula_platform::lease::{Holder, HolderConfig, HolderEffect, Keeper, KeeperEffect, Ticket};
+//! use macula_platform::lease::{Holder, HolderConfig, HolderEffect, LeaseTable, LeaseTableEffect, Ticket};
 //! use macula_proto::Timestamp;
 //!
 //! let at = |millis| Timestamp::from_start(Duration::from_millis(millis));
 //! let (session, ttl) = (SessionId::default(), Duration::from_secs(1));
 //!
-//! // At the leader, whose clock shows 500: its first command is committed, and there is one session.
-//! let (mut keeper, mut wanted) = (Keeper::default(), Vec::new());
-//! keeper.serve(at(500), [(session, ttl)]);
+//! // The leader's clock shows 500. Its first command is committed, and there is one session.
+//! let (mut table, mut wanted) = (LeaseTable::default(), Vec::new());
+//! table.serve(at(500), [(session, ttl)]);
 //!
-//! // At the session's node, whose clock shows 7,000: a third of the time is over, and a keep-alive goes out.
-//! let (mut holder, mut effects) = (Holder::new(HolderConfig::default(), session, ttl, at(6_666), at(6_700)), Vec::new());
+//! // The holder's clock shows 7,000. A third of the TTL has passed, so it sends a keep-alive.
+//! let mut holder = Holder::new(HolderConfig::default(), session, ttl, at(6_666), at(6_700));
+//! let mut effects = Vec::new();
 //! holder.on_timeout(at(7_000), &mut effects);
 //! let [HolderEffect::Send(keep_alive)] = effects[..] else { panic!("{effects:?}") };
 //!
-//! // It arrives; the leader asks a quorum whether it still leads, and then answers.
-//! keeper.on_keep_alive(at(840), Ticket(1), keep_alive, &mut wanted);
-//! let [KeeperEffect::Round(round)] = wanted[..] else { panic!("{wanted:?}") };
-//! keeper.on_round(round, true, &mut wanted);
-//! let Some(KeeperEffect::Answer { answer, .. }) = wanted.pop() else { panic!("{wanted:?}") };
+//! // The leader confirms its leadership with a quorum, then replies.
+//! table.on_keep_alive(at(840), Ticket(1), keep_alive, &mut wanted);
+//! let [LeaseTableEffect::Round(round)] = wanted[..] else { panic!("{wanted:?}") };
+//! table.on_round(round, true, &mut wanted);
+//! let Some(LeaseTableEffect::Answer { answer, .. }) = wanted.pop() else { panic!("{wanted:?}") };
 //!
-//! // Valid for a second since it was sent, less a tenth for drift and 10 ms. At the leader it lives until 1,840.
+//! // Valid for 1 s from the send, minus 10% for drift and 10 ms. The leader's deadline is 1,840.
 //! holder.on_answer(at(7_030), answer, &mut effects);
 //! assert!(holder.valid(at(7_889)) && !holder.valid(at(7_890)));
 //! ```
 
 mod holder;
-mod keeper;
+mod lease_table;
 mod message;
 mod steady;
 
 pub use holder::{Holder, HolderConfig, HolderEffect, Lease, Loss};
-pub use keeper::{KEEP_ALIVES_MAX, Keeper, KeeperEffect, RoundId, Ticket};
-pub use message::{KeepAlive, Kept, KeptAlive};
+pub use lease_table::{KEEP_ALIVES_MAX, LeaseTable, LeaseTableEffect, RoundId, Ticket};
+pub use message::{KeepAlive, KeepAliveOutcome, KeptAlive};
 pub use steady::SteadyClock;
+
+#[deprecated(since = "0.2.0", note = "renamed to `LeaseTable`")]
+#[doc(hidden)]
+pub type Keeper = LeaseTable;
+
+#[deprecated(since = "0.2.0", note = "renamed to `LeaseTableEffect`")]
+#[doc(hidden)]
+pub use LeaseTableEffect as KeeperEffect;
+
+#[deprecated(since = "0.2.0", note = "renamed to `KeepAliveOutcome`")]
+#[doc(hidden)]
+pub use KeepAliveOutcome as Kept;

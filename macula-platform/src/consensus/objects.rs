@@ -1,4 +1,4 @@
-//! The objects that a group replicates: sessions, elections, locks and logs.
+//! The replicated objects: sessions, elections, locks and logs.
 
 mod age;
 mod answer;
@@ -17,7 +17,7 @@ mod machine;
 #[cfg(test)]
 mod model_test;
 mod names;
-mod place;
+mod position;
 mod query;
 pub(crate) mod recovery;
 mod session;
@@ -27,18 +27,26 @@ mod usage;
 mod version;
 mod window;
 
-pub use answer::{Answer, Ended, Refusal, Standing};
+pub use answer::{Answer, Ended, GrantStatus, Refusal};
 pub use change::{Change, Effects, Leader, LockChange, LogWrite, SessionChange};
 pub use codec::CodecError;
 pub use command::{Command, LockMode, Request, Retention};
 pub use machine::Objects;
 pub use names::{ElectionName, LockName, LogName};
-pub use place::{
-    Epoch, FencingToken, LogId, LogIndex, LogOffset, Nonce, PlaceError, RequestId, SessionId, WriterId,
-    WriterSequence,
+pub use position::{
+    Epoch, FencingToken, LogId, LogIndex, LogOffset, Nonce, ParsePositionError, RequestId, SessionId,
+    WriterId, WriterSequence,
 };
 pub use query::{CandidateInfo, Counts, ElectionInfo, LockInfo, LogInfo, RequestInfo, SessionInfo};
 pub use recovery::LogRecovery;
 pub use snapshot::SnapshotError;
 pub(crate) use times::Times;
 pub use version::GroupVersion;
+
+#[deprecated(since = "0.2.0", note = "renamed to `GrantStatus`")]
+#[doc(hidden)]
+pub use GrantStatus as Standing;
+
+#[deprecated(since = "0.2.0", note = "renamed to `ParsePositionError`")]
+#[doc(hidden)]
+pub type PlaceError = ParsePositionError;

@@ -1,4 +1,4 @@
-//! One Raft group: openraft on a [`LogStore`](crate::consensus::LogStore) and the mesh's streams.
+//! A single Raft group, built on openraft, a [`LogStore`](crate::consensus::LogStore) and mesh streams.
 
 mod appends;
 mod candidacy;
@@ -11,17 +11,17 @@ mod network;
 mod pace;
 mod panicked;
 mod propose;
-mod pulse;
 pub(crate) mod recovery;
 mod restore;
 mod server;
 mod state;
+mod ticker;
 mod types;
 
 pub(crate) use candidacy::Claim;
 pub use error::GroupError;
 pub use group::{Group, GroupStatus, Roles, Timing};
-pub(crate) use log::Kept;
+pub(crate) use log::DurableState;
 pub(crate) use panicked::Panicked;
 pub use state::LogEntry;
 pub use types::VoterId;

@@ -1,4 +1,4 @@
-//! Clients, a network, and the objects behind it.
+//! Simulates clients that use the objects over an unreliable network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,8 +7,8 @@ use bytes::Bytes;
 use macula_platform::checker::Outcome;
 use macula_platform::checker::model::{LockCall, LockReturn, LogCall, LogReturn};
 use macula_platform::{
-    Answer, Command, Effects, Ended, LockMode, LogIndex, LogWrite, Nonce, Objects, Refusal, Request,
-    RequestId, SessionId, Standing, WriterId, WriterSequence,
+    Answer, Command, Effects, Ended, GrantStatus, LockMode, LogIndex, LogWrite, Nonce, Objects, Refusal,
+    Request, RequestId, SessionId, WriterId, WriterSequence,
 };
 use macula_proto::{NodeId, UnixMillis};
 use rand::rngs::StdRng;
@@ -17,20 +17,20 @@ use rand::{RngExt, SeedableRng};
 use crate::record::Records;
 
 const CLIENTS: usize = 5;
-/// In steps of the clock.
+/// Length of a run, in clock ticks.
 const RUN: u64 = 40_000;
 const DELAY_MAX: u64 = 60;
-/// How long a client waits for an answer, and how often it asks.
+/// Retry interval and number of attempts per request.
 const AGAIN: u64 = 70;
 const ATTEMPTS: u32 = 5;
 
-/// A bug that is planted.
+/// A deliberate bug that the checker must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Plant {
+pub(crate) enum InjectedBug {
     Nothing,
-    /// An append that is made again has another writer.
+    /// A retried append uses a new writer.
     FreshAppends,
-    /// An acquisition that arrives again has another number.
+    /// A duplicate acquire arrives with a new request id.
     FreshAcquisitions,
 }
 
@@ -55,18 +55,18 @@ impl Counts {
     }
 }
 
-/// What a client does now.
+/// A client's current activity.
 #[derive(Clone, Debug)]
-enum Doing {
+enum Activity {
     Nothing,
     Acquire {
         wait: bool,
     },
-    /// Has the lock until then.
+    /// Holds the lock until the given time.
     Hold {
         until: u64,
     },
-    /// `recorded`: as an operation; else it cleans up after an acquisition that it gave up.
+    /// `recorded` is `false` when cleaning up after an abandoned acquire, which is not part of the history.
     Release {
         recorded: bool,
     },
@@ -79,14 +79,14 @@ enum Doing {
 struct Client {
     process: u64,
     session: SessionId,
-    /// Its number in the histories: one a session.
+    /// The client's id in the history, which changes with each session.
     name: u64,
     request: u64,
     writer: WriterId,
     sequence: u64,
     nonce: u64,
-    doing: Doing,
-    /// Counts what it did, so that answers to something else are known as such.
+    activity: Activity,
+    /// Incremented for each activity, to recognize stale answers.
     task: u64,
     attempts: u32,
 }
@@ -101,7 +101,7 @@ enum Event {
 }
 
 pub(crate) struct World {
-    plant: Plant,
+    bug: InjectedBug,
     rng: StdRng,
     now: u64,
     events: BTreeMap<(u64, u64), Event>,
@@ -110,7 +110,7 @@ pub(crate) struct World {
     index: u64,
     stored: BTreeMap<u64, u64>,
     clients: Vec<Client>,
-    /// Requests that arrived, by client and task.
+    /// Delivered requests, by client and task.
     arrived: BTreeSet<(usize, u64)>,
     records: Records,
     counts: Counts,
@@ -118,9 +118,9 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(plant: Plant, seed: u64) -> Self {
+    pub(crate) fn new(bug: InjectedBug, seed: u64) -> Self {
         let mut world = Self {
-            plant,
+            bug,
             rng: StdRng::seed_from_u64(seed),
             now: 0,
             events: BTreeMap::new(),
@@ -145,7 +145,7 @@ impl World {
                 writer,
                 sequence: 0,
                 nonce: 0,
-                doing: Doing::Nothing,
+                activity: Activity::Nothing,
                 task: 0,
                 attempts: 0,
             });
@@ -171,7 +171,7 @@ impl World {
     }
 
     fn delay(&mut self) -> u64 {
-        // Now and then something is very late.
+        // Occasionally delay a message much longer.
         let late = if self.rng.random_range(0..20) == 0 { 6 } else { 1 };
         1 + self.rng.random_range(0..DELAY_MAX * late)
     }
@@ -231,7 +231,7 @@ impl World {
             Event::Entries { client, task, values } if task == self.clients[client].task => {
                 let result = LogReturn::Entries { values, end: true };
                 self.records.log(self.clients[client].process, self.now, Outcome::Ok(result));
-                self.go_on(client, Doing::Nothing);
+                self.transition(client, Activity::Nothing);
             }
             Event::Tick { client, task } if task == self.clients[client].task => self.tick(client),
             Event::Answered { .. } | Event::Entries { .. } | Event::Tick { .. } => {}
@@ -242,7 +242,9 @@ impl World {
     fn arrive(&mut self, client: usize, task: u64, mut request: Request) {
         if !self.arrived.insert((client, task)) {
             self.counts.doubled += 1;
-            if let (Plant::FreshAcquisitions, Request::Acquire { request, .. }) = (self.plant, &mut request) {
+            if let (InjectedBug::FreshAcquisitions, Request::Acquire { request, .. }) =
+                (self.bug, &mut request)
+            {
                 request.0 += 32;
             }
         }
@@ -256,9 +258,9 @@ impl World {
         }
     }
 
-    /// The client does something else now.
-    fn go_on(&mut self, client: usize, doing: Doing) {
-        self.clients[client].doing = doing;
+    /// Starts the client's next activity.
+    fn transition(&mut self, client: usize, activity: Activity) {
+        self.clients[client].activity = activity;
         self.clients[client].task += 1;
         self.clients[client].attempts = 0;
         let pause = self.rng.random_range(1..30);
@@ -266,18 +268,21 @@ impl World {
     }
 
     fn tick(&mut self, client: usize) {
-        match self.clients[client].doing.clone() {
-            Doing::Nothing => return self.choose(client),
-            Doing::Hold { until } if self.now < until => {
+        match self.clients[client].activity.clone() {
+            Activity::Nothing => return self.choose(client),
+            Activity::Hold { until } if self.now < until => {
                 return self.after(until - self.now, Event::Tick { client, task: self.clients[client].task });
             }
-            Doing::Hold { .. } => {
+            Activity::Hold { .. } => {
                 let name = self.clients[client].name;
                 let call = Outcome::Invoke(LockCall::Release { client: name });
                 self.records.lock(self.clients[client].process, self.now, call);
-                return self.go_on(client, Doing::Release { recorded: true });
+                return self.transition(client, Activity::Release { recorded: true });
             }
-            Doing::Acquire { .. } | Doing::Append { .. } | Doing::Release { .. } | Doing::Read => {}
+            Activity::Acquire { .. }
+            | Activity::Append { .. }
+            | Activity::Release { .. }
+            | Activity::Read => {}
         }
         if self.clients[client].attempts == ATTEMPTS {
             return self.give_up(client);
@@ -297,17 +302,17 @@ impl World {
                 let call = LockCall::Acquire { client: self.clients[client].name };
                 self.records.lock(process, now, Outcome::Invoke(call));
                 let wait = self.rng.random_range(0..2) == 0;
-                self.go_on(client, Doing::Acquire { wait });
+                self.transition(client, Activity::Acquire { wait });
             }
             2 => {
                 self.clients[client].sequence += 1;
                 self.names += 1;
                 self.records.log(process, now, Outcome::Invoke(LogCall::Append(self.names)));
-                self.go_on(client, Doing::Append { value: self.names });
+                self.transition(client, Activity::Append { value: self.names });
             }
             _ => {
                 self.records.log(process, now, Outcome::Invoke(LogCall::Read { from: 0 }));
-                self.go_on(client, Doing::Read);
+                self.transition(client, Activity::Read);
             }
         }
     }
@@ -317,13 +322,13 @@ impl World {
         let log = "log".parse().expect("a name");
         let Client { session, request, task, attempts, .. } = self.clients[client];
         let request = RequestId(request);
-        let request = match self.clients[client].doing.clone() {
-            Doing::Acquire { wait } => {
+        let request = match self.clients[client].activity.clone() {
+            Activity::Acquire { wait } => {
                 Request::Acquire { session, lock, request, mode: LockMode::Exclusive, wait }
             }
-            Doing::Release { .. } => Request::Release { session, lock, acquired: request },
-            Doing::Append { value } => {
-                if self.plant == Plant::FreshAppends && attempts > 1 {
+            Activity::Release { .. } => Request::Release { session, lock, acquired: request },
+            Activity::Append { value } => {
+                if self.bug == InjectedBug::FreshAppends && attempts > 1 {
                     self.begin_writer(client);
                     self.clients[client].sequence = 1;
                 }
@@ -331,11 +336,11 @@ impl World {
                 let entries = vec![Bytes::from(value.to_string())];
                 Request::Append { log, writer, sequence: WriterSequence(sequence), entries }
             }
-            Doing::Read => {
+            Activity::Read => {
                 let delay = self.delay();
                 return self.after(delay, Event::ReadLog { client, task });
             }
-            Doing::Nothing | Doing::Hold { .. } => return,
+            Activity::Nothing | Activity::Hold { .. } => return,
         };
         for _ in 0..if self.rng.random_range(0..10) == 0 { 2 } else { 1 } {
             if !self.lost() {
@@ -349,93 +354,93 @@ impl World {
         let process = self.clients[client].process;
         let now = self.now;
         let lock = |result| Outcome::Ok(result);
-        match (self.clients[client].doing.clone(), answer) {
-            (Doing::Acquire { .. }, Answer::Standing(Standing::Granted(token))) => {
+        match (self.clients[client].activity.clone(), answer) {
+            (Activity::Acquire { .. }, Answer::Standing(GrantStatus::Granted(token))) => {
                 self.records.lock(process, now, lock(LockReturn::Granted((*token).into())));
                 let until = now + self.rng.random_range(1..80);
-                self.go_on(client, Doing::Hold { until });
+                self.transition(client, Activity::Hold { until });
             }
-            (Doing::Acquire { .. }, Answer::Standing(Standing::Busy)) => {
+            (Activity::Acquire { .. }, Answer::Standing(GrantStatus::Busy)) => {
                 self.records.lock(process, now, lock(LockReturn::Busy));
-                self.go_on(client, Doing::Nothing);
+                self.transition(client, Activity::Nothing);
             }
-            // Its turn will come; it asks again.
-            (Doing::Acquire { .. }, Answer::Standing(Standing::Waiting { .. })) => {
+            // Queued, so keep polling.
+            (Activity::Acquire { .. }, Answer::Standing(GrantStatus::Waiting { .. })) => {
                 self.clients[client].attempts = 1;
             }
-            // An answer to an earlier copy got lost, and this one knows only that it is over.
-            (Doing::Acquire { .. }, Answer::Refused(Refusal::RequestOver(_))) => self.give_up(client),
-            (Doing::Release { recorded }, Answer::Ended(was)) => {
+            // The answer to an earlier attempt was lost, and the request has since ended.
+            (Activity::Acquire { .. }, Answer::Refused(Refusal::RequestOver(_))) => self.give_up(client),
+            (Activity::Release { recorded }, Answer::Ended(was)) => {
                 if recorded {
                     let result = match was {
-                        // The first copy did it, or the session is another one.
+                        // Either an earlier attempt released it, or the session has changed.
                         Ended::Nothing => Outcome::Unknown,
                         Ended::Waited | Ended::Held => lock(LockReturn::Released),
                     };
                     self.records.lock(process, now, result);
                 }
-                self.go_on(client, Doing::Nothing);
+                self.transition(client, Activity::Nothing);
             }
-            (Doing::Append { .. }, Answer::Appended { first, .. }) => {
+            (Activity::Append { .. }, Answer::Appended { first, .. }) => {
                 self.records.log(process, now, Outcome::Ok(LogReturn::At(first.0)));
-                self.go_on(client, Doing::Nothing);
+                self.transition(client, Activity::Nothing);
             }
             (_, Answer::Refused(Refusal::SessionUnknown(_))) => self.lose_session(client),
             _ => {}
         }
     }
 
-    /// No answer came. What was asked for may happen, or not.
+    /// Abandons an unanswered request, whose outcome is unknown.
     fn give_up(&mut self, client: usize) {
         let process = self.clients[client].process;
         let now = self.now;
-        match self.clients[client].doing.clone() {
-            Doing::Acquire { .. } => {
+        match self.clients[client].activity.clone() {
+            Activity::Acquire { .. } => {
                 self.records.lock(process, now, Outcome::Unknown);
-                // Whatever becomes of it: it is given back.
+                // Release the lock in case it was granted.
                 let call = LockCall::Release { client: self.clients[client].name };
                 self.records.lock(process, now, Outcome::Invoke(call));
                 self.records.lock(process, now, Outcome::Unknown);
-                self.go_on(client, Doing::Release { recorded: false });
+                self.transition(client, Activity::Release { recorded: false });
             }
-            Doing::Release { recorded } => {
+            Activity::Release { recorded } => {
                 if recorded {
                     self.records.lock(process, now, Outcome::Unknown);
                 }
-                // It must not go on as if it had been given back.
+                // Keep retrying, since the lock may still be held.
                 self.clients[client].attempts = 0;
-                let doing = Doing::Release { recorded: false };
-                self.go_on(client, doing);
+                let activity = Activity::Release { recorded: false };
+                self.transition(client, activity);
             }
-            Doing::Append { .. } => {
+            Activity::Append { .. } => {
                 self.records.log(process, now, Outcome::Unknown);
                 self.begin_writer(client);
-                self.go_on(client, Doing::Nothing);
+                self.transition(client, Activity::Nothing);
             }
-            Doing::Read => {
+            Activity::Read => {
                 self.records.log(process, now, Outcome::Unknown);
-                self.go_on(client, Doing::Nothing);
+                self.transition(client, Activity::Nothing);
             }
-            Doing::Nothing | Doing::Hold { .. } => {}
+            Activity::Nothing | Activity::Hold { .. } => {}
         }
     }
 
-    /// The session is over, and what it held with it.
+    /// Handles the loss of the client's session.
     fn lose_session(&mut self, client: usize) {
         let process = self.clients[client].process;
         let now = self.now;
-        match self.clients[client].doing {
-            Doing::Acquire { .. } | Doing::Release { recorded: true } => {
+        match self.clients[client].activity {
+            Activity::Acquire { .. } | Activity::Release { recorded: true } => {
                 self.records.lock(process, now, Outcome::Unknown);
             }
-            Doing::Release { recorded: false } | Doing::Nothing | Doing::Hold { .. } => {}
-            Doing::Append { .. } | Doing::Read => return,
+            Activity::Release { recorded: false } | Activity::Nothing | Activity::Hold { .. } => {}
+            Activity::Append { .. } | Activity::Read => return,
         }
         self.begin_session(client);
-        self.go_on(client, Doing::Nothing);
+        self.transition(client, Activity::Nothing);
     }
 
-    /// A session ends although its client is alive.
+    /// Expires the session of a random live client.
     fn expire(&mut self) {
         self.counts.expired += 1;
         let client = self.rng.random_range(0..CLIENTS);

@@ -1,4 +1,4 @@
-//! What the clients did, as events.
+//! Records the clients' operations as events.
 
 use macula_platform::checker::model::{LockCall, LockReturn, LogCall, LogReturn};
 use macula_platform::checker::{Event, History, Outcome};
@@ -14,7 +14,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// A process that has done nothing yet.
+    /// Allocates a new process id.
     pub(crate) fn process(&mut self) -> u64 {
         self.processes += 1;
         self.processes

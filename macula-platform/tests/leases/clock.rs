@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use macula_proto::Timestamp;
 
-/// A node's clock, as a function of true time in microseconds.
+/// A node's clock as a function of true time, in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DriftingClock {
-    /// At true time 0.
+    /// The reading at true time 0.
     offset: i64,
     /// Parts per million faster than true time.
     ppm: i64,
@@ -22,7 +22,7 @@ impl DriftingClock {
         Timestamp::from_start(Duration::from_micros(self.micros(now).max(0) as u64))
     }
 
-    /// The true time at which the clock shows `local`, or a little after.
+    /// Returns the true time at which the clock shows `local`, rounded up.
     pub(crate) fn when(&self, local: Timestamp) -> u64 {
         let local = local.since_start().as_micros() as i64 - self.offset;
         (local as i128 * 1_000_000 / i128::from(1_000_000 + self.ppm)).max(0) as u64 + 2
@@ -32,7 +32,7 @@ impl DriftingClock {
         self.offset += by;
     }
 
-    /// The true time in which it goes on by `span`, or a little more.
+    /// Returns the true time that the clock needs to advance by `span`, rounded up.
     pub(crate) fn takes(&self, span: Duration) -> u64 {
         (span.as_micros() as i128 * 1_000_000 / i128::from(1_000_000 + self.ppm)) as u64 + 2
     }

@@ -1,45 +1,45 @@
-//! What goes wrong in a run, on purpose or by chance, and what was seen.
+//! The faults of a simulation run, and its statistics.
 
-/// What goes wrong. Times in microseconds.
+/// Fault parameters. Times are in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
     pub(crate) lost_permille: u32,
     pub(crate) doubled_permille: u32,
     pub(crate) delay_max: u64,
-    /// About how often another leader is elected.
+    /// Average interval between leader changes.
     pub(crate) leader_every: u64,
-    /// A deposed leader does not know for at most so long.
+    /// Maximum time until a deposed leader notices.
     pub(crate) deposed_for: u64,
-    /// Nodes pause for at most so long.
+    /// Maximum duration of a process pause.
     pub(crate) pause_max: u64,
     pub(crate) drift_ppm: u32,
     pub(crate) clock_jumps: bool,
 }
 
-/// A bug that is planted.
+/// A deliberate bug that the simulation must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Plant {
+pub(crate) enum InjectedBug {
     Nothing,
-    /// The holder counts from the answer, not from before it sent.
+    /// The holder counts its lease from the reply instead of the send.
     CountedFromReply,
-    /// The leader answers without asking a quorum.
+    /// The leader replies without a quorum round.
     NoRound,
-    /// A new leader counts on from when sessions may have been heard last.
+    /// A new leader does not give sessions a full TTL.
     NoFreshStart,
-    /// The holder takes nothing off for drift.
+    /// The holder has no margin for clock drift.
     NoMargin,
 }
 
-/// What was seen.
+/// Violations and event counts of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Findings {
-    /// Instants at which two nodes relied on the same election.
+    /// Instants at which two nodes led the same election.
     pub(crate) two_leaders: u64,
-    /// The same, as told by the intervals in which each node relied on it.
+    /// The same violation, detected from the recorded lease intervals.
     pub(crate) overlaps: u64,
-    /// Sessions that ended while their node relied on them.
+    /// Sessions that ended while their lease was valid.
     pub(crate) ended_while_valid: u64,
-    /// Ends that were proposed although the session was not silent for its time.
+    /// Expiries proposed before a full TTL of silence.
     pub(crate) ended_too_soon: u64,
     pub(crate) leader_changes: u64,
     pub(crate) answers_of_deposed: u64,
@@ -49,7 +49,7 @@ pub(crate) struct Findings {
     pub(crate) pauses: u64,
     pub(crate) clock_jumps: u64,
     pub(crate) voter_clock_jumps: u64,
-    /// Time with a leader that may rely on it, and all time.
+    /// Time during which the election had a leader with a valid lease.
     pub(crate) led: u64,
     pub(crate) time: u64,
 }

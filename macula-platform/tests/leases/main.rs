@@ -1,18 +1,18 @@
-//! Leases in a world where leaders are deposed without knowing, clocks drift, processes pause, and messages are late, lost
-//! or doubled: at no instant do two nodes hold one election. Bugs planted on purpose are found.
+//! Simulates leases under deposed leaders, clock drift, process pauses and an unreliable network. Checks that
+//! two nodes never lead the same election, and that injected bugs are detected.
 
 mod clock;
 mod findings;
 mod node;
 mod world;
 
-use findings::{Faults, Findings, Plant};
+use findings::{Faults, Findings, InjectedBug};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use world::World;
 
-fn run(faults: Faults, plant: Plant, seed: u64) -> Findings {
-    World::new(faults, plant, seed).run()
+fn run(faults: Faults, bug: InjectedBug, seed: u64) -> Findings {
+    World::new(faults, bug, seed).run()
 }
 
 fn faults() -> impl Strategy<Value = Faults> {
@@ -33,7 +33,7 @@ fn faults() -> impl Strategy<Value = Faults> {
 }
 
 proptest! {
-    // The same cases in each run.
+    // A fixed seed makes the cases reproducible.
     #![proptest_config(ProptestConfig {
         cases: 300,
         failure_persistence: None,
@@ -42,15 +42,15 @@ proptest! {
     })]
 
     #[test]
-    fn nobody_relies_on_a_session_that_is_over(faults in faults(), seed: u64) {
-        let findings = run(faults, Plant::Nothing, seed);
+    fn lease_never_outlives_its_session(faults in faults(), seed: u64) {
+        let findings = run(faults, InjectedBug::Nothing, seed);
         prop_assert_eq!((findings.two_leaders, findings.overlaps), (0, 0), "{:?}", findings);
         prop_assert_eq!(findings.ended_while_valid, 0, "{:?}", findings);
         prop_assert_eq!(findings.ended_too_soon, 0, "{:?}", findings);
     }
 }
 
-/// All faults at once, and strong.
+/// All faults at once, at high rates.
 const STORM: Faults = Faults {
     lost_permille: 100,
     doubled_permille: 100,
@@ -64,15 +64,15 @@ const STORM: Faults = Faults {
 
 const SEEDS: u64 = 150;
 
-fn storm(plant: Plant) -> Findings {
-    let total = (0..SEEDS).map(|seed| run(STORM, plant, seed)).fold(Findings::default(), Findings::add);
-    println!("{plant:?}: {total:?}");
+fn storm(bug: InjectedBug) -> Findings {
+    let total = (0..SEEDS).map(|seed| run(STORM, bug, seed)).fold(Findings::default(), Findings::add);
+    println!("{bug:?}: {total:?}");
     total
 }
 
 #[test]
-fn the_storm_does_what_it_says() {
-    let total = storm(Plant::Nothing);
+fn storm_exercises_all_faults_without_violations() {
+    let total = storm(InjectedBug::Nothing);
     assert_eq!((total.two_leaders, total.overlaps), (0, 0), "{total:?}");
     assert_eq!((total.ended_while_valid, total.ended_too_soon), (0, 0), "{total:?}");
     for (what, count) in [
@@ -86,51 +86,51 @@ fn the_storm_does_what_it_says() {
     ] {
         assert!(count >= 20, "{what}: only {count} times");
     }
-    assert!(total.valid_permille() >= 100, "somebody must lead now and then: {total:?}");
+    assert!(total.valid_permille() >= 100, "the election must have a leader part of the time: {total:?}");
 }
 
 #[test]
-fn without_faults_no_session_ends() {
+fn no_session_expires_without_faults() {
     let calm = Faults { delay_max: 20_000, leader_every: u64::MAX / 4, ..Faults::default() };
     for seed in 0..20 {
-        let findings = run(calm, Plant::Nothing, seed);
+        let findings = run(calm, InjectedBug::Nothing, seed);
         assert_eq!((findings.expired, findings.two_leaders), (0, 0), "{findings:?}");
         assert!(findings.valid_permille() >= 900, "{findings:?}");
     }
 }
 
 #[test]
-fn leader_changes_alone_end_no_session() {
+fn leader_changes_expire_no_session() {
     let changes =
         Faults { delay_max: 10_000, leader_every: 2_000_000, deposed_for: 100_000, ..Faults::default() };
     let total =
-        (0..20).map(|seed| run(changes, Plant::Nothing, seed)).fold(Findings::default(), Findings::add);
+        (0..20).map(|seed| run(changes, InjectedBug::Nothing, seed)).fold(Findings::default(), Findings::add);
     assert!(total.leader_changes >= 100, "{total:?}");
     assert_eq!(total.expired, 0, "{total:?}");
 }
 
-/// A planted bug is found in each way: a session that ended too early, and a second leader.
-fn assert_found(plant: Plant) {
-    let total = storm(plant);
+/// Asserts that `bug` causes both early session ends and overlapping leaders.
+fn assert_found(bug: InjectedBug) {
+    let total = storm(bug);
     assert!(total.ended_while_valid > 0 && total.two_leaders > 0 && total.overlaps > 0, "{total:?}");
 }
 
 #[test]
-fn a_lease_counted_from_the_reply_is_found() {
-    assert_found(Plant::CountedFromReply);
+fn lease_counted_from_the_reply_is_detected() {
+    assert_found(InjectedBug::CountedFromReply);
 }
 
 #[test]
-fn an_answer_without_a_round_is_found() {
-    assert_found(Plant::NoRound);
+fn reply_without_a_quorum_round_is_detected() {
+    assert_found(InjectedBug::NoRound);
 }
 
 #[test]
-fn a_new_leader_that_does_not_begin_anew_is_found() {
-    assert_found(Plant::NoFreshStart);
+fn missing_ttl_reset_is_detected() {
+    assert_found(InjectedBug::NoFreshStart);
 }
 
 #[test]
-fn a_lease_without_a_margin_is_found() {
-    assert_found(Plant::NoMargin);
+fn missing_drift_margin_is_detected() {
+    assert_found(InjectedBug::NoMargin);
 }

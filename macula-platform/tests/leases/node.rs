@@ -1,78 +1,79 @@
-//! Those who lead, and those who have sessions.
+//! Simulated voters and clients.
 
 use std::time::Duration;
 
-use macula_platform::lease::{Holder, HolderConfig, HolderEffect, Keeper, KeptAlive, SteadyClock};
+use macula_platform::lease::{Holder, HolderConfig, HolderEffect, KeptAlive, LeaseTable, SteadyClock};
 use macula_platform::{FencingToken, Nonce, RequestId, SessionId};
 use macula_proto::Timestamp;
 
 use crate::clock::DriftingClock;
-use crate::findings::Plant;
+use crate::findings::InjectedBug;
 use crate::world::TTL;
 
-/// A voter that leads, or believes so.
+/// A voter, which may believe that it is the leader.
 pub(crate) struct Voter {
-    pub(crate) keeper: Keeper,
-    /// It may jump.
+    pub(crate) lease_table: LeaseTable,
+    /// The lease clock, which may jump.
     pub(crate) clock: DriftingClock,
-    /// This one does not.
+    /// The timer clock, which never jumps.
     timers: DriftingClock,
     steady: SteadyClock,
-    /// The term it serves in.
+    /// The term in which it last served.
     pub(crate) term: u64,
-    /// When its timer fires, in true time.
+    /// True time at which its timer fires.
     pub(crate) timer: Option<u64>,
 }
 
 impl Voter {
     pub(crate) fn new(clock: DriftingClock) -> Self {
-        let keeper = Keeper::default();
+        let lease_table = LeaseTable::default();
         let steady = SteadyClock::default();
-        Self { keeper, clock, timers: clock, steady, term: 0, timer: None }
+        Self { lease_table, clock, timers: clock, steady, term: 0, timer: None }
     }
 
-    /// What its keeper is told at true time `now`.
+    /// Returns the lease table's time at true time `now`.
     pub(crate) fn look(&mut self, now: u64) -> Timestamp {
         self.steady.look([self.clock.at(now), self.timers.at(now)])
     }
 
-    /// The true time at which its keeper wants to be called, or a little after.
+    /// Returns the lease table's next deadline in true time, rounded up.
     pub(crate) fn deadline(&mut self, now: u64) -> Option<u64> {
         let shown = self.look(now);
-        self.keeper.deadline().map(|deadline| now + self.timers.takes(deadline.since(shown)))
+        self.lease_table.deadline().map(|deadline| now + self.timers.takes(deadline.since(shown)))
     }
 }
 
-/// A node with a session that campaigns.
+/// A node that holds a session and campaigns.
 pub(crate) struct Client {
     pub(crate) clock: DriftingClock,
     pub(crate) phase: Phase,
     pub(crate) nonce: Nonce,
-    /// Which voter it asks.
+    /// The voter that it sends requests to.
     pub(crate) target: usize,
     pub(crate) paused_until: u64,
     pub(crate) timer: Option<u64>,
-    /// The election was granted to the session that it has.
+    /// The grant of the current session, if it won the election.
     pub(crate) granted: Option<FencingToken>,
-    /// The lease as a wrong implementation would count it.
+    /// The lease's end under the `CountedFromReply` bug.
     from_reply: Timestamp,
 }
 
 pub(crate) enum Phase {
-    /// Asked for a session, first at `sent`; asks again at `again`.
+    /// Opening a session. The request was first sent at `sent` and is retried at `again`.
     Opening { sent: Timestamp, again: Timestamp },
-    /// Has a session, and campaigns at `campaign` if it has not yet.
+    /// Has a session. `campaign` is the time of the next attempt, until one is answered.
     Open { holder: Box<Holder>, campaign: Option<Timestamp> },
 }
 
 pub(crate) const CAMPAIGN: RequestId = RequestId(1);
 
-fn config(plant: Plant) -> HolderConfig {
-    match plant {
-        Plant::NoMargin => HolderConfig { drift_permille: 0, margin: Duration::ZERO },
-        Plant::Nothing | Plant::CountedFromReply | Plant::NoRound | Plant::NoFreshStart => {
-            HolderConfig::default()
-        }
+fn config(bug: InjectedBug) -> HolderConfig {
+    match bug {
+        InjectedBug::NoMargin => HolderConfig { drift_permille: 0, margin: Duration::ZERO },
+        InjectedBug::Nothing
+        | InjectedBug::CountedFromReply
+        | InjectedBug::NoRound
+        | InjectedBug::NoFreshStart => HolderConfig::default(),
     }
 }
 
@@ -99,38 +100,46 @@ impl Client {
         }
     }
 
-    /// Begins anew with another session.
+    /// Starts opening a new session.
     pub(crate) fn reopen(&mut self, now: Timestamp) {
         self.nonce.0 += 1;
         self.granted = None;
         self.phase = Phase::Opening { sent: now, again: now };
     }
 
-    pub(crate) fn opened(&mut self, now: Timestamp, session: SessionId, plant: Plant) {
+    pub(crate) fn opened(&mut self, now: Timestamp, session: SessionId, bug: InjectedBug) {
         if let Phase::Opening { sent, .. } = self.phase {
-            let holder = Box::new(Holder::new(config(plant), session, TTL, sent, now));
-            self.from_reply = now + config(plant).span(TTL);
+            let holder = Box::new(Holder::new(config(bug), session, TTL, sent, now));
+            self.from_reply = now + config(bug).span(TTL);
             self.phase = Phase::Open { holder, campaign: Some(now) };
         }
     }
 
-    pub(crate) fn answered(&mut self, now: Timestamp, answer: KeptAlive, plant: Plant) -> Vec<HolderEffect> {
+    pub(crate) fn answered(
+        &mut self,
+        now: Timestamp,
+        answer: KeptAlive,
+        bug: InjectedBug,
+    ) -> Vec<HolderEffect> {
         let Phase::Open { holder, .. } = &mut self.phase else { return Vec::new() };
         let mut out = Vec::new();
         holder.on_answer(now, answer, &mut out);
         if out.iter().any(|effect| matches!(effect, HolderEffect::Lease(_))) && !holder.is_lost() {
-            self.from_reply = now + config(plant).span(TTL);
+            self.from_reply = now + config(bug).span(TTL);
         }
         out
     }
 
-    /// Whether it relies on its session at true time `now`.
-    pub(crate) fn relies(&self, now: u64, plant: Plant) -> bool {
+    /// Returns whether the client considers its lease valid at true time `now`.
+    pub(crate) fn relies(&self, now: u64, bug: InjectedBug) -> bool {
         let Phase::Open { holder, .. } = &self.phase else { return false };
         let local = self.clock.at(now);
-        match plant {
-            Plant::CountedFromReply => !holder.is_lost() && local < self.from_reply,
-            Plant::Nothing | Plant::NoRound | Plant::NoFreshStart | Plant::NoMargin => holder.valid(local),
+        match bug {
+            InjectedBug::CountedFromReply => !holder.is_lost() && local < self.from_reply,
+            InjectedBug::Nothing
+            | InjectedBug::NoRound
+            | InjectedBug::NoFreshStart
+            | InjectedBug::NoMargin => holder.valid(local),
         }
     }
 

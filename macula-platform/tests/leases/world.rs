@@ -1,11 +1,11 @@
-//! The world: true time, a group with one log and changing leaders, and a network between it and the nodes.
+//! The simulator: true time, a group with one log and changing leaders, and the network to its clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use macula_platform::checker::{Interval, overlaps};
 use macula_platform::lease::{
-    HolderEffect, KeepAlive, Keeper, KeeperEffect, Kept, KeptAlive, RoundId, Ticket,
+    HolderEffect, KeepAlive, KeepAliveOutcome, KeptAlive, LeaseTable, LeaseTableEffect, RoundId, Ticket,
 };
 use macula_platform::{
     Answer, Change, Command, Effects, LogIndex, Nonce, Objects, Refusal, Request, SessionChange, SessionId,
@@ -15,14 +15,14 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::clock::DriftingClock;
-use crate::findings::{Faults, Findings, Plant};
+use crate::findings::{Faults, Findings, InjectedBug};
 use crate::node::{CAMPAIGN, Client, Phase, Voter};
 
 pub(crate) const TTL: Duration = Duration::from_millis(1_000);
 const RUN: u64 = 20_000_000;
 const VOTERS: usize = 3;
 const CLIENTS: usize = 4;
-/// A request is sent again after this.
+/// Retry interval of requests.
 const AGAIN: Duration = Duration::from_millis(150);
 
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ enum Event {
     ClientTimer {
         client: usize,
     },
-    /// `ok`: a quorum confirmed it at some instant after the round began.
+    /// `ok` is whether a quorum confirmed the leader after the round started.
     Round {
         voter: usize,
         id: RoundId,
@@ -62,50 +62,50 @@ enum Event {
         client: usize,
         keep_alive: KeepAlive,
     },
-    /// `nonce`: of the request, if it was one for a session.
+    /// `nonce` is set if the request opened a session.
     Answered {
         client: usize,
         nonce: Option<Nonce>,
         answer: Answer,
     },
-    Kept {
+    KeepAliveReply {
         client: usize,
         answer: KeptAlive,
     },
-    Mischief,
+    InjectFault,
 }
 
 pub(crate) struct World {
     faults: Faults,
-    plant: Plant,
+    bug: InjectedBug,
     rng: StdRng,
     now: u64,
-    /// By time, and then in the order in which they were put there.
+    /// Ordered by time, then by insertion.
     events: BTreeMap<(u64, u64), Event>,
     sequence: u64,
-    /// When the next leader is elected.
+    /// Time of the next leader election.
     next_election: u64,
     term: u64,
     leader: usize,
     ready: bool,
-    /// Proposed to an earlier leader; the next one brings them along.
+    /// Proposals of the previous term that the next leader will commit.
     carried: Vec<(Option<usize>, Command)>,
     objects: Objects,
     index: u64,
     voters: Vec<Voter>,
     clients: Vec<Client>,
-    /// When a voter last heard of a session, in true time.
+    /// True time at which each voter last heard from each session.
     heard: BTreeMap<(usize, SessionId), u64>,
-    /// Which ends were proposed, by whom and in which term.
+    /// Proposed expiries, by voter and term.
     proposed: BTreeSet<(usize, u64, SessionId)>,
-    /// When each node relied on the election, and the last interval of each.
+    /// Completed lease intervals. `relied` holds each client's open one.
     intervals: Vec<Interval>,
     relied: [Option<Interval>; CLIENTS],
     findings: Findings,
 }
 
 impl World {
-    pub(crate) fn new(faults: Faults, plant: Plant, seed: u64) -> Self {
+    pub(crate) fn new(faults: Faults, bug: InjectedBug, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let drift = i64::from(faults.drift_ppm);
         let mut clock =
@@ -114,7 +114,7 @@ impl World {
         let clients = (0..CLIENTS).map(|_| Client::new(clock())).collect();
         let mut world = Self {
             faults,
-            plant,
+            bug,
             rng,
             now: 0,
             events: BTreeMap::new(),
@@ -135,7 +135,7 @@ impl World {
             findings: Findings::default(),
         };
         world.after(0, Event::Elect);
-        world.after(100_000, Event::Mischief);
+        world.after(100_000, Event::InjectFault);
         (0..CLIENTS).for_each(|client| world.after(10_000, Event::ClientTimer { client }));
         world
     }
@@ -160,9 +160,9 @@ impl World {
         self.findings
     }
 
-    /// Notes whether a node relies on the election at this instant.
+    /// Extends or closes the client's lease interval.
     fn note(&mut self, client: usize) {
-        let relies = self.clients[client].relies(self.now, self.plant);
+        let relies = self.clients[client].relies(self.now, self.bug);
         let token = self.clients[client].granted.filter(|_| relies);
         let open = self.relied[client].take_if(|open| token.is_none_or(|token| open.token != token.into()));
         self.intervals.extend(open);
@@ -176,7 +176,7 @@ impl World {
     }
 
     fn relying(&self) -> impl Iterator<Item = &Client> {
-        self.clients.iter().filter(|client| client.relies(self.now, self.plant))
+        self.clients.iter().filter(|client| client.relies(self.now, self.bug))
     }
 
     fn after(&mut self, delay: u64, event: Event) {
@@ -188,15 +188,15 @@ impl World {
         self.rng.random_range(0..=max)
     }
 
-    fn by_lot(&mut self, permille: u32) -> bool {
+    fn chance(&mut self, permille: u32) -> bool {
         self.rng.random_range(0..1000) < permille
     }
 
-    /// Over the network.
+    /// Delivers an event over the network, which may lose, duplicate or delay it.
     fn send(&mut self, event: Event) {
-        let copies = if self.by_lot(self.faults.doubled_permille) { 2 } else { 1 };
+        let copies = if self.chance(self.faults.doubled_permille) { 2 } else { 1 };
         for _ in 0..copies {
-            if !self.by_lot(self.faults.lost_permille) {
+            if !self.chance(self.faults.lost_permille) {
                 let delay = 100 + self.within(self.faults.delay_max);
                 self.after(delay, event.clone());
             }
@@ -211,29 +211,33 @@ impl World {
             Event::VoterTimer { voter } => {
                 self.voters[voter].timer = None;
                 let local = self.voters[voter].look(self.now);
-                self.with_keeper(voter, |keeper, out| keeper.on_timeout(local, out));
+                self.with_lease_table(voter, |lease_table, out| lease_table.on_timeout(local, out));
             }
             Event::Round { voter, id, ok } => {
                 self.findings.rounds_failed += u64::from(!ok);
-                self.with_keeper(voter, |keeper, out| keeper.on_round(id, ok, out));
+                self.with_lease_table(voter, |lease_table, out| lease_table.on_round(id, ok, out));
             }
             Event::Commit { term, from, command } => self.commit(term, from, command),
             Event::Ask { voter, client, request } => {
                 let term = self.voters[voter].term;
-                if self.voters[voter].keeper.is_serving() {
+                if self.voters[voter].lease_table.is_serving() {
                     let by = NodeId::from_bytes([client as u8 + 1; 32]);
                     self.propose(term, Some(client), Command::Asked { by, stamp: UnixMillis(0), request });
                 }
             }
             Event::KeepAlive { voter, client, keep_alive } => {
                 let local = self.voters[voter].look(self.now);
-                if self.voters[voter].keeper.is_serving() {
+                if self.voters[voter].lease_table.is_serving() {
                     self.heard.insert((voter, keep_alive.session), self.now);
                 }
                 let ticket = Ticket(client as u64);
-                self.with_keeper(voter, |keeper, out| keeper.on_keep_alive(local, ticket, keep_alive, out));
+                self.with_lease_table(voter, |lease_table, out| {
+                    lease_table.on_keep_alive(local, ticket, keep_alive, out);
+                });
             }
-            Event::ClientTimer { client } | Event::Answered { client, .. } | Event::Kept { client, .. }
+            Event::ClientTimer { client }
+            | Event::Answered { client, .. }
+            | Event::KeepAliveReply { client, .. }
                 if self.clients[client].paused_until > self.now =>
             {
                 let rest = self.clients[client].paused_until - self.now;
@@ -241,8 +245,8 @@ impl World {
             }
             Event::ClientTimer { client } => self.client_timer(client),
             Event::Answered { client, nonce, answer } => self.answered(client, nonce, answer),
-            Event::Kept { client, answer } => self.kept(client, answer),
-            Event::Mischief => self.mischief(),
+            Event::KeepAliveReply { client, answer } => self.kept(client, answer),
+            Event::InjectFault => self.inject_fault(),
         }
     }
 
@@ -257,8 +261,8 @@ impl World {
             let unaware = self.within(self.faults.deposed_for);
             self.after(unaware, Event::Learn { voter: deposed, term });
         }
-        // Whoever is elected has stopped whatever it led before.
-        self.with_keeper(self.leader, Keeper::stop);
+        // A newly elected voter has stopped serving any earlier term.
+        self.with_lease_table(self.leader, LeaseTable::stop);
         let first = 1_000 + self.within(150_000);
         let next = self.faults.leader_every / 2;
         self.after(first, Event::FirstCommit { term: self.term });
@@ -277,33 +281,37 @@ impl World {
         }
         let voter = self.leader;
         let local = self.voters[voter].look(self.now);
-        let silent = if self.plant == Plant::NoFreshStart { TTL * 9 / 10 } else { Duration::ZERO };
+        let silent = if self.bug == InjectedBug::NoFreshStart { TTL * 9 / 10 } else { Duration::ZERO };
         let sessions: Vec<(SessionId, Duration)> = self.objects.times_to_live().collect();
         for (session, _) in &sessions {
             self.heard.insert((voter, *session), self.now);
         }
         self.voters[voter].term = term;
-        self.with_keeper(voter, |keeper, out| {
+        self.with_lease_table(voter, |lease_table, out| {
             let mut at = Timestamp::from_start(local.since(Timestamp::from_start(silent)));
-            keeper.serve(at, sessions);
-            while let Some(next) = keeper.deadline().filter(|next| at < local && *next < local) {
+            lease_table.serve(at, sessions);
+            while let Some(next) = lease_table.deadline().filter(|next| at < local && *next < local) {
                 at = next;
-                keeper.on_timeout(at, out);
+                lease_table.on_timeout(at, out);
             }
         });
     }
 
     fn learn(&mut self, voter: usize, term: u64) {
         if self.voters[voter].term == term && (self.leader != voter || self.term != term) {
-            self.with_keeper(voter, Keeper::stop);
+            self.with_lease_table(voter, LeaseTable::stop);
         }
     }
 
-    fn with_keeper(&mut self, voter: usize, act: impl FnOnce(&mut Keeper, &mut Vec<KeeperEffect>)) {
+    fn with_lease_table(
+        &mut self,
+        voter: usize,
+        act: impl FnOnce(&mut LeaseTable, &mut Vec<LeaseTableEffect>),
+    ) {
         let mut out = Vec::new();
-        act(&mut self.voters[voter].keeper, &mut out);
+        act(&mut self.voters[voter].lease_table, &mut out);
         for effect in out {
-            self.keeper_effect(voter, effect);
+            self.lease_table_effect(voter, effect);
         }
         if let Some(at) = self.voters[voter].deadline(self.now)
             && self.voters[voter].timer.is_none_or(|set| set > at)
@@ -313,38 +321,38 @@ impl World {
         }
     }
 
-    fn keeper_effect(&mut self, voter: usize, effect: KeeperEffect) {
+    fn lease_table_effect(&mut self, voter: usize, effect: LeaseTableEffect) {
         let term = self.voters[voter].term;
         match effect {
-            KeeperEffect::Round(id) if self.plant == Plant::NoRound => {
+            LeaseTableEffect::Round(id) if self.bug == InjectedBug::NoRound => {
                 self.after(0, Event::Round { voter, id, ok: true });
             }
-            KeeperEffect::Round(id) => {
-                // The quorum's word is from somewhere in between, and its way back takes a while.
+            LeaseTableEffect::Round(id) => {
+                // The quorum responds after one network delay, and the response takes another.
                 let there = self.within(self.faults.delay_max);
                 let back = self.within(self.faults.delay_max);
                 let ok = self.still_leads_in(term, there);
                 self.after(there + back, Event::Round { voter, id, ok });
             }
-            KeeperEffect::Answer { ticket, answer } => {
-                let deposed = term != self.term && answer.outcome == Kept::Alive;
+            LeaseTableEffect::Answer { ticket, answer } => {
+                let deposed = term != self.term && answer.outcome == KeepAliveOutcome::Alive;
                 self.findings.answers_of_deposed += u64::from(deposed);
-                self.send(Event::Kept { client: ticket.0 as usize, answer });
+                self.send(Event::KeepAliveReply { client: ticket.0 as usize, answer });
             }
-            KeeperEffect::Expire(sessions) => {
+            LeaseTableEffect::Expire(sessions) => {
                 self.check_silence(voter, &sessions);
                 self.propose(term, None, Command::Expire { sessions });
             }
         }
     }
 
-    /// Whether `term` is still the last one after `delay`: no other leader is elected until then.
+    /// Returns whether `term` is still current after `delay`.
     fn still_leads_in(&self, term: u64, delay: u64) -> bool {
         term == self.term && self.now + delay < self.next_election
     }
 
     fn check_silence(&mut self, voter: usize, sessions: &[SessionId]) {
-        // The fastest clock shows the whole time to live after this.
+        // The true time in which the fastest clock advances by one TTL.
         let least = TTL.as_micros() as u64 * 1_000_000 / (1_000_000 + u64::from(self.faults.drift_ppm));
         for session in sessions {
             let heard = self.heard.get(&(voter, *session)).copied().unwrap_or(0);
@@ -356,7 +364,7 @@ impl World {
     }
 
     fn propose(&mut self, term: u64, from: Option<usize>, command: Command) {
-        // Nobody takes a command from a leader that was deposed before.
+        // Followers reject proposals from a deposed leader.
         if term == self.term {
             let delay = 500 + self.within(self.faults.delay_max);
             self.after(delay, Event::Commit { term, from, command });
@@ -366,7 +374,7 @@ impl World {
     fn commit(&mut self, term: u64, from: Option<usize>, command: Command) {
         if term == self.term && self.ready {
             self.apply(from, command);
-        } else if term + 1 == self.term && !self.ready && self.by_lot(500) {
+        } else if term + 1 == self.term && !self.ready && self.chance(500) {
             self.carried.push((from, command));
         }
     }
@@ -383,14 +391,14 @@ impl World {
         let local = self.voters[self.leader].look(self.now);
         if let Answer::SessionOpened { session, ttl } = answer {
             self.heard.insert((voter, session), self.now);
-            self.with_keeper(voter, |keeper, _| keeper.on_opened(local, session, ttl));
+            self.with_lease_table(voter, |lease_table, _| lease_table.on_opened(local, session, ttl));
         }
         for change in effects.changes {
             match change {
                 Change::Session { session, change: SessionChange::Expired, .. } => self.expired(session),
                 Change::Election { leader: Some(leader), .. } => {
                     self.findings.granted += 1;
-                    // It knows at once: the hardest case.
+                    // The client learns of the grant instantly, which is the worst case.
                     let client =
                         self.clients.iter_mut().find(|client| client.session() == Some(leader.session));
                     client.into_iter().for_each(|client| client.granted = Some(leader.token));
@@ -412,7 +420,7 @@ impl World {
             self.findings.ended_while_valid += 1;
         }
         let voter = self.leader;
-        self.with_keeper(voter, |keeper, _| keeper.on_ended(session));
+        self.with_lease_table(voter, |lease_table, _| lease_table.on_ended(session));
     }
 
     fn client_timer(&mut self, client: usize) {
@@ -463,10 +471,10 @@ impl World {
     fn answered(&mut self, client: usize, nonce: Option<Nonce>, answer: Answer) {
         let local = self.clients[client].clock.at(self.now);
         match answer {
-            // An answer about a session of before is of no use.
+            // Ignore answers about earlier sessions.
             Answer::SessionOpened { session, .. } if nonce == Some(self.clients[client].nonce) => {
-                let plant = self.plant;
-                self.clients[client].opened(local, session, plant);
+                let bug = self.bug;
+                self.clients[client].opened(local, session, bug);
                 self.set_client_timer(client);
             }
             Answer::Standing(_) => {
@@ -486,12 +494,12 @@ impl World {
 
     fn kept(&mut self, client: usize, answer: KeptAlive) {
         let local = self.clients[client].clock.at(self.now);
-        let plant = self.plant;
-        let effects = self.clients[client].answered(local, answer, plant);
-        if matches!(answer.outcome, Kept::NotLeader | Kept::Busy) {
-            // Who does not lead often knows who does.
+        let bug = self.bug;
+        let effects = self.clients[client].answered(local, answer, bug);
+        if matches!(answer.outcome, KeepAliveOutcome::NotLeader | KeepAliveOutcome::Busy) {
+            // A non-leader usually knows the leader.
             let other = self.rng.random_range(0..VOTERS);
-            self.clients[client].target = if self.by_lot(700) { self.leader } else { other };
+            self.clients[client].target = if self.chance(700) { self.leader } else { other };
         }
         self.holder_effects(client, effects);
         self.set_client_timer(client);
@@ -501,8 +509,8 @@ impl World {
         for effect in effects {
             match effect {
                 HolderEffect::Send(keep_alive) => {
-                    // Mostly to the voter that answered before, so that a deposed one goes on being asked.
-                    let voter = match self.by_lot(200) {
+                    // Prefer the previous voter, so that deposed leaders keep receiving keep-alives.
+                    let voter = match self.chance(200) {
                         true => self.rng.random_range(0..VOTERS),
                         false => self.clients[client].target,
                     };
@@ -518,14 +526,14 @@ impl World {
         }
     }
 
-    fn mischief(&mut self) {
+    fn inject_fault(&mut self) {
         let client = self.rng.random_range(0..CLIENTS);
-        // A clock that goes back while its node pauses, and catches up before it goes on, cannot be noticed by anybody.
+        // Skip paused clients. A clock that goes back and catches up during a pause is undetectable.
         let runs = self.clients[client].paused_until <= self.now;
-        if self.faults.clock_jumps && runs && self.by_lot(60) {
+        if self.faults.clock_jumps && runs && self.chance(60) {
             self.findings.clock_jumps += 1;
             let by = self.rng.random_range(1_500_000..3_000_000);
-            let by = if self.by_lot(500) { by } else { -by };
+            let by = if self.chance(500) { by } else { -by };
             self.clients[client].clock.jump(by);
             let local = self.clients[client].clock.at(self.now);
             if let Phase::Opening { .. } = self.clients[client].phase {
@@ -536,14 +544,14 @@ impl World {
             self.voters[voter].clock.jump(-by);
             self.findings.voter_clock_jumps += 1;
         }
-        if self.faults.pause_max > 0 && self.by_lot(300) {
+        if self.faults.pause_max > 0 && self.chance(300) {
             self.findings.pauses += 1;
-            // A pause is never cut short: what waits for its end would come later than the node goes on, and until then the
-            // node would not look at a clock that it has.
+            // Never shorten a pause. Deferred events would fire after the client resumed, leaving its clock
+            // unobserved meanwhile.
             let until = self.now + self.within(self.faults.pause_max);
             let paused_until = &mut self.clients[client].paused_until;
             *paused_until = until.max(*paused_until);
         }
-        self.after(200_000, Event::Mischief);
+        self.after(200_000, Event::InjectFault);
     }
 }

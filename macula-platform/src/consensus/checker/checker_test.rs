@@ -7,13 +7,14 @@ use super::model::{
 };
 use super::*;
 
-/// An operation in a drawing: when it begins and ends, and what.
+/// An operation as its start time, end time, call and result.
 type Drawn<M> = (u64, u64, <M as Model>::Call, <M as Model>::Return);
 
-/// Ends that never come.
+/// End time of an operation that never returns.
 const NEVER: u64 = u64::MAX;
 
-/// A history of one key, each operation by a process of its own. Results of operations that end `NEVER` are ignored.
+/// Builds a single-key history with one process per operation. Results of operations that end at `NEVER` are
+/// ignored.
 fn history<M: Model>(drawn: &[Drawn<M>]) -> History<u8, M::Call, M::Return> {
     let events = drawn.iter().zip(0..).flat_map(|((from, until, call, result), process)| {
         let begin = Event { process, time: *from, key: 0, what: Outcome::Invoke(call.clone()) };
@@ -41,7 +42,7 @@ fn swap(from: u64, until: u64, values: (u64, u64), set: bool) -> Drawn<Register>
 }
 
 #[test]
-fn reads_that_overlap_a_write_see_it_or_not_but_never_back_and_forth() {
+fn concurrent_reads_never_see_a_write_undone() {
     // Herlihy & Wing 1990, figure 2, with registers.
     assert!(linearizable::<Register>(&[write(0, 10, 1), read(2, 4, 0), read(5, 7, 1)]));
     assert!(!linearizable::<Register>(&[write(0, 10, 1), read(2, 4, 1), read(5, 7, 0)]));
@@ -51,7 +52,7 @@ fn reads_that_overlap_a_write_see_it_or_not_but_never_back_and_forth() {
 }
 
 #[test]
-fn two_readers_agree_on_the_order_of_two_writers() {
+fn readers_must_agree_on_the_write_order() {
     let writes = [write(0, 20, 1), write(0, 20, 2)];
     let agree = [read(1, 2, 1), read(3, 4, 2), read(5, 6, 2)];
     assert!(linearizable::<Register>(&[&writes[..], &agree].concat()));
@@ -60,27 +61,33 @@ fn two_readers_agree_on_the_order_of_two_writers() {
 }
 
 #[test]
-fn compare_and_set_succeeds_for_one() {
+fn only_one_compare_and_set_succeeds() {
     assert!(linearizable::<Register>(&[write(0, 1, 1), swap(2, 9, (1, 2), true), swap(2, 9, (1, 3), false)]));
     assert!(!linearizable::<Register>(&[write(0, 1, 1), swap(2, 9, (1, 2), true), swap(2, 9, (1, 3), true)]));
-    assert!(!linearizable::<Register>(&[write(0, 1, 1), swap(2, 9, (1, 2), false)]), "nobody else was there");
+    assert!(
+        !linearizable::<Register>(&[write(0, 1, 1), swap(2, 9, (1, 2), false)]),
+        "the compare cannot fail without a concurrent write"
+    );
 }
 
 #[test]
-fn an_unknown_outcome_takes_effect_at_any_later_time_or_never() {
+fn unknown_outcome_takes_effect_later_or_never() {
     let lost = write(0, NEVER, 1);
     for reads in [vec![], vec![read(5, 6, 0)], vec![read(5, 6, 1)], vec![read(5, 6, 0), read(90, 91, 1)]] {
         assert!(linearizable::<Register>(&[vec![lost], reads].concat()));
     }
     let undone = [lost, read(5, 6, 1), read(7, 8, 0)];
-    assert!(!linearizable::<Register>(&undone), "but it is not undone");
-    assert!(!linearizable::<Register>(&[read(1, 2, 7), write(3, NEVER, 7)]), "and not done before it began");
+    assert!(!linearizable::<Register>(&undone), "an unknown write cannot be undone");
+    assert!(
+        !linearizable::<Register>(&[read(1, 2, 7), write(3, NEVER, 7)]),
+        "no effect before the invocation"
+    );
     let once = [lost, write(5, 6, 2), read(7, 8, 1), write(9, 10, 3), read(11, 12, 1)];
-    assert!(!linearizable::<Register>(&once), "and not done twice");
+    assert!(!linearizable::<Register>(&once), "an unknown write takes effect at most once");
 }
 
 #[test]
-fn the_equal_instant_counts_as_overlap() {
+fn equal_timestamps_count_as_overlap() {
     assert!(linearizable::<Register>(&[write(0, 5, 1), read(5, 7, 0)]));
     assert!(!linearizable::<Register>(&[write(0, 5, 1), read(6, 7, 0)]));
 }
@@ -94,18 +101,21 @@ fn release(from: u64, until: u64, client: u64, result: LockReturn) -> Drawn<Lock
 }
 
 #[test]
-fn a_lock_has_one_holder_and_its_tokens_grow() {
+fn lock_has_one_holder_and_increasing_tokens() {
     let first = [acquire(0, 1, 1, 5), release(10, 11, 1, LockReturn::Released)];
     let then = |drawn: Drawn<Lock>| linearizable::<Lock>(&[&first[..], &[drawn]].concat());
-    assert!(then(acquire(2, 12, 2, 6)), "it waited");
+    assert!(then(acquire(2, 12, 2, 6)), "a waiting acquire");
     assert!(!then(acquire(2, 9, 2, 6)), "two holders");
-    assert!(!then(acquire(2, 12, 2, 4)), "a token that is smaller");
+    assert!(!then(acquire(2, 12, 2, 4)), "a decreasing token");
     assert!(then((3, 4, LockCall::Acquire { client: 2 }, LockReturn::Busy)));
-    assert!(!then((12, 13, LockCall::Acquire { client: 2 }, LockReturn::Busy)), "nobody has it");
-    // A holder that died at 2 loses it some time later.
+    assert!(
+        !then((12, 13, LockCall::Acquire { client: 2 }, LockReturn::Busy)),
+        "busy although the lock is free"
+    );
+    // A holder that crashes at time 2 loses the lock some time later.
     let died = [acquire(0, 1, 1, 5), release(2, NEVER, 1, LockReturn::Released), acquire(4, 9, 2, 6)];
     assert!(linearizable::<Lock>(&died));
-    // It cannot give back later what it lost.
+    // It cannot release the lock after losing it.
     let late = [&died[..], &[release(20, 21, 1, LockReturn::Released)]].concat();
     assert!(!linearizable::<Lock>(&late));
     let late = [&died[..], &[release(20, 21, 1, LockReturn::NotHeld)]].concat();
@@ -130,15 +140,15 @@ fn observers_of_an_election_agree() {
     assert!(!with(observe(4, 5, Some((2, 8)))), "not elected yet");
     assert!(!with(observe(10, 11, Some((1, 5)))), "the old leader");
     assert!(!with(observe(10, 11, Some((2, 9)))), "another token");
-    // One whose candidate never heard of its election may lead all the same.
+    // A candidate may lead even if it never saw the reply.
     let unheard = [campaign(0, NEVER, 3, 0), observe(4, 5, Some((3, 4))), observe(6, 7, Some((3, 4)))];
     assert!(linearizable::<Election>(&unheard));
     let changes = [campaign(0, NEVER, 3, 0), observe(4, 5, Some((3, 4))), observe(6, 7, Some((3, 5)))];
-    assert!(!linearizable::<Election>(&changes), "but its token stays");
+    assert!(!linearizable::<Election>(&changes), "a leader's token cannot change");
 }
 
 #[test]
-fn a_log_appends_once_and_forgets_nothing() {
+fn log_appends_once_and_loses_nothing() {
     let append = |from, until, value, at| (from, until, LogCall::Append(value), LogReturn::At(at));
     let read = |at, from, values: &[u64], end| {
         (at, at + 1, LogCall::Read { from }, LogReturn::Entries { values: values.to_vec(), end })
@@ -155,11 +165,11 @@ fn a_log_appends_once_and_forgets_nothing() {
     let lost = [append(0, NEVER, 7, 0), append(10, 12, 9, 1), read(13, 0, &[7, 9], true)];
     assert!(linearizable::<Log>(&lost), "an append whose answer was lost");
     let twice = [append(0, NEVER, 7, 0), append(10, 12, 9, 1), read(13, 0, &[7, 9, 7], true)];
-    assert!(!linearizable::<Log>(&twice), "it is not appended again");
+    assert!(!linearizable::<Log>(&twice), "an entry cannot appear twice");
 }
 
 #[test]
-fn a_failure_says_where_and_how_far() {
+fn failure_report_shows_where_the_search_stopped() {
     let drawn = [write(0, 1, 1), write(2, 3, 2), read(4, 6, 1), read(5, NEVER, 0), write(8, 9, 3)];
     let failure = check(&history::<Register>(&drawn), |_| Register).unwrap_err();
     let stuck = &failure.stuck;
@@ -167,11 +177,11 @@ fn a_failure_says_where_and_how_far() {
     let text = failure.to_string();
     assert!(text.contains("an order of 2 of 5 operations is the longest"), "{text}");
     assert!(text.contains("▶ process 2 at 4: Read → Value(Some(1)) at 6"), "{text}");
-    assert!(!text.contains("Write(3)"), "what began later is of no use: {text}");
+    assert!(!text.contains("Write(3)"), "later operations must be omitted: {text}");
 }
 
 #[test]
-fn records_of_processes_that_were_killed_are_read() {
+fn truncated_record_is_accepted() {
     let mut file = Vec::new();
     let mut first = Recorder::new(1, &mut file);
     first.record(5, "k".to_owned(), Outcome::Invoke(RegisterCall::Write(3))).unwrap();
@@ -191,7 +201,7 @@ fn records_of_processes_that_were_killed_are_read() {
 }
 
 #[test]
-fn events_that_do_not_pair_are_refused() {
+fn unpaired_events_are_rejected() {
     let event = |process, time, what| Event { process, time, key: 0, what };
     let begin = |time| event(1, time, Outcome::Invoke(RegisterCall::Read));
     let refused =
@@ -201,11 +211,11 @@ fn events_that_do_not_pair_are_refused() {
     assert!(matches!(refused, Err(HistoryError::NotBegun { process: 1, time: 3 })), "{refused:?}");
     let failed =
         History::from_events(vec![begin(1), event(1, 3, Outcome::<_, RegisterReturn>::Fail)]).unwrap();
-    assert_eq!(failed.keys().count(), 0, "what did not happen is left out");
+    assert_eq!(failed.keys().count(), 0, "failed operations are omitted");
 }
 
 #[test]
-fn leases_that_overlap_or_go_back_are_found() {
+fn overlapping_leases_and_decreasing_tokens_are_found() {
     let interval = |node: &str, token, from, until| Interval {
         key: "e".into(),
         node: node.into(),
@@ -226,13 +236,13 @@ fn leases_that_overlap_or_go_back_are_found() {
     assert_eq!(overlaps(vec![back.clone(), first.clone()]), [Overlap::Token(first, back)]);
 }
 
-/// What a real register does in `order`, each operation somewhere around the instant at which it takes effect.
+/// One operation on a simulated register, with its extent around the linearization point.
 #[derive(Clone, Debug)]
 struct Step {
     call: RegisterCall,
     before: u64,
     after: u64,
-    /// 0: nobody hears of it; 1: and it does not happen either.
+    /// 0: takes effect without a reply. 1: has no effect and no reply. Otherwise it succeeds.
     fate: u8,
 }
 
@@ -273,7 +283,7 @@ fn happen(steps: &[Step]) -> Vec<Drawn<Register>> {
     drawn
 }
 
-/// All orders, one by one.
+/// Checks linearizability by trying every order.
 fn by_force(drawn: &[Drawn<Register>], state: Option<u64>) -> bool {
     if drawn.iter().all(|operation| operation.1 == NEVER) {
         return true;
@@ -295,13 +305,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_a_real_register_did_is_linearizable(steps in vec(step(), 0..150)) {
+    fn simulated_register_is_linearizable(steps in vec(step(), 0..150)) {
         let checked = check(&history::<Register>(&happen(&steps)), |_| Register);
         prop_assert!(checked.is_ok(), "{:?}", checked.unwrap_err());
     }
 
     #[test]
-    fn a_value_that_nobody_wrote_is_found(steps in vec(step(), 1..60), at: prop::sample::Index) {
+    fn unwritten_value_is_detected(steps in vec(step(), 1..60), at: prop::sample::Index) {
         let mut drawn = happen(&steps);
         let reads: Vec<usize> =
             (0..drawn.len()).filter(|at| drawn[*at].1 != NEVER && drawn[*at].2 == RegisterCall::Read).collect();
@@ -311,7 +321,7 @@ proptest! {
     }
 
     #[test]
-    fn it_agrees_with_trying_all_orders(steps in vec(step(), 0..7), flip: Option<prop::sample::Index>, value in 0..4u64) {
+    fn search_agrees_with_brute_force(steps in vec(step(), 0..7), flip: Option<prop::sample::Index>, value in 0..4u64) {
         let mut drawn = happen(&steps);
         if let Some(flip) = flip.filter(|_| !drawn.is_empty()) {
             let at = flip.index(drawn.len());
@@ -324,9 +334,9 @@ proptest! {
         prop_assert_eq!(linearizable::<Register>(&drawn), by_force(&drawn, None));
     }
 
-    /// Appends by several processes, some of which never hear of theirs, and readers.
+    /// Concurrent reads and appends, some of which get no reply.
     #[test]
-    fn what_a_real_log_did_is_linearizable(steps in vec((0..3u8, 0..40u64, 0..40u64, 0..16u8), 0..100)) {
+    fn simulated_log_is_linearizable(steps in vec((0..3u8, 0..40u64, 0..40u64, 0..16u8), 0..100)) {
         let mut entries: Vec<u64> = Vec::new();
         let mut drawn: Vec<Drawn<Log>> = Vec::new();
         for ((what, before, after, fate), number) in steps.into_iter().zip(1u64..) {
@@ -348,7 +358,7 @@ proptest! {
             drawn.push((at - before, until, call, result));
         }
         prop_assert!(linearizable::<Log>(&drawn));
-        // An offset that no log of so few entries has, and it is found.
+        // An impossible offset must be detected.
         let known = |operation: &&mut Drawn<Log>| operation.1 != NEVER && matches!(operation.2, LogCall::Append(_));
         if let Some(operation) = drawn.iter_mut().rfind(known) {
             operation.3 = LogReturn::At(1_000);

@@ -1,24 +1,24 @@
-//! What is wrong with a history, in as few words as possible.
+//! Concise reports of failed checks.
 
 use std::fmt;
 
 use super::history::Operation;
 use super::model::Model;
 
-/// Where the search for an order got stuck. Operations are given by their place in the key's list.
+/// The point at which the search got stuck. Operations are indices into the key's list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stuck<M: Model> {
-    /// The operation that ended before it could have taken effect.
+    /// The operation that returned before it could take effect.
     pub at: usize,
-    /// How many operations the longest order that is allowed has.
+    /// Length of the longest valid order.
     pub done: usize,
-    /// The last of them.
+    /// The last operations of that order.
     pub last_done: Vec<usize>,
-    /// The state after them.
+    /// The model's state after that order.
     pub state: M::State,
-    /// Those that had begun and could come next, the one at which it got stuck among them.
+    /// The pending operations that could have come next, including `at`.
     pub window: Vec<usize>,
-    /// Whether the search gave up before it had tried all orders.
+    /// Whether the search hit the step limit before trying all orders.
     pub undecided: bool,
 }
 
@@ -26,7 +26,7 @@ pub struct Stuck<M: Model> {
 pub struct Failure<K, M: Model> {
     /// The key.
     pub key: K,
-    /// Its operations, by the time at which they ended.
+    /// The key's operations, in order of completion.
     pub operations: Vec<Operation<M::Call, M::Return>>,
     /// Where the search got stuck.
     pub stuck: Stuck<M>,
@@ -62,8 +62,8 @@ impl<K: fmt::Debug, M: Model> fmt::Display for Failure<K, M> {
             "key {:?} is {verdict}: an order of {done} of {all} operations is the longest",
             self.key
         )?;
-        self.list(f, "its end:", last_done)?;
-        writeln!(f, "the state then: {state:?}")?;
+        self.list(f, "the end of that order:", last_done)?;
+        writeln!(f, "the state after it: {state:?}")?;
         self.list(f, "none of these can be next:", window)
     }
 }

@@ -1,4 +1,4 @@
-//! What happened, as the processes that did it saw it.
+//! Recorded histories of operations.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Write};
@@ -7,103 +7,103 @@ use std::marker::PhantomData;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// One line of a record. Times are nanoseconds of one clock that all processes share and that never goes back, such as
-/// `CLOCK_MONOTONIC` of one machine.
+/// One line of a record. Times are nanoseconds on a monotonic clock shared by all processes, such as one
+/// machine's `CLOCK_MONOTONIC`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event<K, C, R> {
-    /// Who does it. A process does one thing at a time; after an outcome that is not known it may go on.
+    /// The calling process. It runs one operation at a time, and may continue after an unknown outcome.
     pub process: u64,
-    /// When, in nanoseconds. Of a beginning: a moment before it; of an end: a moment after it.
+    /// Time in nanoseconds, taken just before an invocation or just after a response.
     pub time: u64,
-    /// To which object.
+    /// The object being operated on.
     pub key: K,
-    /// What.
+    /// The invocation or response.
     #[serde(flatten)]
     pub what: Outcome<C, R>,
 }
 
-/// Something begins or ends.
+/// The invocation or completion of an operation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome<C, R> {
-    /// It begins.
+    /// The operation was invoked.
     Invoke(C),
-    /// It ended, with this result.
+    /// The operation returned this result.
     Ok(R),
-    /// It certainly did not and will not take effect.
+    /// The operation definitely has no effect.
     Fail,
-    /// It may have taken effect, or may do so later.
+    /// The operation may have taken effect, or may do so later.
     Unknown,
 }
 
 /// One operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation<C, R> {
-    /// Who did it.
+    /// The calling process.
     pub process: u64,
-    /// What was asked for.
+    /// The call and its arguments.
     pub call: C,
-    /// When it began.
+    /// Time of the invocation.
     pub invoked: u64,
-    /// How it ended; `None`: not known.
+    /// The response, or `None` if the outcome is unknown.
     pub returned: Option<Returned<R>>,
 }
 
-/// How an operation ended.
+/// The response to an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Returned<R> {
-    /// When.
+    /// Time of the response.
     pub time: u64,
-    /// With what.
+    /// The returned value.
     pub value: R,
 }
 
-/// Why records are no history.
+/// An error from reading or pairing events.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HistoryError {
-    /// A process began something while it did something else.
-    #[error("process {process} begins something at {time} before what it does has ended")]
+    /// A process invoked an operation while another was pending.
+    #[error("process {process} invokes an operation at {time} while another is pending")]
     Busy {
-        /// Which process.
+        /// The offending process.
         process: u64,
-        /// When.
+        /// Time of the event.
         time: u64,
     },
-    /// A process ended what it had not begun, or under another key.
-    #[error("process {process} ends something at {time} that it has not begun")]
+    /// A response has no matching invocation for the same key.
+    #[error("process {process} has a response at {time} without a matching invocation")]
     NotBegun {
-        /// Which process.
+        /// The offending process.
         process: u64,
-        /// When.
+        /// Time of the event.
         time: u64,
     },
-    /// A line that is not an event.
+    /// A line is not a valid event.
     #[error("line {line}: {cause}")]
     Line {
-        /// Counted from 1.
+        /// Line number, starting at 1.
         line: usize,
-        /// Why.
+        /// The parse error.
         cause: serde_json::Error,
     },
-    /// The record cannot be read.
+    /// The record could not be read.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// All operations, by key; those that certainly did not happen are left out.
+/// All operations by key, except those that definitely failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct History<K, C, R> {
     keys: BTreeMap<K, Vec<Operation<C, R>>>,
 }
 
 impl<K: Ord + Clone, C, R> History<K, C, R> {
-    /// Pairs beginnings with ends. What never ended has an outcome that is not known.
+    /// Pairs invocations with responses. Operations without a response have an unknown outcome.
     ///
     /// # Errors
     /// [`HistoryError::Busy`], [`HistoryError::NotBegun`].
     pub fn from_events(mut events: Vec<Event<K, C, R>>) -> Result<Self, HistoryError> {
-        // Events of one instant stay in the order in which their process recorded them.
+        // The sort is stable, so events with equal times keep their recorded order.
         events.sort_by_key(|event| event.time);
         let mut keys: BTreeMap<K, Vec<Operation<C, R>>> = BTreeMap::new();
         let mut open: BTreeMap<u64, (K, C, u64)> = BTreeMap::new();
@@ -134,7 +134,7 @@ impl<K: Ord + Clone, C, R> History<K, C, R> {
         Ok(Self { keys })
     }
 
-    /// Each key and its operations.
+    /// Returns each key with its operations.
     pub fn keys(&self) -> impl Iterator<Item = (&K, &[Operation<C, R>])> {
         self.keys.iter().map(|(key, operations)| (key, operations.as_slice()))
     }
@@ -146,8 +146,8 @@ where
     C: DeserializeOwned,
     R: DeserializeOwned,
 {
-    /// Reads a record: one event in JSON a line. A last line that was not written to its end – its process was killed – is
-    /// left out. Records of several processes may be put together in any order.
+    /// Reads events as JSON lines, ignoring a final line that was truncated by a crash. Records of several
+    /// processes may be concatenated in any order.
     ///
     /// # Errors
     /// [`HistoryError::Line`], [`HistoryError::Io`].
@@ -168,7 +168,7 @@ where
     }
 }
 
-/// Writes a record, each event at once, so that what a killed process did until then is there.
+/// Writes events as JSON lines. Each is flushed immediately, so the record survives a crash of the process.
 #[derive(Debug)]
 pub struct Recorder<W, K, C, R> {
     out: W,
@@ -177,15 +177,15 @@ pub struct Recorder<W, K, C, R> {
 }
 
 impl<W: Write, K: Serialize, C: Serialize, R: Serialize> Recorder<W, K, C, R> {
-    /// Records what `process` does.
+    /// Creates a recorder for `process`.
     pub fn new(process: u64, out: W) -> Self {
         Self { out, process, of: PhantomData }
     }
 
-    /// Records that something begins or ends.
+    /// Records an invocation or a response.
     ///
     /// # Errors
-    /// What the writer says.
+    /// Any error from the writer.
     pub fn record(&mut self, time: u64, key: K, what: Outcome<C, R>) -> io::Result<()> {
         let mut line = serde_json::to_vec(&Event { process: self.process, time, key, what })?;
         line.push(b'\n');

@@ -1,38 +1,38 @@
-//! Leases as they were relied on: never two at once.
+//! Checks that leases never overlap.
 
 use serde::{Deserialize, Serialize};
 
 use super::model::Token;
 
-/// A node relied on something: it led an election, or held a lock. Times are nanoseconds of one clock that never goes
-/// back.
+/// A period during which a node considered itself the leader or lock holder. Times are nanoseconds on a
+/// shared monotonic clock.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Interval {
-    /// On what.
+    /// The election or lock.
     pub key: String,
-    /// Who.
+    /// The node that held it.
     pub node: String,
-    /// With which fencing token.
+    /// The fencing token of the grant.
     pub token: Token,
-    /// The first instant at which it saw that it may.
+    /// First instant at which the node observed a valid lease.
     pub from: u64,
-    /// The last instant at which it saw that it may.
+    /// Last instant at which the node observed a valid lease.
     pub until: u64,
 }
 
-/// Two intervals that cannot be.
+/// A pair of intervals that violates mutual exclusion or token order.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Overlap {
-    /// Two nodes relied on the same thing at once.
-    #[error("two at once: {0:?} and {1:?}")]
+    /// Two nodes held the same lease at the same time.
+    #[error("leases overlap: {0:?} and {1:?}")]
     Both(Interval, Interval),
-    /// A later one has a token that is not larger.
+    /// The later interval does not have a larger token.
     #[error("the token does not grow: {0:?}, and then {1:?}")]
     Token(Interval, Interval),
 }
 
-/// All pairs of neighbours that overlap, or whose tokens do not grow. An interval of the same node and token goes on with
-/// the one before.
+/// Returns all adjacent intervals that overlap or whose tokens do not increase. Intervals with the same node
+/// and token count as one.
 pub fn overlaps(mut intervals: Vec<Interval>) -> Vec<Overlap> {
     intervals.sort_by(|a, b| (&a.key, a.from, a.until).cmp(&(&b.key, b.from, b.until)));
     let mut found = Vec::new();
@@ -49,7 +49,7 @@ pub fn overlaps(mut intervals: Vec<Interval>) -> Vec<Overlap> {
         if !same && interval.token <= before.token {
             found.push(Overlap::Token(before.clone(), interval.clone()));
         }
-        // The one that lasts longer is what the next one may overlap with.
+        // Compare the next interval with whichever ends later.
         last = Some(if before.until > interval.until { before } else { interval });
     }
     found

@@ -1,4 +1,4 @@
-//! Objects as they should be, used by one after the other.
+//! Sequential specifications of the checked objects.
 
 mod election;
 mod lock;
@@ -17,7 +17,7 @@ pub use register::{Register, RegisterCall, RegisterReturn};
 
 use crate::consensus::objects::FencingToken;
 
-/// A fencing token in a record: epoch and index.
+/// A recorded fencing token, as epoch and index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Token(pub u64, pub u64);
 
@@ -27,20 +27,21 @@ impl From<FencingToken> for Token {
     }
 }
 
-/// An object that is used by one after the other. What an operation does follows from the state and the call; its result
-/// may tell more, such as which token was drawn.
+/// A sequential specification. The state and the call determine an operation's effect, though its result may
+/// add details such as the granted token.
 pub trait Model {
-    /// What is remembered between operations. Cheap to clone: the search does so at each step.
+    /// The object's state. Must be cheap to clone, since the search clones it at every step.
     type State: Clone + Eq + Hash + Debug;
-    /// What is asked for.
+    /// An operation and its arguments.
     type Call: Clone + PartialEq + Debug;
-    /// What comes of it.
+    /// An operation's result.
     type Return: Clone + Debug;
 
-    /// The state before all operations.
+    /// Returns the initial state.
     fn start(&self) -> Self::State;
 
-    /// The state after `call` took effect with `result`, or with some result that is not known. `None`: that cannot be.
+    /// Returns the state after `call` returned `result` (`None` if unknown), or `None` if that result is
+    /// impossible.
     fn step(
         &mut self,
         state: &Self::State,

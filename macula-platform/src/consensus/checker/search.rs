@@ -1,4 +1,4 @@
-//! The search for an order: Wing and Gong's, with Lowe's memory.
+//! Wing and Gong's search for a linearization, with Lowe's memoization.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -7,18 +7,18 @@ use super::failure::Stuck;
 use super::history::Operation;
 use super::model::Model;
 
-/// How much of the best order is told.
-const TOLD: usize = 8;
+/// Number of trailing operations of the best order to report.
+const REPORTED_TAIL: usize = 8;
 
-/// Looks for an order of `operations` that the model allows. Gives the number of steps that it took.
+/// Searches for an order of `operations` that the model allows, and returns the number of steps taken.
 ///
-/// What was tried is remembered as the operations done and the state reached. Of those that ended, a sum of pseudo-random
-/// numbers is kept, one an operation, with 128 bits: two different sets with the same sum would make the search skip an order
-/// that it has not tried, which can raise a false alarm once in 2^90 histories, and never hide a true one.
+/// Visited configurations are memoized by linearized operations and state. Completed operations are
+/// represented by a 128-bit sum of pseudo-random weights. A collision skips an untried order, which may cause
+/// a false failure once in 2^90 histories but never hides a real one.
 ///
-/// Operations that did not end are the dear ones, since each may be left out. They come only where nothing else can, only if
-/// they change the state, the earliest of equal ones first; and whoever reaches with more of them what was reached with
-/// fewer has gained nothing.
+/// Incomplete operations are expensive, since each is optional. They are tried only when nothing else fits
+/// and only if they change the state, earliest first among equal calls. A configuration is pruned if it was
+/// already reached with a subset of them.
 pub(super) fn search<M: Model>(
     operations: &[Operation<M::Call, M::Return>],
     model: M,
@@ -27,37 +27,37 @@ pub(super) fn search<M: Model>(
     Search::new(operations, model).run(steps_max)
 }
 
-/// The same order for the same content, as everywhere here.
+/// A hash map with deterministic iteration order.
 type Map<K, V> = HashMap<K, V, BuildHasherDefault<DefaultHasher>>;
 
-/// A set of operations that did not end, one bit each.
+/// A bit set of incomplete operations.
 type Opened = Box<[u64]>;
 
 struct Search<'a, M: Model> {
     operations: &'a [Operation<M::Call, M::Return>],
     model: M,
-    /// Beginnings and ends of operations that ended, by time.
+    /// Invocations and responses of completed operations, by time.
     ended: List,
-    /// Beginnings of the others.
+    /// Invocations of incomplete operations.
     open: List,
-    /// By place in `ended` or `open`: the operation, and whether it is its end.
+    /// The event at each position of `ended` and `open`.
     marks: Vec<Mark>,
-    /// The place of an operation's end.
+    /// Position of each operation's response.
     ends: Vec<usize>,
     state: M::State,
     done: u128,
-    /// Operations that ended, and are not done yet.
+    /// Number of completed operations not yet linearized.
     missing: usize,
-    /// Places that were taken out, and the state before each.
+    /// Positions of the linearized operations, each with the preceding state.
     order: Vec<(usize, M::State)>,
-    /// By what is done of the operations that ended, and the state: the smallest sets of others that led there.
+    /// For each visited configuration, the minimal sets of incomplete operations that reached it.
     tried: Map<(u128, M::State), Vec<Opened>>,
-    /// Which of the operations that did not end took effect, one bit each.
+    /// The incomplete operations that have been linearized.
     opened: Opened,
-    /// By place: which bit it is, and the bit of the one before it with an equal call.
+    /// For each incomplete operation's position, its bit and that of the previous equal call.
     bits: Map<usize, (usize, Option<usize>)>,
     best: Option<Stuck<M>>,
-    best_place: usize,
+    best_position: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -67,11 +67,11 @@ struct Mark {
     is_open: bool,
 }
 
-/// Where the search goes on.
+/// The next step of the search.
 enum Next {
-    /// With the operations that ended, from this place on.
+    /// Try completed operations from this position.
     Ended(usize),
-    /// With those that did not, from this place on, as far as they began before the place `before`.
+    /// Try incomplete operations from position `from` that were invoked before position `before`.
     Open {
         from: usize,
         before: usize,
@@ -91,7 +91,7 @@ impl<'a, M: Model> Search<'a, M> {
             let is_open = operations[operation].returned.is_none();
             Mark { operation, is_end, is_open }
         };
-        // Place 0 is in front of all.
+        // Position 0 is the list sentinel.
         let nothing = Mark { operation: 0, is_end: false, is_open: false };
         let marks: Vec<Mark> = std::iter::once(nothing).chain(times.iter().map(mark)).collect();
         let mut ends = vec![0; operations.len()];
@@ -99,13 +99,13 @@ impl<'a, M: Model> Search<'a, M> {
             .iter()
             .enumerate()
             .filter(|(_, mark)| mark.is_end)
-            .for_each(|(place, mark)| ends[mark.operation] = place);
-        let places =
+            .for_each(|(position, mark)| ends[mark.operation] = position);
+        let positions =
             |open: bool| marks.iter().enumerate().skip(1).filter(move |(_, mark)| mark.is_open == open);
-        let bits = bits_of(operations, places(true).map(|(place, mark)| (place, mark.operation)));
+        let bits = bits_of(operations, positions(true).map(|(position, mark)| (position, mark.operation)));
         Self {
-            ended: List::new(marks.len(), places(false).map(|(place, _)| place)),
-            open: List::new(marks.len(), places(true).map(|(place, _)| place)),
+            ended: List::new(marks.len(), positions(false).map(|(position, _)| position)),
+            open: List::new(marks.len(), positions(true).map(|(position, _)| position)),
             missing: operations.iter().filter(|operation| operation.returned.is_some()).count(),
             state: model.start(),
             operations,
@@ -118,7 +118,7 @@ impl<'a, M: Model> Search<'a, M> {
             opened: vec![0; bits.len().div_ceil(64)].into(),
             bits,
             best: None,
-            best_place: 0,
+            best_position: 0,
         }
     }
 
@@ -132,13 +132,13 @@ impl<'a, M: Model> Search<'a, M> {
                 return Err(Stuck { undecided: true, ..best });
             }
             next = match next {
-                Next::Ended(place) if self.marks[place].is_end => {
-                    self.note(place);
-                    Next::Open { from: self.open.first(), before: place }
+                Next::Ended(position) if self.marks[position].is_end => {
+                    self.note(position);
+                    Next::Open { from: self.open.first(), before: position }
                 }
-                Next::Ended(place) => match self.take(place) {
+                Next::Ended(position) => match self.take(position) {
                     true => Next::Ended(self.ended.first()),
-                    false => Next::Ended(self.ended.after(place)),
+                    false => Next::Ended(self.ended.after(position)),
                 },
                 Next::Open { from, before } if from != 0 && from < before => match self.take(from) {
                     true => Next::Ended(self.ended.first()),
@@ -154,52 +154,52 @@ impl<'a, M: Model> Search<'a, M> {
         Ok(steps)
     }
 
-    /// Lets the operation that begins at `place` take effect now, if the model allows it and it leads somewhere new.
-    fn take(&mut self, place: usize) -> bool {
-        let mark = self.marks[place];
+    /// Linearizes the operation at `position` if the model allows it and the configuration is new.
+    fn take(&mut self, position: usize) -> bool {
+        let mark = self.marks[position];
         let operation = &self.operations[mark.operation];
         let value = operation.returned.as_ref().map(|returned| &returned.value);
         let Some(state) = self.model.step(&self.state, &operation.call, value) else { return false };
-        if mark.is_open && (state == self.state || !self.open_bit(place)) {
+        if mark.is_open && (state == self.state || !self.open_bit(position)) {
             return false;
         }
         let done = if mark.is_open { self.done } else { self.done.wrapping_add(weight(mark.operation)) };
         if !is_new(self.tried.entry((done, state.clone())).or_default(), &self.opened) {
-            self.close_bit(place);
+            self.close_bit(position);
             return false;
         }
-        self.order.push((place, std::mem::replace(&mut self.state, state)));
+        self.order.push((position, std::mem::replace(&mut self.state, state)));
         self.done = done;
         if mark.is_open {
-            self.open.take(place);
+            self.open.take(position);
         } else {
-            self.ended.take(place);
+            self.ended.take(position);
             self.ended.take(self.ends[mark.operation]);
             self.missing -= 1;
         }
         true
     }
 
-    /// Undoes the last one, and goes on behind it.
+    /// Backtracks one operation and continues after it.
     fn put_back(&mut self) -> Option<Next> {
-        let (place, state) = self.order.pop()?;
-        let mark = self.marks[place];
+        let (position, state) = self.order.pop()?;
+        let mark = self.marks[position];
         self.state = state;
         if mark.is_open {
-            self.close_bit(place);
-            self.open.put_back(place);
-            return Some(Next::Open { from: self.open.after(place), before: self.first_end() });
+            self.close_bit(position);
+            self.open.put_back(position);
+            return Some(Next::Open { from: self.open.after(position), before: self.first_end() });
         }
         self.done = self.done.wrapping_sub(weight(mark.operation));
         self.ended.put_back(self.ends[mark.operation]);
-        self.ended.put_back(place);
+        self.ended.put_back(position);
         self.missing += 1;
-        Some(Next::Ended(self.ended.after(place)))
+        Some(Next::Ended(self.ended.after(position)))
     }
 
-    /// Notes that an operation that did not end takes effect, unless an equal one that began before is left.
-    fn open_bit(&mut self, place: usize) -> bool {
-        let Some((bit, twin)) = self.bits.get(&place).copied() else { return false };
+    /// Marks an incomplete operation as linearized, unless an earlier equal call is still unused.
+    fn open_bit(&mut self, position: usize) -> bool {
+        let Some((bit, twin)) = self.bits.get(&position).copied() else { return false };
         if twin.is_some_and(|twin| self.opened[twin / 64] >> (twin % 64) & 1 == 0) {
             return false;
         }
@@ -207,37 +207,37 @@ impl<'a, M: Model> Search<'a, M> {
         true
     }
 
-    fn close_bit(&mut self, place: usize) {
-        if let Some((bit, _)) = self.bits.get(&place) {
+    fn close_bit(&mut self, position: usize) {
+        if let Some((bit, _)) = self.bits.get(&position) {
             self.opened[bit / 64] &= !(1 << (bit % 64));
         }
     }
 
     fn first_end(&self) -> usize {
-        let mut place = self.ended.first();
-        while !self.marks[place].is_end {
-            place = self.ended.after(place);
+        let mut position = self.ended.first();
+        while !self.marks[position].is_end {
+            position = self.ended.after(position);
         }
-        place
+        position
     }
 
-    /// Remembers the order that got furthest: the one that is stuck at the latest end.
-    fn note(&mut self, place: usize) {
-        if place > self.best_place {
-            self.best_place = place;
-            self.best = Some(self.stuck(place));
+    /// Remembers the order that got stuck at the latest response.
+    fn note(&mut self, position: usize) {
+        if position > self.best_position {
+            self.best_position = position;
+            self.best = Some(self.stuck(position));
         }
     }
 
-    fn stuck(&self, place: usize) -> Stuck<M> {
-        let operation = |place: &usize| self.marks[*place].operation;
-        let mut window: Vec<usize> = self.ended.until(place).chain(self.open.until(place)).collect();
-        window.retain(|place| !self.marks[*place].is_end);
-        let from = self.order.len().saturating_sub(TOLD);
+    fn stuck(&self, position: usize) -> Stuck<M> {
+        let operation = |position: &usize| self.marks[*position].operation;
+        let mut window: Vec<usize> = self.ended.until(position).chain(self.open.until(position)).collect();
+        window.retain(|position| !self.marks[*position].is_end);
+        let from = self.order.len().saturating_sub(REPORTED_TAIL);
         Stuck {
-            at: operation(&place),
+            at: operation(&position),
             done: self.order.len(),
-            last_done: self.order[from..].iter().map(|(place, _)| operation(place)).collect(),
+            last_done: self.order[from..].iter().map(|(position, _)| operation(position)).collect(),
             state: self.state.clone(),
             window: window.iter().map(operation).collect(),
             undecided: false,
@@ -245,20 +245,21 @@ impl<'a, M: Model> Search<'a, M> {
     }
 }
 
-/// Places in order, of which some are taken out and put back in the opposite order. Place 0 is its end.
+/// A doubly linked list of positions, whose removals can be undone in reverse order. Position 0 is the
+/// sentinel.
 struct List {
     after: Vec<usize>,
     before: Vec<usize>,
 }
 
 impl List {
-    fn new(len: usize, places: impl Iterator<Item = usize>) -> Self {
+    fn new(len: usize, positions: impl Iterator<Item = usize>) -> Self {
         let mut list = Self { after: vec![0; len], before: vec![0; len] };
         let mut last = 0;
-        for place in places {
-            list.after[last] = place;
-            list.before[place] = last;
-            last = place;
+        for position in positions {
+            list.after[last] = position;
+            list.before[position] = last;
+            last = position;
         }
         list.before[0] = last;
         list
@@ -268,47 +269,47 @@ impl List {
         self.after[0]
     }
 
-    fn after(&self, place: usize) -> usize {
-        self.after[place]
+    fn after(&self, position: usize) -> usize {
+        self.after[position]
     }
 
-    fn take(&mut self, place: usize) {
-        let before = self.before[place];
-        let after = self.after[place];
+    fn take(&mut self, position: usize) {
+        let before = self.before[position];
+        let after = self.after[position];
         self.after[before] = after;
         self.before[after] = before;
     }
 
-    fn put_back(&mut self, place: usize) {
-        let before = self.before[place];
-        let after = self.after[place];
-        self.after[before] = place;
-        self.before[after] = place;
+    fn put_back(&mut self, position: usize) {
+        let before = self.before[position];
+        let after = self.after[position];
+        self.after[before] = position;
+        self.before[after] = position;
     }
 
-    /// The places before `end`.
+    /// Returns the positions before `end`.
     fn until(&self, end: usize) -> impl Iterator<Item = usize> {
-        std::iter::successors(Some(self.first()), |place| Some(self.after(*place)))
-            .take_while(move |place| *place != 0 && *place < end)
+        std::iter::successors(Some(self.first()), |position| Some(self.after(*position)))
+            .take_while(move |position| *position != 0 && *position < end)
     }
 }
 
-/// Numbers the operations that did not end, and finds for each the last one before it with an equal call.
+/// Assigns a bit to each incomplete operation and links it to the previous equal call.
 fn bits_of<C: PartialEq, R>(
     operations: &[Operation<C, R>],
     open: impl Iterator<Item = (usize, usize)>,
 ) -> Map<usize, (usize, Option<usize>)> {
     let mut calls: Vec<&C> = Vec::new();
     let mut bits = Map::default();
-    for (bit, (place, operation)) in open.enumerate() {
+    for (bit, (position, operation)) in open.enumerate() {
         let call = &operations[operation].call;
-        bits.insert(place, (bit, calls.iter().rposition(|before| *before == call)));
+        bits.insert(position, (bit, calls.iter().rposition(|before| *before == call)));
         calls.push(call);
     }
     bits
 }
 
-/// Whether no subset of `opened` is among `known`, which then takes it in instead of all that it is a subset of.
+/// Adds `opened` to `known`, replacing its supersets. Returns `false` if a subset is already known.
 fn is_new(known: &mut Vec<Opened>, opened: &[u64]) -> bool {
     let within =
         |small: &[u64], large: &[u64]| small.iter().zip(large).all(|(small, large)| small & !large == 0);
@@ -320,7 +321,7 @@ fn is_new(known: &mut Vec<Opened>, opened: &[u64]) -> bool {
     true
 }
 
-/// A pseudo-random number for an operation (SplitMix64, twice).
+/// Returns a pseudo-random weight for an operation, from two rounds of SplitMix64.
 fn weight(operation: usize) -> u128 {
     let mix = |seed: u64| {
         let mut z = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -16,10 +16,10 @@ fn old<E>(of: &str, given: &str, seen: &str) -> Result<(), FenceError<E>> {
 }
 
 #[test]
-fn older_tokens_are_refused_by_name() {
+fn stale_tokens_are_rejected_per_name() {
     let mut gate = FencedStore::new(MemoryFences::default());
     assert_eq!(gate.admit(&name("a"), token("0.7")), Ok(()));
-    assert_eq!(gate.admit(&name("a"), token("0.7")), Ok(()), "the same holder comes again");
+    assert_eq!(gate.admit(&name("a"), token("0.7")), Ok(()), "the same holder may return");
     assert_eq!(gate.admit(&name("b"), token("0.3")), Ok(()), "another name");
     assert_eq!(gate.admit(&name("a"), token("0.6")), old("a", "0.6", "0.7"));
     assert_eq!(gate.admit(&name("a"), token("1.2")), Ok(()), "a new epoch");
@@ -27,7 +27,7 @@ fn older_tokens_are_refused_by_name() {
 }
 
 #[test]
-fn those_who_share_come_in_any_order_but_not_before_one_alone() {
+fn shared_tokens_are_checked_against_the_last_exclusive_one() {
     let mut gate = FencedStore::new(MemoryFences::default());
     let a = name("a");
     gate.admit(&a, token("0.5")).unwrap();
@@ -37,21 +37,21 @@ fn those_who_share_come_in_any_order_but_not_before_one_alone() {
     assert_eq!(
         gate.admit(&a, token("0.8")),
         old("a", "0.8", "0.9"),
-        "it was given back before 0.9 was granted"
+        "0.8 was released before 0.9 was granted"
     );
     assert_eq!(gate.admit(&a, token("0.10")), Ok(()));
     assert_eq!(gate.admit_shared(&a, token("0.9")), old("a", "0.9", "0.10"));
 }
 
 #[test]
-fn a_file_remembers() {
+fn tokens_survive_reopening() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("fences");
     let open = || FencedStore::new(FileFences::open(&path).unwrap());
     let mut gate = open();
     gate.admit(&name("a"), token("0.7")).unwrap();
     gate.admit_shared(&name("b.c"), token("2.1")).unwrap();
-    // What a process that was killed while writing left behind.
+    // A temporary file left by a crash during a write.
     fs::write(path.with_extension("new"), "macula").unwrap();
     let mut again = open();
     assert_eq!(again.seen(&name("a")), Seen { exclusive: token("0.7"), any: token("0.7") });
@@ -62,7 +62,7 @@ fn a_file_remembers() {
 }
 
 #[test]
-fn a_file_that_is_not_whole_lets_nobody_in() {
+fn damaged_file_fails_to_open() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("fences");
     let mut gate = FencedStore::new(FileFences::open(&path).unwrap());
@@ -92,7 +92,7 @@ fn a_file_that_is_not_whole_lets_nobody_in() {
 }
 
 #[test]
-fn a_token_that_cannot_be_kept_is_not_let_in() {
+fn failed_write_rejects_the_token() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("gone").join("fences");
     let mut gate = FencedStore::new(FileFences::open(&path).unwrap());
@@ -109,7 +109,7 @@ fn a_token_that_cannot_be_kept_is_not_let_in() {
 }
 
 #[test]
-fn a_file_has_room_for_so_many_names() {
+fn number_of_names_is_limited() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("fences");
     let lines: String = (0..FENCES_MAX).map(|n| format!("0.1 0.1 n{n}\n")).collect();

@@ -1,4 +1,4 @@
-//! Tokens in a file.
+//! File-backed storage for fencing tokens.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,67 +8,69 @@ use std::path::PathBuf;
 use macula_proto::{Name, NameError};
 
 use super::{Fences, Seen};
-use crate::consensus::objects::PlaceError;
+use crate::consensus::objects::ParsePositionError;
 
-/// Most names in one file. Each new token writes the whole file.
+/// Maximum number of names in one file. Every new token rewrites the whole file.
 pub const FENCES_MAX: usize = 10_000;
 
-/// The first line; the last one counts the lines between.
+/// Header line. The last line holds the number of records.
 const TITLE: &str = "macula fences 1";
 
-/// Why tokens cannot be kept in a file.
+/// An error from [`FileFences`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileFencesError {
-    /// The file cannot be read or written.
+    /// The file could not be read or written.
     #[error("{path}: {cause}")]
     Io {
-        /// Which file.
+        /// Path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// The file is not one of tokens, or not all of it.
+    /// The file is malformed or truncated.
     #[error("{path}, line {line}: {cause}")]
     Damaged {
-        /// Which file.
+        /// Path of the file.
         path: PathBuf,
-        /// Counted from 1.
+        /// Line number, starting at 1.
         line: usize,
-        /// Why.
+        /// The problem with that line.
         cause: Damage,
     },
-    /// A write failed before. What the file holds is not known, so nothing is let in until it is opened again.
-    #[error("{0}: a write failed before; open it again")]
+    /// An earlier write failed. The file's contents are unknown, so new tokens are rejected until it is
+    /// reopened.
+    #[error("{0}: an earlier write failed; reopen the file")]
     Broken(PathBuf),
-    /// A further name.
-    #[error("{0}: holds {FENCES_MAX} names, and no more are allowed")]
+    /// The file already holds [`FENCES_MAX`] names.
+    #[error("{0}: the limit of {FENCES_MAX} names is reached")]
     Full(PathBuf),
 }
 
-/// What is wrong with a line.
+/// A syntax error in a token file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Damage {
-    /// Another first line.
+    /// The header line is wrong.
     #[error("the first line is not `{TITLE}`")]
     Title,
-    /// Not two tokens and a name.
-    #[error("a line is two tokens and a name")]
+    /// The line does not consist of two tokens and a name.
+    #[error("expected two tokens and a name")]
     Parts,
-    /// A token that is none.
+    /// A token is invalid.
     #[error(transparent)]
-    Token(#[from] PlaceError),
-    /// A name that is none.
+    Token(#[from] ParsePositionError),
+    /// The name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The end is missing, or counts another number of lines.
-    #[error("the last line does not count the lines before it")]
+    /// The last line is missing or has the wrong record count.
+    #[error("the record count in the last line is missing or wrong")]
     End,
 }
 
-/// Tokens in a file: written to a new one beside it, synced, and put in its place at once, so that it is whole at any time.
-/// For one process; who opens it twice loses tokens.
+/// Token storage in a file, which is synced and replaced atomically on every update.
+///
+/// Open each file only once. Two instances overwrite each other's tokens.
 #[derive(Debug)]
 pub struct FileFences {
     path: PathBuf,
@@ -77,10 +79,10 @@ pub struct FileFences {
 }
 
 impl FileFences {
-    /// Opens the file, or begins one.
+    /// Opens the file, or starts empty if it does not exist.
     ///
     /// # Errors
-    /// [`FileFencesError::Io`], [`FileFencesError::Damaged`]: a file that is not whole lets nobody in.
+    /// [`FileFencesError::Io`] if the file is unreadable, or [`FileFencesError::Damaged`] if it is malformed.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, FileFencesError> {
         let path = path.into();
         let seen = match fs::read_to_string(&path) {

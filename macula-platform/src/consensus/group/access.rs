@@ -1,14 +1,15 @@
-//! What the gate is asked about a group.
+//! Access control for group operations.
 //!
-//! | who | wants | the gate is asked for |
+//! | requester | operation | required permission |
 //! |---|---|---|
-//! | a peer | to know which group there is | [`Action::Enter`] |
-//! | a peer | sessions, places, looks and watches | [`Action::Coordinate`], and for the election, lock or log by name |
-//! | a peer | to vote, replicate, be a member or have members changed | [`Action::Govern`] |
-//! | this node | any of these | the same, before it asks others |
+//! | a peer | discover the group | [`Action::Enter`] |
+//! | a peer | requests, queries and watches | [`Action::Coordinate`], and access to the named object |
+//! | a peer | vote, replicate, join or change the membership | [`Action::Govern`] |
+//! | this node | any of these | the same, checked locally before sending |
 //!
-//! Who leads an election or holds a lock is seen by all that may coordinate. What is in a log, and that there is one, by those that may use it.
-//! To give something back takes no right. Whoever loses the right to something that it holds loses its session.
+//! Election leaders and lock holders are visible to every node that may coordinate. A log and its entries are
+//! visible only to nodes that may use it. Releasing needs no permission on the object. A node that loses
+//! access to something it holds loses its session.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,27 +22,27 @@ use crate::consensus::LogStore;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::Agent;
 use crate::consensus::group::session::feed::Interest;
-use crate::consensus::group::session::seen::{Look, Seen, look_at};
+use crate::consensus::group::session::query::{Query, QueryResult, run_query};
 use crate::consensus::group::wire::message::Question;
 use crate::consensus::objects::{Request, SessionId};
 use crate::consensus::raft::{Group, GroupError};
 
-/// By which generation of the gate the leader looked last at what each node holds.
-pub(crate) type Heeded = Mutex<BTreeMap<NodeId, u64>>;
+/// The policy generation at which the leader last checked each node's elections and locks.
+pub(crate) type CheckedGenerations = Mutex<BTreeMap<NodeId, u64>>;
 
-/// Of more nodes, it looks again.
-const HEEDED_MAX: usize = 10_000;
+/// Maximum size of [`CheckedGenerations`]. A full cache is cleared.
+const CHECKED_NODES_MAX: usize = 10_000;
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
     fn access<'a>(&'a self, peer: NodeId, action: Action<'a>) -> Access<'a> {
         Access { peer, realm: &self.realm, action }
     }
 
-    /// Whether a node may ask that.
+    /// Checks that `from` is allowed to send `question`.
     pub(crate) fn check(&self, from: NodeId, question: &Question) -> Result<(), Forbidden> {
         let gate = &*self.env.gate;
         let object = match question {
-            // Who the members are is no secret among the nodes of a realm, and they have to find each other.
+            // Every node of the realm may learn the membership, since it needs it to find the group.
             Question::Where => return gate.check_further(self.access(from, Action::Enter)),
             Question::Compare(_) => return gate.check_further(self.access(from, Action::Govern)),
             Question::Offer(..) | Question::Withdraw(_) | Question::Manage(_) | Question::Outgrow(_) => {
@@ -49,26 +50,28 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             }
             Question::KeepAlive(_) => None,
             Question::Request(request) => request_object(request),
-            Question::Look(look) => look_object(look),
-            Question::HandOn(handed) => {
-                if handed.asker.is_some() {
-                    // Whoever speaks for others has to be a voter, and that is looked at later.
+            Question::Query(look) => query_object(look),
+            Question::Forwarded(forwarded) => {
+                if forwarded.requester.is_some() {
+                    // Only voters may forward requests. Voter status itself is checked later.
                     gate.check_further(self.access(from, Action::Govern))?;
                 }
-                return self.check(handed.asker.unwrap_or(from), &handed.question);
+                return self.check(forwarded.requester.unwrap_or(from), &forwarded.question);
             }
         };
         gate.check(self.access(from, Action::Coordinate))?;
         object.map_or(Ok(()), |object| gate.check_object(from, &self.realm, object))
     }
 
-    /// Whether a node may know anything of the group.
+    /// Returns whether `node` may learn anything about the group.
     pub(crate) fn may_enter(&self, node: NodeId) -> bool {
         self.env.gate.check_further(self.access(node, Action::Enter)).is_ok()
     }
 
-    /// Whether a node may still have what its session holds. If not, the session is kept alive no longer: then nobody else is granted anything
-    /// before its lease is over.
+    /// Checks that `node` still has access to everything its session holds.
+    ///
+    /// On failure the session is no longer renewed, so its lease expires before the objects are granted to
+    /// another node.
     pub(crate) fn may_hold(
         &self,
         node: NodeId,
@@ -77,8 +80,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ) -> Result<(), Forbidden> {
         let gate = &self.env.gate;
         let generation = self.env.gate.generation();
-        // What it was granted since then was asked about at that time.
-        if self.heeded.lock().get(&node) == Some(&generation) {
+        // Later grants were checked when they were requested.
+        if self.checked_generations.lock().get(&node) == Some(&generation) {
             return Ok(());
         }
         let (elections, locks) = group.look(|objects| objects.places(session));
@@ -86,15 +89,16 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         for object in elections.chain(locks.iter().map(|lock| Object::Lock(lock.as_str()))) {
             gate.check_object(node, &self.realm, object)?;
         }
-        let mut heeded = self.heeded.lock();
-        if heeded.len() >= HEEDED_MAX {
-            heeded.clear();
+        let mut checked_generations = self.checked_generations.lock();
+        if checked_generations.len() >= CHECKED_NODES_MAX {
+            checked_generations.clear();
         }
-        heeded.insert(node, generation);
+        checked_generations.insert(node, generation);
         Ok(())
     }
 
-    /// Whether this node may use an object, or the group where none is named: asked here, so that nobody waits for the group's no.
+    /// Checks locally that this node may use `object`, or the group if it is `None`. Saves a round trip for a
+    /// request that the group would reject.
     pub(crate) fn may_use(&self, object: Option<Object<'_>>) -> Result<()> {
         let gate = &*self.env.gate;
         let me = self.me();
@@ -103,29 +107,34 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         asked.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))
     }
 
-    /// The same for having a vote. The others would log each offer of a node that may not.
+    /// Checks locally that this node may become a voter. Peers would log every forbidden offer.
     pub(crate) fn may_offer(&self) -> Result<()> {
         let asked = self.env.gate.check(self.access(self.me(), Action::Govern));
         asked.map_err(|forbidden| CoordinationError::Forbidden(forbidden.to_string()))
     }
 
-    /// The same for a request.
+    /// Checks locally that this node may send `request`.
     pub(crate) fn may_request(&self, request: &Request) -> Result<()> {
         self.may_use(request_object(request))
     }
 
-    /// The same for a look.
-    pub(crate) fn may_look(&self, look: &Look) -> Result<()> {
-        self.may_use(look_object(look))
+    /// Checks locally that this node may run the query.
+    pub(crate) fn may_query(&self, look: &Query) -> Result<()> {
+        self.may_use(query_object(look))
     }
 
-    /// What is to be seen, as a node may see it.
-    pub(crate) fn look_for(&self, from: NodeId, group: &Group<S>, look: Look) -> Result<Seen, GroupError> {
-        let mut seen = look_at(group, &look)?;
-        if !matches!(look, Look::Logs(_)) {
+    /// Runs a query and removes the logs that `from` may not see.
+    pub(crate) fn query_as(
+        &self,
+        from: NodeId,
+        group: &Group<S>,
+        look: Query,
+    ) -> Result<QueryResult, GroupError> {
+        let mut seen = run_query(group, &look)?;
+        if !matches!(look, Query::Logs(_)) {
             return Ok(seen);
         }
-        // An empty page would say that there are no more.
+        // Skip pages that end up empty, since an empty page marks the end of the list.
         while let Some(last) = seen.logs.last().map(|log| log.log.clone()) {
             let is_shown =
                 |log: &str| self.env.gate.check_object(from, &self.realm, Object::Log(log)).is_ok();
@@ -133,12 +142,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             if !seen.logs.is_empty() {
                 break;
             }
-            seen = look_at(group, &Look::Logs(Some(last)))?;
+            seen = run_query(group, &Query::Logs(Some(last)))?;
         }
         Ok(seen)
     }
 
-    /// What a node is told of what it would watch.
+    /// Restricts `interest` to the objects that `from` may watch.
     pub(crate) fn allowed(&self, from: NodeId, mut interest: Interest) -> Interest {
         let gate = &self.env.gate;
         if gate.admit_further(self.access(from, Action::Coordinate)).is_err() {
@@ -151,17 +160,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         interest
     }
 
-    /// Whether a node may be a member.
+    /// Returns whether `node` may be a member.
     pub(crate) fn may_be_member(&self, node: NodeId) -> bool {
         self.env.gate.check_further(self.access(node, Action::Govern)).is_ok()
     }
 
-    /// The same of one that speaks as a member.
+    /// Returns whether `node` may send Raft traffic, and reports a refusal to the gate.
     pub(crate) fn may_govern(&self, node: NodeId) -> bool {
         self.env.gate.admit_further(self.access(node, Action::Govern)).is_ok()
     }
 
-    /// What a member sends, as long as it may be one.
+    /// Wraps a member's stream so that it fails once the member's permission is revoked.
     pub(crate) fn frames_of_member<R: StreamRx>(&self, from: NodeId, rx: R) -> FromMember<R> {
         let gate = self.env.gate.clone();
         let realm = self.realm.clone();
@@ -169,7 +178,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 }
 
-/// The frames of a member, until it may not be one any more.
+/// A stream of Raft frames that rechecks the sender's permission on every frame.
 pub(crate) struct FromMember<R> {
     rx: R,
     from: NodeId,
@@ -212,9 +221,9 @@ fn request_object(request: &Request) -> Option<Object<'_>> {
     }
 }
 
-fn look_object(look: &Look) -> Option<Object<'_>> {
+fn query_object(look: &Query) -> Option<Object<'_>> {
     match look {
-        Look::Log(log) | Look::LogEntries { log, .. } => Some(Object::Log(log.as_str())),
+        Query::Log(log) | Query::LogEntries { log, .. } => Some(Object::Log(log.as_str())),
         _ => None,
     }
 }

@@ -1,4 +1,4 @@
-//! What applications use: elections, locks and logs.
+//! Application handles for elections, locks and logs.
 
 pub(crate) mod election;
 pub(crate) mod lock;

@@ -1,62 +1,64 @@
-//! How a node coordinates.
+//! Coordination settings.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula_proto::NodeId;
 
-use super::plant::Plant;
+use super::plant::CoordinationBug;
 use crate::consensus::lease::HolderConfig;
 use crate::consensus::raft::Timing;
 
-/// Who founds the group of a realm that has none yet.
+/// How a realm's group is created if none exists yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Founding {
-    /// This node, alone; others join. Only for a node that joins no others.
+    /// This node founds the group alone and others join later. Only for a node that joins no other nodes.
     Alone,
-    /// These nodes, together: each is given the same list, and this node is on it.
+    /// These nodes found the group together. Each must have the same list, and the list must include this
+    /// node.
     With(BTreeSet<NodeId>),
-    /// Somebody else.
+    /// Another node founds the group.
     #[default]
     Others,
 }
 
-/// How a node coordinates.
+/// Coordination settings of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoordinationConfig {
-    /// Who founds the group of a realm that has none. Default: somebody else.
+    /// How a missing group is created. Defaults to [`Founding::Others`].
     pub founding: Founding,
-    /// How many nodes there will be at first, if all of them are [`Founding::Others`]. The one with the lowest id founds the group once it knows
-    /// so many, itself among them, and none was ever in a group. Default: 0, none does.
+    /// Initial number of nodes when all use [`Founding::Others`]. The node with the lowest id founds the
+    /// group once it sees this many nodes, including itself, that have never been in a group. Defaults to 0,
+    /// which disables this.
     pub founders_expected: usize,
-    /// How fast the group notices that its leader is gone. Must be the same at all members.
+    /// Heartbeat and election timeouts. Must be the same on all members.
     pub timing: Timing,
-    /// Voters that a group wants: 1, 3, 5 or 7. Default 3: one may be lost.
+    /// Target number of voters: 1, 3, 5 or 7. Defaults to 3, which tolerates one failure.
     pub voters: usize,
-    /// Whether this node offers itself as a voter. Default: yes.
+    /// Whether this node may become a voter. Defaults to `true`.
     pub eligible: bool,
-    /// A member that is gone for so long is forgotten, unless it has a vote and nobody can take its place. A voter that dies is replaced within
-    /// seconds where another node has caught up. Default: 5 minutes.
+    /// Time after which an absent member is removed, unless it is a voter without a replacement. A dead voter
+    /// is replaced within seconds if another node has caught up. Defaults to 5 minutes.
     pub replace_after: Duration,
-    /// How long this node's session lives without a keep-alive: who holds an election or a lock and dies is followed by
-    /// the next after about this time. Default: 1 s.
+    /// Time to live of this node's session. If the node dies, its elections and locks fail over after about
+    /// this long. Defaults to 1 second.
     pub session_ttl: Duration,
-    /// Which part of that a holder relies on.
+    /// Safety margins subtracted from the session's time to live.
     pub lease: HolderConfig,
-    /// A bug that a test plants. Default: none.
+    /// A bug to inject, for tests. Defaults to `None`.
     #[cfg(feature = "testing")]
-    pub plant: Option<Plant>,
+    pub plant: Option<CoordinationBug>,
 }
 
 impl CoordinationConfig {
-    /// Whether a test planted this bug.
+    /// Returns whether a test has injected this bug.
     #[cfg(feature = "testing")]
-    pub(crate) fn has(&self, plant: Plant) -> bool {
+    pub(crate) fn has(&self, plant: CoordinationBug) -> bool {
         self.plant == Some(plant)
     }
 
     #[cfg(not(feature = "testing"))]
-    pub(crate) const fn has(&self, _plant: Plant) -> bool {
+    pub(crate) const fn has(&self, _plant: CoordinationBug) -> bool {
         false
     }
 }

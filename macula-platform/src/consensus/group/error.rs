@@ -1,4 +1,4 @@
-//! Why coordination did not do what it was asked for.
+//! Coordination errors.
 
 use std::time::Duration;
 
@@ -10,42 +10,42 @@ use crate::consensus::raft::GroupError;
 
 pub(crate) type Result<T, E = CoordinationError> = std::result::Result<T, E>;
 
-/// Why an election, a lock or a log did not do what it was asked for.
+/// An error from an election, lock or log operation.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum CoordinationError {
-    /// No node within reach knows a group of the realm.
+    /// No reachable node knows a group for the realm.
     #[error(
         "no group of realm `{realm}` was found within {waited:?}: none has been founded, or none of its members can be reached"
     )]
     NoGroup {
         /// The realm.
         realm: Realm,
-        /// How long it was looked for.
+        /// Time spent searching.
         waited: Duration,
     },
-    /// The group has no leader with a majority, or it is out of reach. Whether a change was made is not known; to ask
-    /// again is safe.
+    /// The group is unreachable or has no leader with a quorum. The outcome is unknown, and it is safe to
+    /// retry.
     #[error("the group of realm `{realm}` did not carry out the request within {waited:?}: {why}")]
     Unavailable {
         /// The realm.
         realm: Realm,
-        /// How long it was asked.
+        /// Time spent retrying.
         waited: Duration,
-        /// What the last one asked said.
+        /// The failure of the last attempt.
         why: String,
     },
-    /// The objects do not allow it.
+    /// The state machine rejected the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The session of this node ended, and with it everything that it held.
+    /// This node's session ended, releasing everything it held.
     #[error("this node's session ended: it has lost its locks and elections")]
     SessionLost,
-    /// It was not granted in time, and is not wanted any more.
+    /// The lock was not granted in time, and the request was withdrawn.
     #[error("the lock was not granted within {0:?}")]
     Timeout(Duration),
-    /// The group was recovered from a lost quorum, the node gave it up for another one, or the log was deleted; and entries that were
-    /// read before are gone.
+    /// Entries that were already read are gone, because the log was deleted or its group was recovered or
+    /// abandoned.
     #[error(
         "log `{log}` has been replaced: it was deleted, or its group was recovered or abandoned. Entries from offset {from} on are gone, \
          and others may be in their place (epoch {epoch})"
@@ -53,46 +53,46 @@ pub enum CoordinationError {
     LogRewound {
         /// The log.
         log: LogName,
-        /// The epoch of the last recovery.
+        /// Epoch of the latest recovery.
         epoch: Epoch,
-        /// Entries below this offset are what they were.
+        /// First offset that may have changed.
         from: LogOffset,
     },
-    /// Nobody leads the election.
+    /// The election has no leader.
     #[error("election `{election}` has no leader")]
     NoLeader {
         /// The election.
         election: ElectionName,
     },
-    /// Somebody else has it.
-    #[error("somebody else holds the lock")]
+    /// The lock is already held.
+    #[error("the lock is already held")]
     Busy,
-    /// The policy does not allow it.
+    /// The access policy denies the operation.
     #[error("forbidden: {0}")]
     Forbidden(String),
-    /// A member that was asked for a change of members does not want to.
+    /// An administrative operation, such as a membership change, was declined.
     #[error("{0}")]
     Unwilling(String),
-    /// This node is not in the realm.
+    /// This node has not joined the realm.
     #[error("this node is not in realm `{0}`")]
     NotInRealm(Realm),
-    /// This node was told to leave the mesh, and uses no group until it has joined one again.
+    /// This node has left the mesh and cannot use groups until it rejoins.
     #[error("this node has left the mesh, and with it the group of realm `{0}`")]
     Left(Realm),
-    /// This node is no member of the group.
+    /// This node is not a member of the group.
     #[error("this node is not a member of a group of realm `{0}`")]
     NoMember(Realm),
-    /// Coordination does not run: the node is shutting down, or its store failed.
+    /// Coordination has stopped because the node is shutting down or its store failed.
     #[error("coordination does not run on this node: {0}")]
     Stopped(String),
-    /// The store.
+    /// The local store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A member of the group was not reached, or its answer was lost.
+    /// A member was unreachable, or its reply was lost.
     #[error("a member of the group could not be reached: {0}")]
     Unreachable(String),
-    /// An answer that breaks the protocol.
-    #[error("an answer that breaks the protocol: {0}")]
+    /// A peer's reply violated the protocol.
+    #[error("protocol violation in a reply: {0}")]
     Protocol(String),
 }
 

@@ -1,7 +1,7 @@
-//! What the leader of a group looks after: sessions, members, versions.
+//! The leader's responsibilities: sessions, membership and version upgrades.
 
-pub(crate) mod duty;
 pub(crate) mod manage;
 pub(crate) mod planner;
 pub(crate) mod silence;
+pub(crate) mod task;
 pub(crate) mod version;

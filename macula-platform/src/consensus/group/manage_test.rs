@@ -1,4 +1,4 @@
-//! What an operator changes.
+//! Membership changes made by an operator.
 
 use super::*;
 use crate::consensus::objects::limits::APPEND_BYTES_MAX;
@@ -14,11 +14,11 @@ impl Mesh {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_goes_where_it_is_wanted() {
+async fn leadership_transfers_to_the_requested_voter() {
     let mesh = Mesh::founded(40, 3).await;
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
-    let voters: Vec<usize> = (0..4).filter(|at| votes(&mesh.places[*at])).collect();
-    // Asked at each, also at the one without a vote.
+    mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
+    let voters: Vec<usize> = (0..4).filter(|at| votes(&mesh.hosts[*at])).collect();
+    // Send the request from every node, including the non-voter.
     for (asked, to) in (0..4).zip(voters.iter().cycle()) {
         mesh.manage(asked, Manage::Transfer(Some(mesh.id(*to)))).await;
         mesh.until(|mesh| mesh.group_leader() == Some(*to)).await;
@@ -30,21 +30,24 @@ async fn leadership_goes_where_it_is_wanted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_removed_goes_on_as_a_client_until_it_is_added_again() {
+async fn removed_voter_stays_a_client_until_added_again() {
     let mut mesh = Mesh::founded(41, 2).await;
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     mesh.log(0).append("before").await.unwrap();
-    let voters = |mesh: &Mesh| mesh.places.iter().filter(|place| votes(place)).count();
+    let voters = |mesh: &Mesh| mesh.hosts.iter().filter(|host| votes(host)).count();
     for removed in [(mesh.group_leader().unwrap() + 1) % 3, mesh.group_leader().unwrap()] {
         mesh.manage(0, Manage::Remove(mesh.id(removed))).await;
-        let left = mesh.until(|mesh| mesh.places[removed].member().is_none());
-        assert!(tokio::time::timeout(Duration::from_millis(500), left).await.is_ok(), "it is told");
-        // The next leader did not remove it.
+        let left = mesh.until(|mesh| mesh.hosts[removed].member().is_none());
+        assert!(
+            tokio::time::timeout(Duration::from_millis(500), left).await.is_ok(),
+            "the removed node was not notified"
+        );
+        // The removal must survive a leader change.
         mesh.manage(0, Manage::Transfer(None)).await;
         // tidy: allow(sleep): paused time; it would have offered itself several times
         tokio::time::sleep(Duration::from_secs(30)).await;
         assert_eq!(voters(&mesh), 2);
-        // Nor is it taken by the one after that, if it was started again meanwhile.
+        // It must also survive a restart of the removed node.
         mesh.stop(removed).await;
         mesh.manage((removed + 1) % 3, Manage::Transfer(None)).await;
         mesh.start(removed);
@@ -54,52 +57,52 @@ async fn who_is_removed_goes_on_as_a_client_until_it_is_added_again() {
         mesh.log(removed).append("by a client").await.unwrap();
 
         mesh.manage(removed, Manage::Add(mesh.id(removed))).await;
-        mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+        mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     }
     assert_eq!(mesh.log(0).read(LogOffset(0)).await.unwrap().entries.len(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_may_be_a_member_no_more_is_replaced() {
+async fn barred_voter_is_replaced() {
     let mesh = Mesh::founded(49, 3).await;
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
+    mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
     let leader = mesh.group_leader().unwrap();
-    for barred in [(0..4).find(|at| *at != leader && votes(&mesh.places[*at])).unwrap(), leader] {
-        *mesh.around.1.lock() = [mesh.id(barred)].into();
-        let others = |mesh: &Mesh| (0..4).filter(|at| *at != barred && votes(&mesh.places[*at])).count();
+    for barred in [(0..4).find(|at| *at != leader && votes(&mesh.hosts[*at])).unwrap(), leader] {
+        *mesh.membership.barred.lock() = [mesh.id(barred)].into();
+        let others = |mesh: &Mesh| (0..4).filter(|at| *at != barred && votes(&mesh.hosts[*at])).count();
         mesh.until(|mesh| others(mesh) == 3).await;
         mesh.log(barred).append("by a client").await.unwrap();
     }
 }
 
-/// The leader that an operator asks has no time to do anything.
+/// Leadership moves before the leader that received the invitation can act on it.
 #[tokio::test(start_paused = true)]
-async fn who_is_added_gets_its_vote_from_the_next_leader() {
+async fn invitation_survives_a_leader_change() {
     let mesh = Mesh::founded(48, 3).await;
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
-    let client = (0..4).find(|at| !votes(&mesh.places[*at])).unwrap();
+    mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
+    let client = (0..4).find(|at| !votes(&mesh.hosts[*at])).unwrap();
     mesh.manage(client, Manage::Add(mesh.id(client))).await;
     mesh.manage(client, Manage::Transfer(None)).await;
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
-    // Whoever is removed is not brought back by what was asked for before.
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
+    // The old invitation must not undo a later removal.
     mesh.manage(client, Manage::Remove(mesh.id(client))).await;
     mesh.manage(client, Manage::Transfer(None)).await;
     // tidy: allow(sleep): paused time; it would have offered itself several times
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert!(!votes(&mesh.places[client]));
+    assert!(!votes(&mesh.hosts[client]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_gave_up_its_part_and_is_a_member_again_still_hears_of_changes() {
+async fn rejoined_member_still_receives_changes() {
     let mesh = Mesh::founded(42, 2).await;
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let at = (mesh.group_leader().unwrap() + 1) % 3;
     let other = (at + 1) % 3;
     let seen = mesh.election(at);
     mesh.election(other).campaign("first".into()).await.unwrap();
     mesh.until(|_| seen.leader().is_some()).await;
     mesh.node(at).abandon(&Realm::default()).await.unwrap();
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     mesh.election(other).resign().await.unwrap();
     mesh.until(|_| seen.leader().is_none()).await;
     seen.campaign("second".into()).await.unwrap();
@@ -107,7 +110,7 @@ async fn who_gave_up_its_part_and_is_a_member_again_still_hears_of_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_append_that_is_too_large_is_refused_and_holds_up_nobody() {
+async fn oversized_append_is_refused_without_blocking() {
     let mesh = Mesh::founded(43, 3).await;
     for at in 0..4 {
         let log = mesh.log(at);
@@ -120,7 +123,7 @@ async fn an_append_that_is_too_large_is_refused_and_holds_up_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_voter_of_the_only_group_does_not_give_it_up() {
+async fn sole_voter_cannot_abandon_the_only_group() {
     let mesh = Mesh::founded(45, 0).await;
     let refused = mesh.node(0).abandon(&Realm::default()).await;
     assert!(matches!(refused, Err(CoordinationError::Unwilling(_))), "{refused:?}");
@@ -129,23 +132,23 @@ async fn the_only_voter_of_the_only_group_does_not_give_it_up() {
     mesh.log(0).append("goes on").await.unwrap();
 }
 
-/// They answer the leader when it asks whether they follow, and die while the change is on its way to their disks.
+/// The followers pass the quorum check, then die before the change reaches their disks.
 #[tokio::test(start_paused = true)]
-async fn a_change_that_a_majority_has_not_answered_is_said_to_be_open() {
+async fn unconfirmed_change_is_reported_as_pending() {
     let mut mesh = Mesh::founded(43, 2).await;
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     // tidy: allow(sleep): paused time; the change by which the last one got its vote is over
     tokio::time::sleep(Duration::from_secs(1)).await;
     for other in others {
-        mesh.places[other].disk.set_sync_time(Duration::from_secs(60));
+        mesh.hosts[other].disk.set_sync_time(Duration::from_secs(60));
     }
-    let last = mesh.places[leader].member().unwrap().last;
+    let last = mesh.hosts[leader].member().unwrap().last;
     let node = mesh.node(leader).clone();
     let removed = Manage::Remove(mesh.id(others[0]));
     let asked = tokio::spawn(async move { node.manage(&Realm::default(), removed).await });
-    mesh.until(|mesh| mesh.places[leader].member().is_some_and(|member| member.last > last)).await;
+    mesh.until(|mesh| mesh.hosts[leader].member().is_some_and(|member| member.last > last)).await;
     for other in others {
         mesh.kill(other).await;
     }
@@ -157,26 +160,26 @@ async fn a_change_that_a_majority_has_not_answered_is_said_to_be_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_is_removed_while_those_who_are_left_cannot_complete_it() {
+async fn removal_is_refused_without_a_remaining_quorum() {
     let mut mesh = Mesh::founded(47, 2).await;
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
     let dead = (leader + 1) % 3;
     let other = (leader + 2) % 3;
-    // Membership has not noticed yet.
+    // The failure detector has not noticed yet.
     mesh.kill(dead).await;
     let refused = mesh.node(leader).manage(&Realm::default(), Manage::Remove(mesh.id(other))).await;
     assert!(refused.is_err());
     mesh.log(leader).append("goes on").await.unwrap();
-    let status = mesh.places[leader].member().unwrap();
+    let status = mesh.hosts[leader].member().unwrap();
     assert!(status.voters.len() == 3 && !status.is_changing, "{status:?}");
 }
 
-/// Another voter stands for election then.
+/// Another voter wins the election instead.
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_dies_as_it_is_to_lead_is_not_said_to_do_so() {
+async fn transfer_to_a_dead_voter_fails() {
     let mut mesh = Mesh::founded(46, 2).await;
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
     let dead = (leader + 1) % 3;
     let other = (leader + 2) % 3;

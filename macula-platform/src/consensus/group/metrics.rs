@@ -1,4 +1,4 @@
-//! What a node asks of groups, in numbers.
+//! Metrics for this node's requests to groups.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use prometheus_client::registry::{Registry, Unit};
 use crate::consensus::group::error::CoordinationError;
 use crate::consensus::objects::Request;
 
-/// Counters of one node, over the groups of all its realms.
+/// Request metrics of one node, summed over its realms.
 #[derive(Clone, Debug, Default)]
 pub struct GroupMetrics {
     requests: Family<RequestLabels, Counter>,
-    /// Time until a request was answered or given up.
+    /// Time until a request completed or timed out.
     pub request_seconds: DurationHistogram,
-    /// Requests that the group answered with a refusal.
+    /// Requests that the group refused.
     pub refused: Counter,
-    /// Sessions of this node that ended against its will, and with them its locks and elections.
+    /// Sessions that this node lost, along with their locks and elections.
     pub sessions_lost: Counter,
 }
 
@@ -30,19 +30,19 @@ struct RequestLabels {
 }
 
 impl GroupMetrics {
-    /// Registers them under the prefix of `registry`.
+    /// Registers the metrics under the prefix of `registry`.
     pub fn register(&self, registry: &mut Registry) {
         let Self { requests, request_seconds, refused, sessions_lost } = self;
-        let about = "What this node asked of groups, by request and outcome";
+        let about = "Requests sent to groups, by type and outcome";
         registry.register("requests", about, requests.clone());
-        let about = "Time until a group answered a request, or it was given up";
+        let about = "Time until a group request completed or timed out";
         registry.register_with_unit("request", about, Unit::Seconds, request_seconds.clone());
         registry.register("refused", "Requests that a group refused", refused.clone());
         let about = "Sessions of this node that were lost, with its locks and elections";
         registry.register("sessions_lost", about, sessions_lost.clone());
     }
 
-    /// A request was answered, or given up.
+    /// Records a completed or failed request.
     pub(crate) fn asked(&self, request: &'static str, took: Duration, error: Option<&CoordinationError>) {
         let outcome = match error {
             None => "answered",
@@ -56,7 +56,7 @@ impl GroupMetrics {
     }
 }
 
-/// What a request is called.
+/// Returns the metric label of a request.
 pub(crate) const fn name(request: &Request) -> &'static str {
     match request {
         Request::OpenSession { .. } => "open_session",

@@ -1,20 +1,21 @@
-//! What coordination wants to know of the mesh.
+//! The membership information that coordination needs.
 
 use macula_proto::{Liveness, NodeId, Realm};
 
-/// The nodes around, as somebody who watches over them knows them. Called from tasks that drive groups: it must not block.
+/// A source of peers and their liveness. Methods are called from async tasks and must not block.
 pub trait Peers: Liveness {
-    /// Nodes of the realm that are believed to live, this one not counted; those that are connected first.
+    /// Returns the other live nodes of the realm, connected ones first.
     fn others(&self, realm: &Realm) -> Vec<NodeId>;
 
-    /// This node needs another one that lives, as others say, and does not reach it: it is to be tried at once whenever it is asked for
-    /// something, without the pause that follows failures.
+    /// Asks to skip the reconnection backoff for a node that is believed to be alive but is unreachable from
+    /// here.
     fn insist(&self, id: &NodeId) {
         let _ = id;
     }
 
-    /// The same, and what connects this node with the other one may be dead: if the other one can be reached without it, it is closed, so that
-    /// the next question finds another way. What is under way over a line that is merely cut for a while is not lost.
+    /// Like [`insist`](Self::insist), but the existing connection may also be dead. It is closed if the node
+    /// is reachable by another path. Otherwise it is kept, so that in-flight data survives a temporary
+    /// outage.
     fn reconnect(&self, id: &NodeId) {
         self.insist(id);
     }

@@ -1,15 +1,15 @@
-//! What tests plant: bugs, to see that they would notice, and a release that knows less.
+//! Deliberate bugs that verify the tests, and emulation of an older release.
 
-/// What is wrong with a node's coordination.
+/// A bug that a test injects into a node's coordination.
 #[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Plant {
-    /// A lease is counted from the answer to a keep-alive, not from before it was sent.
+pub enum CoordinationBug {
+    /// The lease is counted from the keep-alive's reply instead of from its send time.
     LeaseFromReply,
-    /// A leader answers questions without making sure that it still leads.
+    /// The leader serves reads without confirming its leadership.
     ReadWithoutRound,
-    /// A leader answers keep-alives without making sure that it still leads.
+    /// The leader answers keep-alives without confirming its leadership.
     KeepWithoutRound,
-    /// The node knows no version of a group but the first, as the first release.
+    /// The node supports only the first group version, like the first release.
     FirstVersion,
 }

@@ -1,4 +1,4 @@
-//! Coordination on one node: an agent for the group of each of its realms, and what the node wants there.
+//! The coordination service of one node, with an agent and a client for each realm.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::config::CoordinationConfig;
 use super::error::{CoordinationError, Result};
 use super::peers::Peers;
 use super::status::RealmStatus;
-use crate::consensus::group::api::election::{Election, PATIENCE};
+use crate::consensus::group::api::election::{Election, REQUEST_TIMEOUT};
 use crate::consensus::group::api::lock::Lock;
 use crate::consensus::group::api::log::Log;
 use crate::consensus::group::member::agent::Agent;
@@ -20,7 +20,7 @@ use crate::consensus::group::member::recover::Recovered;
 use crate::consensus::group::metrics::GroupMetrics;
 use crate::consensus::group::session::client::Client;
 use crate::consensus::group::session::feed::Interest;
-use crate::consensus::group::session::seen::Look;
+use crate::consensus::group::session::query::Query;
 use crate::consensus::group::wire::message::{Ask, Manage, MessageError, Question};
 use crate::consensus::objects::{
     ElectionInfo, ElectionName, LockInfo, LockName, LogInfo, LogName, SessionId, SessionInfo,
@@ -28,14 +28,15 @@ use crate::consensus::objects::{
 use crate::consensus::raft::{Group, GroupStatus};
 use crate::consensus::{GroupId, LogStore, StoreError};
 
-/// Coordination on one node. Clones are the same.
+/// The coordination service of one node. Clones share the same state.
 pub struct Coordination<T: Transport, S: LogStore> {
     inner: Arc<Inner<T, S>>,
 }
 
 struct Inner<T: Transport, S: LogStore> {
     me: NodeId,
-    /// Streams that are served, and those among them that bring an image of a group, each of which may take 256 MiB of memory.
+    /// Limits concurrent inbound streams. Snapshots have a separate limit, since each can take 256 MiB of
+    /// memory.
     streams: Turns,
     images: Turns,
     realms: BTreeMap<Realm, Arc<Client<T, S>>>,
@@ -43,7 +44,7 @@ struct Inner<T: Transport, S: LogStore> {
     events: Events,
 }
 
-/// A group of which this node is a member, and its client.
+/// A local member of a group, with the client of its realm.
 type MemberOf<'a, T, S> = (&'a Arc<Client<T, S>>, Group<S>);
 
 impl<T: Transport, S: LogStore> Clone for Coordination<T, S> {
@@ -52,25 +53,27 @@ impl<T: Transport, S: LogStore> Clone for Coordination<T, S> {
     }
 }
 
-/// What coordination is injected with.
+/// The dependencies of [`Coordination`].
 pub struct CoordinationEnvironment<T, S> {
-    /// The way to other nodes.
+    /// Transport to other nodes.
     pub transport: T,
-    /// Where groups are kept.
+    /// Storage for group replicas.
     pub store: Arc<S>,
-    /// Who is around.
+    /// Source of peers and their liveness.
     pub peers: Arc<dyn Peers>,
-    /// Time. It must go on while the machine is suspended, or a lease could seem to be valid after that.
+    /// Clock for leases. It must advance during suspend, or an expired lease could appear valid on resume.
     pub clock: Arc<dyn Clock>,
-    /// Who may do what.
+    /// Access policy.
     pub gate: Arc<dyn Gate>,
-    /// Where all chance comes from: another one at each start of a node.
+    /// Seed for all randomness. Must differ on every start.
     pub seed: u64,
 }
 
 impl<T: Transport, S: LogStore> Coordination<T, S> {
-    /// For these realms. Nothing happens before [`run`](Self::run), and then only where this node is a member already:
-    /// a group is looked for, or founded, when somebody needs it.
+    /// Creates the service for `realms`.
+    ///
+    /// Nothing happens until [`run`](Self::run) is called, which at first only resumes existing memberships.
+    /// Other groups are discovered or founded on first use.
     pub fn new(
         environment: CoordinationEnvironment<T, S>,
         realms: impl IntoIterator<Item = Realm>,
@@ -102,43 +105,44 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         Self { inner: Arc::new(Inner { me, streams, images, realms, metrics, events }) }
     }
 
-    /// What this node asks of groups, in numbers.
+    /// Returns the request metrics.
     pub fn metrics(&self) -> &GroupMetrics {
         &self.inner.metrics
     }
 
-    /// What happens in the groups, as this node sees it.
+    /// Returns the source of this node's group events.
     pub fn events(&self) -> &Events {
         &self.inner.events
     }
 
-    /// Takes part until told to stop: then sessions are closed, and leaders hand over.
+    /// Runs until `stop` is cancelled, then closes sessions and hands over leadership.
     pub async fn run(&self, stop: CancellationToken) {
         join_all(self.inner.realms.values().map(|client| client.clone().take_part(stop.clone()))).await;
-        // The store of one realm is that of all.
+        // All realms share one store.
         if let Some(client) = self.inner.realms.values().next() {
             client.agent.env.store.end().await;
         }
     }
 
-    /// Gives up what this node holds in the groups of its realms, and its votes there, as it leaves the mesh. Until it
-    /// [returns](Self::return_to_mesh), whoever asks it for anything gets [`CoordinationError::Left`]. What it has of the groups stays in its store,
-    /// and a group of which it is the only voter goes on here.
+    /// Releases this node's locks, elections and votes in all realms.
+    ///
+    /// Requests fail with [`CoordinationError::Left`] until [`return_to_mesh`](Self::return_to_mesh) is
+    /// called. Replicas stay in the store, and a group whose only voter is this node keeps running.
     pub async fn leave_mesh(&self) {
         join_all(self.inner.realms.values().map(|client| client.agent.leave_mesh())).await;
     }
 
-    /// Whether that is so in a realm.
+    /// Returns whether this node has left the group of `realm` through [`leave_mesh`](Self::leave_mesh).
     pub fn has_left(&self, realm: &Realm) -> bool {
-        self.client(realm).is_ok_and(|client| client.agent.attendance.is_out())
+        self.client(realm).is_ok_and(|client| client.agent.presence.is_out())
     }
 
-    /// Takes part again, with what is in the store: the node has joined a mesh.
+    /// Resumes participation from the stored replicas after the node has joined a mesh again.
     pub fn return_to_mesh(&self) {
         self.inner.realms.values().for_each(|client| client.agent.return_to_mesh());
     }
 
-    /// Has the groups of this node's realms looked for, and founded where this node may, without waiting for their first use.
+    /// Starts discovering or founding the groups of all realms now, instead of on first use.
     pub fn need(&self) {
         for client in self.inner.realms.values() {
             client.agent.need();
@@ -149,7 +153,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         self.inner.realms.get(realm).ok_or_else(|| CoordinationError::NotInRealm(realm.clone()))
     }
 
-    /// An election of a realm.
+    /// Returns a handle to an election.
     ///
     /// # Errors
     /// [`CoordinationError::NotInRealm`].
@@ -157,7 +161,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         Ok(Election::new(self.client(realm)?.clone(), name))
     }
 
-    /// A lock of a realm.
+    /// Returns a handle to a lock.
     ///
     /// # Errors
     /// [`CoordinationError::NotInRealm`].
@@ -165,7 +169,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         Ok(Lock::new(self.client(realm)?.clone(), name))
     }
 
-    /// A log of a realm.
+    /// Returns a handle to a log.
     ///
     /// # Errors
     /// [`CoordinationError::NotInRealm`].
@@ -173,59 +177,61 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         Ok(Log::new(self.client(realm)?.clone(), name))
     }
 
-    /// Elections that somebody leads, after `after`, by name: one page.
+    /// Fetches one page of active elections, sorted by name and starting after `after`.
     ///
     /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
+    /// [`CoordinationError`] if the group does not respond.
     pub async fn elections(&self, realm: &Realm, after: Option<ElectionName>) -> Result<Vec<ElectionInfo>> {
-        Ok(self.client(realm)?.agent.look(Look::Elections(after), PATIENCE).await?.elections)
+        Ok(self.client(realm)?.agent.look(Query::Elections(after), REQUEST_TIMEOUT).await?.elections)
     }
 
-    /// Locks that somebody holds, after `after`, by name: one page.
+    /// Fetches one page of held locks, sorted by name and starting after `after`.
     ///
     /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
+    /// [`CoordinationError`] if the group does not respond.
     pub async fn locks(&self, realm: &Realm, after: Option<LockName>) -> Result<Vec<LockInfo>> {
-        Ok(self.client(realm)?.agent.look(Look::Locks(after), PATIENCE).await?.locks)
+        Ok(self.client(realm)?.agent.look(Query::Locks(after), REQUEST_TIMEOUT).await?.locks)
     }
 
-    /// Logs, after `after`, by name: one page.
+    /// Fetches one page of logs, sorted by name and starting after `after`.
     ///
     /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
+    /// [`CoordinationError`] if the group does not respond.
     pub async fn logs(&self, realm: &Realm, after: Option<LogName>) -> Result<Vec<LogInfo>> {
-        Ok(self.client(realm)?.agent.look(Look::Logs(after), PATIENCE).await?.logs)
+        Ok(self.client(realm)?.agent.look(Query::Logs(after), REQUEST_TIMEOUT).await?.logs)
     }
 
-    /// Sessions, after `after`, by age: one page.
+    /// Fetches one page of sessions, oldest first and starting after `after`.
     ///
     /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
+    /// [`CoordinationError`] if the group does not respond.
     pub async fn sessions(&self, realm: &Realm, after: Option<SessionId>) -> Result<Vec<SessionInfo>> {
-        Ok(self.client(realm)?.agent.look(Look::Sessions(after), PATIENCE).await?.sessions)
+        Ok(self.client(realm)?.agent.look(Query::Sessions(after), REQUEST_TIMEOUT).await?.sessions)
     }
 
-    /// Has the members of a realm's group changed.
+    /// Changes the membership or the leader of a realm's group.
     ///
     /// # Errors
-    /// [`CoordinationError::Unwilling`] if the leader does not want to, with its reason. [`CoordinationError::Unreachable`] if the voter that
-    /// was to lead does not: another one may then.
+    /// [`CoordinationError::Unwilling`] with the reason if the leader declines.
+    /// [`CoordinationError::Unreachable`] if the target of a transfer does not take over, in which case
+    /// another voter may have.
     pub async fn manage(&self, realm: &Realm, change: Manage) -> Result<()> {
-        let reply = self.client(realm)?.agent.ask(Question::Manage(change.clone()), PATIENCE).await?;
+        let reply = self.client(realm)?.agent.ask(Question::Manage(change.clone()), REQUEST_TIMEOUT).await?;
         match change {
             Manage::Transfer(Some(to)) => must_lead(to, reply.leader()),
             Manage::Transfer(None) | Manage::Add(_) | Manage::Remove(_) => Ok(()),
         }
     }
 
-    /// Gives up this node's part in the group of a realm, with all that is in its store: the way out where two groups were
-    /// founded in one realm. It then joins the other group, if more voters are wanted there, and does not come back to this one before
-    /// it is started again.
+    /// Deletes this node's replica of a realm's group, to resolve a conflict between two groups in one realm.
+    ///
+    /// The node then joins the other group if it needs voters, and does not return to this one until it
+    /// restarts.
     ///
     /// # Errors
-    /// [`CoordinationError::NoMember`]; [`CoordinationError::Unwilling`] at the only voter, unless another group is known: all that the
-    /// group has would be lost, and nobody could use it any more; and where the other group does not answer, whose tokens have to
-    /// become larger than those of this one first.
+    /// [`CoordinationError::NoMember`] if there is no replica. [`CoordinationError::Unwilling`] if this is
+    /// the only voter and no other group is known, since all data would be lost, or if the other group cannot
+    /// first raise its fencing tokens above this group's.
     pub async fn abandon(&self, realm: &Realm) -> Result<GroupId> {
         let agent = &self.client(realm)?.agent;
         let status = agent.member().map(|member| member.group.status());
@@ -235,68 +241,74 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         }
         if let Some(foreign) = agent.foreign() {
             agent.have_epoch_raised_by(foreign).await?;
-            agent.state.lock().place.avoid();
+            agent.state.lock().participation.avoid();
         }
         agent.abandon(None).await
     }
 
-    /// Makes a new group of what this member of a realm's group has: the way out where a majority of the voters is lost for
-    /// good. Elections and locks are granted again after [`TTL_MAX`](crate::consensus::objects::limits::TTL_MAX), logs take entries at
-    /// once; other nodes become voters as they do in any group.
+    /// Creates a new group from this member's replica, after a majority of the voters is permanently lost.
     ///
-    /// All that the group acknowledged is kept as far as it had reached this member, in whose log the newest of it may be
-    /// missing. So choose the member that has applied most (`raft status` tells), and be sure that the others are down: a
-    /// majority of them that lives on goes on granting.
+    /// Logs accept entries immediately. Elections and locks are granted again after
+    /// [`TTL_MAX`](crate::consensus::objects::limits::TTL_MAX). Other nodes become voters as usual.
+    ///
+    /// Acknowledged entries survive only if they reached this member, so choose the one that has applied the
+    /// most (see `raft status`). Make sure that the others are down, because a surviving majority would keep
+    /// granting.
     ///
     /// # Errors
-    /// [`CoordinationError::NoMember`]; [`CoordinationError::Unwilling`] where the group is not lost, unless `force` is set:
-    /// it has a leader, or a majority of its voters runs. [`CoordinationError::Store`]: nothing has changed.
+    /// [`CoordinationError::NoMember`] if there is no replica. [`CoordinationError::Unwilling`] if the group
+    /// has a leader or a running majority and `force` is not set. After [`CoordinationError::Store`], nothing
+    /// has changed.
     pub async fn recover(&self, realm: &Realm, force: bool) -> Result<Recovered> {
         self.client(realm)?.agent.recover(force).await
     }
 
-    /// Whether this node has a part of a realm's group in its store, also while it cannot use it: what [`recover`](Self::recover) could go on with.
+    /// Returns whether the store has a replica of the realm's group, usable or not, for
+    /// [`recover`](Self::recover) to start from.
     pub fn has_part(&self, realm: &Realm) -> bool {
-        // What cannot be read may be one.
+        // An unreadable store may contain a replica.
         self.client(realm).is_ok_and(|client| !matches!(client.agent.stored_replica(), Ok(None)))
     }
 
-    /// What this node has of a realm's group in its store while it takes no part in it, and can read it.
+    /// Returns the status of the stored replica if it is readable and no engine is running on it.
     pub fn part_at_rest(&self, realm: &Realm) -> Option<GroupStatus> {
         let agent = &self.client(realm).ok()?.agent;
         let at_rest = agent.member().is_none().then(|| agent.replica_at_rest().ok());
         at_rest.flatten().map(|(_, status)| status)
     }
 
-    /// What this node has to do with the groups of its realms.
+    /// Returns this node's status in each realm.
     pub fn status(&self) -> Vec<RealmStatus> {
         self.inner.realms.values().map(|client| client.agent.status()).collect()
     }
 
-    /// The same, after asking those who lead the groups which of the voters answer them: else this node heard of that some seconds ago.
+    /// Like [`status`](Self::status), but first asks the leaders which voters are responsive. The cached
+    /// information can be a few seconds old.
     pub async fn status_asked(&self) -> Vec<RealmStatus> {
         join_all(self.inner.realms.values().map(|client| client.agent.ask_who_answers())).await;
         self.status()
     }
 
-    /// The realms in whose groups this node takes no part, or not as it should, as its own store is to blame; why, and what to do.
+    /// Returns the realms affected by a problem with the local store. Each error includes advice for the
+    /// operator.
     pub fn troubles(&self) -> Vec<(Realm, StoreError)> {
         let of =
             |(realm, client): (&Realm, &Arc<Client<T, S>>)| Some((realm.clone(), client.agent.trouble()?));
         self.inner.realms.iter().filter_map(of).collect()
     }
 
-    /// Whether somebody has needed the group of a realm for some seconds, and none is found.
+    /// Returns whether the realm's group has been needed for several seconds without being found.
     pub fn misses_group(&self, realm: &Realm) -> bool {
         self.inner.realms.get(realm).is_some_and(|client| client.agent.misses_group())
     }
 
-    /// Whether the disk with this node's groups is full: logs take no entries once that is so at a majority of their voters.
+    /// Returns whether the store's disk is full. Logs reject appends once that applies to a majority of the
+    /// voters.
     pub fn is_disk_full(&self) -> bool {
         self.inner.realms.values().any(|client| client.agent.env.store.is_disk_full())
     }
 
-    /// Serves a stream that another node opened with one of this layer's frames.
+    /// Serves an inbound stream whose first frame belongs to this layer.
     pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
         let is_image = first.kind() == FrameKind::RAFT_SNAPSHOT;
         let turns = if is_image { &self.inner.images } else { &self.inner.streams };
@@ -327,7 +339,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
                         let rx = client.agent.frames_of_member(from, rx);
                         return group.serve(from, first, tx, rx).await;
                     }
-                    tracing::debug!(peer = %from, "one of the two members has, or had, an old copy of its disk");
+                    tracing::debug!(peer = %from, "refused a Raft stream because one side has or had an outdated disk");
                     ResetCode::UNKNOWN
                 }
                 None => ResetCode::UNKNOWN,
@@ -343,8 +355,8 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         members.find(|(_, group)| group.id() == id)
     }
 
-    /// Stops everything at once, as if the process were killed: nobody is told, and nothing is handed over. Whoever
-    /// [`run`](Self::run)s it has to be gone already.
+    /// Simulates a crash by stopping all engines without notifying peers or handing over. The task that calls
+    /// [`run`](Self::run) must already have been aborted.
     #[cfg(feature = "testing")]
     pub async fn crash(&self) {
         for member in self.members() {
@@ -352,25 +364,25 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         }
     }
 
-    /// The agent in the default realm.
+    /// Returns the agent of the default realm.
     #[cfg(test)]
     pub(super) fn agent(&self) -> &Arc<Agent<T, S>> {
         &self.inner.realms[&Realm::default()].agent
     }
 
-    /// The groups that this node is a member of.
+    /// Returns the groups of which this node is a member.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn members(&self) -> Vec<Group<S>> {
         self.inner.realms.values().filter_map(|client| Some(client.agent.member()?.group)).collect()
     }
 
-    /// This node.
+    /// Returns this node's id.
     pub fn me(&self) -> NodeId {
         self.inner.me
     }
 }
 
-/// Whoever is asked to take over may have died at that moment: then another voter stands for election.
+/// Checks the result of a transfer. If the target died at that moment, another voter may have been elected.
 fn must_lead(to: NodeId, leader: Option<NodeId>) -> Result<()> {
     if leader == Some(to) {
         return Ok(());
@@ -380,6 +392,6 @@ fn must_lead(to: NodeId, leader: Option<NodeId>) -> Result<()> {
 }
 
 fn garbage(from: NodeId, cause: &MessageError) -> ResetCode {
-    tracing::debug!(peer = %from, %cause, "a question that is none");
+    tracing::debug!(peer = %from, %cause, "received a malformed group request");
     ResetCode::PROTOCOL
 }

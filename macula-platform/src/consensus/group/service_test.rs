@@ -1,4 +1,4 @@
-//! Whole nodes on the in-memory network, under paused time.
+//! Tests of complete nodes on the in-memory network, under paused time.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -14,11 +14,11 @@ use tokio::time::Instant;
 use super::*;
 use crate::consensus::MemoryStore;
 use crate::consensus::objects::limits::TTL_MIN;
-use crate::consensus::objects::{FencingToken, LockMode, LogOffset, Standing};
+use crate::consensus::objects::{FencingToken, GrantStatus, LockMode, LogOffset};
 use crate::served::Served;
 
-/// No step of a test takes longer, in the time of the test.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for each test step, in virtual time.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 type Node = Coordination<MemoryTransport, MemoryStore>;
 
@@ -36,19 +36,19 @@ impl Inbound<MemoryTransport> for Handler {
     }
 }
 
-#[path = "around_test.rs"]
-mod around;
+#[path = "membership_test.rs"]
+mod membership;
 
-use around::{Around, Others};
+use membership::{FakeMembership, FakePeers};
 
-/// The clock of all nodes, which may leap ahead.
+/// A clock shared by all nodes, which tests can move forward.
 #[derive(Clone, Default)]
-struct LeapingClock {
+struct JumpingClock {
     clock: TokioClock,
     ahead: Arc<Mutex<Duration>>,
 }
 
-impl Clock for LeapingClock {
+impl Clock for JumpingClock {
     fn now(&self) -> Timestamp {
         self.clock.now() + *self.ahead.lock()
     }
@@ -58,7 +58,7 @@ impl Clock for LeapingClock {
     }
 }
 
-struct Place {
+struct TestHost {
     number: u8,
     config: CoordinationConfig,
     disk: MemoryStore,
@@ -67,12 +67,12 @@ struct Place {
 
 struct Mesh {
     network: MemoryNetwork,
-    clock: LeapingClock,
-    around: Around,
-    places: Vec<Place>,
-    /// Of the nodes that are started from now on.
+    clock: JumpingClock,
+    membership: FakeMembership,
+    hosts: Vec<TestHost>,
+    /// Realms of the nodes started from now on.
     realms: Vec<Realm>,
-    /// Another seed for each start.
+    /// Seed, changed on every node start.
     draw: u64,
 }
 
@@ -82,15 +82,15 @@ impl Mesh {
         network.set_faults(Faults::lan());
         Self {
             network,
-            clock: LeapingClock::default(),
-            around: Around::default(),
-            places: Vec::new(),
+            clock: JumpingClock::default(),
+            membership: FakeMembership::default(),
+            hosts: Vec::new(),
             realms: vec![Realm::default()],
             draw: seed,
         }
     }
 
-    /// One founder, and so many that join it.
+    /// Starts one founder and `joining` further nodes.
     async fn founded(seed: u64, joining: u8) -> Self {
         let mut mesh = Self::new(seed);
         mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
@@ -98,13 +98,13 @@ impl Mesh {
             mesh.add(CoordinationConfig::default());
         }
         let voters = usize::from(joining + 1).min(3);
-        mesh.until(|mesh| mesh.places.iter().any(|place| votes(place) && place.voters() == voters)).await;
+        mesh.until(|mesh| mesh.hosts.iter().any(|host| votes(host) && host.voters() == voters)).await;
         mesh
     }
 
     fn add(&mut self, config: CoordinationConfig) {
-        let number = self.places.len() as u8 + 1;
-        self.places.push(Place { number, config, disk: MemoryStore::default(), running: None });
+        let number = self.hosts.len() as u8 + 1;
+        self.hosts.push(TestHost { number, config, disk: MemoryStore::default(), running: None });
         self.start(usize::from(number) - 1);
     }
 
@@ -113,53 +113,53 @@ impl Mesh {
         self.node(at).need();
     }
 
-    /// Nothing needs the group there.
+    /// Starts a node without triggering group discovery.
     fn start_idle(&mut self, at: usize) {
         self.draw += 1_000;
-        let place = &mut self.places[at];
-        let transport = self.network.node(place.number);
+        let host = &mut self.hosts[at];
+        let transport = self.network.node(host.number);
         let me = transport.local().id;
         self.network.introduce_all();
         {
-            let mut around = self.around.0.lock();
-            around.0.insert(me);
-            around.1.remove(&me);
-            around.2.remove(&me);
+            let mut membership = self.membership.roster.lock();
+            membership.known.insert(me);
+            membership.gone.remove(&me);
+            membership.left.remove(&me);
         }
         let environment = CoordinationEnvironment {
             transport: transport.clone(),
-            store: Arc::new(place.disk.clone()),
-            peers: Arc::new(Others { me, around: self.around.clone() }),
+            store: Arc::new(host.disk.clone()),
+            peers: Arc::new(FakePeers { me, membership: self.membership.clone() }),
             clock: Arc::new(self.clock.clone()),
-            gate: Arc::new(self.around.clone()),
+            gate: Arc::new(self.membership.clone()),
             seed: self.draw,
         };
-        let node = Node::new(environment, self.realms.clone(), &place.config);
+        let node = Node::new(environment, self.realms.clone(), &host.config);
         let handler = Handler::default();
         assert!(handler.0.set(node.clone()).is_ok());
         let runs = node.clone();
-        place.running =
+        host.running =
             Some(Served::start(node, transport, handler, |stop| async move { runs.run(stop).await }));
     }
 
-    /// The process is gone; membership notices after a while.
+    /// Crashes a node. The failure detector notices five seconds later.
     async fn kill(&mut self, at: usize) {
-        let place = &mut self.places[at];
-        let running = place.running.take().expect("it runs");
+        let host = &mut self.hosts[at];
+        let running = host.running.take().expect("the node should be running");
         self.network.crash(running.node.me());
         let node = running.kill(async |node: &Node| node.crash().await).await;
-        place.disk.power_cut();
-        let around = self.around.clone();
+        host.disk.power_cut();
+        let membership = self.membership.clone();
         let id = node.me();
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_secs(5)).await; // How long membership takes to notice.
-            around.0.lock().1.insert(id);
+            membership.roster.lock().gone.insert(id);
         });
     }
 
-    /// The process ends in order.
+    /// Stops a node gracefully.
     async fn stop(&mut self, at: usize) {
-        self.places[at].running.take().expect("it runs").stop().await;
+        self.hosts[at].running.take().expect("the node should be running").stop().await;
     }
 
     async fn until(&self, is_so: impl Fn(&Self) -> bool) {
@@ -169,16 +169,16 @@ impl Mesh {
             }
         };
         let states = || {
-            self.places
+            self.hosts
                 .iter()
-                .filter_map(|place| Some(place.running.as_ref()?.node.status()))
+                .filter_map(|host| Some(host.running.as_ref()?.node.status()))
                 .collect::<Vec<_>>()
         };
-        assert!(tokio::time::timeout(PATIENCE, waiting).await.is_ok(), "{:#?}", states());
+        assert!(tokio::time::timeout(TIMEOUT, waiting).await.is_ok(), "{:#?}", states());
     }
 
     fn node(&self, at: usize) -> &Node {
-        &self.places[at].running.as_ref().expect("it runs").node
+        &self.hosts[at].running.as_ref().expect("the node should be running").node
     }
 
     fn election(&self, at: usize) -> Election<MemoryTransport, MemoryStore> {
@@ -193,14 +193,14 @@ impl Mesh {
         self.node(at).log(&Realm::default(), "orders".parse().unwrap()).unwrap()
     }
 
-    /// Which of the running nodes leads the group.
+    /// Returns the index of the group's leader.
     fn group_leader(&self) -> Option<usize> {
-        let leads = |place: &Place| place.member().is_some_and(|member| member.is_leader());
-        self.places.iter().position(leads)
+        let leads = |host: &TestHost| host.member().is_some_and(|member| member.is_leader());
+        self.hosts.iter().position(leads)
     }
 }
 
-impl Place {
+impl TestHost {
     fn status(&self) -> Option<RealmStatus> {
         self.running.as_ref()?.node.status().pop()
     }
@@ -214,15 +214,15 @@ impl Place {
     }
 }
 
-fn votes(place: &Place) -> bool {
-    place.member().is_some_and(|member| member.voters.contains(&member.me) && !member.is_changing)
+fn votes(host: &TestHost) -> bool {
+    host.member().is_some_and(|member| member.voters.contains(&member.me) && !member.is_changing)
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_and_those_who_join_become_three_voters_and_clients() {
+async fn mesh_settles_on_three_voters_and_serves_clients() {
     let mesh = Mesh::founded(1, 4).await;
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
-    let groups: BTreeSet<_> = mesh.places.iter().filter_map(|place| place.status()?.group).collect();
+    mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
+    let groups: BTreeSet<_> = mesh.hosts.iter().filter_map(|host| host.status()?.group).collect();
     assert_eq!(groups.len(), 1, "all know the same group");
     for at in 0..5 {
         let offset = mesh.log(at).append(format!("from {at}")).await.unwrap();
@@ -231,11 +231,11 @@ async fn a_founder_and_those_who_join_become_three_voters_and_clients() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_offered_itself_too_late_is_served_all_the_same() {
+async fn late_joiners_are_served_as_clients() {
     for seed in 20..22 {
         let mesh = Mesh::founded(seed, 4).await;
         let begun = Instant::now();
-        // Until the last one has given up its part.
+        // Keep appending until the surplus nodes have dropped their replicas.
         while begun.elapsed() < Duration::from_secs(3) {
             for at in 0..5 {
                 let asked = Instant::now();
@@ -252,34 +252,34 @@ async fn whoever_offered_itself_too_late_is_served_all_the_same() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_candidate_leads_and_the_next_follows_when_it_dies() {
+async fn election_fails_over_when_the_leader_dies() {
     let mut mesh = Mesh::founded(3, 3).await;
     for at in 0..4 {
-        let standing = mesh.election(at).campaign(Bytes::from(format!("node {at}"))).await.unwrap();
+        let grant_status = mesh.election(at).campaign(Bytes::from(format!("node {at}"))).await.unwrap();
         match at {
-            0 => assert!(matches!(standing, Standing::Granted(_))),
-            _ => assert_eq!(standing, Standing::Waiting { ahead: at as u64 - 1 }),
+            0 => assert!(matches!(grant_status, GrantStatus::Granted(_))),
+            _ => assert_eq!(grant_status, GrantStatus::Waiting { ahead: at as u64 - 1 }),
         }
     }
     let elections: Vec<_> = (0..4).map(|at| mesh.election(at)).collect();
     mesh.until(|_| elections[0].is_leader()).await;
     let first = elections[0].token().unwrap();
     assert_eq!(elections[3].get_members().await.unwrap().len(), 4);
-    // Nobody else leads before the lease of the dead one is over; then the next one does, soon.
+    // Failover happens shortly after the dead leader's lease expires, and not before.
     mesh.kill(0).await;
     let died = Instant::now();
     mesh.until(|_| elections[1..].iter().any(Election::is_leader)).await;
     let took = died.elapsed();
     assert!(took >= Duration::from_millis(650) && took <= Duration::from_millis(2_000), "{took:?}");
-    assert!(elections[1].is_leader(), "in the order in which they came");
+    assert!(elections[1].is_leader(), "candidates are served in order");
     assert!(elections[1].token().unwrap() > first);
     let leader = elections[3].get_leader().await.unwrap().unwrap();
     assert_eq!(leader.value, Bytes::from("node 1"));
 }
 
-/// They need answers sooner than the group's heartbeats would bring them.
+/// Short leases need replies sooner than the regular heartbeats would provide.
 #[tokio::test(start_paused = true)]
-async fn short_leases_do_not_lapse_while_their_node_lives() {
+async fn short_leases_stay_valid_on_a_live_node() {
     let mut mesh = Mesh::founded(5, 2).await;
     mesh.add(CoordinationConfig { session_ttl: TTL_MIN, ..CoordinationConfig::default() });
     let election = mesh.election(3);
@@ -292,7 +292,7 @@ async fn short_leases_do_not_lapse_while_their_node_lives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_resigns_is_followed_at_once_and_may_campaign_again() {
+async fn resignation_hands_over_immediately() {
     let mesh = Mesh::founded(4, 2).await;
     let elections: Vec<_> = (0..3).map(|at| mesh.election(at)).collect();
     for election in &elections {
@@ -310,7 +310,7 @@ async fn who_resigns_is_followed_at_once_and_may_campaign_again() {
     let took = heard.lock().last().unwrap().1 - begun;
     assert!(took <= Duration::from_millis(50), "{took:?}");
     elections[0].campaign(Bytes::new()).await.unwrap();
-    assert!(!elections[0].is_leader(), "it is behind the others now");
+    assert!(!elections[0].is_leader(), "it rejoins at the back of the queue");
     elections[1].resign().await.unwrap();
     mesh.until(|_| elections[2].is_leader()).await;
     elections[2].resign().await.unwrap();
@@ -320,9 +320,9 @@ async fn who_resigns_is_followed_at_once_and_may_campaign_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_is_given_in_order_and_lost_with_its_session() {
+async fn lock_is_fair_and_released_with_its_session() {
     let mut mesh = Mesh::founded(5, 3).await;
-    let guard = mesh.lock(3).acquire(PATIENCE).await.unwrap();
+    let guard = mesh.lock(3).acquire(TIMEOUT).await.unwrap();
     assert!(guard.is_held());
     let busy = mesh.lock(1).try_lock(LockMode::Exclusive).await;
     assert!(matches!(busy, Err(CoordinationError::Busy)));
@@ -331,15 +331,15 @@ async fn a_lock_is_given_in_order_and_lost_with_its_session() {
     let waiting: Vec<_> = (0..2)
         .map(|at| {
             let lock = mesh.lock(at);
-            tokio::spawn(async move { lock.acquire(PATIENCE).await.map(|guard| guard.token()) })
+            tokio::spawn(async move { lock.acquire(TIMEOUT).await.map(|guard| guard.token()) })
         })
         .collect();
     mesh.until(|mesh| mesh.node(0).status()[0].member.is_some()).await;
     while mesh.lock(2).requests().await.unwrap().len() < 3 {
-        tokio::time::sleep(Duration::from_millis(10)).await; // The others get in line.
+        tokio::time::sleep(Duration::from_millis(10)).await; // Wait for the others to queue.
     }
     let token = guard.token();
-    // Its node dies: the lock goes on.
+    // When the holder dies, the lock passes to the waiters.
     let lock = mesh.lock(3);
     drop(lock);
     mesh.kill(3).await;
@@ -348,8 +348,8 @@ async fn a_lock_is_given_in_order_and_lost_with_its_session() {
     }
     guard.lost().await;
     assert!(!guard.is_held());
-    let shared = mesh.lock(0).acquire_shared(PATIENCE).await.unwrap();
-    let also = mesh.lock(1).acquire_shared(PATIENCE).await.unwrap();
+    let shared = mesh.lock(0).acquire_shared(TIMEOUT).await.unwrap();
+    let also = mesh.lock(1).acquire_shared(TIMEOUT).await.unwrap();
     assert!(shared.is_held() && also.is_held());
     shared.release().await.unwrap();
     also.release().await.unwrap();
@@ -357,10 +357,10 @@ async fn a_lock_is_given_in_order_and_lost_with_its_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tail_goes_on_through_deaths_and_has_each_entry_once() {
+async fn tail_delivers_each_entry_once_across_failover() {
     let mut mesh = Mesh::founded(6, 3).await;
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
-    let client = (0..4).find(|at| !votes(&mesh.places[*at])).unwrap();
+    mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
+    let client = (0..4).find(|at| !votes(&mesh.hosts[*at])).unwrap();
     let mut tail = mesh.log(client).tail(LogOffset(0));
     let reading = tokio::spawn(async move {
         let mut entries = Vec::new();
@@ -389,28 +389,28 @@ async fn a_tail_goes_on_through_deaths_and_has_each_entry_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_groups_of_one_realm_are_noticed_and_one_can_be_abandoned() {
+async fn rival_groups_are_detected_and_one_can_be_abandoned() {
     let mut mesh = Mesh::new(7);
     let ids: Vec<_> = (1..=2u8).map(|number| mesh.network.node(number).local().id).collect();
     mesh.network.partition(ids[0], ids[1]);
     for _ in 0..2 {
         mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
     }
-    mesh.until(|mesh| mesh.places.iter().all(|place| place.status().unwrap().group.is_some())).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| host.status().unwrap().group.is_some())).await;
     mesh.network.heal_all();
-    mesh.until(|mesh| mesh.places.iter().all(|place| place.status().unwrap().foreign.is_some())).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| host.status().unwrap().foreign.is_some())).await;
     mesh.log(0).append("kept").await.unwrap();
     mesh.log(1).append("given up").await.unwrap();
-    let groups: Vec<_> = mesh.places.iter().map(|place| place.status().unwrap().group.unwrap()).collect();
+    let groups: Vec<_> = mesh.hosts.iter().map(|host| host.status().unwrap().group.unwrap()).collect();
     assert_ne!(groups[0], groups[1]);
     let mut tail = mesh.log(1).tail(LogOffset(0));
     assert_eq!(tail.next().await.unwrap().entry, Bytes::from("given up"));
     let mut before = FencingToken::default();
     for _ in 0..20 {
-        before = mesh.lock(1).acquire(PATIENCE).await.unwrap().token();
+        before = mesh.lock(1).acquire(TIMEOUT).await.unwrap().token();
     }
     assert_eq!(mesh.node(1).abandon(&Realm::default()).await.unwrap(), groups[1]);
-    mesh.until(|mesh| mesh.places[1].status().unwrap().group == Some(groups[0])).await;
+    mesh.until(|mesh| mesh.hosts[1].status().unwrap().group == Some(groups[0])).await;
     let page = mesh.log(1).read(LogOffset(0)).await.unwrap();
     assert_eq!(page.entries[0].entry, Bytes::from("kept"));
     let replaced = tail.next().await;
@@ -419,26 +419,26 @@ async fn two_groups_of_one_realm_are_noticed_and_one_can_be_abandoned() {
         "{replaced:?}"
     );
     assert_eq!(tail.next().await.unwrap().entry, Bytes::from("kept"));
-    // Resources know the tokens of the group that is no more.
+    // Resources may have seen the abandoned group's tokens, so new ones must be larger.
     for at in 0..2 {
-        let token = mesh.lock(at).acquire(PATIENCE).await.unwrap().token();
+        let token = mesh.lock(at).acquire(TIMEOUT).await.unwrap().token();
         assert!(token > before, "{token} after {before}");
         before = token;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_lost_its_disk_comes_back_as_another() {
+async fn voter_without_its_disk_rejoins_with_a_new_id() {
     let mut mesh = Mesh::founded(8, 2).await;
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
+    mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
     mesh.log(0).append("before").await.unwrap();
     let lost = (0..3).find(|at| mesh.group_leader() != Some(*at) && *at != 0).unwrap();
-    let before = mesh.places[lost].member().unwrap().me;
+    let before = mesh.hosts[lost].member().unwrap().me;
     mesh.kill(lost).await;
-    mesh.places[lost].disk = MemoryStore::default();
+    mesh.hosts[lost].disk = MemoryStore::default();
     mesh.start(lost);
-    mesh.until(|mesh| votes(&mesh.places[lost])).await;
-    let after = mesh.places[lost].member().unwrap();
+    mesh.until(|mesh| votes(&mesh.hosts[lost])).await;
+    let after = mesh.hosts[lost].member().unwrap();
     assert_eq!(after.me.node, before.node);
     assert_ne!(after.me.storage, before.storage);
     assert!(!after.voters.contains(&before));
@@ -446,14 +446,15 @@ async fn a_voter_that_lost_its_disk_comes_back_as_another() {
     mesh.log(lost).append("after").await.unwrap();
 }
 
-/// Else it would take itself for one that was never let in, and give up what it has where the group was recovered without it.
+/// Otherwise it would assume that it was never admitted, and delete its replica if the group was recovered
+/// without it.
 #[tokio::test(start_paused = true)]
-async fn a_member_that_starts_again_knows_at_once_who_votes() {
+async fn restarted_member_knows_its_voters_immediately() {
     let mut mesh = Mesh::founded(49, 0).await;
-    let before = mesh.places[0].member().unwrap();
+    let before = mesh.hosts[0].member().unwrap();
     mesh.kill(0).await;
     let transport = mesh.network.node(1);
-    let disk = Arc::new(mesh.places[0].disk.clone());
+    let disk = Arc::new(mesh.hosts[0].disk.clone());
     let timing = crate::consensus::Timing::LAN;
     let group =
         crate::consensus::Group::open(before.group, before.me, transport, disk, timing).await.unwrap();
@@ -463,9 +464,9 @@ async fn a_member_that_starts_again_knows_at_once_who_votes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_stops_in_order_hands_over_what_it_holds() {
+async fn graceful_stop_hands_over_elections() {
     let mut mesh = Mesh::founded(9, 2).await;
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
+    mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
     let leader = mesh.group_leader().unwrap();
     let other = (leader + 1) % 3;
     mesh.election(leader).campaign(Bytes::new()).await.unwrap();
@@ -480,12 +481,12 @@ async fn a_node_that_stops_in_order_hands_over_what_it_holds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_writes_hardly_notices_that_the_leader_stops_in_order() {
-    // One that was about to end was asked again, in one of five.
+async fn graceful_leader_stop_barely_delays_writes() {
+    // Use many seeds, since a retry goes to the stopping leader only in some runs.
     for seed in 40..52 {
         let mut mesh = Mesh::founded(seed, 3).await;
-        mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
-        let client = mesh.places.iter().position(|place| !votes(place)).unwrap();
+        mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
+        let client = mesh.hosts.iter().position(|host| !votes(host)).unwrap();
         let log = mesh.log(client);
         let longest = tokio::spawn(async move {
             let mut longest = Duration::ZERO;
@@ -505,7 +506,7 @@ async fn who_writes_hardly_notices_that_the_leader_stops_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn never_two_leaders_while_nodes_are_cut_off_again_and_again() {
+async fn at_most_one_leader_under_repeated_partitions() {
     for seed in 20..22 {
         let mesh = Mesh::founded(seed, 3).await;
         let elections: Vec<_> = (0..4).map(|at| mesh.election(at)).collect();
@@ -540,8 +541,8 @@ async fn never_two_leaders_while_nodes_are_cut_off_again_and_again() {
 #[path = "trouble_test.rs"]
 mod trouble;
 
-#[path = "wire/detour_test.rs"]
-mod detour;
+#[path = "wire/forwarding_test.rs"]
+mod forwarding;
 
 #[path = "manage_test.rs"]
 mod managing;

@@ -1,8 +1,8 @@
-//! What this node holds in a group, and what it watches there.
+//! This node's session in a group, and its watches.
 
 pub(crate) mod client;
 pub(crate) mod feed;
 pub(crate) mod leave;
-pub(crate) mod seen;
+pub(crate) mod query;
 pub(crate) mod watched;
 pub(crate) mod watching;

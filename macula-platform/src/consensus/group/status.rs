@@ -1,4 +1,4 @@
-//! What a node knows of the group of a realm, and of those who are silent.
+//! A node's view of a realm's group.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,70 +8,71 @@ use macula_transport::Transport;
 
 use crate::consensus::group::leader::silence;
 use crate::consensus::group::member::agent::Agent;
-use crate::consensus::group::member::recover::Foreign;
+use crate::consensus::group::member::recover::RivalGroup;
 use crate::consensus::group::wire::message::GroupInfo;
 use crate::consensus::objects::Objects;
 use crate::consensus::objects::limits::TTL_MAX;
 use crate::consensus::raft::GroupStatus;
 use crate::consensus::{GroupId, LogStore, VoterId};
 
-/// A group that is there is found within this time, or founded.
+/// Time within which an existing group is normally found, or a new one founded.
 const SEARCHED: Duration = Duration::from_secs(5);
 
-/// What a node has to do with the group of a realm.
+/// A node's view of the group of one realm.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RealmStatus {
     /// The realm.
     pub realm: Realm,
     /// The group, if one is known.
     pub group: Option<GroupId>,
-    /// Who leads it, as far as this node knows: nobody who is [silent](Self::silent), unless others reach it and hand on what this node
-    /// asks, and nobody at all while a majority is silent.
+    /// The last known leader. `None` if a majority is [silent](Self::silent), or if the leader is silent and
+    /// cannot be reached through another voter.
     pub leader: Option<VoterId>,
-    /// Its voters, as far as this node knows.
+    /// The last known voters.
     pub voters: Vec<VoterId>,
-    /// Those of them that are gone or out of reach, or do not answer the leader, or this node while it misses one.
+    /// Voters that are gone, unreachable, or not responding to the leader (or to this node while there is no
+    /// leader).
     pub silent: Vec<VoterId>,
-    /// What this node knows as a member, if it is one.
+    /// Raft status of the local replica, if this node is a member.
     pub member: Option<GroupStatus>,
-    /// Another group of the same realm. The two are never merged: one has to be abandoned.
-    pub foreign: Option<Foreign>,
-    /// The group was recovered from a lost quorum, and grants no election and no lock before all leases of before are over. Only
-    /// members know.
+    /// A second group in the same realm. Groups are never merged, so one must be abandoned.
+    pub foreign: Option<RivalGroup>,
+    /// Whether grants are paused after a recovery, until all earlier leases have expired. Only set on
+    /// members.
     pub recovering: bool,
-    /// In so much time it does, if this node leads it. Another leader would begin to wait anew.
+    /// Time until grants resume. Only set on the leader, and a leader change restarts the wait.
     pub grants_in: Option<Duration>,
 }
 
 impl RealmStatus {
-    /// Whether enough voters are there to decide anything, as far as this node knows.
+    /// Returns whether a majority of the voters appears to be available.
     pub const fn has_majority(&self) -> bool {
         self.silent.len() * 2 < self.voters.len() || self.voters.is_empty()
     }
 }
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// For how long this node, if it leads, grants nothing after the group was recovered from a lost quorum: until the longest lease of before
-    /// is over.
+    /// Returns the time that this leader must still wait after a recovery, until the longest possible old
+    /// lease has expired.
     pub(super) fn grants_in(&self) -> Option<Duration> {
         let since = self.state.lock().serving_since?;
         Some(TTL_MAX.saturating_sub(since.elapsed()))
     }
 
-    /// Asks the leader which of the voters answer it, or the voters who leads.
+    /// Refreshes the group information from the leader, or from the voters if no leader is known.
     pub(super) async fn ask_who_answers(&self) {
         let Some(GroupInfo { leader, voters, .. }) = self.info() else { return };
         let asked = leader.map_or(voters, |leader| vec![leader]).into_iter().map(|voter| voter.node);
         let others = asked.filter(|node| *node != self.me()).collect();
-        self.look_around(others).await;
+        self.discover(others).await;
     }
 
-    /// Whether somebody has needed the group for a while, and none is found.
+    /// Returns whether the group has been needed for [`SEARCHED`] without being found.
     pub(crate) fn misses_group(&self) -> bool {
         self.group_id().is_none() && self.needed.borrow().is_some_and(|since| since.elapsed() > SEARCHED)
     }
 
-    /// What is on the disk of a member without which the group was recovered, if that has no engine.
+    /// Returns the stored status of a superseded replica.
     fn status_superseded(&self) -> Option<GroupStatus> {
         let group = self.superseded()?;
         let (_, status) = self.replica_at_rest().ok()?;
@@ -86,17 +87,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let member = self.member();
         let (leads, voters, silent) =
             info.map_or_else(Default::default, |info| (info.leader, info.voters, info.silent));
-        // One whose engine has failed hears nobody, whoever speaks.
+        // A failed engine receives nothing, so its contact times are meaningless.
         let running = member.as_ref().filter(|member| member.group.runs());
         let heard = running.map(|member| member.group.heard()).unwrap_or_default();
         let unanswered: BTreeSet<_> = silence::silent(&heard).collect();
         let others = self.env.peers.others(&self.realm);
         let within_reach: BTreeSet<_> = others.into_iter().chain([self.me()]).collect();
-        // The leader knows of those that run, and take no part all the same.
+        // The leader also knows about voters whose node is up but not participating.
         let is_heard = |leader: VoterId| leader.node != self.me() && !self.misses_leader(&leader.node);
         let reported = self.known().filter(|known| known.leader == leads && leads.is_some_and(is_heard));
         let reported = reported.map_or(silent, |known| known.silent);
-        // A voter whose node has lost its store speaks no more.
+        // A voter is gone for good once its node has lost the store.
         let acting = running.map(|member| member.group.me());
         let is_lost = |voter: &VoterId| voter.node == self.me() && acting != Some(*voter);
         let is_silent = |voter: &&VoterId| {
@@ -105,7 +106,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 || !within_reach.contains(&voter.node)
                 || is_lost(voter)
         };
-        let leader = member.as_ref().map_or(leads, |member| self.leader_told(member));
+        let leader = member.as_ref().map_or(leads, |member| self.best_known_leader(member));
         let recovering = member.as_ref().is_some_and(|member| member.group.look(Objects::is_recovering));
         let status = RealmStatus {
             realm: self.realm.clone(),
@@ -120,8 +121,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 .filter(|_| recovering && leader.is_some_and(|leader| leader.node == self.me())),
             member: member.map(|member| member.group.status()).or_else(|| self.status_superseded()),
         };
-        let is_reached =
-            |leader: &VoterId| !status.silent.contains(leader) || self.line.reach.leads_around(&leader.node);
+        let is_reached = |leader: &VoterId| {
+            !status.silent.contains(leader) || self.pipeline.reach.is_forwarded_to(&leader.node)
+        };
         let can_lead = |leader: &VoterId| status.has_majority() && is_reached(leader);
         RealmStatus { leader: status.leader.filter(can_lead), ..status }
     }

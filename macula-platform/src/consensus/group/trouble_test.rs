@@ -11,18 +11,18 @@ fn full(is_full: bool) -> MemoryFaults {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_asks_is_told_that_the_disk_is_full_and_served_once_there_is_room() {
+async fn full_disk_is_reported_and_service_resumes() {
     let mut mesh = Mesh::new(30);
     let disk = MemoryStore::default();
     disk.set_faults(full(true));
     let config = CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() };
-    mesh.places.push(Place { number: 1, config, disk: disk.clone(), running: None });
+    mesh.hosts.push(TestHost { number: 1, config, disk: disk.clone(), running: None });
     mesh.start(0);
     let refused = mesh.log(0).append("first").await;
     assert!(matches!(refused, Err(CoordinationError::Store(_))), "{refused:?}");
     disk.set_faults(full(false));
     assert_eq!(mesh.log(0).append("first").await.unwrap(), LogOffset(0));
-    // The same with a group that runs.
+    // Repeat with a running group.
     disk.set_faults(full(true));
     let refused = mesh.log(0).append("second").await.unwrap_err().to_string();
     assert!(refused.contains("a fault that was asked for"), "{refused}");
@@ -31,12 +31,12 @@ async fn who_asks_is_told_that_the_disk_is_full_and_served_once_there_is_room() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_that_is_killed_at_any_moment_has_a_group_when_it_is_back() {
+async fn founder_survives_a_crash_at_any_point() {
     for moment in 0..12 {
         let mut mesh = Mesh::new(31);
         let config = CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() };
-        mesh.places.push(Place { number: 1, config, disk: MemoryStore::default(), running: None });
-        mesh.places[0].disk.set_sync_time(Duration::from_millis(50));
+        mesh.hosts.push(TestHost { number: 1, config, disk: MemoryStore::default(), running: None });
+        mesh.hosts[0].disk.set_sync_time(Duration::from_millis(50));
         mesh.start(0);
         // tidy: allow(sleep): paused time, of which its first writes take some
         tokio::time::sleep(Duration::from_millis(25 * moment)).await;
@@ -47,46 +47,46 @@ async fn a_founder_that_is_killed_at_any_moment_has_a_group_when_it_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_refuses_entries_at_once_and_nothing_else() {
+async fn full_disk_refuses_only_appends() {
     let mesh = Mesh::founded(43, 0).await;
     mesh.log(0).append("first").await.unwrap();
-    mesh.places[0].disk.set_full(true);
+    mesh.hosts[0].disk.set_full(true);
     assert!(mesh.node(0).is_disk_full());
     let begun = Instant::now();
     let refused = mesh.log(0).append("second").await;
     assert!(matches!(refused, Err(CoordinationError::Refused(Refusal::DiskFull))), "{refused:?}");
     assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
     assert_eq!(mesh.log(0).read(LogOffset(0)).await.unwrap().entries.len(), 1);
-    mesh.lock(0).acquire(PATIENCE).await.unwrap().release().await.unwrap();
+    mesh.lock(0).acquire(TIMEOUT).await.unwrap().release().await.unwrap();
     mesh.election(0).campaign(Bytes::new()).await.unwrap();
     mesh.log(0).retain(Retention { entries: 1, ..Retention::default() }).await.unwrap();
     mesh.log(0).delete().await.unwrap();
-    mesh.places[0].disk.set_full(false);
+    mesh.hosts[0].disk.set_full(false);
     mesh.log(0).append("third").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_refuses_no_entry_that_is_in_the_log_already() {
+async fn full_disk_accepts_a_retried_append() {
     let mesh = Mesh::founded(45, 0).await;
     let log = mesh.log(0);
     log.append("first").await.unwrap();
     log.append_unheard("second").await.unwrap();
-    mesh.places[0].disk.set_full(true);
-    assert_eq!(log.append("second").await.unwrap(), LogOffset(1), "the log has it");
+    mesh.hosts[0].disk.set_full(true);
+    assert_eq!(log.append("second").await.unwrap(), LogOffset(1), "a duplicate is acknowledged");
     let refused = log.append("third").await;
     assert!(matches!(refused, Err(CoordinationError::Refused(Refusal::DiskFull))), "{refused:?}");
-    mesh.places[0].disk.set_full(false);
+    mesh.hosts[0].disk.set_full(false);
     assert_eq!(log.append("third").await.unwrap(), LogOffset(2));
     assert_eq!(log.read(LogOffset(0)).await.unwrap().entries.len(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn entries_are_taken_as_long_as_a_majority_has_room() {
+async fn appends_succeed_while_a_quorum_has_space() {
     let mesh = Mesh::founded(44, 2).await;
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
     for (full_one, is_refused) in [((leader + 1) % 3, false), ((leader + 2) % 3, true)] {
-        mesh.places[full_one].disk.set_full(true);
+        mesh.hosts[full_one].disk.set_full(true);
         // tidy: allow(sleep): paused time; until it has said so
         tokio::time::sleep(Duration::from_secs(1)).await;
         for at in 0..3 {
@@ -96,14 +96,14 @@ async fn entries_are_taken_as_long_as_a_majority_has_room() {
         }
     }
     mesh.log((leader + 1) % 3).delete().await.unwrap();
-    mesh.places[(leader + 1) % 3].disk.set_full(false);
+    mesh.hosts[(leader + 1) % 3].disk.set_full(false);
     // tidy: allow(sleep): paused time; until it has said so
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.log(leader).append("more").await.unwrap();
 }
 
 #[test]
-fn a_full_disk_is_told_by_what_the_system_says() {
+fn full_disk_is_recognized_by_os_error() {
     let failed = |cause: &str| crate::consensus::StoreError::Failed(cause.into());
     let full = failed(&std::io::Error::from_raw_os_error(28).to_string());
     assert!(full.is_full() && full.to_string().contains("free some space on that disk"), "{full}");
@@ -112,44 +112,43 @@ fn a_full_disk_is_told_by_what_the_system_says() {
     }
 }
 
-/// The clients of a node are served as long as the group is well, whatever became of the node's own part in it.
+/// A node's clients are served while the group is healthy, even if the local replica has failed.
 #[tokio::test(start_paused = true)]
-async fn who_has_no_room_on_its_disk_uses_the_group_through_others() {
+async fn node_with_a_failed_disk_acts_as_a_client() {
     for seed in 35..38 {
         let mesh = Mesh::founded(seed, 2).await;
-        mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+        mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
         let leader = mesh.group_leader().unwrap();
         for full_one in [(leader + 1) % 3, leader] {
-            let lock = mesh.lock(full_one).acquire(PATIENCE).await.unwrap();
-            mesh.places[full_one].disk.set_faults(full(true));
+            let lock = mesh.lock(full_one).acquire(TIMEOUT).await.unwrap();
+            mesh.hosts[full_one].disk.set_faults(full(true));
             let begun = Instant::now();
             for at in 0..3 {
                 mesh.log(at).append("goes on").await.unwrap();
             }
             assert!(begun.elapsed() <= Duration::from_secs(3), "{:?}", begun.elapsed());
-            assert!(lock.is_held(), "seed {seed}, node {full_one}: its session goes on, too");
+            assert!(lock.is_held(), "seed {seed}, node {full_one}: the session must survive");
             lock.release().await.unwrap();
-            let status = mesh.places[full_one].status().unwrap();
+            let status = mesh.hosts[full_one].status().unwrap();
             assert!(status.has_majority() && status.leader.is_some(), "{status:?}");
             assert!(status.member.unwrap().stopped.is_some());
-            mesh.places[full_one].disk.set_faults(full(false));
-            mesh.until(|mesh| mesh.places[full_one].member().is_some_and(|member| member.stopped.is_none()))
+            mesh.hosts[full_one].disk.set_faults(full(false));
+            mesh.until(|mesh| mesh.hosts[full_one].member().is_some_and(|member| member.stopped.is_none()))
                 .await;
-            mesh.until(|mesh| mesh.places.iter().all(|place| place.status().unwrap().silent.is_empty()))
-                .await;
+            mesh.until(|mesh| mesh.hosts.iter().all(|host| host.status().unwrap().silent.is_empty())).await;
         }
     }
 }
 
-/// Where a sync takes a second, heartbeats are answered late, and members compare their disks meanwhile.
+/// With one-second syncs, heartbeat replies are late and overlap with disk comparisons.
 #[tokio::test(start_paused = true)]
-async fn a_leader_keeps_its_place_when_all_disks_get_slow() {
+async fn leader_survives_slow_disks() {
     for seed in 45..48 {
         let mesh = Mesh::founded(seed, 2).await;
-        mesh.until(|mesh| mesh.places.iter().all(votes)).await;
-        let term = |mesh: &Mesh| mesh.places[0].member().unwrap().term;
+        mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
+        let term = |mesh: &Mesh| mesh.hosts[0].member().unwrap().term;
         let before = term(&mesh);
-        mesh.places.iter().for_each(|place| place.disk.set_sync_time(Duration::from_secs(1)));
+        mesh.hosts.iter().for_each(|host| host.disk.set_sync_time(Duration::from_secs(1)));
         for round in 0..8 {
             let begun = Instant::now();
             mesh.log(round % 3).append("slowly").await.unwrap();
@@ -160,26 +159,26 @@ async fn a_leader_keeps_its_place_when_all_disks_get_slow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_learner_that_died_does_not_hold_up_others() {
+async fn dead_learner_does_not_block_others() {
     let mut mesh = Mesh::new(31);
     mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
     mesh.add(CoordinationConfig::default());
-    let learners = |mesh: &Mesh| mesh.places[0].member().map_or(0, |member| member.learners.len());
+    let learners = |mesh: &Mesh| mesh.hosts[0].member().map_or(0, |member| member.learners.len());
     mesh.until(|mesh| learners(mesh) == 1).await;
     mesh.kill(1).await;
     for _ in 0..2 {
         mesh.add(CoordinationConfig::default());
     }
-    // Within `PATIENCE`, and not after the five minutes that a voter is waited for.
-    mesh.until(|mesh| mesh.places[0].voters() == 3).await;
-    // The dead one comes back as what it was, and harms nobody.
+    // This must happen within `TIMEOUT`, not after the five minutes of `replace_after`.
+    mesh.until(|mesh| mesh.hosts[0].voters() == 3).await;
+    // The dead learner returns without disturbing the group.
     mesh.start(1);
     mesh.log(1).append("from the one that was dead").await.unwrap();
-    assert_eq!(mesh.places[0].voters(), 3);
+    assert_eq!(mesh.hosts[0].voters(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_knows_how_long_ago_each_member_answered() {
+async fn leader_tracks_the_age_of_responses() {
     let mut mesh = Mesh::founded(32, 2).await;
     let leader = mesh.group_leader().unwrap();
     let dead = (leader + 1) % 3;
@@ -197,68 +196,68 @@ async fn a_leader_knows_how_long_ago_each_member_answered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_is_said_to_lead_who_is_not_heard_or_out_of_reach() {
+async fn unreachable_leader_is_not_reported() {
     let mut mesh = Mesh::founded(33, 2).await;
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
     let dead = (leader + 1) % 3;
     let last = (leader + 2) % 3;
-    let told = |mesh: &Mesh| mesh.places[last].status().unwrap();
+    let told = |mesh: &Mesh| mesh.hosts[last].status().unwrap();
     assert!(told(&mesh).leader.is_some() && told(&mesh).silent.is_empty());
     let voter =
         |at: usize| told(&mesh).voters.into_iter().find(|voter| voter.node == mesh.node(at).me()).unwrap();
     let leading = voter(leader);
     let following = voter(dead);
-    // A node that starts knows of no death: of those who live it hears.
-    mesh.around.0.lock().0.remove(&following.node);
+    // A freshly started node learns only of live nodes, not of earlier deaths.
+    mesh.membership.roster.lock().known.remove(&following.node);
     assert_eq!(told(&mesh).silent, [following]);
-    mesh.around.0.lock().0.insert(following.node);
+    mesh.membership.roster.lock().known.insert(following.node);
     mesh.kill(dead).await;
     mesh.kill(leader).await;
     let died = Instant::now();
     mesh.until(|mesh| told(mesh).leader.is_none()).await;
-    assert!(died.elapsed() < Duration::from_secs(2), "long before membership is sure that anybody is dead");
+    assert!(died.elapsed() < Duration::from_secs(2), "must not wait for the failure detector");
     let silent = told(&mesh).silent;
     assert!(silent.len() == 2 && silent.contains(&leading) && silent.contains(&following), "{silent:?}");
     assert!(!told(&mesh).has_majority());
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_does_its_duties_no_more_does_not_lead() {
+async fn leader_steps_down_when_its_task_ends() {
     let mesh = Mesh::founded(34, 2).await;
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
-    mesh.places[leader].running.as_ref().unwrap().task.abort();
-    let leads = |place: &Place| place.member().is_some_and(|member| member.is_leader());
-    mesh.until(|mesh| (0..3).any(|at| at != leader && leads(&mesh.places[at]))).await;
+    mesh.hosts[leader].running.as_ref().unwrap().task.abort();
+    let leads = |host: &TestHost| host.member().is_some_and(|member| member.is_leader());
+    mesh.until(|mesh| (0..3).any(|at| at != leader && leads(&mesh.hosts[at]))).await;
     mesh.log((leader + 1) % 3).append("goes on").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_hears_of_another_group_when_that_asks_and_forgets_it_when_that_is_gone() {
+async fn rival_group_is_noticed_and_forgotten_when_gone() {
     let mut mesh = Mesh::founded(12, 2).await;
-    // Its members look around by themselves only now and then.
+    // After startup, members scan for rivals only occasionally.
     // tidy: allow(sleep): paused time; they are not new any more
     tokio::time::sleep(Duration::from_secs(30)).await;
     let members = [0, 1, 2].map(|at| mesh.node(at).me());
     let late = mesh.network.node(4).local().id;
     mesh.network.partition_sides(&members, &[late]);
     mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
-    mesh.until(|mesh| mesh.places[3].status().unwrap().group.is_some()).await;
+    mesh.until(|mesh| mesh.hosts[3].status().unwrap().group.is_some()).await;
     mesh.network.heal_all();
     let met = Instant::now();
-    let sees = |place: &Place| place.status().unwrap().foreign.is_some();
-    mesh.until(|mesh| sees(&mesh.places[3]) && mesh.places[..3].iter().any(sees)).await;
+    let sees = |host: &TestHost| host.status().unwrap().foreign.is_some();
+    mesh.until(|mesh| sees(&mesh.hosts[3]) && mesh.hosts[..3].iter().any(sees)).await;
     assert!(met.elapsed() < Duration::from_secs(2), "{:?}", met.elapsed());
     mesh.kill(3).await;
-    mesh.until(|mesh| !mesh.places[..3].iter().any(sees)).await;
+    mesh.until(|mesh| !mesh.hosts[..3].iter().any(sees)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_needs_no_group_soon_knows_it_also_after_all_voters_were_restarted() {
+async fn idle_node_learns_the_group_after_a_rolling_restart() {
     let mut mesh = Mesh::founded(14, 2).await;
     for at in 0..3 {
-        mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+        mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
         mesh.stop(at).await;
         mesh.start(at);
     }
@@ -266,15 +265,15 @@ async fn a_node_that_needs_no_group_soon_knows_it_also_after_all_voters_were_res
     tokio::time::sleep(Duration::from_secs(30)).await;
     let config = CoordinationConfig::default();
     let disk = MemoryStore::default();
-    mesh.places.push(Place { number: 4, config, disk, running: None });
+    mesh.hosts.push(TestHost { number: 4, config, disk, running: None });
     mesh.start_idle(3);
     let begun = Instant::now();
-    mesh.until(|mesh| mesh.places[3].status().unwrap().group.is_some()).await;
+    mesh.until(|mesh| mesh.hosts[3].status().unwrap().group.is_some()).await;
     assert!(begun.elapsed() <= Duration::from_secs(3), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tail_begins_anew_when_its_log_was_deleted() {
+async fn tail_rewinds_after_log_deletion() {
     let mesh = Mesh::founded(13, 0).await;
     let mut tail = mesh.log(0).tail(LogOffset(0));
     for entry in ["one", "two"] {
@@ -289,9 +288,9 @@ async fn a_tail_begins_anew_when_its_log_was_deleted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_pauses_while_the_group_does_not_answer_and_goes_on_under_the_same_token() {
+async fn leadership_lapses_during_failover_and_keeps_its_token() {
     let mut mesh = Mesh::new(35);
-    // The group needs longer for a new leader than a lease lasts, but the session outlives that.
+    // The failover takes longer than the lease, but the session survives it.
     let slow = CoordinationConfig {
         timing: crate::consensus::Timing::WAN,
         session_ttl: Duration::from_secs(2),
@@ -301,7 +300,7 @@ async fn leadership_pauses_while_the_group_does_not_answer_and_goes_on_under_the
     for eligible in [true, true, false] {
         mesh.add(CoordinationConfig { eligible, ..slow.clone() });
     }
-    mesh.until(|mesh| mesh.places[..3].iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts[..3].iter().all(votes)).await;
     let election = mesh.election(3);
     election.campaign(Bytes::new()).await.unwrap();
     mesh.until(|_| election.is_leader()).await;
@@ -318,20 +317,20 @@ async fn leadership_pauses_while_the_group_does_not_answer_and_goes_on_under_the
 }
 
 impl Mesh {
-    /// Those that run and have a vote, as the leader sees it.
+    /// Returns the running voters according to the leader.
     fn living_voters(&self) -> Vec<usize> {
         let Some(leader) = self.group_leader() else { return Vec::new() };
-        let Some(status) = self.places[leader].member().filter(|status| !status.is_changing) else {
+        let Some(status) = self.hosts[leader].member().filter(|status| !status.is_changing) else {
             return Vec::new();
         };
-        let lives = |at: &usize| self.places[*at].running.is_some();
+        let lives = |at: &usize| self.hosts[*at].running.is_some();
         let votes = |at: &usize| status.voters.iter().any(|voter| voter.node == self.node(*at).me());
-        (0..self.places.len()).filter(lives).filter(votes).collect()
+        (0..self.hosts.len()).filter(lives).filter(votes).collect()
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_death_after_the_other_does_not_stop_those_who_live() {
+async fn group_survives_successive_voter_deaths() {
     let mut mesh = Mesh::founded(39, 5).await;
     mesh.until(|mesh| mesh.living_voters().len() == 3).await;
     let mut dead = Vec::new();
@@ -339,7 +338,7 @@ async fn one_death_after_the_other_does_not_stop_those_who_live() {
         let leader = mesh.group_leader().unwrap();
         let victims = mesh.living_voters().into_iter().filter(|at| (*at == leader) == (round % 2 == 0));
         let victim = victims.max().unwrap();
-        let member = mesh.places[victim].member().unwrap().me;
+        let member = mesh.hosts[victim].member().unwrap().me;
         mesh.kill(victim).await;
         dead.push((victim, member));
         let died = Instant::now();
@@ -347,29 +346,29 @@ async fn one_death_after_the_other_does_not_stop_those_who_live() {
         assert!(died.elapsed() <= Duration::from_secs(15), "round {round}: {:?}", died.elapsed());
         mesh.log(mesh.living_voters()[0]).append("goes on").await.unwrap();
     }
-    // Back again they follow with what they have, and are the next ones.
+    // A returning node resumes as a learner and is the next replacement.
     let (back, member) = dead[0];
     mesh.start(back);
-    mesh.until(|mesh| mesh.places[back].member().is_some_and(|status| status.learners.contains(&member)))
+    mesh.until(|mesh| mesh.hosts[back].member().is_some_and(|status| status.learners.contains(&member)))
         .await;
     let leader = mesh.group_leader().unwrap();
     let victim = mesh.living_voters().into_iter().find(|at| *at != leader).unwrap();
     mesh.kill(victim).await;
-    mesh.until(|mesh| mesh.places[back].member().is_some_and(|status| status.voters.contains(&member))).await;
+    mesh.until(|mesh| mesh.hosts[back].member().is_some_and(|status| status.voters.contains(&member))).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_starts_again_soon_keeps_its_vote() {
+async fn quick_restart_keeps_the_vote() {
     let mut mesh = Mesh::founded(40, 4).await;
     mesh.until(|mesh| mesh.living_voters().len() == 3).await;
-    let before = mesh.places[mesh.group_leader().unwrap()].member().unwrap();
+    let before = mesh.hosts[mesh.group_leader().unwrap()].member().unwrap();
     for at in mesh.living_voters() {
         let id = mesh.node(at).me();
         mesh.stop(at).await;
         {
-            let mut around = mesh.around.0.lock();
-            around.1.insert(id);
-            around.2.insert(id);
+            let mut membership = mesh.membership.roster.lock();
+            membership.gone.insert(id);
+            membership.left.insert(id);
         }
         // tidy: allow(sleep): paused time; as long as a process takes to start again
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -378,15 +377,15 @@ async fn who_starts_again_soon_keeps_its_vote() {
         // tidy: allow(sleep): paused time; until the next one
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
-    let after = mesh.places[mesh.group_leader().unwrap()].member().unwrap();
+    let after = mesh.hosts[mesh.group_leader().unwrap()].member().unwrap();
     assert_eq!((after.voters, after.learners), (before.voters, before.learners));
 }
 
-/// Leases that have waited since before the leader died are about to end.
+/// Leases that were last renewed by the old leader are about to expire.
 #[tokio::test(start_paused = true)]
-async fn the_next_leader_answers_keep_alives_before_its_next_heartbeat() {
+async fn new_leader_answers_keep_alives_immediately() {
     let mut mesh = Mesh::founded(36, 2).await;
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
     let leader = mesh.group_leader().unwrap();
     mesh.kill(leader).await;
     let agent = mesh.node((leader + 1) % 3).agent().clone();
@@ -394,16 +393,16 @@ async fn the_next_leader_answers_keep_alives_before_its_next_heartbeat() {
         session: crate::consensus::objects::SessionId::default(),
         number: 1,
     };
-    let asked = tokio::spawn(async move { agent.ask(Question::KeepAlive(keep_alive), PATIENCE).await });
+    let asked = tokio::spawn(async move { agent.ask(Question::KeepAlive(keep_alive), TIMEOUT).await });
     mesh.until(|mesh| mesh.group_leader().is_some()).await;
     let led = Instant::now();
     asked.await.unwrap().unwrap();
     assert!(led.elapsed() <= Duration::from_millis(60), "{:?}", led.elapsed());
 }
 
-/// Else somebody who has lost its disk would found a second group with it.
+/// Otherwise a node that lost its disk could found a second group with it.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_not_read_its_disk_yet_offers_no_empty_store() {
+async fn node_offers_no_empty_store_before_reading_its_disk() {
     let mut mesh = Mesh::founded(37, 0).await;
     mesh.kill(0).await;
     mesh.start_idle(0);

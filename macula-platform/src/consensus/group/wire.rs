@@ -1,7 +1,7 @@
-//! Questions to a group: their frames, and the way to whoever leads it.
+//! The group protocol: message encoding and routing to the leader.
 
 pub(crate) mod answer;
 pub(crate) mod ask;
-pub(crate) mod detour;
-pub(crate) mod line;
+pub(crate) mod forwarding;
 pub(crate) mod message;
+pub(crate) mod pipeline;

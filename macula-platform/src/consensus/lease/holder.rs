@@ -1,32 +1,33 @@
-//! At the node that has the session: for how long it may rely on it.
+//! The client side of a session lease.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use macula_proto::Timestamp;
 
-use super::message::{KeepAlive, Kept, KeptAlive};
+use super::message::{KeepAlive, KeepAliveOutcome, KeptAlive};
 use crate::consensus::objects::SessionId;
 
-/// Keep-alives whose answers are still taken; older ones come too late to be of use.
+/// Maximum number of outstanding keep-alives. Replies to older ones would be too late to help.
 const SENT_MAX: usize = 16;
 
-/// A keep-alive goes each third of the time to live, so that two may be lost.
+/// Keep-alives per TTL. With three, two may be lost.
 const SENDS_OF_TTL: u32 = 3;
 
-/// Without an answer, one goes each ninth.
+/// Retries per TTL while keep-alives go unanswered.
 const RETRIES_OF_TTL: u32 = 9;
 
-/// How far a holder trusts clocks.
+/// Safety margins of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HolderConfig {
-    /// How much faster than the holder's clock the leader's may run, in thousandths of the time to live. Default: 100.
+    /// How much faster the leader's clock may run than the holder's, in thousandths of the TTL. Defaults to
+    /// 100.
     ///
-    /// Crystals differ by 0.01 %, and the kernel slews by 0.05 %; but chrony slews by up to 8.3 %, when a clock is far off
-    /// and must not be stepped. A tenth covers that at one end, and half of it at both.
+    /// Crystals differ by 0.01% and the kernel slews by 0.05%, but chrony slews by up to 8.3% to correct a
+    /// large offset without stepping. 10% covers that on one side, or half of it on both.
     pub drift_permille: u32,
-    /// What is taken off beside that, for the time between reading a clock and acting on it. Default: 10 ms, a scheduling
-    /// delay of an ordinary kernel.
+    /// Additional margin for the delay between reading the clock and acting on it. Defaults to 10 ms, a
+    /// typical scheduling delay.
     pub margin: Duration,
 }
 
@@ -37,15 +38,15 @@ impl Default for HolderConfig {
 }
 
 impl HolderConfig {
-    /// For how long after a keep-alive was sent the session may be relied on, if it was answered.
+    /// Returns how long a lease lasts, counted from the send time of an acknowledged keep-alive.
     pub fn span(&self, ttl: Duration) -> Duration {
         let drift = ttl.saturating_mul(self.drift_permille) / 1000;
         ttl.saturating_sub(drift).saturating_sub(self.margin)
     }
 }
 
-/// For how long a session may be relied on. It is small and plain, so that whoever asks often keeps a copy; each new one
-/// comes as [`HolderEffect::Lease`].
+/// The interval during which a session may be relied on. Cheap to copy and check. Updates arrive as
+/// [`HolderEffect::Lease`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Lease {
     from: Timestamp,
@@ -53,58 +54,58 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Whether it is valid `now`. A clock that has gone back makes it invalid.
+    /// Returns whether the lease is valid at `now`. It is invalid if the clock has gone backwards.
     pub fn valid(&self, now: Timestamp) -> bool {
         self.from <= now && now < self.until
     }
 
-    /// When it ends, if nothing renews it.
+    /// Returns the time at which the lease ends unless it is renewed.
     pub const fn until(&self) -> Timestamp {
         self.until
     }
 
-    /// The same with another end.
+    /// Returns this lease with a different end.
     pub(crate) const fn ending_at(self, until: Timestamp) -> Self {
         Self { until, ..self }
     }
 }
 
-/// Why a session is lost for good.
+/// The reason why a session was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Loss {
-    /// The leader says that it is over.
+    /// The leader reported that the session has ended.
     Ended,
-    /// No answer for so long that it is over, or will be: no more keep-alives go out, so that others get what it holds
-    /// even if only the answers were lost.
+    /// No reply arrived for a TTL after the lease lapsed. Keep-alives stop, so that the session expires even
+    /// if only the replies were lost.
     Unanswered,
 }
 
-/// What the holder wants done, and what changed.
+/// An output of a [`Holder`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HolderEffect {
-    /// Send this to the group's leader.
+    /// Send this keep-alive to the leader.
     Send(KeepAlive),
-    /// The lease has another end.
+    /// The lease's end changed.
     Lease(Lease),
-    /// The lease ended, for now: an answer may still renew it.
+    /// The lease has lapsed, but a reply may still renew it.
     Lapsed,
-    /// The session is lost. Nothing follows.
+    /// The session is lost. No further effects follow.
     Lost(Loss),
 }
 
-/// Keeps one session alive from the node that has it.
+/// Keeps one session alive on behalf of the node that owns it.
 ///
 /// ```text
-///            no answer until the lease ends               no answer for one more TTL
-///  valid ───────────────────────────────────▶ lapsed ───────────────────────────────────▶ lost
-///    ▲                                          │  │                                       ▲
-///    └───────────── an answer: alive ───────────┘  └──────── an answer: ended ─────────────┘ (from valid as well)
+/// valid ── lease ends ──▶ lapsed ── no reply for another TTL ──▶ lost
+///   ▲                      │  │                                   ▲
+///   └──── reply: alive ────┘  └── reply: ended (also if valid) ───┘
 /// ```
 ///
-/// Call [`on_timeout`](Self::on_timeout) at [`deadline`](Self::deadline). The clock may stop and jump: forwards, the lease
-/// just ends; backwards, it is void as soon as that is seen – by any call, or by asking [`valid`](Holder::valid) – and until a
-/// keep-alive that was sent later is answered. What nobody can see is a clock that goes back and catches up between two calls:
-/// take one that never does, such as `CLOCK_BOOTTIME`.
+/// Call [`on_timeout`](Self::on_timeout) at [`deadline`](Self::deadline).
+///
+/// A forward clock jump simply ends the lease. A backward jump voids it as soon as any call, including
+/// [`valid`](Holder::valid), observes the jump, until a later keep-alive is acknowledged. A clock that goes
+/// back and catches up between two calls cannot be detected, so use a monotonic one such as `CLOCK_BOOTTIME`.
 #[derive(Debug)]
 pub struct Holder {
     config: HolderConfig,
@@ -113,7 +114,7 @@ pub struct Holder {
     lease: Lease,
     lapsed: bool,
     lost: bool,
-    /// The last number, and what was sent when.
+    /// Sequence number of the last keep-alive.
     number: u64,
     sent: VecDeque<(u64, Timestamp)>,
     next_send: Timestamp,
@@ -121,9 +122,10 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// The session was opened by a request that was sent at `sent` – if it was sent several times, at the first time – on
-    /// the holder's clock; it is `now`. The answer must be the one to that request: a late answer about a session of before
-    /// says nothing about this time.
+    /// Creates a holder for a newly opened session.
+    ///
+    /// `sent` is when the opening request was first sent, on the holder's clock. `session` must come from the
+    /// reply to that request, not from a late reply to an earlier one.
     pub fn new(
         config: HolderConfig,
         session: SessionId,
@@ -131,7 +133,7 @@ impl Holder {
         sent: Timestamp,
         now: Timestamp,
     ) -> Self {
-        // A clock that has gone back since then tells nothing.
+        // If the clock has gone backwards, `sent` is meaningless.
         let went_back = now < sent;
         let until = if went_back { Timestamp::ZERO } else { sent + config.span(ttl) };
         Self {
@@ -148,36 +150,36 @@ impl Holder {
         }
     }
 
-    /// The session.
+    /// Returns the session's id.
     pub const fn session(&self) -> SessionId {
         self.session
     }
 
-    /// The present lease.
+    /// Returns the current lease.
     pub const fn lease(&self) -> Lease {
         self.lease
     }
 
-    /// Whether the session may be relied on `now`.
+    /// Returns whether the session may be relied on at `now`.
     pub fn valid(&self, now: Timestamp) -> bool {
         !self.lost && self.lease.valid(now)
     }
 
-    /// Whether the session is lost for good.
+    /// Returns whether the session is permanently lost.
     pub const fn is_lost(&self) -> bool {
         self.lost
     }
 
-    /// When to call [`on_timeout`](Self::on_timeout).
+    /// Returns the time at which to call [`on_timeout`](Self::on_timeout).
     pub fn deadline(&self) -> Option<Timestamp> {
         let next = self.next_send.min(self.give_up);
         let lapse = if self.lapsed { next } else { self.lease.until };
         (!self.lost).then(|| next.min(lapse))
     }
 
-    /// It is `now`.
+    /// Sends a keep-alive or gives up the session if either is due.
     pub fn on_timeout(&mut self, now: Timestamp, out: &mut Vec<HolderEffect>) {
-        self.look_at_clock(now, out);
+        self.observe_clock(now, out);
         if self.lost {
             return;
         }
@@ -189,18 +191,20 @@ impl Holder {
         }
     }
 
-    /// An answer came; whose and when does not matter.
+    /// Handles a reply. Late, duplicate and unrelated replies are safe to pass in.
     pub fn on_answer(&mut self, now: Timestamp, answer: KeptAlive, out: &mut Vec<HolderEffect>) {
-        self.look_at_clock(now, out);
+        self.observe_clock(now, out);
         if self.lost || answer.to.session != self.session {
             return;
         }
         let Some(at) = self.sent.iter().position(|(number, _)| *number == answer.to.number) else { return };
         let Some((_, sent)) = self.sent.remove(at) else { return };
         match answer.outcome {
-            Kept::Alive => self.renew(now, sent, out),
-            Kept::Ended => self.lose(Loss::Ended, out),
-            Kept::NotLeader | Kept::Busy => self.next_send = self.next_send.min(now + self.retry()),
+            KeepAliveOutcome::Alive => self.renew(now, sent, out),
+            KeepAliveOutcome::Ended => self.lose(Loss::Ended, out),
+            KeepAliveOutcome::NotLeader | KeepAliveOutcome::Busy => {
+                self.next_send = self.next_send.min(now + self.retry());
+            }
         }
     }
 
@@ -236,14 +240,14 @@ impl Holder {
         out.push(HolderEffect::Lost(loss));
     }
 
-    /// Whatever was counted is worth nothing.
+    /// Invalidates the lease and all outstanding keep-alives.
     fn void(&mut self, out: &mut Vec<HolderEffect>) {
         self.lease.until = Timestamp::ZERO;
         self.sent.clear();
         out.push(HolderEffect::Lease(self.lease));
     }
 
-    fn look_at_clock(&mut self, now: Timestamp, out: &mut Vec<HolderEffect>) {
+    fn observe_clock(&mut self, now: Timestamp, out: &mut Vec<HolderEffect>) {
         if now < self.lease.from && !self.lost {
             self.void(out);
             self.next_send = now;

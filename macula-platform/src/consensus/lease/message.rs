@@ -1,4 +1,4 @@
-//! Keep-alives and their answers.
+//! Keep-alive messages and their replies.
 
 use bytes::Bytes;
 use macula_proto::{decode, wire};
@@ -6,47 +6,47 @@ use prost::Message;
 
 use crate::consensus::objects::{CodecError, SessionId};
 
-/// A node says that its session lives.
+/// A request to renew a session.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct KeepAlive {
-    /// The session.
+    /// The session to renew.
     pub session: SessionId,
-    /// Counted by the holder; no number comes twice for one session.
+    /// Sequence number, unique within the session.
     pub number: u64,
 }
 
-/// The answer to a [`KeepAlive`].
+/// The reply to a [`KeepAlive`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct KeptAlive {
-    /// What it answers.
+    /// The keep-alive being answered.
     pub to: KeepAlive,
-    /// What came of it.
-    pub outcome: Kept,
+    /// The result.
+    pub outcome: KeepAliveOutcome,
 }
 
-/// What came of a keep-alive.
+/// The result of a keep-alive.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Kept {
-    /// The session lives for its full time from the arrival of the keep-alive.
+pub enum KeepAliveOutcome {
+    /// The session was renewed for a full TTL from the keep-alive's arrival.
     Alive,
-    /// The session is over, or is about to be.
+    /// The session has ended or is about to.
     Ended,
-    /// Whoever was asked does not lead the group, or cannot tell. Another one may.
+    /// The responder is not the leader, or could not confirm it. Try another voter.
     NotLeader,
-    /// Too many keep-alives at once.
+    /// Too many keep-alives are pending.
     Busy,
 }
 
 impl KeepAlive {
-    /// As bytes.
+    /// Encodes the keep-alive.
     pub fn encode(&self) -> Vec<u8> {
         wire::SessionKeepAlive { session: Some(self.session.to_wire()), number: self.number }.encode_to_vec()
     }
 
-    /// Reads one.
+    /// Decodes a keep-alive.
     ///
     /// # Errors
-    /// [`CodecError`] if it is none.
+    /// [`CodecError`] if the bytes are malformed.
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let message: wire::SessionKeepAlive = decode(bytes)?;
         Ok(Self { session: SessionId::from_wire(message.session), number: message.number })
@@ -54,7 +54,7 @@ impl KeepAlive {
 }
 
 impl KeptAlive {
-    /// As bytes.
+    /// Encodes the reply.
     pub fn encode(&self) -> Vec<u8> {
         let outcome = self.outcome.to_wire();
         let session = Some(self.to.session.to_wire());
@@ -62,18 +62,18 @@ impl KeptAlive {
         wire::SessionKept { session, number, outcome }.encode_to_vec()
     }
 
-    /// Reads one.
+    /// Decodes a reply.
     ///
     /// # Errors
-    /// [`CodecError`] if it is none.
+    /// [`CodecError`] if the bytes are malformed.
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let message: wire::SessionKept = decode(bytes)?;
         let to = KeepAlive { session: SessionId::from_wire(message.session), number: message.number };
-        Ok(Self { to, outcome: Kept::from_wire(message.outcome)? })
+        Ok(Self { to, outcome: KeepAliveOutcome::from_wire(message.outcome)? })
     }
 }
 
-impl Kept {
+impl KeepAliveOutcome {
     const fn to_wire(self) -> u32 {
         match self {
             Self::Alive => 1,
@@ -101,7 +101,12 @@ mod tests {
     fn messages_round_trip() {
         let to = KeepAlive { session: SessionId::new(Epoch(1), LogIndex(70)), number: 9 };
         assert_eq!(KeepAlive::decode(to.encode().into()), Ok(to));
-        for outcome in [Kept::Alive, Kept::Ended, Kept::NotLeader, Kept::Busy] {
+        for outcome in [
+            KeepAliveOutcome::Alive,
+            KeepAliveOutcome::Ended,
+            KeepAliveOutcome::NotLeader,
+            KeepAliveOutcome::Busy,
+        ] {
             let kept = KeptAlive { to, outcome };
             assert_eq!(KeptAlive::decode(kept.encode().into()), Ok(kept));
         }

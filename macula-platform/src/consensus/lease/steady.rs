@@ -1,12 +1,12 @@
-//! A clock for silence.
+//! A clock that is immune to jumps of a single time source.
 
 use macula_proto::Timestamp;
 
-/// Goes on by what the slower one of two clocks did between two looks.
+/// A clock that advances by the smaller of the increments of two source clocks.
 ///
-/// A leader that counts a session's silence must not take a clock's jump for time. No clock is beyond that by itself – one may stand still
-/// while the machine sleeps and another one leap when it wakes up, and a virtual machine may be told another time – but two that jump in
-/// the same way at once are not to be expected.
+/// The leader must not mistake a clock jump for a session's silence. No single clock is safe: one may stop
+/// during suspend, another may jump on resume, and a virtual machine's time may be reset. Two clocks are
+/// unlikely to jump the same way at once.
 ///
 /// ```
 /// use std::time::Duration;
@@ -17,19 +17,19 @@ use macula_proto::Timestamp;
 /// let mut steady = SteadyClock::default();
 /// let begun = steady.look([at(500), at(7_000)]);
 /// assert_eq!(steady.look([at(600), at(7_100)]).since(begun), Duration::from_millis(100));
-/// // The second one jumps by a minute, and then back.
+/// // The second clock jumps forward by a minute, and then back.
 /// assert_eq!(steady.look([at(700), at(67_200)]).since(begun), Duration::from_millis(200));
 /// assert_eq!(steady.look([at(800), at(7_300)]).since(begun), Duration::from_millis(200));
 /// ```
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SteadyClock {
-    /// What the two showed at the last look.
+    /// The previous readings of the two sources.
     seen: [Timestamp; 2],
     shows: Timestamp,
 }
 
 impl SteadyClock {
-    /// What it shows when the two show this.
+    /// Advances the clock from the current readings of the two sources, and returns its time.
     pub fn look(&mut self, now: [Timestamp; 2]) -> Timestamp {
         let [one, other] = self.seen;
         self.shows = self.shows + now[0].since(one).min(now[1].since(other));

@@ -1,13 +1,14 @@
-//! How old entries are. Leaders tell the time, and their clocks may leap: a board boots in 1970, a machine sleeps, somebody sets
-//! the wrong year.
+//! Measures the age of log entries from leader timestamps, which may jump: a board boots in 1970, a machine
+//! is suspended, or the year is set wrong.
 //!
 //! ```text
-//!   what the leaders' clocks say   10:00 ─▶ 10:05 ─▶ 2036 ──────▶ 10:15
-//!   what counts                    10:00 ─▶ 10:05 ─▶ 10:05 + LEAP ─▶ the same
+//! leader timestamps   10:00 ─▶ 10:05 ─▶ year 2036 ───▶ 10:15
+//! age clock           10:00 ─▶ 10:05 ─▶ 10:05 + cap ─▶ unchanged
 //! ```
 //!
-//! So of the time between two commands only a part counts that is small beside the ages for which entries are kept; the leader
-//! sends a command as often as that while there are any. In a group of version 1 the clock itself counts, and never goes back.
+//! The time counted between two commands is capped at a small fraction of the shortest retention age. The
+//! leader proposes a command at least that often while entries can expire. Version 1 groups use the
+//! timestamps directly and never go back.
 
 use macula_proto::UnixMillis;
 
@@ -15,25 +16,25 @@ use super::codec::millis;
 use super::log::{Log, Logs};
 use super::version::GroupVersion;
 
-/// Of the shortest age that some log keeps, this part may pass between two commands.
+/// The cap is `1 / PART_OF_AGE` of the shortest retention age.
 const PART_OF_AGE: u64 = 16;
 
-/// The bounds of what may pass, in milliseconds.
+/// Bounds of the cap, in milliseconds.
 const LEAP_MIN: u64 = 1_000;
 const LEAP_MAX: u64 = 3_600_000;
 
-/// While no log keeps entries for a time, and no command has to come.
+/// The cap while no log has a retention age, so that no regular commands are proposed.
 const LEAP_WITHOUT_AGES: u64 = 30 * 86_400_000;
 
-/// A clock that is set back by no more than that counts as standing still, in milliseconds.
+/// A backward jump of up to this many milliseconds is treated as a stopped clock.
 const STANDS_STILL: u64 = 60_000;
 
-/// What the leaders' clocks said.
+/// A clock derived from the leaders' timestamps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct AgeClock {
-    /// The last stamp.
+    /// The latest timestamp.
     pub(super) stamp: UnixMillis,
-    /// What counts of the time that passed: by it entries get old.
+    /// The capped time by which entries age.
     pub(super) counted: UnixMillis,
 }
 
@@ -52,7 +53,7 @@ impl AgeClock {
 }
 
 impl Logs {
-    /// A leader tells the time.
+    /// Advances the clock to a leader's timestamp.
     pub(super) fn see(&mut self, stamp: UnixMillis, version: GroupVersion) {
         if version == GroupVersion::FIRST {
             let stamp = self.clock.stamp.max(stamp);
@@ -62,13 +63,13 @@ impl Logs {
         }
     }
 
-    /// So many milliseconds may pass between two commands.
+    /// Returns the maximum time counted between two commands, in milliseconds.
     fn leap(&self) -> u64 {
         let shortest = self.ages.shortest();
         shortest.map_or(LEAP_WITHOUT_AGES, |age| (millis(age) / PART_OF_AGE).clamp(LEAP_MIN, LEAP_MAX))
     }
 
-    /// When the leader should tell the time again, by its clock.
+    /// Returns the leader's wall-clock time at which the next trim is due.
     pub(super) fn trim_due(&self, version: GroupVersion) -> Option<UnixMillis> {
         let due = self.by_name.values().filter_map(Log::old_at).min()?;
         if version == GroupVersion::FIRST {
@@ -78,7 +79,7 @@ impl Logs {
         Some(UnixMillis(self.clock.stamp.0.saturating_add(left)))
     }
 
-    /// Whether it should now.
+    /// Returns whether a trim is due at `now`.
     pub(super) fn is_trim_due(&self, now: UnixMillis, version: GroupVersion) -> bool {
         let is_set_back = version > GroupVersion::FIRST && self.clock.is_set_back(now);
         self.trim_due(version).is_some_and(|due| due <= now || is_set_back)

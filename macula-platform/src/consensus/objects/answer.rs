@@ -1,55 +1,57 @@
-//! What comes of a command.
+//! Results of commands.
 
 use std::time::Duration;
 
 use super::limits::{Bounded, TTL_MAX, TTL_MIN};
-use super::place::{Epoch, FencingToken, LogId, LogOffset, RequestId, SessionId, WriterId, WriterSequence};
+use super::position::{
+    Epoch, FencingToken, LogId, LogOffset, RequestId, SessionId, WriterId, WriterSequence,
+};
 use super::version::GroupVersion;
 
-/// What came of a [`Command`](super::Command).
+/// The result of a [`Command`](super::Command).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
     /// The session is open.
     SessionOpened {
-        /// Which one it is.
+        /// The session's id.
         session: SessionId,
-        /// How long it lives without a keep-alive.
+        /// The session's time to live.
         ttl: Duration,
     },
-    /// It is over, and this is what it was.
+    /// The session, candidacy, lock request or log has ended. Carries its previous state.
     Ended(Ended),
-    /// How the candidate or the request for a lock stands.
-    Standing(Standing),
+    /// The status of a candidacy or lock request.
+    Standing(GrantStatus),
     /// The writer is open.
     WriterOpened {
-        /// The log.
+        /// The log's id.
         log: LogId,
-        /// Which writer it is.
+        /// The writer's id.
         writer: WriterId,
     },
     /// The entries are in the log.
     Appended {
-        /// The offset of the first one.
+        /// Offset of the first entry.
         first: LogOffset,
-        /// The offset behind the last one.
+        /// Offset after the last entry.
         next: LogOffset,
-        /// Whether they had been appended before, by the same request.
+        /// Whether this was a duplicate of an earlier append.
         repeated: bool,
     },
-    /// Done; there is nothing to say about it.
+    /// The command succeeded and has no result.
     Done,
-    /// Nothing has changed.
+    /// The command was refused and had no effect.
     Refused(Refusal),
 }
 
-/// What comes of a request.
+/// The result of a request.
 pub(super) type Answered = Result<Answer, Refusal>;
 
 impl Answer {
-    /// Refusals as errors.
+    /// Converts a refusal into an error.
     ///
     /// # Errors
-    /// The [`Refusal`], where the answer is one.
+    /// The [`Refusal`], if the answer is one.
     pub fn granted(self) -> Result<Self, Refusal> {
         if let Self::Refused(refusal) = self { Err(refusal) } else { Ok(self) }
     }
@@ -61,135 +63,135 @@ impl From<Refusal> for Answer {
     }
 }
 
-/// The position of a candidate, or of a request for a lock.
+/// The status of a candidacy or lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
-    /// It leads, or holds the lock, under this fencing token.
+pub enum GrantStatus {
+    /// Granted with this fencing token.
     Granted(FencingToken),
-    /// It waits in line.
+    /// Queued.
     Waiting {
-        /// How many will be served before it: waiters, not holders.
+        /// Number of waiters ahead in the queue, not counting holders.
         ahead: u64,
     },
-    /// Somebody else has it, and the request did not want to wait.
+    /// The lock is held, and the request did not ask to wait.
     Busy,
 }
 
-/// What something was before it ended.
+/// The state of an object before a command ended it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ended {
-    /// Not there, or already over.
+    /// It did not exist or had already ended.
     Nothing,
-    /// It waited in line.
+    /// It was queued.
     Waited,
-    /// It was there, or was held.
+    /// It existed or was held.
     Held,
 }
 
-/// Why a command changed nothing.
+/// The reason why a command was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The session was closed or has expired, or never was.
+    /// The session was closed, has expired or never existed.
     #[error("session {0} is not open: it was closed, or no keep-alive came in time")]
     SessionUnknown(SessionId),
-    /// The session is another node's.
+    /// The session belongs to another node.
     #[error("session {0} belongs to another node")]
     SessionForeign(SessionId),
-    /// A time to live outside of what is allowed.
-    #[error("a session lives for {TTL_MIN:?} to {TTL_MAX:?} without a keep-alive, not for {0:?}")]
+    /// The time to live is out of range.
+    #[error("a session's time to live must be between {TTL_MIN:?} and {TTL_MAX:?}, not {0:?}")]
     Ttl(Duration),
-    /// The request was made before, and what it began is over.
-    #[error("request {0} of this session was made before, and what it began is over")]
+    /// A duplicate of a request whose candidacy or lock has since ended.
+    #[error("request {0} of this session is a duplicate, and its lock or candidacy has ended")]
     RequestOver(RequestId),
-    /// A number so far below others of the session that it is not known whether it was made. If it was, what it began is
-    /// over; if not, it will never be: ask again with a new number.
+    /// The request id is too old for duplicate detection. The request is not in effect and never will be, so
+    /// retry with a new id.
     #[error("request {0} of this session is too old: later ones have been answered")]
     RequestLate(RequestId),
-    /// One more than there may be.
+    /// A limit has been reached.
     #[error("the limit of {bound} {of} is reached")]
     Full {
-        /// Which limit it is; that also gives the unit.
+        /// The limit, which also determines the unit.
         of: Bounded,
-        /// How many, or how much, is allowed.
+        /// The limit's value.
         bound: u64,
     },
-    /// Larger than allowed.
+    /// The request exceeds a size limit.
     #[error("{given} {of}: at most {bound} are allowed")]
     TooLarge {
-        /// Which limit it is; that also gives the unit.
+        /// The limit, which also determines the unit.
         of: Bounded,
         /// The amount that was requested.
         given: u64,
         /// The largest amount allowed.
         bound: u64,
     },
-    /// An append without entries.
-    #[error("an append without entries")]
+    /// The append has no entries.
+    #[error("an append needs at least one entry")]
     Empty,
-    /// A retention that keeps nothing.
-    #[error("a retention that keeps nothing: entries, bytes and age are each at least 1")]
+    /// The retention policy would retain nothing.
+    #[error("the retention would keep nothing: entries, bytes and age must each be at least 1")]
     KeepsNothing,
-    /// No log of that name.
+    /// The log does not exist.
     #[error("there is no such log")]
     LogUnknown,
-    /// The log had to forget this writer, or has been dropped since. Whether its last append was made is not known.
+    /// The writer was evicted or its log was deleted. The outcome of its last append is unknown.
     #[error(
         "the log has forgotten writer {0}, whose last append may or may not have been made: read the log's end, and open a new writer"
     )]
     WriterUnknown(WriterId),
-    /// The writer is another node's.
+    /// The writer belongs to another node.
     #[error("writer {0} belongs to another node")]
     WriterForeign(WriterId),
-    /// An append before the one in front of it.
+    /// The append skips a sequence number.
     #[error("the writer's next append is number {}, not a later one", .expected.0)]
     SequenceGap {
-        /// The number that comes next.
+        /// The next valid sequence number.
         expected: WriterSequence,
     },
-    /// An append that was made, and followed by others; where its entries are is not remembered.
-    #[error("the append was made before; since then the writer has made others, the last is number {}", .last.0)]
+    /// A duplicate of an append before the writer's latest, whose offsets are no longer known.
+    #[error("the append is a duplicate: the writer's latest append is number {}", .last.0)]
     SequenceOver {
-        /// The writer's last number.
+        /// The writer's latest sequence number.
         last: WriterSequence,
     },
-    /// An entry of somebody whose election or lock was granted to another one since.
+    /// The fencing token is stale, because the election or lock has been granted again.
     #[error(
-        "token {given} is older than {seen}, which an earlier entry had: somebody else has the election or the lock"
+        "token {given} is older than {seen}, which the log has already seen: the election or lock has a new holder"
     )]
     Fenced {
-        /// The token that came with the entry.
+        /// The rejected token.
         given: FencingToken,
-        /// The newest one that came before.
+        /// The newest token that the log has seen.
         seen: FencingToken,
     },
-    /// Not all members of the group know what is asked for.
+    /// Not all members support the request.
     #[error(
         "the group uses version {present}, and this needs version {needed}: update all members of the group, and it switches by itself"
     )]
     Version {
-        /// The first version that has it.
+        /// The first version that supports it.
         needed: GroupVersion,
-        /// The version that the group runs.
+        /// The group's current version.
         present: GroupVersion,
     },
-    /// The epoch does not grow.
+    /// The new epoch is not larger than the current one.
     #[error("the epoch is {0} already, and only grows")]
     EpochPast(Epoch),
-    /// The command comes at an index that is not larger than the last one's, in the same epoch.
+    /// The command's index is not larger than the previous one in this epoch.
     #[error("a command at index {given}, after the one at index {last}: raise the epoch first")]
     IndexPast {
-        /// The index it came at.
+        /// The command's index.
         given: super::LogIndex,
-        /// The index of the last one.
+        /// The previous command's index.
         last: super::LogIndex,
     },
-    /// The disks of a majority of the voters have no room for more entries. What there is can be read and shortened.
+    /// A majority of the voters' disks is full. Logs can still be read and trimmed.
     #[error(
         "the disks of the group have no room for more entries: free some space there, or delete entries with `log retain` or `log delete`"
     )]
     DiskFull,
-    /// Leases of before a recovery may still be valid somewhere.
+    /// Leases from before a recovery may still be valid.
     #[error(
         "the group was recovered from a lost quorum. It grants elections and locks once all earlier leases have expired, which takes \
          {TTL_MAX:?}"

@@ -1,4 +1,4 @@
-//! What a command changed, for those who watch and for the store of log entries.
+//! Side effects of commands: notifications for watchers and writes for the log store.
 
 use std::time::Duration;
 
@@ -7,71 +7,70 @@ use macula_proto::{NodeId, UnixMillis};
 
 use super::command::LockMode;
 use super::names::{ElectionName, LockName, LogName};
-use super::place::{FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId};
+use super::position::{FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId};
 
-/// What one command, or several in a row, brought about beside its answer. Whoever applies
-/// commands takes them from here.
+/// The side effects of one or more commands, to be carried out by the caller.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Effects {
-    /// For those who watch; in order.
+    /// Notifications for watchers, in order.
     pub changes: Vec<Change>,
-    /// For the store of log entries; in order. They are to be durable together with the state.
+    /// Writes for the log store, in order. They must become durable together with the state.
     pub writes: Vec<LogWrite>,
 }
 
-/// Something that watchers see, with the index of the command that did it.
+/// A notification for watchers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// An election has another leader, or none, or its leader another value.
+    /// An election's leader, or the leader's value, changed.
     Election {
-        /// By which command.
+        /// Index of the command that caused the change.
         at: LogIndex,
         /// The election.
         election: ElectionName,
-        /// Who leads it now.
+        /// The new leader, if any.
         leader: Option<Leader>,
     },
-    /// A request for a lock was granted, or is over.
+    /// A lock request was granted or has ended.
     Lock {
-        /// By which command.
+        /// Index of the command that caused the change.
         at: LogIndex,
         /// The lock.
         lock: LockName,
-        /// Whose request.
+        /// The session that made the request.
         session: SessionId,
         /// The request.
         request: RequestId,
-        /// What became of it.
+        /// The request's new state.
         change: LockChange,
     },
-    /// A session began or ended. What it held is told by changes of its own.
+    /// A session opened or ended. Its elections and locks are reported separately.
     Session {
-        /// By which command.
+        /// Index of the command that caused the change.
         at: LogIndex,
         /// The session.
         session: SessionId,
-        /// Whose it is.
+        /// The node that owns the session.
         owner: NodeId,
-        /// What became of it.
+        /// The session's new state.
         change: SessionChange,
     },
-    /// A log was created or dropped, got entries, or lost old ones.
+    /// A log was created, appended to, trimmed or deleted.
     Log {
-        /// By which command.
+        /// Index of the command that caused the change.
         at: LogIndex,
         /// The log.
         log: LogName,
-        /// Which of its name.
+        /// Distinguishes the log from earlier ones of the same name.
         id: LogId,
-        /// The oldest and the next offset, or `None` if the log is no more.
+        /// The first and next offsets, or `None` if the log was deleted.
         bounds: Option<(LogOffset, LogOffset)>,
     },
 }
 
-/// Who leads an election.
+/// The leader of an election.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Leader {
-    /// Its session.
+    /// The leader's session.
     pub session: SessionId,
     /// The session's node.
     pub owner: NodeId,
@@ -81,60 +80,60 @@ pub struct Leader {
     pub token: FencingToken,
 }
 
-/// What became of a request for a lock.
+/// A state change of a lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockChange {
-    /// Its session holds the lock.
+    /// The lock was granted.
     Granted {
-        /// How.
+        /// Shared or exclusive.
         mode: LockMode,
-        /// Where it was granted.
+        /// The fencing token of the grant.
         token: FencingToken,
     },
-    /// It was given back, or lost with its session.
+    /// The lock was released, or lost with its session.
     Released,
-    /// It left the line, or its session ended.
+    /// The queued request was withdrawn, or its session ended.
     Withdrawn,
 }
 
-/// What became of a session.
+/// A state change of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionChange {
-    /// It is open.
+    /// The session was opened.
     Opened {
-        /// How long it lives without a keep-alive.
+        /// The session's time to live.
         ttl: Duration,
     },
-    /// Its node closed it.
+    /// The owner closed the session.
     Closed,
-    /// No keep-alive came in time.
+    /// No keep-alive arrived in time.
     Expired,
-    /// It was lost with the quorum of an earlier epoch.
+    /// The session was ended by a quorum-loss recovery.
     Lost,
 }
 
-/// What is to be done in the store of log entries. Doing it twice is the same as doing it once.
+/// An idempotent write to the log store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LogWrite {
-    /// An entry.
+    /// Stores an entry.
     Put {
         /// The log.
         log: LogId,
         /// The entry's offset.
         offset: LogOffset,
-        /// When it was appended, by the leader's wall clock, made never to go back.
+        /// Time of the append by the leader's wall clock, adjusted to be monotonic.
         stamp: UnixMillis,
-        /// The entry.
+        /// The payload.
         entry: Bytes,
     },
-    /// All entries before `up_to` go.
+    /// Deletes all entries before `up_to`.
     Trim {
         /// The log.
         log: LogId,
-        /// The oldest offset that stays.
+        /// The first offset to keep.
         up_to: LogOffset,
     },
-    /// The log goes, with all its entries.
+    /// Deletes the log and all of its entries.
     Drop {
         /// The log.
         log: LogId,

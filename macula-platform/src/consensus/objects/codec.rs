@@ -1,8 +1,8 @@
-//! Commands, requests and answers as bytes: the same on the wire and on disk.
+//! Encoding of commands, requests and answers, shared by wire and disk.
 //!
-//! What comes from another node ([`Request::decode`]) is held to all limits. What comes from the replicated log
-//! ([`Command::decode`]) must be readable by all voters or by none, so only its form is looked at there; what exceeds a
-//! limit is refused by the objects themselves, with an answer.
+//! [`Request::decode`] handles input from peers and enforces all limits. [`Command::decode`] reads the
+//! replicated log, on which all voters must agree, so it checks only the syntax. The state machine then
+//! refuses commands that exceed a limit.
 
 mod answer;
 mod command;
@@ -17,40 +17,40 @@ use prost::Message;
 use super::answer::{Answer, Refusal};
 use super::command::{Command, Request};
 
-/// Why bytes are not what they should be.
+/// A decoding error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CodecError {
-    /// Not the message it should be.
+    /// The protobuf message is malformed.
     #[error(transparent)]
     Message(#[from] MessageError),
-    /// A message of a kind that is not known here, or of none.
+    /// The message's kind is missing or unknown.
     #[error("{0} of an unknown kind")]
     Kind(&'static str),
-    /// A name that breaks a rule.
+    /// A name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// A node id that is none.
+    /// A node id is invalid.
     #[error(transparent)]
     Id(#[from] IdError),
-    /// A list that ends in the middle of an element.
-    #[error("{0} that end in the middle of one")]
+    /// A packed list is truncated.
+    #[error("truncated list of {0}")]
     CutShort(&'static str),
-    /// More than a limit allows.
+    /// The request exceeds a limit.
     #[error(transparent)]
     Limit(#[from] Refusal),
 }
 
 impl Request {
-    /// The request as bytes.
+    /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         self.to_wire().encode_to_vec()
     }
 
-    /// Reads a request that another node sent.
+    /// Decodes and validates a request from a peer.
     ///
     /// # Errors
-    /// [`CodecError`] if it is none, or exceeds a limit.
+    /// [`CodecError`] if it is malformed or exceeds a limit.
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let request = Self::from_wire(decode(bytes)?)?;
         request.check()?;
@@ -59,64 +59,64 @@ impl Request {
 }
 
 impl Command {
-    /// The command as bytes.
+    /// Encodes the command.
     pub fn encode(&self) -> Vec<u8> {
         self.to_wire().encode_to_vec()
     }
 
-    /// Reads a command from the replicated log.
+    /// Decodes a command from the replicated log.
     ///
     /// # Errors
-    /// [`CodecError`] if it is none.
+    /// [`CodecError`] if it is malformed.
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         Self::from_wire(decode(bytes)?)
     }
 }
 
 impl Answer {
-    /// The answer as bytes.
+    /// Encodes the answer.
     pub fn encode(&self) -> Vec<u8> {
         self.to_wire().encode_to_vec()
     }
 
-    /// Reads an answer.
+    /// Decodes an answer.
     ///
     /// # Errors
-    /// [`CodecError`] if it is none.
+    /// [`CodecError`] if it is malformed.
     pub fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         Self::from_wire(decode(bytes)?)
     }
 }
 
-/// Whole milliseconds, as all times are kept and sent.
+/// Converts to whole milliseconds, the unit of all encoded durations.
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A node id, as it is kept and sent.
+/// Encodes a node id.
 pub(crate) fn id_out(id: &NodeId) -> Bytes {
     Bytes::copy_from_slice(id.as_bytes())
 }
 
-/// Takes the first of several that stand one after the other, each behind its length. `None`: it is cut short.
+/// Splits off the first length-delimited item. Returns `None` if it is truncated.
 pub(crate) fn split_one(packed: &mut Bytes) -> Option<Bytes> {
     let length = prost::decode_length_delimiter(&mut *packed).ok()?;
     (length <= packed.len()).then(|| packed.split_to(length))
 }
 
-/// A packed pair of numbers, in bytes.
+/// Size of a packed pair of numbers.
 const PAIR_BYTES: usize = 16;
 
-/// Pairs of numbers one after the other, big-endian: nothing nested may hold something repeated.
+/// Packs pairs of numbers as big-endian bytes, since nested messages may not have repeated fields.
 pub(super) fn pack(pairs: impl Iterator<Item = (u64, u64)>) -> Bytes {
     let bytes = pairs.flat_map(|(first, second)| [first.to_be_bytes(), second.to_be_bytes()]);
     bytes.flatten().collect::<Vec<u8>>().into()
 }
 
-/// Reads [`pack`]ed pairs; `what` they are is for the error.
+/// Decodes the output of [`pack`]. `what` names the list in errors.
 ///
 /// # Errors
-/// [`CodecError::CutShort`] if they end in the middle of one.
+/// [`CodecError::CutShort`] if the last pair is incomplete.
 pub(super) fn unpack<T>(
     packed: &Bytes,
     what: &'static str,

@@ -118,7 +118,7 @@ fn all_answers() -> Vec<Answer> {
     ];
     answers.extend([Ended::Nothing, Ended::Waited, Ended::Held].map(Answer::Ended));
     let token = FencingToken::new(Epoch(1), LogIndex(8));
-    let standings = [Standing::Granted(token), Standing::Waiting { ahead: 3 }, Standing::Busy];
+    let standings = [GrantStatus::Granted(token), GrantStatus::Waiting { ahead: 3 }, GrantStatus::Busy];
     answers.extend(standings.map(Answer::Standing));
     answers.extend(refusals.map(Answer::Refused));
     answers
@@ -144,7 +144,7 @@ fn append(entries: Vec<Bytes>) -> Request {
 }
 
 #[test]
-fn requests_from_elsewhere_are_held_to_the_limits() {
+fn decoded_requests_are_checked_against_limits() {
     let read = |request: Request| Request::decode(request.encode().into()).map(|_| ());
     let too_large = |of, given: usize, bound: usize| {
         Err(CodecError::Limit(Refusal::TooLarge { of, given: given as u64, bound: bound as u64 }))
@@ -168,7 +168,7 @@ fn requests_from_elsewhere_are_held_to_the_limits() {
 }
 
 #[test]
-fn commands_are_readable_whatever_they_ask_for() {
+fn oversized_commands_still_decode() {
     let by = NodeId::from_bytes([1; 32]);
     for request in [
         campaign(5000),
@@ -182,13 +182,13 @@ fn commands_are_readable_whatever_they_ask_for() {
 }
 
 #[test]
-fn what_is_no_command_says_why() {
+fn malformed_input_gives_specific_errors() {
     assert_eq!(Command::decode(Bytes::new()), Err(CodecError::Kind("a command")));
     assert_eq!(Request::decode(Bytes::new()), Err(CodecError::Kind("a request")));
     assert_eq!(Answer::decode(Bytes::new()), Err(CodecError::Kind("an answer")));
     let mut cut = append(vec![Bytes::from_static(b"abc")]).encode();
     let length = cut.len();
-    // The length before `abc`.
+    // Corrupt the length prefix of `abc`.
     cut[length - 4] = 9;
     assert_eq!(Request::decode(cut.into()), Err(CodecError::CutShort("entries")));
 }
@@ -207,7 +207,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_commands_are_refused_or_are_other_commands(
+    fn corrupted_commands_fail_or_round_trip(
         command in command(), at: prop::sample::Index, to: u8, cut: prop::sample::Index,
     ) {
         let mut bytes = command.encode();

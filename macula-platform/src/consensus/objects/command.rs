@@ -1,4 +1,4 @@
-//! What the replicated log says: what nodes asked for, and what its leader decided.
+//! The commands in the replicated log: client requests and the leader's own decisions.
 
 use std::time::Duration;
 
@@ -6,176 +6,186 @@ use bytes::Bytes;
 use macula_proto::{NodeId, UnixMillis};
 
 use super::names::{ElectionName, LockName, LogName};
-use super::place::{Epoch, FencingToken, Nonce, RequestId, SessionId, WriterId, WriterSequence};
+use super::position::{Epoch, FencingToken, Nonce, RequestId, SessionId, WriterId, WriterSequence};
 use super::version::GroupVersion;
 
-/// A command in the replicated log. All that depends on time or on chance has been decided by the leader that proposed it.
+/// A command in the replicated log. The proposing leader has already resolved everything that depends on time
+/// or randomness.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// What a node asked for. Answered as the [`Request`] says.
+    /// A node's request. See [`Request`] for the answers.
     Asked {
-        /// The node, as the transport proved it.
+        /// The requester, as authenticated by the transport.
         by: NodeId,
-        /// The leader's wall clock. It tells the age of log entries and nothing else.
+        /// The leader's wall clock, used only for the age of log entries.
         stamp: UnixMillis,
-        /// What it asked for.
+        /// The request.
         request: Request,
     },
-    /// The time of these sessions is over ([`Keeper`](crate::consensus::lease::Keeper) says when). Unknown ones are passed over. Answered with
-    /// [`Done`](super::Answer::Done).
+    /// Ends sessions that the [`LeaseTable`](crate::consensus::lease::LeaseTable) has found expired. Unknown
+    /// sessions are ignored. Answered with [`Done`](super::Answer::Done).
     Expire {
-        /// The sessions; at most [`EXPIRE_MAX`](super::limits::EXPIRE_MAX).
+        /// At most [`EXPIRE_MAX`](super::limits::EXPIRE_MAX) sessions.
         sessions: Vec<SessionId>,
     },
-    /// Log entries that are too old now may go ([`Objects::is_trim_due`](super::Objects::is_trim_due) says when). Answered with
-    /// [`Done`](super::Answer::Done).
+    /// Removes log entries that exceed their retention age. Proposed when
+    /// [`Objects::is_trim_due`](super::Objects::is_trim_due). Answered with [`Done`](super::Answer::Done).
     Trim {
         /// The leader's wall clock.
         stamp: UnixMillis,
     },
-    /// The group was recovered from a lost quorum, and may have lost commands that were acknowledged. All sessions end
-    /// with what they hold, for nobody can know any more who else was granted something, and none is opened before
-    /// [`Resume`](Self::Resume). Logs stay, and remember from which offset on entries may have been lost. All places of the
-    /// new epoch are larger than all before.
+    /// Starts a new epoch after a quorum-loss recovery, which may have lost acknowledged commands.
     ///
-    /// It is the only command that may come at a lower index than one before. Answered with [`Done`](super::Answer::Done).
+    /// All sessions end, because lost grants are unknown, and none can be opened before
+    /// [`Resume`](Self::Resume). Logs remain and record the offset from which entries may have been lost.
+    /// Positions in the new epoch are larger than all earlier ones.
+    ///
+    /// This is the only command whose index may be lower than its predecessor's. Answered with
+    /// [`Done`](super::Answer::Done).
     RaiseEpoch {
-        /// The new epoch; larger than the present one.
+        /// The new epoch, which must be larger than the current one.
         epoch: Epoch,
     },
-    /// The leases of before a recovery are over, and sessions may be opened again. Propose it no sooner than
-    /// [`TTL_MAX`](super::limits::TTL_MAX) after the last member of the old quorum may have answered a keep-alive: only
-    /// then are the leases over that nobody knows any more. Answered with [`Done`](super::Answer::Done).
+    /// Allows new sessions after a recovery.
+    ///
+    /// Propose it no sooner than [`TTL_MAX`](super::limits::TTL_MAX) after the old quorum could last have
+    /// answered a keep-alive, so that all unknown leases have expired. Answered with
+    /// [`Done`](super::Answer::Done).
     Resume {
-        /// The epoch that the recovery began; in another one the command changes nothing.
+        /// The epoch that the recovery started. The command has no effect in any other.
         epoch: Epoch,
     },
-    /// Another group of the realm is given up for this one: all tokens from now on are larger than those of that. Sessions and what
-    /// they hold stay. Answered with [`Done`](super::Answer::Done).
+    /// Raises the epoch above that of a rival group that is being abandoned, so that future tokens exceed its
+    /// tokens. Sessions and their grants are kept. Answered with [`Done`](super::Answer::Done).
     Outgrow {
-        /// The last epoch of the other group.
+        /// The rival group's last epoch.
         epoch: Epoch,
     },
-    /// An operator removed a node from the group: whoever leads lets it in no more. Answered with [`Done`](super::Answer::Done).
+    /// Records that an operator removed a node, so that no leader readmits it. Answered with
+    /// [`Done`](super::Answer::Done).
     Dismiss {
         /// The node.
         node: NodeId,
     },
-    /// An operator wants such a node back. Answered with [`Done`](super::Answer::Done).
+    /// Reverts a [`Dismiss`](Self::Dismiss). Answered with [`Done`](super::Answer::Done).
     Readmit {
         /// The node.
         node: NodeId,
     },
-    /// All members know the rules of this version, and apply by them what comes next. Propose it only once each of them has said
-    /// so: one that does not know them would come to other results. A version that is not larger than the present one changes
-    /// nothing. Answered with [`Done`](super::Answer::Done).
+    /// Applies all later commands by the rules of a newer version.
+    ///
+    /// Propose it only after every member has confirmed support, since a member without it would diverge. A
+    /// version that is not newer is ignored. Answered with [`Done`](super::Answer::Done).
     RaiseVersion {
-        /// The version.
+        /// The new version.
         version: GroupVersion,
     },
 }
 
-/// What a node asks of the objects.
+/// A node's request to change the objects.
 ///
-/// Requests of a session carry numbers that the session counts upwards. One that comes twice, because its answer was lost,
-/// has no second effect, even long after what it did is over; the answer then says how things stand now.
+/// Requests within a session carry increasing ids. A duplicate has no effect, even long after its lock or
+/// candidacy has ended, and is answered with the current status.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// Opens a session. The same node and nonce again give the same session. Answered with
+    /// Opens a session. Repeating it with the same node and nonce returns the same session. Answered with
     /// [`SessionOpened`](super::Answer::SessionOpened).
     OpenSession {
-        /// Drawn by the node for this session.
+        /// A random value that identifies this request.
         nonce: Nonce,
-        /// How long the session lives without a keep-alive: [`TTL_MIN`](super::limits::TTL_MIN) to
+        /// Time to live without a keep-alive, from [`TTL_MIN`](super::limits::TTL_MIN) to
         /// [`TTL_MAX`](super::limits::TTL_MAX), in whole milliseconds.
         ttl: Duration,
     },
-    /// Ends a session, and all that it holds or waits for. Answered with [`Ended`](super::Answer::Ended): a session that is
-    /// not there is no error.
+    /// Closes a session and ends its locks and candidacies. An unknown session is not an error. Answered with
+    /// [`Ended`](super::Answer::Ended).
     CloseSession {
         /// The session.
         session: SessionId,
     },
-    /// Becomes a candidate; the first one is granted the election, later ones wait in order. From who is a candidate
-    /// already, it only changes the value. Answered with [`Standing`](super::Answer::Standing).
+    /// Enters an election. The first candidate leads, and later ones queue in order. For an existing
+    /// candidate, it only updates the value. Answered with [`Standing`](super::Answer::Standing).
     Campaign {
-        /// The session that the candidacy lives with.
+        /// The session that owns the candidacy.
         session: SessionId,
         /// The election.
         election: ElectionName,
-        /// The number of this request.
+        /// The id of this request.
         request: RequestId,
-        /// What observers get to see, such as an address: at most [`VALUE_BYTES_MAX`](super::limits::VALUE_BYTES_MAX).
+        /// A value for observers, such as an address, of at most
+        /// [`VALUE_BYTES_MAX`](super::limits::VALUE_BYTES_MAX) bytes.
         value: Bytes,
     },
-    /// Ends a candidacy; if it was granted, the next candidate is. Answered with [`Ended`](super::Answer::Ended).
+    /// Ends a candidacy. If it was leading, the next candidate takes over. Answered with
+    /// [`Ended`](super::Answer::Ended).
     Resign {
         /// The candidate's session.
         session: SessionId,
         /// The election.
         election: ElectionName,
-        /// The number of the last campaign. A candidacy that was begun or changed by a later one stays.
+        /// The id of the last campaign request. A candidacy started or updated by a later request is
+        /// unaffected.
         campaign: RequestId,
     },
-    /// Acquires a lock, or gets in line for it. Each request is a hold of its own: a session that asks for what it holds
-    /// already waits for itself, unless both are shared. Answered with [`Standing`](super::Answer::Standing).
+    /// Acquires a lock or queues for it. Locks are not reentrant: a second request of the same session waits
+    /// for the first unless both are shared. Answered with [`Standing`](super::Answer::Standing).
     Acquire {
-        /// The session that the hold lives with.
+        /// The session that owns the request.
         session: SessionId,
         /// The lock.
         lock: LockName,
-        /// The number of this request.
+        /// The id of this request.
         request: RequestId,
-        /// Alone, or with others.
+        /// Shared or exclusive.
         mode: LockMode,
-        /// Whether to get in line where it is not free.
+        /// Whether to queue if the lock is not available.
         wait: bool,
     },
-    /// Gives a lock back, or leaves the line. Answered with [`Ended`](super::Answer::Ended).
+    /// Releases a lock or withdraws a queued request. Answered with [`Ended`](super::Answer::Ended).
     Release {
         /// The holder's session.
         session: SessionId,
         /// The lock.
         lock: LockName,
-        /// The number of the request that acquired it.
+        /// The id of the acquiring request.
         acquired: RequestId,
     },
-    /// Leaves the line for a lock. Who has been granted it meanwhile keeps it and is told so: answered with
-    /// [`Standing`](super::Answer::Standing) then, else with [`Ended`](super::Answer::Ended).
+    /// Withdraws a queued request, and is answered with [`Ended`](super::Answer::Ended). A request that has
+    /// already been granted keeps the lock, and the answer is [`Standing`](super::Answer::Standing).
     Withdraw {
         /// The waiter's session.
         session: SessionId,
         /// The lock.
         lock: LockName,
-        /// The number of the request that waits.
+        /// The id of the queued request.
         acquired: RequestId,
     },
-    /// Becomes a writer of a log, which is created if it is not there. The same node and nonce again give the same
-    /// writer. Answered with [`WriterOpened`](super::Answer::WriterOpened).
+    /// Opens a writer, creating the log if necessary. Repeating it with the same node and nonce returns the
+    /// same writer. Answered with [`WriterOpened`](super::Answer::WriterOpened).
     OpenWriter {
         /// The log.
         log: LogName,
-        /// Drawn by the node for this writer.
+        /// A random value that identifies this request.
         nonce: Nonce,
     },
-    /// Appends entries, each sequence number once. A log remembers a bounded number of writers; one that it had to forget
-    /// is refused, never appended twice. Answered with [`Appended`](super::Answer::Appended).
+    /// Appends entries, at most once per sequence number. A log tracks a bounded number of writers, and
+    /// refuses evicted ones rather than risk duplicates. Answered with [`Appended`](super::Answer::Appended).
     Append {
         /// The log.
         log: LogName,
-        /// The writer; it belongs to the node that opened it.
+        /// The writer, which must belong to the requesting node.
         writer: WriterId,
-        /// The number of this append. An append is only made once the one before has been answered.
+        /// The writer's sequence number. Send an append only after the previous one has been answered.
         sequence: WriterSequence,
-        /// The entries: 1 to [`APPEND_ENTRIES_MAX`](super::limits::APPEND_ENTRIES_MAX), and
-        /// [`APPEND_BYTES_MAX`](super::limits::APPEND_BYTES_MAX) in all.
+        /// From 1 to [`APPEND_ENTRIES_MAX`](super::limits::APPEND_ENTRIES_MAX) entries, totaling at most
+        /// [`APPEND_BYTES_MAX`](super::limits::APPEND_BYTES_MAX) bytes.
         entries: Vec<Bytes>,
     },
-    /// Says how much of a log is kept. Answered with [`Done`](super::Answer::Done).
+    /// Sets a log's retention policy. Answered with [`Done`](super::Answer::Done).
     Retain {
         /// The log.
         log: LogName,
-        /// What is kept.
+        /// The new policy.
         retention: Retention,
     },
     /// Deletes a log and all its entries. Answered with [`Ended`](super::Answer::Ended).
@@ -183,10 +193,10 @@ pub enum Request {
         /// The log.
         log: LogName,
     },
-    /// [`Append`](Self::Append) by somebody who leads an election or holds a lock: refused if an entry came to the log with a newer token. Only in
-    /// groups of version 2.
+    /// Like [`Append`](Self::Append), but refused if the log has seen a newer fencing token. Requires group
+    /// version 2.
     AppendFenced {
-        /// Where the election or the lock was granted.
+        /// The fencing token of the writer's election or lock.
         token: FencingToken,
         /// As in [`Append`](Self::Append).
         log: LogName,
@@ -199,17 +209,17 @@ pub enum Request {
     },
 }
 
-/// How a lock is held.
+/// The mode in which a lock is held.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum LockMode {
-    /// Together with other shared holders.
+    /// Held together with other shared holders.
     Shared,
-    /// By one holder, with no others beside it.
+    /// Held by a single holder.
     Exclusive,
 }
 
 impl Request {
-    /// The first version whose members know the request.
+    /// Returns the first group version that supports this request.
     pub const fn version(&self) -> GroupVersion {
         match self {
             Self::AppendFenced { .. } => GroupVersion(2),
@@ -218,27 +228,28 @@ impl Request {
     }
 }
 
-/// How much of a log is kept: what one bound does not keep goes, whatever the others say. By default everything is kept.
+/// A log's retention policy. An entry is removed once it exceeds any one limit. By default everything is
+/// kept.
 ///
-/// Entries go in chunks of a sixteenth of each bound, so that up to that much, and one append, is kept beyond a bound.
-/// Nothing that all bounds keep goes.
+/// Entries are removed in chunks of a sixteenth of each limit, so a log may exceed a limit by one chunk plus
+/// one append. Entries within all limits are never removed.
 ///
 /// ```
 /// use macula_platform::Retention;
 ///
 /// let newest = Retention { entries: 1_000, ..Retention::default() };
-/// assert_eq!(newest.bytes, u64::MAX, "however large they are");
+/// assert_eq!(newest.bytes, u64::MAX, "no size limit");
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Retention {
-    /// How many of the newest entries are kept. Default [`u64::MAX`]: no limit.
+    /// Number of newest entries to keep. Defaults to [`u64::MAX`], meaning no limit.
     pub entries: u64,
-    /// How many bytes of the newest entries are kept. Default [`u64::MAX`]: no limit.
+    /// Number of bytes of the newest entries to keep. Defaults to [`u64::MAX`], meaning no limit.
     pub bytes: u64,
-    /// Entries that are younger; `None`: however old. In whole milliseconds.
+    /// Maximum age of entries in whole milliseconds, or `None` for no limit.
     ///
-    /// The clocks of the group's leaders tell the age. When one leaps, or the group did not work for a while, only a small part of that
-    /// time counts, so that no entry goes before its time.
+    /// Age is measured by the leaders' clocks. Only a small part of a clock jump or an outage counts, so
+    /// entries are never removed early.
     pub age: Option<Duration>,
 }
 

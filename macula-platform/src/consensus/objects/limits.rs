@@ -1,33 +1,33 @@
-//! How much of everything there may be. All voters of a group must agree on these numbers, as on everything else that
-//! decides what a command does.
+//! Limits on the replicated objects. They affect the results of commands, so all voters must use the same
+//! values.
 
 use std::fmt;
 use std::time::Duration;
 
-/// The shortest time that a session may live without a keep-alive.
+/// Minimum time to live of a session.
 pub const TTL_MIN: Duration = Duration::from_millis(100);
 
-/// The longest time that a session may live without a keep-alive. Who recovers a group has to wait for as long.
+/// Maximum time to live of a session. Grants pause for this long after a recovery.
 pub const TTL_MAX: Duration = Duration::from_secs(60);
 
-/// Longest value of a candidate, in bytes.
+/// Maximum size of a candidate's value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024;
 
-/// Most entries in one append.
+/// Maximum number of entries in one append.
 pub const APPEND_ENTRIES_MAX: usize = 1024;
 
-/// Most bytes of all entries in one append. With their frame they fit into one of the mesh's frames.
+/// Maximum total size of one append, in bytes. Leaves room for headers within one mesh frame.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024 - 64 * 1024;
 
-/// Most sessions in one [`Command::Expire`](super::Command::Expire).
+/// Maximum number of sessions in one [`Command::Expire`](super::Command::Expire).
 pub const EXPIRE_MAX: usize = 4096;
 
-/// Most nodes that the group remembers to have been removed by operators; then the first one is forgotten.
+/// Maximum number of operator-removed nodes that the group remembers. The oldest is forgotten first.
 pub const DISMISSED_MAX: usize = 256;
 
 macro_rules! bounded {
     ($($(#[$doc:meta])* $name:ident = $number:literal, $text:literal;)*) => {
-        /// What is bounded.
+        /// Identifies a limit.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[non_exhaustive]
         #[repr(u32)]
@@ -54,78 +54,78 @@ macro_rules! bounded {
 }
 
 bounded! {
-    /// Sessions of the group.
+    /// Sessions in the group.
     Sessions = 1, "sessions in the realm";
-    /// Sessions of one node.
+    /// Sessions per node.
     SessionsOfNode = 2, "sessions of this node";
-    /// Candidacies and requests for locks, of the group.
+    /// Candidacies and lock requests in the group.
     Places = 3, "candidates and requests for locks in the realm";
-    /// Candidacies and requests for locks, of one node.
+    /// Candidacies and lock requests per node.
     PlacesOfNode = 4, "candidates and requests for locks of this node";
-    /// Candidates of one election.
+    /// Candidates per election.
     Candidates = 5, "candidates in this election";
-    /// Holders of one lock, and who waits for it.
+    /// Holders and waiters per lock.
     Waiters = 6, "holders of this lock and waiters for it";
-    /// Bytes of a candidate's value.
+    /// Size of one candidate's value.
     ValueBytes = 7, "bytes in a candidate's value";
-    /// Bytes of all values of one node's candidates.
+    /// Total size of one node's candidate values.
     ValueBytesOfNode = 8, "bytes in the values of this node's candidates";
-    /// Logs of the group.
+    /// Logs in the group.
     Logs = 9, "logs in the realm";
-    /// Logs that one node created.
+    /// Logs created per node.
     LogsOfNode = 10, "logs of this node";
-    /// Entries in one append.
+    /// Entries per append.
     AppendEntries = 11, "entries in one append";
-    /// Bytes in one append.
+    /// Bytes per append.
     AppendBytes = 12, "bytes in one append";
-    /// Bytes that the logs of the group may take by their retentions, together.
+    /// Sum of the byte limits of all logs.
     RetainedBytes = 13, "bytes kept by the logs of the realm";
-    /// Entries that a log may be told to keep.
+    /// Entry limit of one log.
     RetainedEntries = 14, "entries kept by one log";
-    /// Sessions in one command.
+    /// Sessions per expiry command.
     Expired = 15, "sessions in one command";
-    /// Bytes of all values of the group's candidates.
+    /// Total size of all candidate values.
     ValueBytesOfAll = 16, "bytes in the values of all candidates of the realm";
 }
 
-/// The bounds on what the objects hold.
+/// Limits on the number and size of objects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Sessions of the group.
+    /// Maximum number of sessions.
     pub sessions: usize,
-    /// Sessions of one node.
+    /// Maximum number of sessions per node.
     pub sessions_of_node: usize,
-    /// Candidacies and requests for locks, of the group.
+    /// Maximum number of candidacies and lock requests.
     pub places: usize,
-    /// Candidacies and requests for locks, of one node.
+    /// Maximum number of candidacies and lock requests per node.
     pub places_of_node: usize,
-    /// Candidates of one election.
+    /// Maximum number of candidates per election.
     pub candidates: usize,
-    /// Holders of one lock, and who waits for it.
+    /// Maximum number of holders and waiters per lock.
     pub waiters: usize,
-    /// Bytes of all values of the group's candidates.
+    /// Maximum total size of all candidate values, in bytes.
     pub value_bytes: usize,
-    /// Bytes of all values of one node's candidates.
+    /// Maximum total size of one node's candidate values, in bytes.
     pub value_bytes_of_node: usize,
-    /// Logs of the group.
+    /// Maximum number of logs.
     pub logs: usize,
-    /// Logs that one node created.
+    /// Maximum number of logs created per node.
     pub logs_of_node: usize,
-    /// Writers that one log remembers.
+    /// Maximum number of writers tracked per log.
     pub writers: usize,
-    /// Writers of one node that one log remembers.
+    /// Maximum number of one node's writers tracked per log.
     pub writers_of_node: usize,
-    /// Bytes that all logs together may be told to keep.
+    /// Maximum sum of the byte limits of all logs.
     pub retained_bytes: u64,
-    /// Entries that one log may be told to keep.
+    /// Maximum entry limit of one log.
     pub retained_entries: u64,
 }
 
 impl Limits {
-    /// The numbers that all groups use.
+    /// The limits that all groups use.
     ///
-    /// Some 160 MB of memory, at worst: 200,000 places at 250 bytes, their values, 20,000 sessions at 300 bytes, 1,000 logs with
-    /// 256 writers at 150 bytes each.
+    /// The worst case is about 160 MB of memory: 200,000 candidacies and lock requests at 250 bytes plus
+    /// their values, 20,000 sessions at 300 bytes, and 1,000 logs with 256 writers at 150 bytes each.
     pub const ALL: Self = Self {
         sessions: 20_000,
         sessions_of_node: 1_024,

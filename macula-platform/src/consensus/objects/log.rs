@@ -1,4 +1,4 @@
-//! Logs: where they begin and end, who writes, and what may go. The entries themselves are in a store elsewhere.
+//! Log metadata: bounds, writers and retention. The entries themselves are in the log store.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,29 +14,28 @@ use super::command::Retention;
 use super::limits::{Bounded, Limits};
 use super::machine::{Objects, Step};
 use super::names::LogName;
-use super::place::{Epoch, FencingToken, LogId, LogOffset, Nonce, WriterId, WriterSequence};
+use super::position::{Epoch, FencingToken, LogId, LogOffset, Nonce, WriterId, WriterSequence};
 use super::recovery::{self, LogRecovery};
 use super::times::Times;
 use super::usage::within;
 use super::version::{GroupVersion, UNLIMITED};
 
-/// A chunk is full when it has this part of what a bound keeps, or of what there is where nothing bounds it: so a long log can be
-/// limited later.
+/// A chunk is full at `1 / CHUNKS_OF_BOUND` of a limit, or of the log's size if it is unlimited, so that a
+/// long log can be limited later.
 const CHUNKS_OF_BOUND: u64 = 16;
 
-/// Most chunks of one log; beyond, old ones are joined. Only a log without limits, or whose limits are raised many times, gets there.
+/// Maximum number of chunks per log, beyond which the oldest are merged. Only reached by logs that are
+/// unlimited or whose limits are raised often.
 const CHUNKS_MAX: usize = 128;
 
-/// All logs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Logs {
     pub(super) by_name: BTreeMap<LogName, Log>,
     pub(super) clock: AgeClock,
-    /// For how long they keep their entries.
+    /// The logs' retention ages.
     pub(super) ages: Times,
 }
 
-/// One log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Log {
     pub(super) id: LogId,
@@ -45,16 +44,17 @@ pub(super) struct Log {
     pub(super) first: LogOffset,
     pub(super) next: LogOffset,
     pub(super) bytes: u64,
-    /// Oldest first. Entries that are too many bytes or too old go by whole chunks, so sizes and stamps are kept of chunks only.
+    /// Oldest first. Size and age limits remove whole chunks, so sizes and timestamps are tracked only per
+    /// chunk.
     pub(super) chunks: VecDeque<Chunk>,
     pub(super) writers: BTreeMap<WriterId, Writer>,
-    /// The oldest first.
+    /// Recoveries that affected this log, oldest first.
     pub(super) recovered: Vec<LogRecovery>,
-    /// The newest fencing token that an entry came with.
+    /// The newest fencing token of any append.
     pub(super) fence: FencingToken,
 }
 
-/// Entries in a row, and when they were appended, as [`AgeClock`] counts.
+/// A run of consecutive entries, with append times according to [`AgeClock`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Chunk {
     pub(super) entries: u64,
@@ -63,20 +63,20 @@ pub(super) struct Chunk {
     pub(super) newest: UnixMillis,
 }
 
-/// Who appends, and its last append.
+/// A writer and its last append, for duplicate detection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Writer {
     pub(super) owner: NodeId,
     pub(super) nonce: Nonce,
-    /// 0: none yet.
+    /// 0 before the first append.
     pub(super) sequence: WriterSequence,
     pub(super) first: LogOffset,
     pub(super) next: LogOffset,
-    /// The place of its last command: the writer with the lowest one is forgotten first.
+    /// Position of the writer's last command, for least-recently-used eviction.
     pub(super) used: WriterId,
 }
 
-/// An append, as asked for.
+/// The arguments of an append.
 pub(super) struct Append {
     pub(super) token: Option<FencingToken>,
     pub(super) writer: WriterId,
@@ -85,7 +85,7 @@ pub(super) struct Append {
 }
 
 impl Objects {
-    /// The answer to a writer's append, if the log has its entries and no later ones of that writer.
+    /// Returns the answer to an append if it is the writer's latest.
     pub(crate) fn appended(
         &self,
         by: NodeId,
@@ -104,12 +104,12 @@ impl Logs {
         self.by_name.insert(name, log);
     }
 
-    /// What all of them may take.
+    /// Returns the sum of all logs' byte limits.
     pub(super) fn retained_bytes(&self) -> u128 {
         self.by_name.values().map(|log| u128::from(log.retention.bytes)).sum()
     }
 
-    /// The group was recovered from a lost quorum: what was appended behind the present end is gone.
+    /// Records that entries beyond each log's current end may have been lost in a recovery.
     pub(super) fn recovered(&mut self, epoch: Epoch) {
         for log in self.by_name.values_mut() {
             recovery::note(&mut log.recovered, LogRecovery { epoch, from: log.next });
@@ -120,7 +120,7 @@ impl Logs {
         let now = self.clock.counted;
         for (name, log) in &mut self.by_name {
             if log.trim(step, now) {
-                tell(step, name, log.id, Some(log));
+                emit_change(step, name, log.id, Some(log));
             }
         }
     }
@@ -156,12 +156,13 @@ impl Logs {
         let (chunks, writers, recovered, fence) = Default::default();
         let creator = step.by;
         let log = Log { id, creator, retention, first, next, bytes, chunks, writers, recovered, fence };
-        tell(step, &name, id, Some(&log));
+        emit_change(step, &name, id, Some(&log));
         self.insert(name, log);
         Ok(())
     }
 
-    /// Version 1 has a limit for all logs together. Where a log may be without one, that would mean nothing.
+    /// Checks the combined byte limit of version 1. Later versions allow unlimited logs and have no such
+    /// limit.
     fn within_retained(&self, step: &Step<'_>, bytes: u64, instead_of: u64) -> Result<(), Refusal> {
         if step.version > GroupVersion::FIRST {
             return Ok(());
@@ -204,7 +205,7 @@ impl Logs {
             log.push(step, entry, self.clock);
         }
         log.trim(step, self.clock.counted);
-        tell(step, name, log.id, Some(log));
+        emit_change(step, name, log.id, Some(log));
         Ok(Answer::Appended { first, next, repeated: false })
     }
 
@@ -216,12 +217,12 @@ impl Logs {
         }
         self.within_retained(step, retention.bytes, present.bytes)?;
         let log = self.by_name.get_mut(name).ok_or(Refusal::LogUnknown)?;
-        // Whole milliseconds, as whoever reads the command back has them.
+        // Truncate to milliseconds to match members that decode the command.
         log.retention = Retention { age: retention.age.map(millis).map(Duration::from_millis), ..retention };
         present.age.into_iter().for_each(|age| self.ages.remove(age));
         log.retention.age.into_iter().for_each(|age| self.ages.add(age));
         if log.trim(step, self.clock.counted) {
-            tell(step, name, log.id, Some(log));
+            emit_change(step, name, log.id, Some(log));
         }
         Ok(Answer::Done)
     }
@@ -231,7 +232,7 @@ impl Logs {
         log.retention.age.into_iter().for_each(|age| self.ages.remove(age));
         step.sessions.usage.free_log(log.creator);
         step.out.writes.push(LogWrite::Drop { log: log.id });
-        tell(step, name, log.id, None);
+        emit_change(step, name, log.id, None);
         Answer::Ended(Ended::Held)
     }
 }
@@ -241,7 +242,7 @@ impl Writer {
         (self.owner, self.nonce) == (owner, nonce)
     }
 
-    /// The answer to an append that comes again, if it was the last one.
+    /// Returns the answer to a duplicate of the latest append.
     fn answered(&self, sequence: WriterSequence) -> Option<Answer> {
         let is_last = sequence == self.sequence && sequence != WriterSequence(0);
         is_last.then_some(Answer::Appended { first: self.first, next: self.next, repeated: true })
@@ -277,7 +278,7 @@ impl Log {
         }
     }
 
-    /// Drops the chunks that some bound does not keep, and the oldest entries beyond the number to keep. Says whether there were any.
+    /// Applies the retention policy. Returns whether any entries were removed.
     fn trim(&mut self, step: &mut Step<'_>, now: UnixMillis) -> bool {
         let before = self.first;
         while let Some(chunk) = self.chunks.front().copied() {
@@ -302,7 +303,7 @@ impl Log {
         trimmed
     }
 
-    /// Drops the entries of the oldest chunk that are beyond the number to keep, which are not all, with their share of its bytes.
+    /// Trims the oldest chunk to meet the entry limit exactly, reducing its size proportionally.
     fn trim_chunk(&mut self) {
         let gone = (self.next.0 - self.first.0).saturating_sub(self.retention.entries);
         let Some(chunk) = self.chunks.front_mut().filter(|chunk| chunk.entries > gone) else { return };
@@ -313,13 +314,14 @@ impl Log {
         self.first.0 += gone;
     }
 
-    /// When the oldest chunk is too old as a whole.
+    /// Returns the time at which the whole oldest chunk has expired.
     pub(super) fn old_at(&self) -> Option<UnixMillis> {
         let age = millis(self.retention.age?);
         Some(UnixMillis(self.chunks.front()?.newest.0.saturating_add(age)))
     }
 
-    /// Forgets the writer that was idle for longest, if one more has no room: of the same node, if that has many.
+    /// Evicts the least recently used writer if the table is full. A node at its own limit evicts one of its
+    /// own.
     fn make_room(&mut self, owner: NodeId, limits: &Limits) {
         let own = self.writers.values().filter(|writer| writer.owner == owner).count();
         let own_only = own >= limits.writers_of_node;
@@ -334,7 +336,7 @@ impl Log {
 }
 
 impl Chunk {
-    /// `kept`: how many entries the log has, and how many bytes.
+    /// Returns whether to start a new chunk. `kept` is the log's entry count and size.
     fn is_full(&self, retention: Retention, kept: (u64, u64), now: UnixMillis) -> bool {
         let part = |bound: u64, kept: u64| {
             let whole = if bound == u64::MAX { kept } else { bound };
@@ -347,7 +349,7 @@ impl Chunk {
     }
 }
 
-fn tell(step: &mut Step<'_>, name: &LogName, id: LogId, log: Option<&Log>) {
+fn emit_change(step: &mut Step<'_>, name: &LogName, id: LogId, log: Option<&Log>) {
     let bounds = log.map(|log| (log.first, log.next));
     step.out.changes.push(Change::Log { at: step.token.index, log: name.clone(), id, bounds });
 }

@@ -1,4 +1,4 @@
-//! Logs under the newest version: no limits, ages, tokens; and what becomes of logs when a group gets there.
+//! Logs in the newest group version: unlimited retention, ages, fencing and upgrades.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use super::*;
 
 const HOUR: u64 = 3_600_000;
 
-/// Some day in 2026, in milliseconds.
+/// A day in 2026, in Unix milliseconds.
 const TODAY: u64 = 1_797_000_000_000;
 
-/// One log with one writer.
-struct Bench {
+/// A log with one writer.
+struct Fixture {
     objects: Objects,
     writer: WriterId,
     sequence: u64,
@@ -27,15 +27,15 @@ fn log() -> LogName {
     "orders".parse().unwrap()
 }
 
-impl Bench {
+impl Fixture {
     fn of_version(version: GroupVersion) -> Self {
-        let mut bench =
+        let mut fixture =
             Self { objects: Objects::default(), writer: WriterId::default(), sequence: 0, clock: TODAY };
-        bench.apply(Command::RaiseVersion { version });
-        let opened = bench.ask(Request::OpenWriter { log: log(), nonce: Nonce(1) });
+        fixture.apply(Command::RaiseVersion { version });
+        let opened = fixture.ask(Request::OpenWriter { log: log(), nonce: Nonce(1) });
         let Answer::WriterOpened { writer, .. } = opened else { panic!("{opened:?}") };
-        bench.writer = writer;
-        bench
+        fixture.writer = writer;
+        fixture
     }
 
     fn newest() -> Self {
@@ -73,7 +73,7 @@ impl Bench {
         answer
     }
 
-    /// As the leader sends it.
+    /// Sets the retention, adapted to the group's version as the leader would.
     fn retain(&mut self, retention: Retention) {
         let retain = self.objects.adapt(Request::Retain { log: log(), retention });
         assert_eq!(self.ask(retain), Answer::Done);
@@ -87,7 +87,7 @@ impl Bench {
         self.info().next.0 - self.info().first.0
     }
 
-    /// Time goes on, with a leader that does what is due.
+    /// Advances time and applies trims when they are due.
     fn pass(&mut self, time: u64) {
         let end = self.clock + time;
         while let Some(UnixMillis(due)) = self.objects.trim_due().filter(|due| due.0 <= end) {
@@ -100,213 +100,213 @@ impl Bench {
 }
 
 #[test]
-fn a_log_that_nobody_limited_keeps_everything() {
-    let mut bench = Bench::newest();
+fn log_is_unlimited_by_default() {
+    let mut fixture = Fixture::newest();
     for _ in 0..80 {
-        bench.append(1, APPEND_BYTES_MAX);
+        fixture.append(1, APPEND_BYTES_MAX);
     }
     for _ in 0..1_100 {
-        bench.append(1_000, 1);
+        fixture.append(1_000, 1);
     }
-    assert_eq!((bench.info().first.0, bench.kept()), (0, 1_100_080));
-    assert_eq!(bench.info().retention, Retention::default());
-    assert_eq!(Objects::decode(&bench.objects.encode()), Ok(bench.objects));
+    assert_eq!((fixture.info().first.0, fixture.kept()), (0, 1_100_080));
+    assert_eq!(fixture.info().retention, Retention::default());
+    assert_eq!(Objects::decode(&fixture.objects.encode()), Ok(fixture.objects));
 }
 
 #[test]
-fn a_long_log_can_be_limited_later() {
-    let mut bench = Bench::newest();
+fn long_log_can_be_limited_later() {
+    let mut fixture = Fixture::newest();
     for _ in 0..500 {
-        bench.append(100, 10);
+        fixture.append(100, 10);
     }
-    bench.retain(Retention { entries: 20_000, ..Retention::default() });
-    assert_eq!(bench.kept(), 20_000);
-    bench.retain(Retention { bytes: 100_000, ..Retention::default() });
-    assert!((10_000..14_000).contains(&bench.kept()), "{} entries", bench.kept());
-    bench.retain(Retention::default());
-    let kept = bench.kept();
-    bench.append(1_000, 900);
-    assert_eq!(bench.kept(), kept + 1_000, "the limits are lifted");
+    fixture.retain(Retention { entries: 20_000, ..Retention::default() });
+    assert_eq!(fixture.kept(), 20_000);
+    fixture.retain(Retention { bytes: 100_000, ..Retention::default() });
+    assert!((10_000..14_000).contains(&fixture.kept()), "{} entries", fixture.kept());
+    fixture.retain(Retention::default());
+    let kept = fixture.kept();
+    fixture.append(1_000, 900);
+    assert_eq!(fixture.kept(), kept + 1_000, "the limits are lifted");
 }
 
 #[test]
-fn a_log_keeps_the_number_of_entries_that_it_is_told_to_keep() {
+fn entry_limit_is_exact_since_version_2() {
     for (version, is_exact) in [(GroupVersion::FIRST, false), (GroupVersion::NEWEST, true)] {
-        let mut bench = Bench::of_version(version);
+        let mut fixture = Fixture::of_version(version);
         for bytes in 1..=300 {
-            bench.append(300, bytes);
+            fixture.append(300, bytes);
         }
-        bench.retain(Retention { entries: 1_000, ..Retention::default() });
-        assert_eq!(bench.kept() == 1_000, is_exact, "{} entries", bench.kept());
+        fixture.retain(Retention { entries: 1_000, ..Retention::default() });
+        assert_eq!(fixture.kept() == 1_000, is_exact, "{} entries", fixture.kept());
         for _ in 0..1_000 {
-            bench.append(7, 100);
+            fixture.append(7, 100);
         }
-        assert_eq!((bench.info().next.0, bench.kept() == 1_000), (97_000, is_exact));
-        assert!(!is_exact || bench.info().bytes == 100_000, "{} bytes", bench.info().bytes);
-        assert_eq!(Objects::decode(&bench.objects.encode()), Ok(bench.objects));
+        assert_eq!((fixture.info().next.0, fixture.kept() == 1_000), (97_000, is_exact));
+        assert!(!is_exact || fixture.info().bytes == 100_000, "{} bytes", fixture.info().bytes);
+        assert_eq!(Objects::decode(&fixture.objects.encode()), Ok(fixture.objects));
     }
 }
 
 #[test]
-fn there_is_no_limit_for_all_logs_together_where_one_may_have_none() {
-    let mut bench = Bench::newest();
-    bench.retain(Retention { bytes: u64::MAX - 1, ..Retention::default() });
+fn version_2_has_no_combined_size_limit() {
+    let mut fixture = Fixture::newest();
+    fixture.retain(Retention { bytes: u64::MAX - 1, ..Retention::default() });
     for nonce in 0..3 {
         let log = format!("other.{nonce}").parse().unwrap();
-        let opened = bench.ask(Request::OpenWriter { log, nonce: Nonce(nonce) });
+        let opened = fixture.ask(Request::OpenWriter { log, nonce: Nonce(nonce) });
         assert!(matches!(opened, Answer::WriterOpened { .. }), "{opened:?}");
     }
-    assert_eq!(Objects::decode(&bench.objects.encode()), Ok(bench.objects));
+    assert_eq!(Objects::decode(&fixture.objects.encode()), Ok(fixture.objects));
 }
 
 #[test]
-fn what_all_logs_keep_is_known_without_a_look_at_each() {
-    let mut bench = Bench::of_version(GroupVersion::FIRST);
+fn cached_retention_ages_match_a_restored_state() {
+    let mut fixture = Fixture::of_version(GroupVersion::FIRST);
     let log = |number: u64| -> LogName { format!("other.{number}").parse().unwrap() };
     for number in 1..=3 {
-        bench.ask(Request::OpenWriter { log: log(number), nonce: Nonce(1) });
+        fixture.ask(Request::OpenWriter { log: log(number), nonce: Nonce(1) });
         for seconds in [9, number] {
             let age = Some(Duration::from_secs(seconds));
             let retention = Retention { entries: 10, bytes: 1_000 * seconds, age };
-            assert_eq!(bench.ask(Request::Retain { log: log(number), retention }), Answer::Done);
+            assert_eq!(fixture.ask(Request::Retain { log: log(number), retention }), Answer::Done);
         }
     }
-    bench.ask(Request::DropLog { log: log(1) });
-    // Who restores it adds up from nothing.
-    let restored = |bench: &Bench| Objects::decode(&bench.objects.encode());
-    assert_eq!(restored(&bench), Ok(bench.objects.clone()));
-    bench.apply(Command::RaiseVersion { version: GroupVersion::NEWEST });
-    assert_eq!(restored(&bench), Ok(bench.objects.clone()));
+    fixture.ask(Request::DropLog { log: log(1) });
+    // Decoding recomputes the cached values from scratch.
+    let restored = |fixture: &Fixture| Objects::decode(&fixture.objects.encode());
+    assert_eq!(restored(&fixture), Ok(fixture.objects.clone()));
+    fixture.apply(Command::RaiseVersion { version: GroupVersion::NEWEST });
+    assert_eq!(restored(&fixture), Ok(fixture.objects.clone()));
 }
 
 #[test]
-fn limits_that_nobody_set_end_with_the_first_version() {
-    let mut bench = Bench::of_version(GroupVersion::FIRST);
-    assert_eq!(bench.info().retention, Retention::default(), "nobody sees a limit that nobody set");
-    assert!(!bench.objects.wants_version());
+fn default_limits_end_with_version_1() {
+    let mut fixture = Fixture::of_version(GroupVersion::FIRST);
+    assert_eq!(fixture.info().retention, Retention::default(), "default limits are hidden");
+    assert!(!fixture.objects.wants_version());
     for _ in 0..18 {
-        bench.append(1, APPEND_BYTES_MAX);
+        fixture.append(1, APPEND_BYTES_MAX);
     }
-    assert!(bench.objects.wants_version(), "it gets long");
-    bench.apply(Command::RaiseVersion { version: GroupVersion::NEWEST });
+    assert!(fixture.objects.wants_version(), "a long log needs the upgrade");
+    fixture.apply(Command::RaiseVersion { version: GroupVersion::NEWEST });
     for _ in 0..80 {
-        bench.append(1, APPEND_BYTES_MAX);
+        fixture.append(1, APPEND_BYTES_MAX);
     }
-    assert_eq!(bench.kept(), 98);
+    assert_eq!(fixture.kept(), 98);
 }
 
 #[test]
-fn limits_that_somebody_set_outlive_the_first_version() {
+fn explicit_limits_survive_an_upgrade() {
     let retention = Retention { entries: 1_000_000, bytes: 5_000, age: None };
-    let mut bench = Bench::of_version(GroupVersion::FIRST);
-    bench.retain(retention);
+    let mut fixture = Fixture::of_version(GroupVersion::FIRST);
+    fixture.retain(retention);
     let seen = Retention { entries: 999_999, ..retention };
-    assert_eq!(bench.info().retention, seen, "a million stands for no limit there");
-    bench.apply(Command::RaiseVersion { version: GroupVersion::NEWEST });
-    assert_eq!(bench.info().retention, seen);
+    assert_eq!(fixture.info().retention, seen, "one million is reserved for `no limit`");
+    fixture.apply(Command::RaiseVersion { version: GroupVersion::NEWEST });
+    assert_eq!(fixture.info().retention, seen);
 }
 
 #[test]
-fn while_a_member_knows_only_the_first_version_a_long_log_keeps_more() {
-    let mut bench = Bench::of_version(GroupVersion::FIRST);
+fn long_version_1_log_gets_larger_limits() {
+    let mut fixture = Fixture::of_version(GroupVersion::FIRST);
     for _ in 0..18 {
-        bench.append(1, APPEND_BYTES_MAX);
+        fixture.append(1, APPEND_BYTES_MAX);
     }
-    let longer = bench.objects.lengthened(&log()).unwrap();
-    assert_eq!(bench.ask(longer), Answer::Done);
-    assert_eq!(bench.objects.lengthened(&log()), None, "once");
+    let longer = fixture.objects.lengthened(&log()).unwrap();
+    assert_eq!(fixture.ask(longer), Answer::Done);
+    assert_eq!(fixture.objects.lengthened(&log()), None, "the limits are raised only once");
     for _ in 0..80 {
-        bench.append(1, APPEND_BYTES_MAX);
+        fixture.append(1, APPEND_BYTES_MAX);
     }
-    assert_eq!((bench.kept(), bench.info().retention), (98, Retention::default()));
-    bench.retain(Retention { age: Some(Duration::from_secs(60)), ..Retention::default() });
-    assert_eq!(bench.kept(), 98, "its other bounds stay");
+    assert_eq!((fixture.kept(), fixture.info().retention), (98, Retention::default()));
+    fixture.retain(Retention { age: Some(Duration::from_secs(60)), ..Retention::default() });
+    assert_eq!(fixture.kept(), 98, "the raised limits remain");
 }
 
 #[test]
-fn entries_get_old_while_the_group_works() {
-    let mut bench = Bench::newest();
-    bench.retain(Retention { age: Some(Duration::from_millis(24 * HOUR)), ..Retention::default() });
-    bench.append(1, 1);
-    bench.pass(12 * HOUR);
-    bench.append(1, 1);
-    bench.pass(11 * HOUR);
-    assert_eq!(bench.kept(), 2);
-    bench.pass(2 * HOUR);
-    assert_eq!(bench.kept(), 1);
-    bench.pass(12 * HOUR);
-    assert_eq!((bench.kept(), bench.objects.trim_due()), (0, None));
+fn entries_expire_by_age() {
+    let mut fixture = Fixture::newest();
+    fixture.retain(Retention { age: Some(Duration::from_millis(24 * HOUR)), ..Retention::default() });
+    fixture.append(1, 1);
+    fixture.pass(12 * HOUR);
+    fixture.append(1, 1);
+    fixture.pass(11 * HOUR);
+    assert_eq!(fixture.kept(), 2);
+    fixture.pass(2 * HOUR);
+    assert_eq!(fixture.kept(), 1);
+    fixture.pass(12 * HOUR);
+    assert_eq!((fixture.kept(), fixture.objects.trim_due()), (0, None));
 }
 
 #[test]
-fn a_clock_that_leaps_makes_no_entry_old_and_keeps_none_for_ever() {
+fn clock_jumps_neither_expire_nor_pin_entries() {
     const YEARS: u64 = 10 * 365 * 24 * HOUR;
-    let mut bench = Bench::newest();
-    bench.retain(Retention { age: Some(Duration::from_millis(24 * HOUR)), ..Retention::default() });
-    bench.append(1, 1);
-    bench.clock += YEARS;
-    bench.append(1, 1);
-    assert!(bench.objects.is_trim_due(UnixMillis(bench.clock + HOUR)));
-    assert_eq!(bench.apply(Command::Trim { stamp: UnixMillis(bench.clock) }), Answer::Done);
-    assert_eq!(bench.kept(), 2, "both were appended today");
-    bench.clock -= YEARS;
-    assert!(bench.objects.is_trim_due(UnixMillis(bench.clock)), "the clock was set back");
-    bench.append(1, 1);
-    assert_eq!(bench.kept(), 3);
-    let restored = Objects::decode(&bench.objects.encode()).unwrap();
-    assert_eq!(restored, bench.objects);
-    bench.pass(22 * HOUR);
-    assert_eq!(bench.kept(), 3);
-    bench.pass(3 * HOUR);
-    assert_eq!(bench.kept(), 0);
+    let mut fixture = Fixture::newest();
+    fixture.retain(Retention { age: Some(Duration::from_millis(24 * HOUR)), ..Retention::default() });
+    fixture.append(1, 1);
+    fixture.clock += YEARS;
+    fixture.append(1, 1);
+    assert!(fixture.objects.is_trim_due(UnixMillis(fixture.clock + HOUR)));
+    assert_eq!(fixture.apply(Command::Trim { stamp: UnixMillis(fixture.clock) }), Answer::Done);
+    assert_eq!(fixture.kept(), 2, "both were appended today");
+    fixture.clock -= YEARS;
+    assert!(fixture.objects.is_trim_due(UnixMillis(fixture.clock)), "the clock was set back");
+    fixture.append(1, 1);
+    assert_eq!(fixture.kept(), 3);
+    let restored = Objects::decode(&fixture.objects.encode()).unwrap();
+    assert_eq!(restored, fixture.objects);
+    fixture.pass(22 * HOUR);
+    assert_eq!(fixture.kept(), 3);
+    fixture.pass(3 * HOUR);
+    assert_eq!(fixture.kept(), 0);
 }
 
 #[test]
-fn an_entry_with_an_older_token_than_another_one_is_refused() {
-    let mut bench = Bench::newest();
-    assert!(matches!(bench.fenced("0.7"), Answer::Appended { .. }));
-    assert!(matches!(bench.fenced("0.7"), Answer::Appended { .. }), "the same leader again");
-    assert!(matches!(bench.fenced("0.9"), Answer::Appended { .. }));
+fn stale_token_is_refused() {
+    let mut fixture = Fixture::newest();
+    assert!(matches!(fixture.fenced("0.7"), Answer::Appended { .. }));
+    assert!(matches!(fixture.fenced("0.7"), Answer::Appended { .. }), "the same leader again");
+    assert!(matches!(fixture.fenced("0.9"), Answer::Appended { .. }));
     let refused = Refusal::Fenced { given: "0.7".parse().unwrap(), seen: "0.9".parse().unwrap() };
-    assert_eq!(bench.fenced("0.7"), Answer::Refused(refused));
-    bench.append(1, 1);
-    assert!(matches!(bench.fenced("1.2"), Answer::Appended { .. }), "the epoch counts first");
-    assert_eq!(bench.kept(), 5);
+    assert_eq!(fixture.fenced("0.7"), Answer::Refused(refused));
+    fixture.append(1, 1);
+    assert!(matches!(fixture.fenced("1.2"), Answer::Appended { .. }), "the epoch takes precedence");
+    assert_eq!(fixture.kept(), 5);
 }
 
 #[test]
-fn the_first_version_knows_no_tokens_and_changes_nothing_for_one() {
-    let mut bench = Bench::of_version(GroupVersion::FIRST);
-    let before = bench.info();
+fn version_1_refuses_fenced_appends() {
+    let mut fixture = Fixture::of_version(GroupVersion::FIRST);
+    let before = fixture.info();
     let refused = Refusal::Version { needed: GroupVersion(2), present: GroupVersion::FIRST };
-    assert_eq!(bench.fenced("0.7"), Answer::Refused(refused));
-    assert_eq!(bench.info(), before);
+    assert_eq!(fixture.fenced("0.7"), Answer::Refused(refused));
+    assert_eq!(fixture.info(), before);
 }
 
 #[test]
-fn a_version_never_goes_back_and_none_is_taken_that_is_not_known() {
-    let mut bench = Bench::newest();
+fn older_and_unknown_versions_are_ignored() {
+    let mut fixture = Fixture::newest();
     for version in [GroupVersion::FIRST, GroupVersion(GroupVersion::NEWEST.0 + 1)] {
-        assert_eq!(bench.apply(Command::RaiseVersion { version }), Answer::Done);
-        assert_eq!(bench.objects.version(), GroupVersion::NEWEST);
+        assert_eq!(fixture.apply(Command::RaiseVersion { version }), Answer::Done);
+        assert_eq!(fixture.objects.version(), GroupVersion::NEWEST);
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Of the entries that got in with a token, none is older than one before it; and none was refused without need.
+    /// An append is accepted exactly if its token is at least as new as all earlier ones.
     #[test]
-    fn tokens_of_entries_never_go_back(tokens in vec((0..3u64, 0..6u64, any::<bool>()), 1..40)) {
-        let mut bench = Bench::newest();
+    fn accepted_tokens_never_decrease(tokens in vec((0..3u64, 0..6u64, any::<bool>()), 1..40)) {
+        let mut fixture = Fixture::newest();
         let mut newest = FencingToken::default();
         for (epoch, index, restored) in tokens {
             let token = FencingToken::new(Epoch(epoch), LogIndex(index));
-            let got_in = matches!(bench.fenced(&token.to_string()), Answer::Appended { .. });
+            let got_in = matches!(fixture.fenced(&token.to_string()), Answer::Appended { .. });
             prop_assert_eq!(got_in, token >= newest);
             newest = newest.max(token);
             if restored {
-                bench.objects = Objects::decode(&bench.objects.encode()).unwrap();
+                fixture.objects = Objects::decode(&fixture.objects.encode()).unwrap();
             }
         }
     }

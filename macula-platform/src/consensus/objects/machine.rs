@@ -1,4 +1,4 @@
-//! The replicated state machine: commands in, answers and effects out.
+//! The replicated state machine.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -12,25 +12,28 @@ use super::election::{Candidate, Elections};
 use super::limits::{Bounded, DISMISSED_MAX, EXPIRE_MAX, Limits};
 use super::lock::{Locks, Wait};
 use super::log::{Append, Logs};
-use super::place::{Epoch, FencingToken, LogIndex, Nonce, SessionId, WriterId};
+use super::position::{Epoch, FencingToken, LogIndex, Nonce, SessionId, WriterId};
 use super::session::{Session, Sessions};
 use super::version::GroupVersion;
 use super::window::RequestWindow;
 
-/// Sessions, elections, locks and logs of one realm: what a group replicates.
+/// The replicated state of one realm: its sessions, elections, locks and logs.
 ///
-/// It is a function of the commands and their places alone. Whoever holds it calls [`apply`](Self::apply) with each
-/// committed command in order, and takes or restores snapshots ([`encode`](Self::encode), [`decode`](Self::decode)).
+/// The state depends only on the commands and their indices. Call [`apply`](Self::apply) with each committed
+/// command in order, and use [`encode`](Self::encode) and [`decode`](Self::decode) for snapshots.
 ///
 /// ```
 /// use std::time::Duration;
-/// use macula_platform::{Answer, Command, Effects, LogIndex, Nonce, Objects, Request, RequestId, Standing};
+/// use macula_platform::{
+///     Answer, Command, Effects, GrantStatus, LogIndex, Nonce, Objects, Request, RequestId,
+/// };
 /// use macula_proto::{NodeId, UnixMillis};
 ///
 /// let (mut objects, mut effects) = (Objects::default(), Effects::default());
 /// let anna = NodeId::from_bytes([1; 32]);
 /// let mut ask = |index, request| {
-///     objects.apply(LogIndex(index), Command::Asked { by: anna, stamp: UnixMillis(0), request }, &mut effects)
+///     let command = Command::Asked { by: anna, stamp: UnixMillis(0), request };
+///     objects.apply(LogIndex(index), command, &mut effects)
 /// };
 ///
 /// let open = Request::OpenSession { nonce: Nonce(7), ttl: Duration::from_secs(1) };
@@ -41,19 +44,19 @@ use super::window::RequestWindow;
 ///     request: RequestId(1),
 ///     value: "anna:4000".into(),
 /// };
-/// let Answer::Standing(Standing::Granted(token)) = ask(2, campaign) else { panic!("not granted") };
-/// assert_eq!(token.to_string(), "0.2", "where in the log it was granted");
+/// let Answer::Standing(GrantStatus::Granted(token)) = ask(2, campaign) else { panic!("not granted") };
+/// assert_eq!(token.to_string(), "0.2", "the token is the log position of the grant");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Objects {
     pub(super) limits: Limits,
     pub(super) version: GroupVersion,
-    /// The place of the last command.
+    /// Position of the last command.
     pub(super) last: FencingToken,
-    /// Leases of before a recovery may still be valid, so that no session is opened.
+    /// Whether new sessions are refused because leases from before a recovery may still be valid.
     pub(super) recovering: bool,
-    /// Whom operators removed from the group, the last one last.
+    /// Nodes that operators removed, oldest first.
     pub(super) dismissed: VecDeque<NodeId>,
     pub(super) sessions: Sessions,
     pub(super) elections: Elections,
@@ -61,7 +64,7 @@ pub struct Objects {
     pub(super) logs: Logs,
 }
 
-/// One command at work: its place, who asked, and what it may touch beside its object.
+/// The context of the command being applied.
 pub(super) struct Step<'a> {
     pub(super) version: GroupVersion,
     pub(super) token: FencingToken,
@@ -84,15 +87,16 @@ impl Default for Objects {
 }
 
 impl Objects {
-    /// Nothing yet, with other limits than those that all groups use. For tests: all voters must have the same.
+    /// Creates an empty state with custom limits. For tests, since all voters must use the same limits.
     pub fn with_limits(limits: Limits) -> Self {
         let (version, last, recovering, dismissed) = Default::default();
         let (sessions, elections, locks, logs) = Default::default();
         Self { limits, version, last, recovering, dismissed, sessions, elections, locks, logs }
     }
 
-    /// Carries out the command at index `at`, which is larger than that of any command before (in the same epoch), and at
-    /// least 1. Effects are appended to `out`. A command that is refused has no effects.
+    /// Applies a command and appends its effects to `out`. A refused command has no effects.
+    ///
+    /// `at` must be at least 1 and larger than any earlier index in the same epoch.
     pub fn apply(&mut self, at: LogIndex, command: Command, out: &mut Effects) -> Answer {
         if let Command::RaiseEpoch { epoch } = command {
             return self.raise_epoch(at, epoch, out).unwrap_or_else(Answer::Refused);
@@ -110,7 +114,7 @@ impl Objects {
             }
             Command::Trim { stamp } => {
                 self.logs.see(stamp, self.version);
-                let (_, _, logs, mut step) = self.parts(NOBODY, out);
+                let (_, _, logs, mut step) = self.parts(NO_NODE, out);
                 logs.trim(&mut step);
             }
             Command::Resume { epoch } => self.recovering &= epoch != self.last.epoch,
@@ -162,10 +166,10 @@ impl Objects {
                 locks.acquire(step, lock, Wait { session, request, mode }, wait)
             }
             Request::Release { session, lock, acquired } => {
-                locks.release(step, &lock, (session, acquired), false)
+                locks.release(step, &lock, session, acquired, false)
             }
             Request::Withdraw { session, lock, acquired } => {
-                locks.release(step, &lock, (session, acquired), true)
+                locks.release(step, &lock, session, acquired, true)
             }
             Request::OpenWriter { log, nonce } => logs.open_writer(step, log, nonce),
             Request::Append { log, writer, sequence, entries } => {
@@ -241,9 +245,9 @@ impl Objects {
         Ok(Answer::Done)
     }
 
-    /// Ends sessions with all that they hold or wait for. Those who waited behind them are granted by the same command.
+    /// Ends sessions with their locks and candidacies. The next waiters are granted in the same command.
     fn end_sessions(&mut self, gone: &BTreeSet<SessionId>, change: SessionChange, out: &mut Effects) {
-        let (elections, locks, _, mut step) = self.parts(NOBODY, out);
+        let (elections, locks, _, mut step) = self.parts(NO_NODE, out);
         elections.end(&mut step, gone);
         locks.end(&mut step, gone);
         let at = step.token.index;
@@ -255,8 +259,8 @@ impl Objects {
     }
 }
 
-/// Who asks for what the leader decides.
-const NOBODY: NodeId = NodeId::from_bytes([0; 32]);
+/// Placeholder requester for the leader's own commands.
+const NO_NODE: NodeId = NodeId::from_bytes([0; 32]);
 
 #[cfg(test)]
 #[path = "machine_test.rs"]

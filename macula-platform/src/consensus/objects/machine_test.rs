@@ -6,8 +6,8 @@ use macula_proto::{NodeId, UnixMillis};
 use super::super::limits::{Bounded, DISMISSED_MAX, Limits};
 use super::super::*;
 
-/// Objects, the index of the last command, and the effects of the last command.
-struct Bench {
+/// The objects, with the index and effects of the last command.
+struct Fixture {
     objects: Objects,
     index: u64,
     stamp: u64,
@@ -34,13 +34,13 @@ fn log() -> LogName {
     "orders".parse().unwrap()
 }
 
-impl Default for Bench {
+impl Default for Fixture {
     fn default() -> Self {
         Self::with_limits(Limits::ALL)
     }
 }
 
-impl Bench {
+impl Fixture {
     fn with_limits(limits: Limits) -> Self {
         Self { objects: Objects::with_limits(limits), index: 0, stamp: 0, effects: Effects::default() }
     }
@@ -95,7 +95,7 @@ impl Bench {
     }
 
     fn retain(&mut self, retention: Retention) -> Answer {
-        // As the leader does.
+        // Adapt the request to the group's version, as the leader does.
         let retain = self.objects.adapt(Request::Retain { log: log(), retention });
         self.ask(1, retain)
     }
@@ -107,11 +107,11 @@ impl Bench {
 }
 
 fn granted(text: &str) -> Answer {
-    Answer::Standing(Standing::Granted(token(text)))
+    Answer::Standing(GrantStatus::Granted(token(text)))
 }
 
 fn waiting(ahead: u64) -> Answer {
-    Answer::Standing(Standing::Waiting { ahead })
+    Answer::Standing(GrantStatus::Waiting { ahead })
 }
 
 fn appended(first: u64, next: u64, repeated: bool) -> Answer {
@@ -122,316 +122,332 @@ const ANNA: u8 = 1;
 const BERT: u8 = 2;
 
 #[test]
-fn the_same_nonce_is_the_same_session_until_it_ends() {
-    let mut bench = Bench::default();
-    let first = bench.open(ANNA, 7);
-    assert_eq!(bench.open(ANNA, 7), first);
-    assert!(bench.effects.changes.is_empty(), "nothing new was opened");
-    assert_ne!(bench.open(BERT, 7), first, "each node draws for itself");
-    assert_eq!(bench.ask(ANNA, Request::CloseSession { session: first }), Answer::Ended(Ended::Held));
-    assert_eq!(bench.ask(ANNA, Request::CloseSession { session: first }), Answer::Ended(Ended::Nothing));
-    assert_ne!(bench.open(ANNA, 7), first);
+fn same_nonce_returns_the_same_open_session() {
+    let mut fixture = Fixture::default();
+    let first = fixture.open(ANNA, 7);
+    assert_eq!(fixture.open(ANNA, 7), first);
+    assert!(fixture.effects.changes.is_empty(), "nothing new was opened");
+    assert_ne!(fixture.open(BERT, 7), first, "nonces are scoped by node");
+    assert_eq!(fixture.ask(ANNA, Request::CloseSession { session: first }), Answer::Ended(Ended::Held));
+    assert_eq!(fixture.ask(ANNA, Request::CloseSession { session: first }), Answer::Ended(Ended::Nothing));
+    assert_ne!(fixture.open(ANNA, 7), first);
 }
 
 #[test]
-fn a_session_serves_its_owner_only() {
-    let mut bench = Bench::default();
-    let session = bench.open(ANNA, 1);
+fn session_is_usable_only_by_its_owner() {
+    let mut fixture = Fixture::default();
+    let session = fixture.open(ANNA, 1);
     let foreign = Answer::Refused(Refusal::SessionForeign(session));
-    assert_eq!(bench.campaign(BERT, session, 1, "b"), foreign);
-    assert_eq!(bench.acquire(BERT, session, 1, LockMode::Exclusive, true), foreign);
-    assert_eq!(bench.ask(BERT, Request::CloseSession { session }), foreign);
-    assert_eq!(bench.objects.counts().places, 0);
+    assert_eq!(fixture.campaign(BERT, session, 1, "b"), foreign);
+    assert_eq!(fixture.acquire(BERT, session, 1, LockMode::Exclusive, true), foreign);
+    assert_eq!(fixture.ask(BERT, Request::CloseSession { session }), foreign);
+    assert_eq!(fixture.objects.counts().places, 0);
 }
 
 #[test]
-fn the_first_candidate_leads_and_the_others_follow_in_order() {
-    let mut bench = Bench::default();
-    let sessions: Vec<SessionId> = (1..=3).map(|n| bench.open(n, 1)).collect();
-    assert_eq!(bench.campaign(1, sessions[0], 1, "a"), granted("0.4"));
-    assert_eq!(bench.campaign(2, sessions[1], 1, "b"), waiting(0));
-    assert_eq!(bench.campaign(3, sessions[2], 1, "c"), waiting(1));
+fn candidates_lead_in_order() {
+    let mut fixture = Fixture::default();
+    let sessions: Vec<SessionId> = (1..=3).map(|n| fixture.open(n, 1)).collect();
+    assert_eq!(fixture.campaign(1, sessions[0], 1, "a"), granted("0.4"));
+    assert_eq!(fixture.campaign(2, sessions[1], 1, "b"), waiting(0));
+    assert_eq!(fixture.campaign(3, sessions[2], 1, "c"), waiting(1));
     let resign = Request::Resign { session: sessions[0], election: election(), campaign: RequestId(1) };
-    assert_eq!(bench.ask(1, resign), Answer::Ended(Ended::Held));
+    assert_eq!(fixture.ask(1, resign), Answer::Ended(Ended::Held));
     let leader = Leader { session: sessions[1], owner: node(2), value: "b".into(), token: token("0.7") };
-    assert_eq!(bench.objects.leader(&election()), Some(leader.clone()));
+    assert_eq!(fixture.objects.leader(&election()), Some(leader.clone()));
     let told = Change::Election { at: LogIndex(7), election: election(), leader: Some(leader) };
-    assert_eq!(bench.effects.changes, [told]);
-    assert_eq!(bench.campaign(3, sessions[2], 1, "c"), waiting(0), "the same request tells how things stand");
+    assert_eq!(fixture.effects.changes, [told]);
+    assert_eq!(
+        fixture.campaign(3, sessions[2], 1, "c"),
+        waiting(0),
+        "a duplicate returns the current status"
+    );
 }
 
 #[test]
-fn expiry_grants_the_next_one_that_is_alive_in_the_same_command() {
-    let mut bench = Bench::default();
-    let sessions: Vec<SessionId> = (1..=3).map(|n| bench.open(n, 1)).collect();
+fn expiry_grants_the_next_live_candidate() {
+    let mut fixture = Fixture::default();
+    let sessions: Vec<SessionId> = (1..=3).map(|n| fixture.open(n, 1)).collect();
     for (n, session) in (1..).zip(&sessions) {
-        bench.campaign(n, *session, 1, "x");
+        fixture.campaign(n, *session, 1, "x");
     }
     let gone = vec![sessions[0], sessions[1], SessionId::default()];
-    assert_eq!(bench.apply(Command::Expire { sessions: gone }), Answer::Done);
-    let leader = bench.objects.leader(&election()).expect("somebody leads");
+    assert_eq!(fixture.apply(Command::Expire { sessions: gone }), Answer::Done);
+    let leader = fixture.objects.leader(&election()).expect("the election should have a leader");
     assert_eq!((leader.session, leader.token), (sessions[2], token("0.7")));
-    assert_eq!(bench.effects.changes.len(), 3, "one new leader, two sessions: {:?}", bench.effects.changes);
-    bench.apply(Command::Expire { sessions: vec![sessions[2]] });
-    assert_eq!(bench.objects.counts(), Counts::default(), "an election that nobody is in costs nothing");
-}
-
-#[test]
-fn a_candidate_changes_its_value_in_its_place() {
-    let mut bench = Bench::default();
-    let anna = bench.open(ANNA, 1);
-    let bert = bench.open(BERT, 1);
-    bench.campaign(ANNA, anna, 1, "a");
-    bench.campaign(BERT, bert, 1, "b");
-    assert_eq!(bench.campaign(ANNA, anna, 2, "a2"), granted("0.3"), "the token stays");
-    assert_eq!(bench.effects.changes.len(), 1);
-    assert_eq!(bench.campaign(ANNA, anna, 3, "a2"), granted("0.3"));
-    assert!(bench.effects.changes.is_empty(), "nobody needs to hear of the same value");
-    assert_eq!(bench.campaign(BERT, bert, 2, "b2"), waiting(0));
-    let values: Vec<Bytes> =
-        bench.objects.candidates(&election(), 0, 9).into_iter().map(|candidate| candidate.value).collect();
-    assert_eq!(values, ["a2", "b2"]);
-    assert_eq!(bench.objects.candidates(&election(), 1, 9).len(), 1, "from the second on");
-}
-
-#[test]
-fn late_requests_do_not_bring_back_what_is_over() {
-    let mut bench = Bench::default();
-    let anna = bench.open(ANNA, 1);
-    bench.campaign(ANNA, anna, 1, "a");
-    let resign = Request::Resign { session: anna, election: election(), campaign: RequestId(1) };
-    bench.ask(ANNA, resign.clone());
-    let over = |number| Answer::Refused(Refusal::RequestOver(RequestId(number)));
-    assert_eq!(bench.campaign(ANNA, anna, 1, "a"), over(1));
-    assert_eq!(bench.campaign(ANNA, anna, 2, "a"), granted("0.5"));
     assert_eq!(
-        bench.ask(ANNA, resign),
-        Answer::Ended(Ended::Nothing),
-        "a late resignation means the first one"
+        fixture.effects.changes.len(),
+        3,
+        "one new leader, two sessions: {:?}",
+        fixture.effects.changes
     );
-    assert!(bench.objects.leader(&election()).is_some());
-    assert_eq!(bench.release(ANNA, anna, 3), Answer::Ended(Ended::Nothing));
-    assert_eq!(bench.acquire(ANNA, anna, 3, LockMode::Exclusive, true), over(3), "the release overtook it");
-    bench.acquire(ANNA, anna, 5_000, LockMode::Exclusive, true);
+    fixture.apply(Command::Expire { sessions: vec![sessions[2]] });
+    assert_eq!(fixture.objects.counts(), Counts::default(), "an empty election has no state");
+}
+
+#[test]
+fn value_update_keeps_the_queue_position() {
+    let mut fixture = Fixture::default();
+    let anna = fixture.open(ANNA, 1);
+    let bert = fixture.open(BERT, 1);
+    fixture.campaign(ANNA, anna, 1, "a");
+    fixture.campaign(BERT, bert, 1, "b");
+    assert_eq!(fixture.campaign(ANNA, anna, 2, "a2"), granted("0.3"), "the token stays");
+    assert_eq!(fixture.effects.changes.len(), 1);
+    assert_eq!(fixture.campaign(ANNA, anna, 3, "a2"), granted("0.3"));
+    assert!(fixture.effects.changes.is_empty(), "an unchanged value is not reported");
+    assert_eq!(fixture.campaign(BERT, bert, 2, "b2"), waiting(0));
+    let values: Vec<Bytes> =
+        fixture.objects.candidates(&election(), 0, 9).into_iter().map(|candidate| candidate.value).collect();
+    assert_eq!(values, ["a2", "b2"]);
+    assert_eq!(fixture.objects.candidates(&election(), 1, 9).len(), 1, "from the second on");
+}
+
+#[test]
+fn late_requests_do_not_revive_ended_grants() {
+    let mut fixture = Fixture::default();
+    let anna = fixture.open(ANNA, 1);
+    fixture.campaign(ANNA, anna, 1, "a");
+    let resign = Request::Resign { session: anna, election: election(), campaign: RequestId(1) };
+    fixture.ask(ANNA, resign.clone());
+    let over = |number| Answer::Refused(Refusal::RequestOver(RequestId(number)));
+    assert_eq!(fixture.campaign(ANNA, anna, 1, "a"), over(1));
+    assert_eq!(fixture.campaign(ANNA, anna, 2, "a"), granted("0.5"));
+    assert_eq!(
+        fixture.ask(ANNA, resign),
+        Answer::Ended(Ended::Nothing),
+        "a late resignation applies only to the first campaign"
+    );
+    assert!(fixture.objects.leader(&election()).is_some());
+    assert_eq!(fixture.release(ANNA, anna, 3), Answer::Ended(Ended::Nothing));
+    assert_eq!(fixture.acquire(ANNA, anna, 3, LockMode::Exclusive, true), over(3), "the release overtook it");
+    fixture.acquire(ANNA, anna, 5_000, LockMode::Exclusive, true);
     let late = Answer::Refused(Refusal::RequestLate(RequestId(4)));
-    assert_eq!(bench.acquire(ANNA, anna, 4, LockMode::Exclusive, true), late);
+    assert_eq!(fixture.acquire(ANNA, anna, 4, LockMode::Exclusive, true), late);
 }
 
 #[test]
-fn a_lock_is_fair_and_shared_ones_are_granted_together() {
+fn lock_is_fair_and_batches_shared_grants() {
     use LockMode::{Exclusive, Shared};
-    let mut bench = Bench::default();
-    let anna = bench.open(ANNA, 1);
-    assert_eq!(bench.acquire(ANNA, anna, 1, Shared, true), granted("0.2"));
-    assert_eq!(bench.acquire(ANNA, anna, 2, Shared, true), granted("0.3"));
-    assert_eq!(bench.acquire(ANNA, anna, 3, Exclusive, true), waiting(0));
-    assert_eq!(bench.acquire(ANNA, anna, 4, Shared, true), waiting(1), "nobody overtakes");
-    assert_eq!(bench.acquire(ANNA, anna, 5, Shared, false), Answer::Standing(Standing::Busy));
-    assert_eq!(bench.acquire(ANNA, anna, 6, Shared, true), waiting(2));
-    assert_eq!(bench.release(ANNA, anna, 1), Answer::Ended(Ended::Held));
-    assert_eq!(bench.acquire(ANNA, anna, 3, Exclusive, true), waiting(0), "the other one still shares it");
-    assert_eq!(bench.release(ANNA, anna, 2), Answer::Ended(Ended::Held));
-    assert_eq!(bench.acquire(ANNA, anna, 3, Exclusive, true), granted("0.10"));
-    assert_eq!(bench.release(ANNA, anna, 3), Answer::Ended(Ended::Held));
-    assert_eq!(bench.acquire(ANNA, anna, 4, Shared, true), granted("0.12"));
-    assert_eq!(bench.acquire(ANNA, anna, 6, Shared, true), granted("0.12"), "granted together");
-    bench.release(ANNA, anna, 4);
-    bench.release(ANNA, anna, 6);
-    assert_eq!(bench.objects.lock(&lock()), None);
+    let mut fixture = Fixture::default();
+    let anna = fixture.open(ANNA, 1);
+    assert_eq!(fixture.acquire(ANNA, anna, 1, Shared, true), granted("0.2"));
+    assert_eq!(fixture.acquire(ANNA, anna, 2, Shared, true), granted("0.3"));
+    assert_eq!(fixture.acquire(ANNA, anna, 3, Exclusive, true), waiting(0));
+    assert_eq!(fixture.acquire(ANNA, anna, 4, Shared, true), waiting(1), "the queue is FIFO");
+    assert_eq!(fixture.acquire(ANNA, anna, 5, Shared, false), Answer::Standing(GrantStatus::Busy));
+    assert_eq!(fixture.acquire(ANNA, anna, 6, Shared, true), waiting(2));
+    assert_eq!(fixture.release(ANNA, anna, 1), Answer::Ended(Ended::Held));
+    assert_eq!(fixture.acquire(ANNA, anna, 3, Exclusive, true), waiting(0), "the other one still shares it");
+    assert_eq!(fixture.release(ANNA, anna, 2), Answer::Ended(Ended::Held));
+    assert_eq!(fixture.acquire(ANNA, anna, 3, Exclusive, true), granted("0.10"));
+    assert_eq!(fixture.release(ANNA, anna, 3), Answer::Ended(Ended::Held));
+    assert_eq!(fixture.acquire(ANNA, anna, 4, Shared, true), granted("0.12"));
+    assert_eq!(fixture.acquire(ANNA, anna, 6, Shared, true), granted("0.12"), "granted together");
+    fixture.release(ANNA, anna, 4);
+    fixture.release(ANNA, anna, 6);
+    assert_eq!(fixture.objects.lock(&lock()), None);
 }
 
 #[test]
-fn who_leaves_the_line_wakes_those_behind() {
+fn withdrawal_unblocks_later_waiters() {
     use LockMode::{Exclusive, Shared};
-    let mut bench = Bench::default();
-    let anna = bench.open(ANNA, 1);
-    let bert = bench.open(BERT, 1);
-    bench.acquire(ANNA, anna, 1, Shared, true);
-    bench.acquire(BERT, bert, 1, Exclusive, true);
-    bench.acquire(ANNA, anna, 2, Shared, true);
+    let mut fixture = Fixture::default();
+    let anna = fixture.open(ANNA, 1);
+    let bert = fixture.open(BERT, 1);
+    fixture.acquire(ANNA, anna, 1, Shared, true);
+    fixture.acquire(BERT, bert, 1, Exclusive, true);
+    fixture.acquire(ANNA, anna, 2, Shared, true);
     let withdraw =
         |session, acquired| Request::Withdraw { session, lock: lock(), acquired: RequestId(acquired) };
-    assert_eq!(bench.ask(BERT, withdraw(bert, 1)), Answer::Ended(Ended::Waited));
-    assert_eq!(bench.acquire(ANNA, anna, 2, Shared, true), granted("0.6"));
-    assert_eq!(bench.ask(ANNA, withdraw(anna, 2)), granted("0.6"), "what was granted meanwhile is kept");
-    let held = bench.objects.lock_requests(&lock(), 0, 9);
+    assert_eq!(fixture.ask(BERT, withdraw(bert, 1)), Answer::Ended(Ended::Waited));
+    assert_eq!(fixture.acquire(ANNA, anna, 2, Shared, true), granted("0.6"));
+    assert_eq!(fixture.ask(ANNA, withdraw(anna, 2)), granted("0.6"), "a granted request cannot be withdrawn");
+    let held = fixture.objects.lock_requests(&lock(), 0, 9);
     assert_eq!(held.iter().map(|held| held.request.0).collect::<Vec<_>>(), [1, 2]);
 }
 
 #[test]
-fn a_session_that_asks_again_for_what_it_holds_waits_for_itself() {
-    let mut bench = Bench::default();
-    let anna = bench.open(ANNA, 1);
-    bench.acquire(ANNA, anna, 1, LockMode::Exclusive, true);
-    assert_eq!(bench.acquire(ANNA, anna, 2, LockMode::Exclusive, false), Answer::Standing(Standing::Busy));
-    assert_eq!(bench.acquire(ANNA, anna, 3, LockMode::Shared, true), waiting(0));
+fn lock_is_not_reentrant() {
+    let mut fixture = Fixture::default();
+    let anna = fixture.open(ANNA, 1);
+    fixture.acquire(ANNA, anna, 1, LockMode::Exclusive, true);
+    assert_eq!(
+        fixture.acquire(ANNA, anna, 2, LockMode::Exclusive, false),
+        Answer::Standing(GrantStatus::Busy)
+    );
+    assert_eq!(fixture.acquire(ANNA, anna, 3, LockMode::Shared, true), waiting(0));
 }
 
 #[test]
-fn each_append_is_made_once() {
-    let mut bench = Bench::default();
-    let writer = bench.writer(ANNA, 1);
-    assert_eq!(bench.writer(ANNA, 1), writer);
-    assert_eq!(bench.append(ANNA, writer, 1, &["a", "b"]), appended(0, 2, false));
-    assert_eq!(bench.append(ANNA, writer, 1, &["a", "b"]), appended(0, 2, true));
-    assert!(bench.effects.writes.is_empty(), "{:?}", bench.effects);
+fn appends_are_deduplicated() {
+    let mut fixture = Fixture::default();
+    let writer = fixture.writer(ANNA, 1);
+    assert_eq!(fixture.writer(ANNA, 1), writer);
+    assert_eq!(fixture.append(ANNA, writer, 1, &["a", "b"]), appended(0, 2, false));
+    assert_eq!(fixture.append(ANNA, writer, 1, &["a", "b"]), appended(0, 2, true));
+    assert!(fixture.effects.writes.is_empty(), "{:?}", fixture.effects);
     let gap = Refusal::SequenceGap { expected: WriterSequence(2) };
-    assert_eq!(bench.append(ANNA, writer, 3, &["d"]), Answer::Refused(gap));
-    assert_eq!(bench.append(ANNA, writer, 2, &["c"]), appended(2, 3, false));
+    assert_eq!(fixture.append(ANNA, writer, 3, &["d"]), Answer::Refused(gap));
+    assert_eq!(fixture.append(ANNA, writer, 2, &["c"]), appended(2, 3, false));
     let over = Refusal::SequenceOver { last: WriterSequence(2) };
-    assert_eq!(bench.append(ANNA, writer, 1, &["a", "b"]), Answer::Refused(over));
-    assert_eq!(bench.append(BERT, writer, 3, &["x"]), Answer::Refused(Refusal::WriterForeign(writer)));
+    assert_eq!(fixture.append(ANNA, writer, 1, &["a", "b"]), Answer::Refused(over));
+    assert_eq!(fixture.append(BERT, writer, 3, &["x"]), Answer::Refused(Refusal::WriterForeign(writer)));
     assert_eq!(
-        bench.append(ANNA, writer, 0, &["x"]),
+        fixture.append(ANNA, writer, 0, &["x"]),
         Answer::Refused(Refusal::SequenceOver { last: WriterSequence(2) })
     );
-    assert_eq!(bench.bounds(), (0, 3));
+    assert_eq!(fixture.bounds(), (0, 3));
 }
 
 #[test]
-fn a_writer_that_had_to_be_forgotten_is_told_so() {
-    let mut bench = Bench::with_limits(Limits { writers: 3, writers_of_node: 2, ..Limits::ALL });
-    let first = bench.writer(ANNA, 1);
-    let second = bench.writer(ANNA, 2);
-    bench.append(ANNA, first, 1, &["a"]);
-    // The node has many: it forgets the one of its own that was idle for longest.
-    let third = bench.writer(ANNA, 3);
-    assert_eq!(bench.append(ANNA, second, 1, &["b"]), Answer::Refused(Refusal::WriterUnknown(second)));
-    assert_eq!(bench.append(ANNA, first, 1, &["a"]), appended(0, 1, true));
-    // The log has many: of all, the one that was idle for longest goes.
-    let fourth = bench.writer(BERT, 1);
-    let fifth = bench.writer(3, 1);
-    assert_eq!(bench.append(ANNA, third, 1, &["c"]), Answer::Refused(Refusal::WriterUnknown(third)));
+fn evicted_writer_is_refused() {
+    let mut fixture = Fixture::with_limits(Limits { writers: 3, writers_of_node: 2, ..Limits::ALL });
+    let first = fixture.writer(ANNA, 1);
+    let second = fixture.writer(ANNA, 2);
+    fixture.append(ANNA, first, 1, &["a"]);
+    // At the per-node limit, the node's least recently used writer is evicted.
+    let third = fixture.writer(ANNA, 3);
+    assert_eq!(fixture.append(ANNA, second, 1, &["b"]), Answer::Refused(Refusal::WriterUnknown(second)));
+    assert_eq!(fixture.append(ANNA, first, 1, &["a"]), appended(0, 1, true));
+    // At the per-log limit, the least recently used writer overall is evicted.
+    let fourth = fixture.writer(BERT, 1);
+    let fifth = fixture.writer(3, 1);
+    assert_eq!(fixture.append(ANNA, third, 1, &["c"]), Answer::Refused(Refusal::WriterUnknown(third)));
     for (by, writer, first) in [(BERT, fourth, 1), (3, fifth, 2)] {
-        assert_eq!(bench.append(by, writer, 1, &["d"]), appended(first, first + 1, false));
+        assert_eq!(fixture.append(by, writer, 1, &["d"]), appended(first, first + 1, false));
     }
 }
 
 #[test]
-fn retention_keeps_at_least_what_it_says_and_little_more() {
-    let mut bench = Bench::default();
-    let writer = bench.writer(ANNA, 1);
-    bench.retain(Retention { entries: 32, ..Retention::default() });
+fn retention_keeps_the_limit_plus_at_most_a_chunk() {
+    let mut fixture = Fixture::default();
+    let writer = fixture.writer(ANNA, 1);
+    fixture.retain(Retention { entries: 32, ..Retention::default() });
     for sequence in 1..=100 {
-        bench.append(ANNA, writer, sequence, &["entry"]);
-        let (first, next) = bench.bounds();
+        fixture.append(ANNA, writer, sequence, &["entry"]);
+        let (first, next) = fixture.bounds();
         assert!((32.min(next)..=34).contains(&(next - first)), "{first} to {next}");
     }
-    bench.retain(Retention { bytes: 50, ..Retention::default() });
-    let kept = bench.objects.log(&log()).unwrap().bytes;
+    fixture.retain(Retention { bytes: 50, ..Retention::default() });
+    let kept = fixture.objects.log(&log()).unwrap().bytes;
     assert!((50..=60).contains(&kept), "{kept} bytes");
-    let (first, _) = bench.bounds();
-    let id = bench.objects.log(&log()).unwrap().id;
-    assert_eq!(bench.effects.writes, [LogWrite::Trim { log: id, up_to: LogOffset(first) }]);
+    let (first, _) = fixture.bounds();
+    let id = fixture.objects.log(&log()).unwrap().id;
+    assert_eq!(fixture.effects.writes, [LogWrite::Trim { log: id, up_to: LogOffset(first) }]);
 }
 
 #[test]
-fn entries_age_by_stamps_that_never_go_back() {
-    let mut bench = Bench::default();
-    let writer = bench.writer(ANNA, 1);
-    bench.retain(Retention { age: Some(Duration::from_secs(16)), ..Retention::default() });
-    assert_eq!(bench.objects.trim_due(), None);
+fn entries_age_by_monotonic_timestamps() {
+    let mut fixture = Fixture::default();
+    let writer = fixture.writer(ANNA, 1);
+    fixture.retain(Retention { age: Some(Duration::from_secs(16)), ..Retention::default() });
+    assert_eq!(fixture.objects.trim_due(), None);
     for (sequence, stamp) in [(1, 10_000), (2, 5_000), (3, 12_000)] {
-        bench.stamp = stamp;
-        bench.append(ANNA, writer, sequence, &["x"]);
+        fixture.stamp = stamp;
+        fixture.append(ANNA, writer, sequence, &["x"]);
     }
-    assert_eq!(bench.objects.trim_due(), Some(UnixMillis(26_000)), "the second one is as old as the first");
-    bench.apply(Command::Trim { stamp: UnixMillis(25_999) });
-    assert_eq!(bench.bounds(), (0, 3));
-    bench.apply(Command::Trim { stamp: UnixMillis(26_000) });
-    assert_eq!(bench.bounds(), (2, 3));
-    bench.apply(Command::Trim { stamp: UnixMillis(1) });
-    assert_eq!(bench.objects.trim_due(), Some(UnixMillis(28_000)));
-    bench.apply(Command::Trim { stamp: UnixMillis(60_000) });
-    assert_eq!((bench.bounds(), bench.objects.trim_due()), ((3, 3), None));
-    bench.stamp = 61_000;
-    assert_eq!(bench.append(ANNA, writer, 4, &["y"]), appended(3, 4, false), "offsets go on");
+    assert_eq!(fixture.objects.trim_due(), Some(UnixMillis(26_000)), "an earlier timestamp is clamped");
+    fixture.apply(Command::Trim { stamp: UnixMillis(25_999) });
+    assert_eq!(fixture.bounds(), (0, 3));
+    fixture.apply(Command::Trim { stamp: UnixMillis(26_000) });
+    assert_eq!(fixture.bounds(), (2, 3));
+    fixture.apply(Command::Trim { stamp: UnixMillis(1) });
+    assert_eq!(fixture.objects.trim_due(), Some(UnixMillis(28_000)));
+    fixture.apply(Command::Trim { stamp: UnixMillis(60_000) });
+    assert_eq!((fixture.bounds(), fixture.objects.trim_due()), ((3, 3), None));
+    fixture.stamp = 61_000;
+    assert_eq!(fixture.append(ANNA, writer, 4, &["y"]), appended(3, 4, false), "offsets continue");
 }
 
 #[test]
-fn a_log_that_was_dropped_begins_anew() {
-    let mut bench = Bench::default();
-    let writer = bench.writer(ANNA, 1);
-    bench.append(ANNA, writer, 1, &["a"]);
-    let id = bench.objects.log(&log()).unwrap().id;
-    assert_eq!(bench.ask(BERT, Request::DropLog { log: log() }), Answer::Ended(Ended::Held));
-    assert_eq!(bench.effects.writes, [LogWrite::Drop { log: id }]);
-    assert_eq!(bench.append(ANNA, writer, 2, &["b"]), Answer::Refused(Refusal::LogUnknown));
-    let again = bench.writer(ANNA, 1);
-    assert_ne!(bench.objects.log(&log()).unwrap().id, id);
-    assert_eq!(bench.append(ANNA, writer, 2, &["b"]), Answer::Refused(Refusal::WriterUnknown(writer)));
-    assert_eq!(bench.append(ANNA, again, 1, &["b"]), appended(0, 1, false));
+fn dropped_log_restarts_at_offset_zero() {
+    let mut fixture = Fixture::default();
+    let writer = fixture.writer(ANNA, 1);
+    fixture.append(ANNA, writer, 1, &["a"]);
+    let id = fixture.objects.log(&log()).unwrap().id;
+    assert_eq!(fixture.ask(BERT, Request::DropLog { log: log() }), Answer::Ended(Ended::Held));
+    assert_eq!(fixture.effects.writes, [LogWrite::Drop { log: id }]);
+    assert_eq!(fixture.append(ANNA, writer, 2, &["b"]), Answer::Refused(Refusal::LogUnknown));
+    let again = fixture.writer(ANNA, 1);
+    assert_ne!(fixture.objects.log(&log()).unwrap().id, id);
+    assert_eq!(fixture.append(ANNA, writer, 2, &["b"]), Answer::Refused(Refusal::WriterUnknown(writer)));
+    assert_eq!(fixture.append(ANNA, again, 1, &["b"]), appended(0, 1, false));
 }
 
 #[test]
-fn a_new_epoch_ends_all_sessions_and_its_tokens_are_larger() {
-    let mut bench = Bench::default();
-    let anna = bench.open(ANNA, 1);
-    let bert = bench.open(BERT, 1);
-    bench.campaign(ANNA, anna, 1, "a");
-    bench.acquire(BERT, bert, 1, LockMode::Exclusive, true);
-    let writer = bench.writer(ANNA, 1);
+fn new_epoch_ends_sessions_and_raises_tokens() {
+    let mut fixture = Fixture::default();
+    let anna = fixture.open(ANNA, 1);
+    let bert = fixture.open(BERT, 1);
+    fixture.campaign(ANNA, anna, 1, "a");
+    fixture.acquire(BERT, bert, 1, LockMode::Exclusive, true);
+    let writer = fixture.writer(ANNA, 1);
     // The recovered group begins at a lower index.
-    bench.index = 1;
-    let refused = bench.apply(Command::Trim { stamp: UnixMillis(0) });
+    fixture.index = 1;
+    let refused = fixture.apply(Command::Trim { stamp: UnixMillis(0) });
     assert_eq!(refused, Answer::Refused(Refusal::IndexPast { given: LogIndex(2), last: LogIndex(5) }));
-    assert_eq!(bench.apply(Command::RaiseEpoch { epoch: Epoch(1) }), Answer::Done);
-    let counts = bench.objects.counts();
+    assert_eq!(fixture.apply(Command::RaiseEpoch { epoch: Epoch(1) }), Answer::Done);
+    let counts = fixture.objects.counts();
     assert_eq!((counts.sessions, counts.elections, counts.locks, counts.logs), (0, 0, 0, 1));
     assert_eq!(
-        bench.apply(Command::RaiseEpoch { epoch: Epoch(1) }),
+        fixture.apply(Command::RaiseEpoch { epoch: Epoch(1) }),
         Answer::Refused(Refusal::EpochPast(Epoch(1)))
     );
-    assert_eq!(bench.campaign(ANNA, anna, 2, "a"), Answer::Refused(Refusal::SessionUnknown(anna)));
+    assert_eq!(fixture.campaign(ANNA, anna, 2, "a"), Answer::Refused(Refusal::SessionUnknown(anna)));
     let open = Request::OpenSession { nonce: Nonce(1), ttl: Duration::from_secs(1) };
-    assert_eq!(bench.ask(ANNA, open.clone()), Answer::Refused(Refusal::Recovering));
-    assert_eq!(bench.apply(Command::Resume { epoch: Epoch(0) }), Answer::Done);
-    assert_eq!(bench.ask(ANNA, open), Answer::Refused(Refusal::Recovering), "another recovery is over");
-    assert_eq!(bench.apply(Command::Resume { epoch: Epoch(1) }), Answer::Done);
-    let again = bench.open(ANNA, 1);
-    assert_eq!(bench.campaign(ANNA, again, 1, "a"), granted("1.11"));
+    assert_eq!(fixture.ask(ANNA, open.clone()), Answer::Refused(Refusal::Recovering));
+    assert_eq!(fixture.apply(Command::Resume { epoch: Epoch(0) }), Answer::Done);
+    assert_eq!(
+        fixture.ask(ANNA, open),
+        Answer::Refused(Refusal::Recovering),
+        "resuming another epoch has no effect"
+    );
+    assert_eq!(fixture.apply(Command::Resume { epoch: Epoch(1) }), Answer::Done);
+    let again = fixture.open(ANNA, 1);
+    assert_eq!(fixture.campaign(ANNA, again, 1, "a"), granted("1.11"));
     assert!(token("1.11") > token("0.3"));
-    assert_eq!(bench.append(ANNA, writer, 1, &["a"]), appended(0, 1, false), "logs and their writers stay");
+    assert_eq!(fixture.append(ANNA, writer, 1, &["a"]), appended(0, 1, false), "logs and their writers stay");
 }
 
 #[test]
-fn who_was_removed_is_remembered_until_it_is_readmitted_or_many_others_were() {
-    let mut bench = Bench::default();
+fn dismissed_nodes_are_remembered_until_readmitted_or_evicted() {
+    let mut fixture = Fixture::default();
     let node = |number: usize| NodeId::from_bytes([number.to_be_bytes(); 4].concat().try_into().unwrap());
     let first = node(1);
     let second = node(2);
-    let dismissed = |bench: &Bench| bench.objects.dismissed().copied().collect::<Vec<_>>();
+    let dismissed = |fixture: &Fixture| fixture.objects.dismissed().copied().collect::<Vec<_>>();
     for node in [first, second, first] {
-        bench.apply(Command::Dismiss { node });
+        fixture.apply(Command::Dismiss { node });
     }
-    assert_eq!(dismissed(&bench), [second, first]);
-    let restored = Objects::decode(&bench.objects.encode()).unwrap();
-    assert_eq!(restored, bench.objects);
-    bench.apply(Command::Readmit { node: second });
-    assert_eq!(dismissed(&bench), [first]);
+    assert_eq!(dismissed(&fixture), [second, first]);
+    let restored = Objects::decode(&fixture.objects.encode()).unwrap();
+    assert_eq!(restored, fixture.objects);
+    fixture.apply(Command::Readmit { node: second });
+    assert_eq!(dismissed(&fixture), [first]);
     for number in 3..DISMISSED_MAX + 3 {
-        bench.apply(Command::Dismiss { node: node(number) });
+        fixture.apply(Command::Dismiss { node: node(number) });
     }
-    assert_eq!((dismissed(&bench).len(), dismissed(&bench)[0]), (DISMISSED_MAX, node(3)));
+    assert_eq!((dismissed(&fixture).len(), dismissed(&fixture)[0]), (DISMISSED_MAX, node(3)));
 }
 
 #[test]
-fn tokens_outgrow_those_of_a_group_that_is_given_up() {
-    let mut bench = Bench::default();
-    let session = bench.open(ANNA, 1);
-    let before = bench.objects.epoch();
-    bench.apply(Command::Outgrow { epoch: Epoch(7) });
-    assert!(before < Epoch(7) && bench.objects.epoch() == Epoch(8));
-    bench.apply(Command::Outgrow { epoch: Epoch(3) });
-    assert_eq!(bench.objects.epoch(), Epoch(8), "they were larger already");
+fn outgrow_raises_the_epoch_and_keeps_sessions() {
+    let mut fixture = Fixture::default();
+    let session = fixture.open(ANNA, 1);
+    let before = fixture.objects.epoch();
+    fixture.apply(Command::Outgrow { epoch: Epoch(7) });
+    assert!(before < Epoch(7) && fixture.objects.epoch() == Epoch(8));
+    fixture.apply(Command::Outgrow { epoch: Epoch(3) });
+    assert_eq!(fixture.objects.epoch(), Epoch(8), "the epoch never decreases");
     assert!(
-        !bench.objects.is_recovering() && bench.objects.session(session).is_some(),
-        "nothing ends with it"
+        !fixture.objects.is_recovering() && fixture.objects.session(session).is_some(),
+        "sessions are unaffected"
     );
 }
 
 #[test]
-fn each_bound_has_its_own_refusal() {
+fn each_limit_has_its_own_refusal() {
     let small = Limits {
         sessions: 3,
         sessions_of_node: 2,
@@ -445,28 +461,28 @@ fn each_bound_has_its_own_refusal() {
         retained_entries: 2_000_000,
         ..Limits::ALL
     };
-    let mut bench = Bench::with_limits(small);
+    let mut fixture = Fixture::with_limits(small);
     let full = |of, bound| Answer::Refused(Refusal::Full { of, bound });
     let open = |nonce| Request::OpenSession { nonce: Nonce(nonce), ttl: Duration::from_secs(1) };
-    let anna = bench.open(ANNA, 1);
-    let other = bench.open(ANNA, 2);
-    assert_eq!(bench.ask(ANNA, open(3)), full(Bounded::SessionsOfNode, 2));
-    let bert = bench.open(BERT, 1);
-    assert_eq!(bench.ask(3, open(1)), full(Bounded::Sessions, 3));
-    bench.campaign(ANNA, anna, 1, "1234");
-    bench.ask(ANNA, Request::CloseSession { session: other });
-    assert!(matches!(bench.ask(ANNA, open(4)), Answer::SessionOpened { .. }), "there is room again");
-    assert_eq!(bench.campaign(ANNA, anna, 2, "12345"), full(Bounded::ValueBytesOfNode, 4));
+    let anna = fixture.open(ANNA, 1);
+    let other = fixture.open(ANNA, 2);
+    assert_eq!(fixture.ask(ANNA, open(3)), full(Bounded::SessionsOfNode, 2));
+    let bert = fixture.open(BERT, 1);
+    assert_eq!(fixture.ask(3, open(1)), full(Bounded::Sessions, 3));
+    fixture.campaign(ANNA, anna, 1, "1234");
+    fixture.ask(ANNA, Request::CloseSession { session: other });
+    assert!(matches!(fixture.ask(ANNA, open(4)), Answer::SessionOpened { .. }), "there is room again");
+    assert_eq!(fixture.campaign(ANNA, anna, 2, "12345"), full(Bounded::ValueBytesOfNode, 4));
     let all = Limits { value_bytes: 4, ..small };
-    bench.objects.limits = all;
-    assert_eq!(bench.campaign(BERT, bert, 8, "b"), full(Bounded::ValueBytesOfAll, 4));
-    bench.objects.limits = small;
-    bench.campaign(BERT, bert, 1, "b");
-    let third = bench.objects.sessions(None, 9).last().unwrap().session;
-    assert_eq!(bench.campaign(ANNA, third, 1, ""), full(Bounded::Candidates, 2));
-    bench.acquire(ANNA, anna, 3, LockMode::Exclusive, true);
-    bench.acquire(ANNA, anna, 4, LockMode::Exclusive, true);
-    assert_eq!(bench.acquire(ANNA, anna, 5, LockMode::Exclusive, true), full(Bounded::Waiters, 2));
+    fixture.objects.limits = all;
+    assert_eq!(fixture.campaign(BERT, bert, 8, "b"), full(Bounded::ValueBytesOfAll, 4));
+    fixture.objects.limits = small;
+    fixture.campaign(BERT, bert, 1, "b");
+    let third = fixture.objects.sessions(None, 9).last().unwrap().session;
+    assert_eq!(fixture.campaign(ANNA, third, 1, ""), full(Bounded::Candidates, 2));
+    fixture.acquire(ANNA, anna, 3, LockMode::Exclusive, true);
+    fixture.acquire(ANNA, anna, 4, LockMode::Exclusive, true);
+    assert_eq!(fixture.acquire(ANNA, anna, 5, LockMode::Exclusive, true), full(Bounded::Waiters, 2));
     let elsewhere = |session, request| Request::Acquire {
         session,
         lock: "other".parse().unwrap(),
@@ -474,28 +490,28 @@ fn each_bound_has_its_own_refusal() {
         mode: LockMode::Shared,
         wait: true,
     };
-    assert_eq!(bench.ask(BERT, elsewhere(bert, 9)), full(Bounded::Places, 4));
-    bench.release(ANNA, anna, 4);
-    assert!(matches!(bench.ask(ANNA, elsewhere(anna, 6)), Answer::Standing(Standing::Granted(_))));
+    assert_eq!(fixture.ask(BERT, elsewhere(bert, 9)), full(Bounded::Places, 4));
+    fixture.release(ANNA, anna, 4);
+    assert!(matches!(fixture.ask(ANNA, elsewhere(anna, 6)), Answer::Standing(GrantStatus::Granted(_))));
     let resign = Request::Resign { session: bert, election: election(), campaign: RequestId(1) };
-    bench.ask(BERT, resign);
-    assert_eq!(bench.ask(ANNA, elsewhere(anna, 7)), full(Bounded::PlacesOfNode, 3));
-    bench.writer(ANNA, 1);
+    fixture.ask(BERT, resign);
+    assert_eq!(fixture.ask(ANNA, elsewhere(anna, 7)), full(Bounded::PlacesOfNode, 3));
+    fixture.writer(ANNA, 1);
     let create = |name: &str| Request::OpenWriter { log: name.parse().unwrap(), nonce: Nonce(1) };
-    assert_eq!(bench.ask(ANNA, create("a")), full(Bounded::LogsOfNode, 1));
-    bench.ask(BERT, create("b"));
-    assert_eq!(bench.ask(3, create("c")), full(Bounded::Logs, 2));
+    assert_eq!(fixture.ask(ANNA, create("a")), full(Bounded::LogsOfNode, 1));
+    fixture.ask(BERT, create("b"));
+    assert_eq!(fixture.ask(3, create("c")), full(Bounded::Logs, 2));
     let entries = Retention { entries: 2_000_001, ..Retention::default() };
     let given = 2_000_001;
     let bound = 2_000_000;
     let too_large = Refusal::TooLarge { of: Bounded::RetainedEntries, given, bound };
-    assert_eq!(bench.retain(entries), Answer::Refused(too_large));
+    assert_eq!(fixture.retain(entries), Answer::Refused(too_large));
     let bytes = Retention { bytes: small.retained_bytes, ..Retention::default() };
-    assert_eq!(bench.retain(bytes), full(Bounded::RetainedBytes, small.retained_bytes));
+    assert_eq!(fixture.retain(bytes), full(Bounded::RetainedBytes, small.retained_bytes));
 }
 
 #[test]
-fn a_command_does_the_same_as_proposed_and_as_read_back() {
+fn decoded_command_has_the_same_effect() {
     let odd = Duration::from_micros(1_234_567);
     let retention = Retention { entries: 7, bytes: 700, age: Some(odd) };
     let requests = [
@@ -509,8 +525,8 @@ fn a_command_does_the_same_as_proposed_and_as_read_back() {
         },
         Request::Retain { log: log(), retention: Retention { age: Some(Duration::MAX), ..retention } },
     ];
-    let mut proposed = Bench::default();
-    let mut read = Bench::default();
+    let mut proposed = Fixture::default();
+    let mut read = Fixture::default();
     for request in requests {
         let command = Command::Asked { by: node(ANNA), stamp: UnixMillis(5), request };
         let again = Command::decode(command.encode().into()).unwrap();
@@ -520,23 +536,24 @@ fn a_command_does_the_same_as_proposed_and_as_read_back() {
 }
 
 #[test]
-fn lists_come_in_pages() {
-    let mut bench = Bench::default();
-    let anna = bench.open(ANNA, 1);
+fn lists_are_paginated() {
+    let mut fixture = Fixture::default();
+    let anna = fixture.open(ANNA, 1);
     let name = |n: u32| format!("e.{n}").parse::<ElectionName>().unwrap();
     for n in 0..5 {
         let request = RequestId(u64::from(n) + 1);
-        bench.ask(ANNA, Request::Campaign { session: anna, election: name(n), request, value: Bytes::new() });
+        fixture
+            .ask(ANNA, Request::Campaign { session: anna, election: name(n), request, value: Bytes::new() });
     }
     let mut seen = Vec::new();
     let mut after = None;
     loop {
-        let page = bench.objects.elections(after.as_ref(), 2);
+        let page = fixture.objects.elections(after.as_ref(), 2);
         let Some(last) = page.last() else { break };
         assert!(page.len() <= 2);
         after = Some(last.election.clone());
         seen.extend(page.into_iter().map(|info| info.election));
     }
     assert_eq!(seen, (0..5).map(name).collect::<Vec<_>>());
-    assert_eq!(bench.objects.session(anna).unwrap().elections, 5);
+    assert_eq!(fixture.objects.session(anna).unwrap().elections, 5);
 }

@@ -1,4 +1,4 @@
-//! The objects beside a model that is too simple to be wrong, under random commands, snapshots and new epochs.
+//! Compares the objects with a simple reference model under random commands, snapshots and recoveries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Requests with number 0 stand for a new number, ends of number 0 for something that is there.
+/// A generated operation. Request id 0 means a fresh id, or an existing request when ending one.
 #[derive(Clone, Debug)]
 enum Op {
     Open { by: u8, nonce: u64 },
@@ -32,7 +32,7 @@ fn op() -> impl Strategy<Value = Op> {
     let by = 0..3u8;
     let session = 0..6usize;
     let name = 0..2u8;
-    // Mostly a new number or one that is there, and now and then any.
+    // Mostly valid ids, and occasionally arbitrary ones.
     let request = prop_oneof![5 => Just(0), 1 => 1..90u64];
     let mode = prop_oneof![Just(LockMode::Shared), Just(LockMode::Exclusive)];
     prop_oneof![
@@ -81,13 +81,13 @@ struct ModelLog {
     writers: Vec<ModelWriter>,
 }
 
-/// Lists, searched from the front.
+/// The reference model, built on plain lists.
 #[derive(Default)]
 struct Model {
     place: FencingToken,
     recovering: bool,
     sessions: Vec<(SessionId, u8, u64)>,
-    /// What each session asked for, by number.
+    /// The request ids that each session has used.
     asked: Vec<(SessionId, u64)>,
     elections: BTreeMap<u8, Vec<Claim>>,
     locks: BTreeMap<u8, Vec<Claim>>,
@@ -99,7 +99,7 @@ impl Model {
         self.asked.iter().filter(|asked| asked.0 == session).map(|asked| asked.1).max().unwrap_or(0)
     }
 
-    /// Notes a request. `None`: the session is not open; else whether it is new, or why not.
+    /// Records a request id. Returns `None` for an unknown session and an error for a duplicate.
     fn note(&mut self, session: SessionId, request: u64) -> Option<Result<(), Refusal>> {
         self.sessions.iter().find(|(id, _, _)| *id == session)?;
         let noted = match self.asked.contains(&(session, request)) {
@@ -110,7 +110,7 @@ impl Model {
         Some(noted)
     }
 
-    /// Grants whatever can be granted, from the front.
+    /// Grants every claim that can be granted, in queue order.
     fn settle(&mut self) {
         for claims in self.elections.values_mut() {
             if let Some(first) = claims.first_mut() {
@@ -163,7 +163,7 @@ impl Model {
             }
         }
         self.settle();
-        standing(&self.elections[&election], |claim| claim.session == session)
+        grant_status(&self.elections[&election], |claim| claim.session == session)
     }
 
     fn resign(&mut self, session: SessionId, election: u8, campaign: u64) -> Answer {
@@ -186,10 +186,10 @@ impl Model {
         }
         self.settle();
         let claims = self.locks.entry(lock).or_default();
-        let answer = standing(claims, this);
-        if new.is_ok() && !wait && answer != Answer::Standing(Standing::Granted(self.place)) {
+        let answer = grant_status(claims, this);
+        if new.is_ok() && !wait && answer != Answer::Standing(GrantStatus::Granted(self.place)) {
             claims.retain(|claim| !this(claim));
-            return Answer::Standing(Standing::Busy);
+            return Answer::Standing(GrantStatus::Busy);
         }
         answer
     }
@@ -202,7 +202,7 @@ impl Model {
         let claims = self.locks.entry(lock).or_default();
         let held = claims.iter().find(|claim| this(claim)).and_then(|claim| claim.token);
         match held.filter(|_| waiting_only) {
-            Some(token) => Answer::Standing(Standing::Granted(token)),
+            Some(token) => Answer::Standing(GrantStatus::Granted(token)),
             None => take(claims, this),
         }
     }
@@ -251,24 +251,24 @@ fn unknown(session: SessionId) -> Answer {
     Refusal::SessionUnknown(session).into()
 }
 
-fn standing(claims: &[Claim], this: impl Fn(&Claim) -> bool) -> Answer {
-    let at = claims.iter().position(this).expect("it was put there");
+fn grant_status(claims: &[Claim], this: impl Fn(&Claim) -> bool) -> Answer {
+    let at = claims.iter().position(this).expect("the claim should exist");
     Answer::Standing(match claims[at].token {
-        Some(token) => Standing::Granted(token),
-        None => Standing::Waiting {
+        Some(token) => GrantStatus::Granted(token),
+        None => GrantStatus::Waiting {
             ahead: claims[..at].iter().filter(|claim| claim.token.is_none()).count() as u64,
         },
     })
 }
 
-/// In an election nobody holds together, but the leader does not count as waiting either.
+/// Removes a claim and reports whether it was held or waiting.
 fn take(claims: &mut Vec<Claim>, this: impl Fn(&Claim) -> bool) -> Answer {
     let Some(at) = claims.iter().position(this) else { return Answer::Ended(Ended::Nothing) };
     let claim = claims.remove(at);
     Answer::Ended(if claim.token.is_some() { Ended::Held } else { Ended::Waited })
 }
 
-/// Both, side by side, and what a watcher and a store make of the effects.
+/// The objects and the model, with a watcher and a store that consume the effects.
 #[derive(Default)]
 struct Pair {
     objects: Objects,
@@ -295,10 +295,10 @@ impl Pair {
         self.sessions.get(at).copied().unwrap_or_default()
     }
 
-    /// What an operation with number 0 stands for.
+    /// Resolves request id 0.
     fn numbered(&self, op: Op) -> Op {
         let new = |session| self.model.highest(self.session(session).0) + 1;
-        // The claim `at` in a list, as its session and number.
+        // Returns the session and request id of the claim at index `at`.
         let there = |claims: Option<&Vec<Claim>>, at: usize| {
             let claims = claims.filter(|claims| !claims.is_empty())?;
             let claim = &claims[at % claims.len()];
@@ -463,7 +463,7 @@ impl Pair {
 
     fn restore(&mut self) {
         let bytes = self.objects.encode();
-        let restored = Objects::decode(&bytes).expect("own bytes");
+        let restored = Objects::decode(&bytes).expect("a fresh snapshot should decode");
         assert_eq!(restored, self.objects);
         assert_eq!(restored.digest(), self.objects.digest());
         self.objects = restored;
@@ -511,7 +511,7 @@ impl Pair {
         assert!(grows, "{name}: {token} after {before:?}");
     }
 
-    /// The state, by all queries, is the model's, and so is what the watcher made of the changes.
+    /// Asserts that all queries and the watcher's view match the model.
     fn compare(&self) {
         for n in 0..2 {
             let claims = self.model.elections.get(&n).map_or(&[][..], Vec::as_slice);
@@ -557,7 +557,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_objects_do_what_the_model_does(ops in vec(op(), 0..120)) {
+    fn objects_match_the_model(ops in vec(op(), 0..120)) {
         let mut pair = Pair::default();
         for op in ops {
             pair.step(op);
@@ -565,7 +565,7 @@ proptest! {
     }
 
     #[test]
-    fn a_restored_state_goes_on_as_the_original(ops in vec(op(), 1..80), cut: prop::sample::Index) {
+    fn restored_state_behaves_like_the_original(ops in vec(op(), 1..80), cut: prop::sample::Index) {
         let cut = cut.index(ops.len());
         let mut straight = Pair::default();
         let mut broken = Pair::default();
@@ -580,7 +580,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_snapshots_are_refused_or_whole(
+    fn corrupted_snapshots_fail_or_round_trip(
         ops in vec(op(), 1..60), at: prop::sample::Index, to: u8, cut: Option<prop::sample::Index>,
     ) {
         let mut pair = Pair::default();
@@ -597,7 +597,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_no_snapshot(bytes in vec(any::<u8>(), 0..200)) {
+    fn garbage_is_not_a_snapshot(bytes in vec(any::<u8>(), 0..200)) {
         prop_assert!(Objects::decode(&bytes).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Names of elections, locks and logs. One rule for all, that of [`Name`].
+//! Names of elections, locks and logs.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -10,18 +10,18 @@ macro_rules! name {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         ///
-        /// It follows the rule of topics and procedures ([`Name`]): 1 to 255 bytes, at most 16 segments of
-        /// `[A-Za-z0-9_-]` with dots between them.
+        /// Uses the same syntax as topics and procedures ([`Name`]): 1 to 255 bytes, in at most 16
+        /// dot-separated segments of `[A-Za-z0-9_-]`.
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name(Name);
 
         impl $name {
-            /// The name.
+            /// Returns the name as a string.
             pub fn as_str(&self) -> &str {
                 self.0.as_str()
             }
 
-            /// The same, as a name of whatever: a [`FencedStore`](crate::consensus::FencedStore) asks for one.
+            /// Returns the untyped name, as needed by [`FencedStore`](crate::consensus::FencedStore).
             pub const fn name(&self) -> &Name {
                 &self.0
             }
@@ -67,7 +67,7 @@ name! {
 }
 
 name! {
-    /// The name of a lock. Locks and elections of the same name have nothing to do with each other.
+    /// The name of a lock. Locks and elections have separate namespaces.
     LockName
 }
 

@@ -1,5 +1,5 @@
-//! What can be asked of the objects without changing them. Lists come in pages: each takes the last name (or id) of the page
-//! before, and gives at most `count` that follow it.
+//! Read-only queries. Lists are paginated: each call takes the last key of the previous page and returns up
+//! to `count` items.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -14,40 +14,40 @@ use super::election::Candidate;
 use super::lock::Wait;
 use super::machine::Objects;
 use super::names::{ElectionName, LockName, LogName};
-use super::place::{Epoch, FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId};
+use super::position::{Epoch, FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId};
 use super::recovery::LogRecovery;
 use super::version::GroupVersion;
 
-/// A session, as others see it.
+/// Information about a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionInfo {
     /// The session's id.
     pub session: SessionId,
     /// The node that opened it.
     pub owner: NodeId,
-    /// How long it lives without a keep-alive.
+    /// The session's time to live.
     pub ttl: Duration,
-    /// In how many elections it is a candidate.
+    /// Number of elections in which it is a candidate.
     pub elections: usize,
-    /// How many locks it holds or waits for.
+    /// Number of lock requests, held or queued.
     pub locks: usize,
 }
 
-/// An election, as others see it.
+/// Information about an election.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ElectionInfo {
-    /// Its name.
+    /// The election's name.
     pub election: ElectionName,
-    /// Who leads.
+    /// The current leader.
     pub leader: Leader,
-    /// How many wait.
+    /// Number of queued candidates.
     pub waiting: usize,
 }
 
-/// Someone who campaigns.
+/// Information about a candidate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CandidateInfo {
-    /// Its session.
+    /// The candidate's session.
     pub session: SessionId,
     /// The session's node.
     pub owner: NodeId,
@@ -55,97 +55,97 @@ pub struct CandidateInfo {
     pub value: Bytes,
 }
 
-/// A lock, as others see it.
+/// Information about a lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LockInfo {
-    /// Its name.
+    /// The lock's name.
     pub lock: LockName,
-    /// How it is held.
+    /// Shared or exclusive.
     pub mode: LockMode,
-    /// The node that holds it, or has for longest of those who share it.
+    /// The holder's node. For a shared lock, the node of the earliest holder.
     pub owner: NodeId,
-    /// How many hold it.
+    /// Number of holders.
     pub holders: usize,
-    /// How many wait.
+    /// Number of waiters.
     pub waiting: usize,
 }
 
-/// A request for a lock.
+/// Information about a lock request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestInfo {
-    /// Its session.
+    /// The requesting session.
     pub session: SessionId,
     /// The session's node.
     pub owner: NodeId,
-    /// Its number.
+    /// The request's id.
     pub request: RequestId,
-    /// How it wants to hold the lock.
+    /// The requested mode.
     pub mode: LockMode,
     /// The fencing token of the grant; `None` while the request waits.
     pub token: Option<FencingToken>,
 }
 
-/// A log, as others see it.
+/// Information about a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogInfo {
-    /// Its name.
+    /// The log's name.
     pub log: LogName,
-    /// Tells this log from earlier logs of the same name, and keys its entries in the store.
+    /// Distinguishes this log from earlier ones of the same name, and keys its entries in the store.
     pub id: LogId,
-    /// The oldest offset that is kept.
+    /// The oldest retained offset.
     pub first: LogOffset,
-    /// The offset that the next entry gets.
+    /// Offset of the next entry to be appended.
     pub next: LogOffset,
-    /// Bytes of all entries that are kept.
+    /// Total size of the retained entries, in bytes.
     pub bytes: u64,
-    /// How much is kept.
+    /// The retention policy.
     pub retention: Retention,
-    /// How many writers it remembers.
+    /// Number of tracked writers.
     pub writers: usize,
-    /// The recoveries that it has been through, the oldest first: where entries may be others than before.
+    /// Recoveries that may have replaced entries, oldest first.
     pub recovered: Vec<LogRecovery>,
 }
 
-/// How much there is.
+/// Totals over all objects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
     /// Open sessions.
     pub sessions: usize,
-    /// Elections that somebody leads.
+    /// Elections with a leader.
     pub elections: usize,
-    /// Locks that somebody holds.
+    /// Held locks.
     pub locks: usize,
-    /// Candidates, and requests for locks, granted or waiting.
+    /// Candidacies and lock requests, granted or queued.
     pub places: usize,
     /// Logs.
     pub logs: usize,
-    /// Bytes of all entries of all logs.
+    /// Total size of all retained log entries, in bytes.
     pub log_bytes: u64,
 }
 
 impl Objects {
-    /// The present epoch.
+    /// Returns the current epoch.
     pub const fn epoch(&self) -> Epoch {
         self.last.epoch
     }
 
-    /// The index of the last command.
+    /// Returns the index of the last command.
     pub const fn last_index(&self) -> LogIndex {
         self.last.index
     }
 
-    /// Whom operators removed from the group.
+    /// Returns the nodes that operators removed from the group.
     pub fn dismissed(&self) -> impl Iterator<Item = &NodeId> {
         self.dismissed.iter()
     }
 
-    /// Whether leases of before a recovery may still be valid, so that no session is opened before
-    /// [`Command::Resume`](super::Command::Resume).
+    /// Returns whether new sessions are refused until [`Command::Resume`](super::Command::Resume), because
+    /// leases from before a recovery may still be valid.
     pub const fn is_recovering(&self) -> bool {
         self.recovering
     }
 
-    /// How much there is.
+    /// Returns totals over all objects.
     pub fn counts(&self) -> Counts {
         Counts {
             sessions: self.sessions.open.len(),
@@ -157,23 +157,24 @@ impl Objects {
         }
     }
 
-    /// When the leader should propose [`Command::Trim`](super::Command::Trim), by its wall clock: some entries are too old
-    /// then, or it has to tell that time goes on. `None`: nothing gets too old.
+    /// Returns the wall-clock time at which the leader should propose
+    /// [`Command::Trim`](super::Command::Trim), to expire entries or to advance the age clock. Returns `None`
+    /// if no entry can expire.
     pub fn trim_due(&self) -> Option<UnixMillis> {
         self.logs.trim_due(self.version)
     }
 
-    /// Whether the leader should do that now, also if its clock was set back.
+    /// Returns whether a trim is due at `now`, which includes the case that the clock was set back.
     pub fn is_trim_due(&self, now: UnixMillis) -> bool {
         self.logs.is_trim_due(now, self.version)
     }
 
-    /// All open sessions and their times to live: what a new leader keeps alive.
+    /// Returns all open sessions with their TTLs, for a new leader's lease table.
     pub fn times_to_live(&self) -> impl Iterator<Item = (SessionId, Duration)> {
         self.sessions.open.iter().map(|(id, session)| (*id, session.ttl()))
     }
 
-    /// One session.
+    /// Looks up a session.
     pub fn session(&self, session: SessionId) -> Option<SessionInfo> {
         let found = self.sessions.open.get(&session)?;
         let elections = found.elections.len();
@@ -181,36 +182,36 @@ impl Objects {
         Some(SessionInfo { session, owner: found.owner, ttl: found.ttl(), elections, locks })
     }
 
-    /// The elections that a session stands in, and the locks that it holds or waits for.
+    /// Returns the elections and locks that a session holds or waits for.
     pub(crate) fn places(&self, session: SessionId) -> (Vec<ElectionName>, Vec<LockName>) {
         let Some(found) = self.sessions.open.get(&session) else { return Default::default() };
         let locks = found.locks.iter().map(|(lock, _)| lock.clone()).collect();
         (found.elections.iter().cloned().collect(), locks)
     }
 
-    /// Sessions after `after`, by age.
+    /// Returns a page of sessions, oldest first.
     pub fn sessions(&self, after: Option<SessionId>, count: usize) -> Vec<SessionInfo> {
         page(&self.sessions.open, after.as_ref(), count).filter_map(|id| self.session(*id)).collect()
     }
 
-    /// Who leads an election.
+    /// Returns the leader of an election.
     pub fn leader(&self, election: &ElectionName) -> Option<Leader> {
         self.elections.by_name.get(election)?.leader(&self.sessions)
     }
 
-    /// One election; `None` if nobody leads it.
+    /// Looks up an election. Returns `None` if it has no leader.
     pub fn election(&self, election: &ElectionName) -> Option<ElectionInfo> {
         let leader = self.leader(election)?;
         let waiting = self.elections.by_name.get(election)?.waiting.len();
         Some(ElectionInfo { election: election.clone(), leader, waiting })
     }
 
-    /// Elections after `after`, by name.
+    /// Returns a page of elections, sorted by name.
     pub fn elections(&self, after: Option<&ElectionName>, count: usize) -> Vec<ElectionInfo> {
         page(&self.elections.by_name, after, count).filter_map(|name| self.election(name)).collect()
     }
 
-    /// The candidates of an election from place `from` on: 0 leads, 1 is the next, and so on.
+    /// Returns an election's candidates starting at rank `from`. Rank 0 is the leader.
     pub fn candidates(&self, election: &ElectionName, from: usize, count: usize) -> Vec<CandidateInfo> {
         let all = self.elections.by_name.get(election).into_iter().flat_map(|found| found.candidates());
         let info = |candidate: &Candidate| {
@@ -221,7 +222,7 @@ impl Objects {
         all.skip(from).take(count).filter_map(info).collect()
     }
 
-    /// One lock; `None` if nobody holds it.
+    /// Looks up a lock. Returns `None` if it is free.
     pub fn lock(&self, lock: &LockName) -> Option<LockInfo> {
         let found = self.locks.by_name.get(lock)?;
         let first = &found.holders.first()?.wait;
@@ -234,12 +235,12 @@ impl Objects {
         })
     }
 
-    /// Locks that somebody holds after `after`, by name.
+    /// Returns a page of held locks, sorted by name.
     pub fn locks(&self, after: Option<&LockName>, count: usize) -> Vec<LockInfo> {
         page(&self.locks.by_name, after, count).filter_map(|name| self.lock(name)).collect()
     }
 
-    /// The requests for a lock from place `from` on: first who holds it, then who waits, in order.
+    /// Returns a lock's requests starting at rank `from`: holders first, then waiters in order.
     pub fn lock_requests(&self, lock: &LockName, from: usize, count: usize) -> Vec<RequestInfo> {
         let Some(lock) = self.locks.by_name.get(lock) else { return Vec::new() };
         let holders = lock.holders.iter().map(|hold| (&hold.wait, Some(hold.token)));
@@ -251,7 +252,7 @@ impl Objects {
         all.skip(from).take(count).filter_map(info).collect()
     }
 
-    /// One log.
+    /// Looks up a log.
     pub fn log(&self, log: &LogName) -> Option<LogInfo> {
         let found = self.logs.by_name.get(log)?;
         let is_first = self.version == GroupVersion::FIRST;
@@ -267,13 +268,13 @@ impl Objects {
         })
     }
 
-    /// Logs after `after`, by name.
+    /// Returns a page of logs, sorted by name.
     pub fn logs(&self, after: Option<&LogName>, count: usize) -> Vec<LogInfo> {
         page(&self.logs.by_name, after, count).filter_map(|name| self.log(name)).collect()
     }
 }
 
-/// The names, or ids, of a page.
+/// Returns up to `count` keys that follow `after`.
 fn page<'a, K: Ord, V>(
     of: &'a BTreeMap<K, V>,
     after: Option<&K>,

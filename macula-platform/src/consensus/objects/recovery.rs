@@ -1,20 +1,20 @@
-//! What a recovery from a lost quorum leaves in the objects.
+//! Per-log records of quorum-loss recoveries.
 
 use bytes::Bytes;
 
 use super::codec::{self, CodecError};
-use super::place::{Epoch, LogOffset};
+use super::position::{Epoch, LogOffset};
 
-/// Recoveries that one log remembers; beyond, the oldest two are told as one.
+/// Maximum number of recoveries recorded per log. Beyond that, the oldest two are merged.
 pub(super) const RECOVERIES_MAX: usize = 8;
 
-/// A recovery from a lost quorum, as a log remembers it: entries that the lost members had acknowledged may be gone, and
-/// others may be at their offsets now.
+/// A quorum-loss recovery as recorded by a log. Acknowledged entries may have been lost, and their offsets
+/// reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogRecovery {
-    /// The epoch that the recovery began.
+    /// The epoch that the recovery started.
     pub epoch: Epoch,
-    /// Entries below this offset are what they were; from here on they may be others than before.
+    /// First offset that may have changed.
     pub from: LogOffset,
 }
 
@@ -22,19 +22,21 @@ pub(crate) fn pack(recoveries: &[LogRecovery]) -> Bytes {
     codec::pack(recoveries.iter().map(|recovery| (recovery.epoch.0, recovery.from.0)))
 }
 
+/// Decodes the output of [`pack`].
+///
 /// # Errors
-/// [`CodecError::CutShort`] if that is no whole number of them.
+/// [`CodecError::CutShort`] if the last record is incomplete.
 pub(crate) fn unpack(packed: &Bytes) -> Result<Vec<LogRecovery>, CodecError> {
     let read = |epoch, from| LogRecovery { epoch: Epoch(epoch), from: LogOffset(from) };
     codec::unpack(packed, "recoveries", read)
 }
 
-/// Notes one more.
+/// Appends a recovery, merging the oldest two if the list is full.
 pub(super) fn note(recoveries: &mut Vec<LogRecovery>, recovery: LogRecovery) {
     recoveries.push(recovery);
     if recoveries.len() > RECOVERIES_MAX {
         let oldest = recoveries.remove(0);
-        // Who has not looked since the oldest is told of too much rather than of too little.
+        // Keep the lower offset, so that readers rewind too far rather than not far enough.
         recoveries[0].from = recoveries[0].from.min(oldest.from);
     }
 }
@@ -44,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beyond_the_bound_the_oldest_are_told_as_one() {
+    fn oldest_recoveries_are_merged_at_the_limit() {
         let mut recoveries = Vec::new();
         let recovery = |epoch, from| LogRecovery { epoch: Epoch(epoch), from: LogOffset(from) };
         for epoch in 1..=9 {

@@ -1,4 +1,4 @@
-//! Sessions: what everything else lives with.
+//! Sessions, which own all candidacies and lock requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,11 +8,11 @@ use macula_proto::NodeId;
 use super::answer::Refusal;
 use super::limits::{Bounded, Limits};
 use super::names::{ElectionName, LockName};
-use super::place::{Nonce, RequestId, SessionId};
+use super::position::{Nonce, RequestId, SessionId};
 use super::usage::{Usage, within};
 use super::window::RequestWindow;
 
-/// One session, and where it has a place.
+/// A session with its candidacies and lock requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Session {
     pub(super) owner: NodeId,
@@ -29,7 +29,7 @@ impl Session {
     }
 }
 
-/// All sessions, and what their nodes use.
+/// All sessions, with resource usage per node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Sessions {
     pub(super) open: BTreeMap<SessionId, Session>,
@@ -38,7 +38,7 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    /// The session that `owner` opened with `nonce`.
+    /// Returns the session that `owner` opened with `nonce`.
     pub(super) fn opened(&self, owner: NodeId, nonce: Nonce) -> Option<(SessionId, Duration)> {
         let id = *self.nonces.get(&(owner, nonce))?;
         Some((id, self.open.get(&id)?.ttl()))
@@ -52,7 +52,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Takes the session away. Its places are to be given back before.
+    /// Removes a session. Its candidacies and lock requests must already have been freed.
     pub(super) fn remove(&mut self, id: SessionId) -> Option<Session> {
         let session = self.open.remove(&id)?;
         self.nonces.remove(&(session.owner, session.nonce));
@@ -60,21 +60,21 @@ impl Sessions {
         Some(session)
     }
 
-    /// The session, for its owner.
+    /// Returns the session after checking that `by` owns it.
     pub(super) fn of(&mut self, id: SessionId, by: NodeId) -> Result<&mut Session, Refusal> {
         let session = self.open.get_mut(&id).ok_or(Refusal::SessionUnknown(id))?;
         if session.owner == by { Ok(session) } else { Err(Refusal::SessionForeign(id)) }
     }
 
-    /// Whose an open session is.
+    /// Returns the owner of an open session.
     pub(super) fn owner(&self, id: SessionId) -> Option<NodeId> {
         self.open.get(&id).map(|session| session.owner)
     }
 
-    /// Gives back a place of an open session.
-    pub(super) fn free_place(&mut self, id: SessionId, value_bytes: usize) {
+    /// Frees the quota of one candidacy or lock request.
+    pub(super) fn free_slot(&mut self, id: SessionId, value_bytes: usize) {
         if let Some(owner) = self.owner(id) {
-            self.usage.free_place(owner, value_bytes);
+            self.usage.free_slot(owner, value_bytes);
         }
     }
 }

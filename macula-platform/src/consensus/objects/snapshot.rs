@@ -1,4 +1,4 @@
-//! Snapshots: the whole state as bytes, the same bytes for the same state.
+//! Deterministic snapshots of the objects.
 
 mod read;
 mod write;
@@ -14,56 +14,55 @@ use super::limits::Limits;
 use super::machine::Objects;
 use super::version::GroupVersion;
 
-/// Why bytes are not a snapshot.
+/// An error from decoding a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
-    /// A record that cannot be read.
+    /// A record is malformed.
     #[error("record {record}: {cause}")]
     Record {
-        /// Which record: 0 is the first.
+        /// Index of the record, starting at 0.
         record: usize,
-        /// Why.
+        /// The decoding error.
         cause: CodecError,
     },
-    /// A record that contradicts others, or comes where it has no place.
+    /// A record is out of order or violates an invariant.
     #[error("record {record} breaks a rule: {rule}")]
     Rule {
-        /// Which record: 0 is the first.
+        /// Index of the record, starting at 0.
         record: usize,
-        /// The rule.
+        /// The violated invariant.
         rule: &'static str,
     },
-    /// Of a group whose version is not known here.
-    #[error("a snapshot of version {}: versions up to {} are known here", .0, GroupVersion::NEWEST)]
+    /// The snapshot's group version is not supported.
+    #[error("unsupported snapshot version {}: this release supports versions up to {}", .0, GroupVersion::NEWEST)]
     Version(u32),
-    /// It ends too early.
-    #[error("a snapshot that is cut short")]
+    /// The snapshot is truncated.
+    #[error("the snapshot is truncated")]
     CutShort,
-    /// The same state has another encoding here.
-    #[error("a snapshot that is not written as this version writes it")]
+    /// The snapshot differs from the canonical encoding of its state.
+    #[error("the snapshot is not in canonical form")]
     NotCanonical,
 }
 
 impl Objects {
-    /// The whole state. Equal states give equal bytes.
+    /// Encodes the whole state. Equal states give equal bytes.
     pub fn encode(&self) -> Vec<u8> {
         write::Writer::default().write(self)
     }
 
-    /// Restores a state from [`encode`](Self::encode)'s bytes.
+    /// Restores a state from the output of [`encode`](Self::encode).
     ///
     /// # Errors
-    /// [`SnapshotError`] for all other bytes, whatever they are: what is restored obeys all rules that the state obeys
-    /// anyway.
+    /// [`SnapshotError`] for any other input. A restored state satisfies all invariants.
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
         Self::decode_with_limits(bytes, Limits::ALL)
     }
 
-    /// As [`decode`](Self::decode), with other limits for what comes later. For tests.
+    /// Like [`decode`](Self::decode), with custom limits for later commands. For tests.
     ///
     /// # Errors
-    /// As there.
+    /// See [`decode`](Self::decode).
     pub fn decode_with_limits(bytes: &[u8], limits: Limits) -> Result<Self, SnapshotError> {
         let mut reader = read::Reader::new(limits);
         let mut rest = Bytes::copy_from_slice(bytes);
@@ -75,7 +74,7 @@ impl Objects {
         if objects.encode() == bytes { Ok(objects) } else { Err(SnapshotError::NotCanonical) }
     }
 
-    /// SHA-256 of [`encode`](Self::encode)'s bytes: equal for equal states.
+    /// Returns the SHA-256 hash of the output of [`encode`](Self::encode).
     pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(self.encode()).into()
     }
@@ -91,7 +90,7 @@ fn next_record(rest: &mut Bytes, record: usize) -> Result<Option<Kind>, Snapshot
     read.kind.map(Some).ok_or_else(|| wrong(CodecError::Kind("a record")))
 }
 
-/// Appends a record behind its length.
+/// Appends a length-delimited record.
 fn put_record(out: &mut Vec<u8>, kind: Kind) {
     let record = wire::ObjectRecord { kind: Some(kind) };
     out.extend_from_slice(&record.encode_length_delimited_to_vec());

@@ -1,10 +1,10 @@
-//! Times that several things have, such as the ages of logs.
+//! A multiset of durations, such as session TTLs or retention ages.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-/// How many have each time: the shortest is known without a look at all of them.
+/// Counts each duration, so that the shortest can be found without a scan.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Times(BTreeMap<Duration, usize>);
 

@@ -1,4 +1,4 @@
-//! Who uses how much.
+//! Resource accounting per node.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use macula_proto::NodeId;
 use super::answer::Refusal;
 use super::limits::{Bounded, Limits};
 
-/// Where places were given up, there is memory for so many times as many as are left, at most.
+/// A shrinking queue keeps capacity for at most this many times its length.
 pub(super) const SPARE: usize = 4;
 
-/// What all nodes use, each counted by itself. Nodes that use nothing are not here.
+/// Resource usage per node and in total. Idle nodes have no entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Usage {
     nodes: BTreeMap<NodeId, Used>,
@@ -53,8 +53,8 @@ impl Usage {
         self.change(node, |used| used.sessions -= 1);
     }
 
-    /// A place in an election or at a lock, with a value of `value_bytes`.
-    pub(super) fn take_place(
+    /// Reserves quota for a candidacy or lock request with a value of `value_bytes`.
+    pub(super) fn take_slot(
         &mut self,
         node: NodeId,
         value_bytes: usize,
@@ -73,16 +73,17 @@ impl Usage {
         Ok(())
     }
 
-    /// Another value in the same place.
+    /// Accounts for a change in the size of a candidate's value.
     pub(super) fn change_value(
         &mut self,
         node: NodeId,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         limits: &Limits,
     ) -> Result<(), Refusal> {
         let value_bytes = self.of(node).value_bytes - from + to;
         let all = self.value_bytes - from + to;
-        // Who shrinks is never refused.
+        // Shrinking is always allowed.
         if to > from {
             within_values(all, value_bytes, limits)?;
         }
@@ -91,7 +92,7 @@ impl Usage {
         Ok(())
     }
 
-    pub(super) fn free_place(&mut self, node: NodeId, value_bytes: usize) {
+    pub(super) fn free_slot(&mut self, node: NodeId, value_bytes: usize) {
         self.places -= 1;
         self.value_bytes -= value_bytes;
         self.change(node, |used| {
@@ -116,7 +117,7 @@ fn within_values(all: usize, of_node: usize, limits: &Limits) -> Result<(), Refu
     within(Bounded::ValueBytesOfNode, of_node, limits.value_bytes_of_node)
 }
 
-/// Whether `wanted` of something are allowed.
+/// Checks `wanted` against a limit.
 pub(super) fn within(of: Bounded, wanted: usize, bound: usize) -> Result<(), Refusal> {
     if wanted <= bound { Ok(()) } else { Err(Refusal::Full { of, bound: bound as u64 }) }
 }

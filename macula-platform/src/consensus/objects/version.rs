@@ -1,11 +1,11 @@
-//! The version of a group: by which rules its members apply commands.
+//! Group versions, which select the rules for applying commands.
 //!
 //! ```text
-//!   version 1 ── every member has said that it knows version 2, and something needs it ──▶ version 2
+//! version 1 ── all members support version 2, and a feature needs it ──▶ version 2
 //! ```
 //!
-//! All members have to come to the same result, also while some of them run an older release. So a command decides when the rules
-//! change, and members that do not know the new ones are let in no more.
+//! All members must compute the same results, even while some run an older release. The rules therefore
+//! change at a command in the log, after which nodes without support for them are no longer admitted.
 
 use std::fmt;
 
@@ -15,16 +15,16 @@ use super::log::Log;
 use super::machine::Objects;
 use super::names::LogName;
 
-/// By which rules a group's members apply commands.
+/// The version of the rules by which a group applies commands.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct GroupVersion(pub u32);
 
 impl GroupVersion {
-    /// Where every group begins.
+    /// The version of a new group.
     pub const FIRST: Self = Self(1);
 
-    /// What this release knows: logs without a limit, or with an exact number of entries, ages that no leap of a clock adds to, and appends
-    /// with a fencing token.
+    /// The newest version that this release supports. It adds unlimited logs, exact entry limits, ages that
+    /// ignore clock jumps, and fenced appends.
     pub const NEWEST: Self = Self(2);
 }
 
@@ -40,17 +40,18 @@ impl fmt::Display for GroupVersion {
     }
 }
 
-/// Version 1 knows no log without limits: there these bounds stand for none.
+/// The limits that represent "unlimited" in version 1, which has no unlimited logs.
 pub(super) const UNLIMITED: Retention = Retention { entries: 1_000_000, bytes: 64 << 20, age: None };
 
-/// And these, for a log that gets long while some member cannot go on to the next version: the largest that several logs may have.
+/// Larger stand-in limits, for a long log in a group that cannot be upgraded. They are the largest that
+/// several logs can have.
 const UNLIMITED_LONG: Retention = Retention { entries: 100_000_000, bytes: (4 << 30) - 1, age: None };
 
-/// A log without limits is long once it has this part of what version 1 keeps of it.
+/// An unlimited log counts as long at `1 / PART_OF_LONG` of its stand-in limits.
 const PART_OF_LONG: u64 = 4;
 
 impl Retention {
-    /// What a bound of version 1 means.
+    /// Converts the stand-in limits of version 1 to "unlimited".
     pub(super) fn meant_in_first(self) -> Self {
         let read = |bound, unlimited: [u64; 2]| if unlimited.contains(&bound) { u64::MAX } else { bound };
         Self {
@@ -60,12 +61,12 @@ impl Retention {
         }
     }
 
-    /// The same for a group that may be of version 1.
+    /// Converts to a policy that a version 1 group accepts.
     pub(crate) fn for_first(self) -> Self {
         self.to_first(UNLIMITED)
     }
 
-    /// The same for a group of version 1. What is given and stands for no limit there is one less.
+    /// Replaces "unlimited" with stand-in limits. An explicit limit that equals a stand-in is reduced by one.
     fn to_first(self, unlimited: Self) -> Self {
         let written = |bound: u64, unlimited: u64, reserved: [u64; 2]| match bound {
             u64::MAX => unlimited,
@@ -80,15 +81,15 @@ impl Retention {
 }
 
 impl Objects {
-    /// By which rules commands are applied.
+    /// Returns the group's current version.
     pub const fn version(&self) -> GroupVersion {
         self.version
     }
 
-    /// Whether the members know a request.
+    /// Checks that the group's version supports `request`.
     ///
     /// # Errors
-    /// [`Refusal::Version`]. It must not get into the log then, as some would pass over it.
+    /// [`Refusal::Version`]. The request must then not be proposed, since older members would skip it.
     pub(crate) fn check_version(&self, request: &Request) -> Result<(), Refusal> {
         let needed = request.version();
         let present = self.version;
@@ -98,20 +99,21 @@ impl Objects {
     pub(super) fn raise_version(&mut self, version: GroupVersion) {
         if version > self.version && version <= GroupVersion::NEWEST {
             self.version = version;
-            // The bounds that stood for no limit are none from now on.
+            // Turn the stand-in limits into truly unlimited ones.
             for log in self.logs.by_name.values_mut() {
                 log.retention = log.retention.meant_in_first();
             }
         }
     }
 
-    /// Whether there is something that the next version does better: entries that get old, or a log without limits that gets long.
+    /// Returns whether a log would benefit from an upgrade, because it has an age limit or is unlimited and
+    /// long.
     pub(crate) fn wants_version(&self) -> bool {
         self.version < GroupVersion::NEWEST
             && self.logs.by_name.iter().any(|(name, log)| log.retention.age.is_some() || self.is_long(name))
     }
 
-    /// Whether version 1 would soon remove entries of a log that nobody limited.
+    /// Returns whether version 1 would soon trim a log that is meant to be unlimited.
     fn is_long(&self, log: &LogName) -> bool {
         let Some(log) = self.logs.by_name.get(log).filter(|_| self.version == GroupVersion::FIRST) else {
             return false;
@@ -123,7 +125,7 @@ impl Objects {
             || (meant.bytes == u64::MAX && log.bytes >= bytes / PART_OF_LONG)
     }
 
-    /// Whether the next version does a request better, or this one cannot do it as it is.
+    /// Returns whether `request` needs an upgrade or an adaptation first.
     pub(crate) fn has_to_prepare(&self, request: &Request) -> bool {
         self.version < GroupVersion::NEWEST
             && match request {
@@ -133,7 +135,7 @@ impl Objects {
             }
     }
 
-    /// A request as the present version has it.
+    /// Adapts `request` to the group's current version.
     pub(crate) fn adapt(&self, request: Request) -> Request {
         match request {
             Request::Retain { log, retention } if self.version == GroupVersion::FIRST => {
@@ -149,7 +151,7 @@ impl Objects {
         }
     }
 
-    /// Has the members keep more of a log that gets long, as far as version 1 can.
+    /// Returns the request that raises a long log's stand-in limits, unless they are already raised.
     pub(crate) fn lengthened(&self, log: &LogName) -> Option<Request> {
         let present = self.logs.by_name.get(log)?.retention;
         let retention = present.meant_in_first().to_first(UNLIMITED_LONG);

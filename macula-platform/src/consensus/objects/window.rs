@@ -1,40 +1,41 @@
-//! Which requests of a session have been made.
+//! Duplicate detection for a session's requests.
 
 use std::collections::VecDeque;
 
-use super::place::RequestId;
+use super::position::RequestId;
 
-/// Numbers in one word.
+/// Number of ids per bitmap word.
 const WORD: u64 = 64;
 
-/// Most words. A number that is 4,096 and more below the highest one is not known any more, unless all below it have come.
+/// Maximum number of words. Ids 4,096 or more below the highest are forgotten, unless all lower ids have
+/// arrived.
 const WORDS_MAX: usize = 64;
 
-/// The requests of one session that have come, one by one, so that they may overtake each other by thousands. A number is
-/// noted once, whatever came of it. Requests in order take no more than a word.
+/// A sliding bitmap of the request ids seen in a session, whatever their outcome. Tolerates reordering by
+/// thousands, and takes a single word for in-order requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RequestWindow {
-    /// The first number that `seen` has a bit for; a multiple of 64.
+    /// First id covered by `seen`, a multiple of 64.
     from: u64,
-    /// Of the numbers below this one, it is not known which have come. Of those from here to `from`, all have.
+    /// Ids below this are unknown. All ids in `late..from` have been seen.
     late: u64,
-    /// Whether numbers have come, from `from` on. The first word is not full, the last one not empty.
+    /// Bitmap starting at `from`. The first word is never full, and the last is never empty.
     seen: VecDeque<u64>,
 }
 
-/// What noting a number found.
+/// The result of recording a request id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Noted {
-    /// It comes for the first time.
+    /// Seen for the first time.
     New,
-    /// It came before.
+    /// A duplicate.
     Again,
-    /// It is too far below the highest to tell.
+    /// Too old to tell.
     Late,
 }
 
 impl Default for RequestWindow {
-    /// Nothing has come; sessions count from 1, so 0 never comes.
+    /// Creates an empty window. Ids start at 1, so 0 is marked as seen.
     fn default() -> Self {
         Self { from: 0, late: 0, seen: VecDeque::from([1]) }
     }
@@ -61,7 +62,7 @@ impl RequestWindow {
         noted
     }
 
-    /// Makes room for `number`, and forgets what is too far below it.
+    /// Slides the window to cover `number`.
     fn reach(&mut self, number: u64) {
         let lowest = (number / WORD).saturating_sub(WORDS_MAX as u64 - 1) * WORD;
         if lowest > self.from {
@@ -75,12 +76,12 @@ impl RequestWindow {
         }
     }
 
-    /// Where it begins, what is too late, and its words.
+    /// Returns `from`, `late` and the encoded bitmap.
     pub(super) fn parts(&self) -> (u64, u64, Vec<u8>) {
         (self.from, self.late, self.seen.iter().flat_map(|word| word.to_be_bytes()).collect())
     }
 
-    /// Puts together what [`parts`](Self::parts) gives. `None` for all else.
+    /// Restores a window from [`parts`](Self::parts). Returns `None` for invalid input.
     pub(super) fn from_parts(from: u64, late: u64, seen: &[u8]) -> Option<Self> {
         let (words, rest) = seen.as_chunks::<8>();
         let seen: VecDeque<u64> = words.iter().map(|word| u64::from_be_bytes(*word)).collect();
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_new_once_and_late_after_thousands() {
+    fn detects_duplicates_and_ids_below_the_window() {
         let mut window = RequestWindow::default();
         let mut note = |number| window.note(RequestId(number));
         assert_eq!(note(0), Noted::Again);
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_in_order_take_no_room_and_are_known_for_ever() {
+    fn in_order_ids_use_one_word_and_stay_known() {
         let mut window = RequestWindow::default();
         assert!((1..100_000).all(|number| window.note(RequestId(number)) == Noted::New));
         assert_eq!(window.seen.len(), 1);
@@ -120,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_remembers_as_a_set_does(numbers in vec(prop_oneof![0..300u64, 0..20_000u64], 0..300)) {
+        fn window_matches_a_set(numbers in vec(prop_oneof![0..300u64, 0..20_000u64], 0..300)) {
             let mut window = RequestWindow::default();
             let mut seen = BTreeSet::from([0]);
             let mut late = 0;
@@ -132,7 +133,7 @@ mod tests {
                 };
                 prop_assert_eq!(window.note(RequestId(number)), expected, "{}", number);
                 seen.insert(number);
-                // What is far below is forgotten, unless all below has come.
+                // Old ids are forgotten unless there are no gaps below them.
                 let lowest = (number / 64).saturating_sub(63) * 64;
                 if (late..lowest).any(|number| !seen.contains(&number)) {
                     late = late.max(lowest);

@@ -1,7 +1,8 @@
-//! The appends to one follower, and its answers.
+//! The pipelined `AppendEntries` stream to one follower.
 //!
-//! A commit waits a moment for entries that it can ride along with, instead of having the next entries wait for its own way there and back: a
-//! single client writes 960 times a second, and 490 times without that (`cargo xtask bench coordination --clients 1`, two cores).
+//! A commit notification waits briefly for new entries to piggyback on, so that those entries do not queue
+//! behind its round trip. This raises a single client from 490 to 960 writes per second
+//! (`cargo xtask bench coordination --clients 1`, two cores).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,31 +15,31 @@ use openraft::network::RPCTypes;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::time::{sleep, timeout};
 
-use super::network::{APPENDED_MAX, Link, Rpc, broken, over};
-use super::pace::LATER;
+use super::network::{APPEND_TIMEOUT, Link, Rpc, broken, over};
+use super::pace::DEFER_DELAY;
 use super::types::Types;
 use crate::consensus::LogStore;
 
-/// Appends that a follower has not answered, at most: it writes one to its disk while the next one is on its way. All that is proposed
-/// meanwhile goes together in the one after them.
+/// Maximum number of unanswered appends. The follower syncs one while the next is in flight, and later
+/// proposals are batched.
 const UNANSWERED_MAX: usize = 2;
 
-/// So long a commit waits for entries, once all before them are answered.
+/// Time that a commit notification waits for entries once the pipeline is empty.
 const COMMIT_ALONE_AFTER: Duration = Duration::from_millis(1);
 
 type Request = AppendEntriesRequest<Types>;
 type Answer = Rpc<StreamAppendResult<Types>>;
 
-/// Sends what openraft has for a follower.
+/// Sends openraft's append requests to one follower.
 pub(super) struct Appends<'l, T: Transport, S, I> {
     link: &'l mut Link<T, S>,
     requests: I,
-    /// There are no more requests.
+    /// Whether `requests` is exhausted.
     is_over: bool,
     stream: Option<(T::Tx, T::Rx)>,
-    /// Where each append ends that was sent and not answered.
+    /// End index of each unanswered append.
     unanswered: VecDeque<u64>,
-    /// Where the entries end that were sent last. `None`: what came last had none.
+    /// End index of the last append, or `None` if it had no entries.
     sent: Option<u64>,
 }
 
@@ -48,30 +49,30 @@ impl<'l, T: Transport, S: LogStore, I: Stream<Item = Request> + Send + Unpin + '
         Self { link, requests, is_over: false, stream, unanswered: VecDeque::new(), sent: None }
     }
 
-    /// The answers, in order. Nothing follows another one than that the logs match.
+    /// Returns the responses in order, ending after the first failure or conflict.
     pub(super) fn answers(self) -> BoxStream<'l, Answer> {
         let answers = stream::unfold(Some(self), |appends| async move {
             let mut appends = appends?;
             let answer = appends.next().await?;
-            let goes_on = matches!(answer, Ok(Ok(_)));
-            Some((answer, goes_on.then_some(appends)))
+            let continues = matches!(answer, Ok(Ok(_)));
+            Some((answer, continues.then_some(appends)))
         });
         answers.boxed()
     }
 
-    /// Sends what is due until there is an answer.
+    /// Sends due requests until a response arrives.
     async fn next(&mut self) -> Option<Answer> {
         loop {
             let count = self.unanswered.len();
             if self.is_over && count == 0 {
-                // For the next ones: heartbeats come one by one.
+                // Keep the stream for reuse, since each heartbeat is a separate call.
                 *self.link.appends.get_mut() = self.stream.take();
                 return None;
             }
             let may_send = !self.is_over && count < UNANSWERED_MAX;
             tokio::select! {
                 biased;
-                answer = timeout(APPENDED_MAX, received(&mut self.stream)), if count > 0 => {
+                answer = timeout(APPEND_TIMEOUT, received(&mut self.stream)), if count > 0 => {
                     let answer = answer.unwrap_or_else(|_| self.late()).and_then(|frame| self.link.appended(&frame));
                     if is_exact(&mut self.unanswered) || !matches!(answer, Ok(Ok(_))) {
                         return Some(answer);
@@ -80,7 +81,7 @@ impl<'l, T: Transport, S: LogStore, I: Stream<Item = Request> + Send + Unpin + '
                 request = due(self.link, &mut self.requests, self.sent, count == 0), if may_send => {
                     match request {
                         Some(request) => {
-                            let sent = timeout(APPENDED_MAX, self.send(&request)).await;
+                            let sent = timeout(APPEND_TIMEOUT, self.send(&request)).await;
                             if let Err(cause) = sent.unwrap_or_else(|_| self.late()) {
                                 return Some(Err(cause));
                             }
@@ -99,7 +100,7 @@ impl<'l, T: Transport, S: LogStore, I: Stream<Item = Request> + Send + Unpin + '
             None => false,
         };
         if !is_sent {
-            // An answer that was on its way is lost with the stream.
+            // Outstanding responses are lost with the stream.
             if !self.unanswered.is_empty() {
                 return Err(over());
             }
@@ -112,11 +113,11 @@ impl<'l, T: Transport, S: LogStore, I: Stream<Item = Request> + Send + Unpin + '
     }
 
     fn late<R>(&self) -> Rpc<R> {
-        Err(self.link.timed_out(RPCTypes::AppendEntries, APPENDED_MAX))
+        Err(self.link.timed_out(RPCTypes::AppendEntries, APPEND_TIMEOUT))
     }
 }
 
-/// What openraft has next, once it is due.
+/// Returns the next request once it is due.
 async fn due<T: Transport, S: LogStore>(
     link: &Link<T, S>,
     requests: &mut (impl Stream<Item = Request> + Unpin),
@@ -124,29 +125,30 @@ async fn due<T: Transport, S: LogStore>(
     is_idle: bool,
 ) -> Option<Request> {
     if let Some(sent) = sent {
-        let mut log_end = link.asker.log_end.clone();
+        let mut log_end = link.local.log_end.clone();
         let entries = async { log_end.wait_for(|end| *end > sent).await.is_ok() };
         let has_entries = match is_idle {
             true => timeout(COMMIT_ALONE_AFTER, entries).await.is_ok(),
             false => entries.await,
         };
         if has_entries && !link.is_first() {
-            sleep(LATER).await;
+            sleep(DEFER_DELAY).await;
         }
     }
     requests.next().await
 }
 
-/// The next frame. What is received when nobody waits any more comes the next time.
+/// Receives the next frame. Cancel-safe.
 async fn received<Tx, Rx: StreamRx>(stream: &mut Option<(Tx, Rx)>) -> Rpc<Frame> {
     let Some((_, rx)) = stream else { return Err(over()) };
     rx.recv().await.map_err(broken)?.ok_or_else(over)
 }
 
-/// Whether the next answer speaks for no append but its own and earlier ones.
+/// Pops the oldest unanswered append and returns whether its response is unambiguous.
 ///
-/// openraft takes it for one to all appends whose entries it covers, so also to one without entries that was made later. Then it would believe
-/// that the follower followed at that time, when another may lead already. The answer to that one says the same.
+/// openraft attributes a response to every append whose entries it covers, including a later empty one. It
+/// would then assume that the follower acknowledged this leader at that later time, when there may already be
+/// a new leader. The response to the later append carries the same information, so this one can be dropped.
 fn is_exact(unanswered: &mut VecDeque<u64>) -> bool {
     let answered = unanswered.pop_front();
     unanswered.front().is_none_or(|next| Some(*next) > answered)

@@ -1,18 +1,18 @@
-//! When a member stands for election, and when it gives its vote.
+//! Election timing and vote granting.
 //!
-//! openraft has a timer for both, and one setting for two things: for how long a leader is missed before somebody stands, and how long a vote may
-//! take. Among nodes in one place that is 85 ms; but a vote has to be on a disk first, and a memory card may take a second for that. So the
-//! engine waits for votes as long as any disk takes ([`VOTED_MAX`](super::network::VOTED_MAX)), and what is decided by the clock is decided here:
+//! openraft uses one setting both for the election timeout and for how long a vote may take. On a LAN the
+//! former is 85 ms, but a vote must be synced first, which can take a second on a memory card. The engine is
+//! therefore configured with the long [`VOTE_TIMEOUT`](super::network::VOTE_TIMEOUT), and this module makes
+//! the timing decisions:
 //!
 //! ```text
-//!   the leader is heard ──── its lease is over ── drawn by lot ──▶ pre-vote ──▶ vote, on the disks of a majority ──▶ leads
-//!                     others refuse their votes │ others may stand       ▲
-//!                                               └── but not while a ballot is written, nor before it can have won
+//! leader's lease ends ──▶ random delay ──▶ pre-vote ──▶ vote, synced on a quorum ──▶ leader
+//!                           └── extended while a vote is being written or its candidate may still win
 //! ```
 //!
-//! Nobody is to lead who lacks an entry of which any voter says that it is committed. Raft sees to that as long as no voter forgets what it
-//! acknowledged: a majority has the entry, and votes for nobody with less. One whose disk was put back to an earlier state does forget, and with
-//! its vote, or as a candidate, it would take back what others still have.
+//! A candidate must also have every entry that any voter reports as committed. Raft guarantees this as long
+//! as no voter forgets what it acknowledged. A voter with a rolled-back disk does forget, and as a voter or
+//! candidate it could otherwise erase entries that others still have.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,21 +25,22 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::codec::NOBODY;
-use super::pulse::Raft;
+use super::codec::NO_NODE;
 use super::server::ServeError;
+use super::ticker::Raft;
 use super::types::{Ballot, Position, Types, VoterId};
 use crate::consensus::LogStore;
 
-/// After a ballot was written, a candidate has so many times as long until others stand: it writes its own, others theirs, and as the leader it
-/// writes once more before it is heard.
+/// After writing a vote, a member waits this many times the write's duration before campaigning. The
+/// candidate needs that long for its own vote, the other votes and its first write as leader.
 const WRITES_OF_ELECTION: u32 = 4;
 
-/// What a voter called committed counts for so long. One that runs says so again whenever votes are asked for. One that is gone for good must not
-/// keep the others from electing a leader, should they have lost what it had: that takes a disk that was put back, and a voter that was behind.
-const CLAIM_KEPT: Duration = Duration::from_secs(300);
+/// Lifetime of a commit claim. A live voter repeats its claim in every election. A permanently lost voter
+/// must not block elections forever if the others lost its entries, which takes a rolled-back disk plus a
+/// lagging voter.
+const CLAIM_TTL: Duration = Duration::from_secs(300);
 
-/// Another voter says that this entry is committed.
+/// Another voter's report that an entry is committed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     pub(crate) at: Position,
@@ -52,54 +53,55 @@ impl Claim {
     }
 
     pub(crate) fn counts(&self) -> bool {
-        self.said.elapsed() < CLAIM_KEPT
+        self.said.elapsed() < CLAIM_TTL
     }
 }
 
-/// What a member heard of the others, and did for elections, on a clock that does not jump. Clones are the same.
+/// Contact times and voting activity of a member, on a monotonic clock. Clones share the same state.
 #[derive(Clone, Debug)]
-pub(crate) struct Heard {
-    /// Since when this member listens.
+pub(crate) struct ElectionState {
+    /// Time at which the member started.
     since: Instant,
-    /// For how long a leader is trusted that was heard.
+    /// Time for which a leader is trusted after each contact.
     lease: Duration,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// When the leader spoke last, and until when it is trusted.
+    /// Last contact with the leader, and the end of its lease.
     leader: Option<(Instant, Instant)>,
-    /// Those who said whether they would vote for this member. It asks all the while as it misses a leader.
+    /// Time of each voter's last vote response. A member without a leader sends pre-votes continuously.
     voters: BTreeMap<VoterId, Instant>,
-    /// The followers whose disks are full.
+    /// Followers that report a full disk.
     full: BTreeSet<VoterId>,
-    /// A ballot is on its way to the disk.
+    /// Whether a vote is being written.
     is_written: bool,
-    /// When the last one got there, and how long it took.
+    /// Completion time and duration of the last vote write.
     last: Option<(Instant, Duration)>,
-    /// When this member stood.
+    /// Time of this member's last campaign.
     stood: Option<Instant>,
-    /// The last entry that each of the other voters calls committed.
+    /// The commit positions reported by other voters.
     claims: Vec<Claim>,
-    /// A leader would have had this member take back committed entries.
+    /// Whether a leader's log conflicted with locally committed entries.
     is_contradicted: bool,
 }
 
-/// A ballot on its way to the disk.
-pub(super) struct Writing<'a>(&'a Heard, Instant);
+/// Guard that times a vote write.
+pub(super) struct Writing<'a>(&'a ElectionState, Instant);
 
-/// Of others.
-impl Heard {
+/// Observations of other members.
+impl ElectionState {
     pub(super) fn new(lease: Duration) -> Self {
         Self { since: Instant::now(), lease, state: Arc::default() }
     }
 
-    /// Notes that somebody spoke as the leader with this ballot, and whether it goes on as such. A leader that was deposed is not heard.
-    pub(super) fn note<S: LogStore>(&self, raft: &Raft<S>, ballot: &Ballot, goes_on: bool) {
+    /// Records contact from a leader, unless its ballot is stale. `continues` is `false` if it is handing
+    /// over.
+    pub(super) fn note<S: LogStore>(&self, raft: &Raft<S>, ballot: &Ballot, continues: bool) {
         if *ballot >= raft.server_metrics().borrow_watched().vote {
             let now = Instant::now();
-            self.state.lock().leader = Some((now, if goes_on { now + self.lease } else { now }));
+            self.state.lock().leader = Some((now, if continues { now + self.lease } else { now }));
         }
     }
 
@@ -107,7 +109,7 @@ impl Heard {
         self.state.lock().voters.insert(voter, Instant::now());
     }
 
-    /// A follower says whether its disk is full.
+    /// Records whether a follower's disk is full.
     pub(super) fn note_disk(&self, follower: VoterId, is_full: bool) {
         let full = &mut self.state.lock().full;
         if is_full {
@@ -117,28 +119,30 @@ impl Heard {
         };
     }
 
-    /// The followers whose disks are full.
+    /// Returns the followers whose disks are full.
     pub(super) fn full(&self) -> BTreeSet<VoterId> {
         self.state.lock().full.clone()
     }
 
-    /// How long ago the leader was heard.
+    /// Returns the time since the last contact with the leader.
     pub(super) fn age(&self) -> Option<Duration> {
         self.state.lock().leader.map(|(at, _)| at.elapsed())
     }
 
-    /// For how long this member has missed a leader; since it began to listen, if it never heard one.
+    /// Returns the time since the last contact with the leader, or since startup if there was none.
     pub(super) fn leader_silence(&self) -> Duration {
         self.age().unwrap_or_else(|| self.since.elapsed())
     }
 
-    /// How long a voter has been silent: while a leader is heard, no other has to speak.
+    /// Returns how long `voter` has been silent. Contact with the leader counts for all voters, since
+    /// followers do not talk to each other.
     pub(super) fn silence(&self, voter: &VoterId) -> Duration {
         let answered = self.state.lock().voters.get(voter).map(Instant::elapsed);
         answered.into_iter().fold(self.leader_silence(), Duration::min)
     }
 
-    /// Whether the member trusts a leader, perhaps itself, and so gives its vote to nobody else.
+    /// Returns whether a leader's lease, possibly this member's own, is still valid, so that votes must be
+    /// refused.
     fn trusts_leader<S: LogStore>(&self, raft: &Raft<S>) -> bool {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -152,7 +156,8 @@ impl Heard {
         self.state.lock().claims = claims;
     }
 
-    /// Whether somebody whose log ends so has all that others call committed: else no vote for it counts.
+    /// Returns whether a log that ends at `last` covers all reported commits. Votes for other candidates do
+    /// not count.
     pub(super) fn may_lead(&self, last: Option<Position>) -> bool {
         self.state.lock().claims.iter().filter(|claim| claim.counts()).all(|claim| last >= Some(claim.at))
     }
@@ -166,14 +171,15 @@ impl Heard {
     }
 }
 
-/// Of elections.
-impl Heard {
+/// Election timing.
+impl ElectionState {
     pub(super) fn write(&self) -> Writing<'_> {
         self.state.lock().is_written = true;
         Writing(self, Instant::now())
     }
 
-    /// From when on this member may stand that has drawn this pause: it misses its leader, and nobody can win any more who stood before.
+    /// Returns the earliest time to campaign: the random delay `drawn` after the leader's lease has ended and
+    /// any earlier election is over.
     pub(super) fn due(&self, drawn: Duration) -> Instant {
         let state = self.state.lock();
         let missed = state.leader.map_or(self.since, |(_, until)| until);
@@ -184,7 +190,7 @@ impl Heard {
         missed.max(state.stood.unwrap_or(missed)).max(written.unwrap_or(missed)) + drawn
     }
 
-    /// Whether somebody whom this member gave its vote may still win by it.
+    /// Returns whether the candidate that this member voted for may still win.
     fn is_election_on(&self) -> bool {
         let state = self.state.lock();
         state.is_written || state.last.is_some_and(|(at, took)| at.elapsed() < took * WRITES_OF_ELECTION)
@@ -199,29 +205,29 @@ impl Drop for Writing<'_> {
     }
 }
 
-/// Has a member ask whether others would vote for it, and stand for election if a majority would.
-pub(super) async fn stand<S: LogStore>(raft: &Raft<S>, heard: &Heard) -> Result<(), Fatal<Types>> {
+/// Starts a pre-vote, followed by an election if a majority agrees.
+pub(super) async fn stand<S: LogStore>(raft: &Raft<S>, heard: &ElectionState) -> Result<(), Fatal<Types>> {
     heard.state.lock().stood = Some(Instant::now());
     let ballot = raft.server_metrics().borrow_watched().vote;
-    // The engine trusts a leader for longer than it is missed.
-    raft.handle_transfer_leader(TransferLeaderRequest::new(ballot, NOBODY, None)).await?.ok();
+    // Clear the engine's leader lease, which is longer than this module's.
+    raft.handle_transfer_leader(TransferLeaderRequest::new(ballot, NO_NODE, None)).await?.ok();
     raft.trigger().elect(true).await
 }
 
-/// Gives a member's vote, or says in a `trial` whether it would.
+/// Handles a vote request, or a pre-vote if `trial` is set.
 pub(super) async fn vote<S: LogStore>(
     raft: &Raft<S>,
-    heard: &Heard,
+    heard: &ElectionState,
     request: VoteRequest<Types>,
     trial: bool,
 ) -> Result<VoteResponse<Types>, ServeError> {
     let is_free =
         (request.leadership_transfer || !heard.trusts_leader(raft)) && heard.may_lead(request.last_log_id);
     if is_free && !trial {
-        // Whom the engine trusts counts no more.
+        // The transfer flag makes the engine ignore its own leader lease.
         return Ok(raft.vote(VoteRequest { leadership_transfer: true, ..request }).await?);
     }
-    // The engine answers once it has written what it said before.
+    // This call returns only after the engine has persisted its earlier votes.
     let mine = raft.with_raft_state(|state| *state.vote_ref()).await?;
     let last = raft.data_metrics().borrow_watched().last_log;
     let would_vote = is_free && !heard.is_election_on();
@@ -237,16 +243,16 @@ mod tests {
     use crate::consensus::raft::codec::position_in;
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_leads_without_what_others_call_committed_until_they_are_silent_for_long() {
+    async fn commit_claims_block_shorter_logs_until_they_expire() {
         let position = |index| position_in(wire::RaftPosition { term: 3, index });
-        let heard = Heard::new(Duration::ZERO);
+        let heard = ElectionState::new(Duration::ZERO);
         assert!(heard.may_lead(None));
         let of_dead = Claim::new(position(20));
         heard.note_claims(vec![of_dead]);
         assert!(!heard.may_lead(Some(position(19))) && heard.may_lead(Some(position(20))));
-        tokio::time::advance(CLAIM_KEPT).await;
+        tokio::time::advance(CLAIM_TTL).await;
         heard.note_claims(vec![of_dead, Claim::new(position(10))]);
-        assert!(heard.may_lead(Some(position(10))), "the dead one keeps nobody from leading");
-        assert!(!heard.may_lead(Some(position(9))), "the other one lives");
+        assert!(heard.may_lead(Some(position(10))), "an expired claim must not block the election");
+        assert!(!heard.may_lead(Some(position(9))), "a fresh claim still applies");
     }
 }

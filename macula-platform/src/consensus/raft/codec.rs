@@ -1,4 +1,4 @@
-//! Raft's values as wire messages, and back.
+//! Conversions between Raft types and wire messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,23 +15,23 @@ use super::types::{
 use crate::consensus::objects::codec::{id_out, split_one};
 use crate::consensus::{GroupId, LogStore, Slot, StoreError};
 
-/// While the voters change there are two sets of them, and never more.
+/// Maximum number of voter sets. A joint configuration has two.
 const SETS_MAX: usize = 2;
 
-/// Why a message is no word of Raft.
+/// An error from decoding a Raft message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CodecError {
     #[error(transparent)]
     Message(#[from] MessageError),
-    #[error("a frame without the payload that it should have: {0}")]
+    #[error("invalid frame payload: {0}")]
     Payload(&'static str),
     #[error("`{0}` is missing")]
     Missing(&'static str),
-    #[error("a voter without a node id of 32 bytes")]
+    #[error("a voter's node id is not 32 bytes long")]
     Voter,
-    #[error("a membership in which {0}")]
+    #[error("invalid membership: {0}")]
     Membership(&'static str),
-    #[error("an entry that is a command and a membership")]
+    #[error("an entry contains both a command and a membership")]
     Entry,
 }
 
@@ -41,7 +41,7 @@ impl From<CodecError> for StoreError {
     }
 }
 
-/// A message that is kept of a group.
+/// Reads and decodes one of a group's slots.
 pub(super) fn stored<M: Message + Default>(
     store: &impl LogStore,
     group: GroupId,
@@ -85,12 +85,12 @@ pub(crate) fn position_out(log_id: &Position) -> wire::RaftPosition {
 }
 
 pub(crate) fn position_in(position: wire::RaftPosition) -> Position {
-    let leader = openraft::impls::leader_id_std::LeaderId::new(position.term, NOBODY).to_committed();
+    let leader = openraft::impls::leader_id_std::LeaderId::new(position.term, NO_NODE).to_committed();
     Position::new(leader, position.index)
 }
 
-/// Whose term it was does not matter once an entry is in the log.
-pub(super) const NOBODY: VoterId = VoterId { node: NodeId::from_bytes([0; 32]), storage: 0 };
+/// Placeholder voter. A log position does not record which leader wrote the entry.
+pub(super) const NO_NODE: VoterId = VoterId { node: NodeId::from_bytes([0; 32]), storage: 0 };
 
 pub(crate) fn membership_out(membership: &Membership) -> wire::RaftMembership {
     let sets = membership.get_joint_config();
@@ -115,13 +115,13 @@ pub(crate) fn membership_in(membership: Bytes) -> Result<Membership, CodecError>
             sets[set].insert(voter);
         }
         if nodes.insert(voter, EmptyNode {}).is_some() {
-            return Err(CodecError::Membership("somebody is twice"));
+            return Err(CodecError::Membership("a member is listed twice"));
         }
     }
     Membership::new(sets, nodes).map_err(|_| CodecError::Membership("a set of voters is empty"))
 }
 
-/// An entry's bytes: on the disk as on the wire.
+/// Encodes an entry. Disk and wire use the same format.
 pub(crate) fn entry_out(entry: &Entry) -> wire::RaftEntry {
     let (leader, index) = entry.log_id_parts();
     let (command, members) = match &entry.payload {
@@ -145,11 +145,11 @@ pub(crate) fn entry_in(bytes: Bytes) -> Result<Entry, CodecError> {
     Ok(Entry::new(position_in(wire::RaftPosition { term, index }), payload))
 }
 
-/// Entries one after the other, as the payload of a frame.
+/// Encodes entries as a length-delimited frame payload.
 pub(crate) fn entries_out(entries: &[Entry]) -> Bytes {
     let mut out = BytesMut::new();
     for entry in entries {
-        // A buffer that grows has room for everything.
+        // Cannot fail, because the buffer grows.
         let _ = entry_out(entry).encode_length_delimited(&mut out);
     }
     out.freeze()
@@ -158,13 +158,13 @@ pub(crate) fn entries_out(entries: &[Entry]) -> Bytes {
 pub(crate) fn entries_in(mut payload: Bytes) -> Result<Vec<Entry>, CodecError> {
     let mut entries = Vec::new();
     while !payload.is_empty() {
-        let entry = split_one(&mut payload).ok_or(CodecError::Payload("an entry is cut off"))?;
+        let entry = split_one(&mut payload).ok_or(CodecError::Payload("truncated entry"))?;
         entries.push(entry_in(entry)?);
     }
     Ok(entries)
 }
 
-/// An image's place, and the objects in it, as they are kept on the disk and sent.
+/// Encodes a snapshot with its metadata, for disk and wire.
 pub(crate) fn image_out(meta: &SnapshotMeta, objects: Bytes) -> wire::RaftImage {
     let members = membership_out(meta.last_membership.membership()).encode_to_vec().into();
     wire::RaftImage {

@@ -1,4 +1,4 @@
-//! Slow disks, and images that take long.
+//! Slow disks, full disks and large snapshots.
 
 use std::pin::pin;
 
@@ -14,19 +14,19 @@ impl Mesh {
         self.members.iter().for_each(|member| member.disk.set_sync_time(sync_time));
     }
 
-    /// Those that run have all in their images, and no log: who was away gets an image.
+    /// Snapshots all running members and purges their logs, so that an absent member needs a snapshot.
     pub(super) async fn give_logs_up(&self) {
         for (_, member) in self.running() {
             let last = member.group().status().applied;
             member.group().write_image().await.unwrap();
-            member.group().wait_until(PATIENCE, |status| status.image >= last).await.unwrap();
+            member.group().wait_until(TIMEOUT, |status| status.image >= last).await.unwrap();
             member.group().shorten_log(last.unwrap()).await.unwrap();
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_is_elected_on_disks_that_take_a_second_to_sync() {
+async fn leader_is_elected_with_one_second_syncs() {
     for (seed, millis) in [(30, 200), (31, 500), (32, 1_000)] {
         let mut mesh = Mesh::new(seed, 3).await;
         mesh.slow(Duration::from_millis(millis));
@@ -51,7 +51,7 @@ async fn a_leader_is_elected_on_disks_that_take_a_second_to_sync() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_slow_disk_or_one_fast_one_keeps_nobody_from_being_elected() {
+async fn elections_succeed_with_mixed_disk_speeds() {
     for (seed, slow) in [(33, vec![0]), (34, vec![1, 2]), (35, vec![0, 2])] {
         let mut mesh = Mesh::founded(seed, 3).await;
         slow.iter().for_each(|at: &usize| mesh.members[*at].disk.set_sync_time(Duration::from_millis(800)));
@@ -73,7 +73,7 @@ async fn one_slow_disk_or_one_fast_one_keeps_nobody_from_being_elected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_keeps_its_place_while_slow_disks_are_busy() {
+async fn leader_survives_busy_slow_disks() {
     let mesh = Mesh::founded(36, 3).await;
     let mut appender = Appender::open(&mesh).await;
     mesh.slow(Duration::from_millis(700));
@@ -85,7 +85,7 @@ async fn a_leader_keeps_its_place_while_slow_disks_are_busy() {
     assert_eq!(mesh.members[leader].group().status().term, term);
 }
 
-/// Half of what the log of these tests has, in bytes.
+/// Half the size of the log in these tests, in bytes.
 const HALF: u64 = 600 * 1024;
 
 impl Appender {
@@ -102,7 +102,7 @@ impl Appender {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_what_a_member_lacks_comes_with_an_image() {
+async fn snapshot_transfers_only_missing_entries() {
     for is_damaged in [false, true] {
         let mut mesh = Mesh::founded(37, 3).await;
         let mut appender = Appender::open(&mesh).await;
@@ -133,7 +133,7 @@ async fn only_what_a_member_lacks_comes_with_an_image() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_has_no_room_for_entries_that_are_part_of_the_image() {
+async fn full_disk_purges_the_log_behind_the_snapshot() {
     let mesh = Mesh::founded(39, 3).await;
     let mut appender = Appender::open(&mesh).await;
     for _ in 0..30 {
@@ -142,22 +142,22 @@ async fn a_full_disk_has_no_room_for_entries_that_are_part_of_the_image() {
     let leader = mesh.leader().await;
     mesh.all_have(mesh.members[leader].group().status().applied.unwrap()).await;
     let [full, other] = [leader, (leader + 1) % 3].map(|at| mesh.members[at].disk.clone());
-    let kept = |disk: &MemoryStore| disk.entries(GROUP, 0, u64::MAX, usize::MAX).unwrap().len();
+    let stored = |disk: &MemoryStore| disk.entries(GROUP, 0, u64::MAX, usize::MAX).unwrap().len();
     full.set_full(true);
     let given_up = async {
-        while kept(&full) > 0 {
+        while stored(&full) > 0 {
             // tidy: allow(sleep): paused time; looks again
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, given_up).await.unwrap();
-    assert!(kept(&other) >= 30);
+    tokio::time::timeout(TIMEOUT, given_up).await.unwrap();
+    assert!(stored(&other) >= 30);
     appender.append(&mesh).await;
     mesh.all_have(mesh.members[leader].group().status().applied.unwrap()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_cannot_read_its_disk_for_a_while_goes_on() {
+async fn leader_survives_a_temporarily_unreadable_disk() {
     let mut mesh = Mesh::founded(38, 3).await;
     let mut appender = Appender::open(&mesh).await;
     let leader = mesh.leader().await;
@@ -172,14 +172,17 @@ async fn a_leader_that_cannot_read_its_disk_for_a_while_goes_on() {
     // tidy: allow(sleep): paused time; so long a file is compacted
     tokio::time::sleep(Duration::from_secs(3)).await;
     let [led, lacks] = [leader, away].map(|at| mesh.members[at].group().status());
-    assert!(led.is_leader() && lacks.applied < led.applied, "what it lacks cannot be read: {lacks:?}");
+    assert!(
+        led.is_leader() && lacks.applied < led.applied,
+        "catch-up must stall while the disk is unreadable: {lacks:?}"
+    );
     disk.set_compacted(false);
     mesh.all_have(led.applied.unwrap()).await;
     assert_eq!(mesh.members[leader].group().status().term, term);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_append_that_was_refused_on_a_full_disk_is_not_made_later() {
+async fn append_refused_on_a_full_disk_is_not_applied_later() {
     let mesh = Mesh::founded(40, 1).await;
     let Appender { by, writer, .. } = Appender::open(&mesh).await;
     let group = mesh.members[0].group();
@@ -190,10 +193,10 @@ async fn an_append_that_was_refused_on_a_full_disk_is_not_made_later() {
     let append = asked(by, Request::Append { log, writer, sequence, entries });
     disk.set_faults(MemoryFaults { stalls: true, ..MemoryFaults::default() });
     let mut first = pin!(group.propose(&append));
-    assert!(first.as_mut().now_or_never().is_none(), "it waits for the disk");
+    assert!(first.as_mut().now_or_never().is_none(), "the proposal must wait for the disk");
     disk.set_full(true);
     disk.set_faults(MemoryFaults::default());
-    // Whoever asked has lost patience meanwhile, and asks again.
+    // The caller times out and retries while the first attempt is still pending.
     for answer in [group.propose(&append).await, first.await] {
         assert_eq!(answer.unwrap(), Answer::from(Refusal::DiskFull));
     }

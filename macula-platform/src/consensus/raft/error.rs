@@ -1,37 +1,37 @@
-//! Why a group did not do what it was asked for.
+//! Errors of a Raft group.
 
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError};
 
 use super::types::{Types, VoterId};
 use crate::consensus::StoreError;
 
-/// Why a group did not do what it was asked for.
+/// An error from a [`Group`](super::Group) operation.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// Another member leads, or none at the moment. Nothing was done.
+    /// This member is not the leader. The operation had no effect.
     #[error("this node does not lead the group{}", .leader.map(|leader| format!("; {} does", leader.node)).unwrap_or_default())]
     NotLeader {
-        /// Who does, if it is known.
+        /// The current leader, if known.
         leader: Option<VoterId>,
     },
-    /// The leader lost its place before the command was committed: it may be done, or not. To ask again is safe, for the
-    /// objects recognise what they have done.
+    /// Leadership was lost before the command committed, so the outcome is unknown. Retrying is safe, because
+    /// the objects detect duplicates.
     #[error("the leader changed during the request, which may or may not have been carried out")]
     Unknown,
-    /// A majority did not answer in time.
+    /// A quorum did not respond in time.
     #[error("a majority of the voters did not answer")]
     NoQuorum,
-    /// The members are being changed already, or the change is not one that a group can make.
+    /// The membership change is invalid, or another one is in progress.
     #[error("this change of the members is not possible: {0}")]
     Members(String),
-    /// The group was founded before.
+    /// The group has already been founded.
     #[error("the group exists already")]
     Founded,
-    /// This node's part in the group has ended: its disk failed, or it is shutting down.
+    /// This member has stopped because its disk failed or it is shutting down.
     #[error("this node no longer takes part in the group: {0}")]
     Stopped(String),
-    /// The disk.
+    /// The local store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

@@ -1,4 +1,4 @@
-//! One group, as one of its members sees it.
+//! A handle to the local member of a Raft group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -12,38 +12,38 @@ use openraft::{ChangeMembers, EmptyNode, Instant as _, RaftMetrics, SnapshotPoli
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
-use super::candidacy::{Claim, Heard};
+use super::candidacy::{Claim, ElectionState};
 use super::error::GroupError;
 use super::log::RaftLog;
-use super::network::{APPENDED_MAX, Asker, Links, VOTED_MAX};
+use super::network::{APPEND_TIMEOUT, Links, LocalMember, VOTE_TIMEOUT};
 use super::panicked::{PanicCell, Panicked};
-use super::pulse::Pulse;
 use super::state::{LogEntries, LogEntry, State, View};
+use super::ticker::Ticker;
 use super::types::{Lead, Position, Types, VoterId};
 use crate::consensus::objects::codec::millis;
 use crate::consensus::objects::{Change, LogId, LogOffset, Objects};
 use crate::consensus::{GroupId, LogStore};
 
-/// How fast a group is.
+/// Heartbeat and election timing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The leader says so often that it is there.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// A follower that hears nothing for three to four times as long stands for election: twice as long the leader may count on it,
-    /// and who waits longest after that is drawn by lot.
+    /// Base election timeout. A follower campaigns after three to four times this long without a heartbeat:
+    /// twice for the leader's lease, plus a random delay.
     pub election_timeout: Duration,
 }
 
 impl Timing {
-    /// For nodes in one place: a leader that dies is replaced in about a third of a second.
+    /// Timing for nodes at one site. Failover takes about a third of a second.
     pub const LAN: Self =
         Self { heartbeat: Duration::from_millis(120), election_timeout: Duration::from_millis(85) };
 
-    /// For nodes far apart: in about two seconds.
+    /// Timing for distant nodes. Failover takes about two seconds.
     pub const WAN: Self =
         Self { heartbeat: Duration::from_millis(200), election_timeout: Duration::from_millis(700) };
 
-    /// How long a leader may count on it that nobody stands for election who has heard it.
+    /// Returns how long a follower refrains from campaigning after it has heard from the leader.
     pub(crate) fn lease(self) -> Duration {
         self.election_timeout * 2
     }
@@ -55,40 +55,40 @@ impl Default for Timing {
     }
 }
 
-/// Entries of the log between one image of the objects and the next.
-const ENTRIES_AN_IMAGE: u64 = 10_000;
+/// Number of Raft log entries between snapshots.
+const ENTRIES_PER_SNAPSHOT: u64 = 10_000;
 
-/// Entries that stay in the log behind an image, for followers that are a little behind.
-const ENTRIES_KEPT: u64 = 2_000;
+/// Number of entries retained behind a snapshot, for slightly lagging followers.
+const ENTRIES_RETAINED: u64 = 2_000;
 
-/// Entries in one message, at most.
-const ENTRIES_A_MESSAGE: u64 = 1_024;
+/// Maximum number of entries in one append.
+const ENTRIES_PER_MESSAGE: u64 = 1_024;
 
-/// Between two tries to reach a follower that cannot be reached: from when it is back, that much passes until it gets what it missed. Until
-/// then the group stands still if another one dies.
-const TRY_AGAIN: &str = "25ms 50ms ...200ms";
+/// Backoff for an unreachable follower. It delays the follower's catch-up after it returns, and until then
+/// one more failure stalls the group.
+const RETRY_BACKOFF: &str = "25ms 50ms ...200ms";
 
-/// Requests between the callers and the group; who brings more waits.
+/// Capacity of the engine's request queue. Further callers wait.
 const REQUESTS_MAX: u64 = 4_096;
 
-/// What a member knows of its group.
+/// A member's view of its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// Which group.
+    /// The group's id.
     pub group: GroupId,
-    /// This member.
+    /// This member's id.
     pub me: VoterId,
-    /// Who leads, as far as this member knows.
+    /// The last known leader.
     pub leader: Option<VoterId>,
-    /// The term: how many times somebody stood for election, about.
+    /// The current Raft term.
     pub term: u64,
-    /// Who votes.
+    /// The voting members.
     pub voters: BTreeSet<VoterId>,
-    /// Who only follows.
+    /// The non-voting members.
     pub learners: BTreeSet<VoterId>,
-    /// Two sets of voters are in charge, as the voters are being changed.
+    /// Whether a joint configuration is in effect.
     pub is_changing: bool,
-    /// Who votes once that is complete; the same as `voters` if nothing is changing.
+    /// The voters after the current change. Equals `voters` if there is none.
     pub next_voters: BTreeSet<VoterId>,
     /// The index of the last entry in this member's Raft log.
     pub last: Option<u64>,
@@ -96,36 +96,37 @@ pub struct GroupStatus {
     pub applied: Option<u64>,
     /// The index of the last entry in the image (the Raft snapshot) on this member's disk.
     pub image: Option<u64>,
-    /// At the leader: up to which entry each of the others has the log.
+    /// On the leader, the last index replicated to each member.
     pub matched: BTreeMap<VoterId, Option<u64>>,
-    /// Why this node takes no part any more.
+    /// The reason why this member has stopped, if it has.
     pub stopped: Option<String>,
 }
 
 impl GroupStatus {
-    /// Whether this member leads, as far as it knows. A leader that is cut off learns late that it is none any more.
+    /// Returns whether this member believes that it is the leader. A partitioned leader may already have been
+    /// replaced.
     pub fn is_leader(&self) -> bool {
         self.leader == Some(self.me)
     }
 }
 
-/// Changes of roles, see [`Group::roles`].
+/// The stream of role changes returned by [`Group::roles`].
 pub struct Roles(
     openraft::type_config::alias::WatchReceiverOf<Types, openraft::metrics::RaftServerMetrics<Types>>,
 );
 
 impl Roles {
-    /// Waits for the next change; `false` when the member has stopped.
+    /// Waits for the next change. Returns `false` once the member has stopped.
     pub async fn changed(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }
 }
 
-/// A member of a group. Clones are the same member.
+/// The local member of a Raft group. Clones refer to the same member.
 ///
 /// # Guarantees
-/// What [`propose`](Self::propose) has answered is on the disks of a majority and is never lost; it was applied once, at one
-/// place in an order that is the same for all members.
+/// A command that [`propose`](Self::propose) has acknowledged is durable on a majority of the voters. It is
+/// applied exactly once, in the same order on all members.
 pub struct Group<S: LogStore> {
     id: GroupId,
     me: VoterId,
@@ -133,9 +134,9 @@ pub struct Group<S: LogStore> {
     pub(super) view: Arc<View>,
     pub(super) log: RaftLog<S>,
     pub(super) log_entries: LogEntries<S>,
-    pub(super) heard: Heard,
+    pub(super) heard: ElectionState,
     panicked: PanicCell,
-    /// Once it takes no part any more, others' streams are not handed on to the engine, which would call that an error.
+    /// Cancelled on stop. Keeps inbound streams away from the stopped engine, which would log errors.
     pub(super) ending: CancellationToken,
 }
 
@@ -153,14 +154,16 @@ impl<S: LogStore> Clone for Group<S> {
     }
 }
 
-/// Who leads, as far as a member knows. openraft goes by the last ballot alone, which still names the member itself after its engine has
-/// failed, and after it has removed itself from the group: it hears of no later ballot then, and keeps this one over restarts.
+/// Returns the known leader.
+///
+/// openraft only looks at the last vote, which still names this member after its engine has failed or it has
+/// removed itself. It never sees a later vote then, even after a restart.
 fn leader(metrics: &RaftMetrics<Types>) -> Option<VoterId> {
     let leads = metrics.running_state.is_ok() && metrics.state.is_leader();
     metrics.current_leader.filter(|leader| leads || *leader != metrics.id)
 }
 
-/// Why an engine ended: where that was the store, in its words, without the types that openraft names before them.
+/// Describes why the engine stopped. Strips openraft's type prefixes from store errors.
 fn why_stopped(cause: &Fatal<Types>) -> String {
     let text = cause.to_string();
     text.rsplit_once("io::error::Error: ").map(|(_, store)| store.to_owned()).unwrap_or(text)
@@ -169,23 +172,24 @@ fn why_stopped(cause: &Fatal<Types>) -> String {
 fn config(id: GroupId, timing: Timing) -> Result<openraft::Config, GroupError> {
     let config = openraft::Config {
         cluster_name: id.to_string(),
-        // How long a heartbeat may take to be answered. None is due by it, see `pulse`.
+        // Only the heartbeat response timeout. Heartbeats are sent by `ticker`.
         heartbeat_interval: millis(timing.election_timeout) - 1,
-        // How long a vote may take. Who stands when is decided by `candidacy`.
-        election_timeout_min: millis(VOTED_MAX),
-        election_timeout_max: millis(VOTED_MAX) + 1,
+        // Only the vote timeout. Elections are started by `candidacy`.
+        election_timeout_min: millis(VOTE_TIMEOUT),
+        election_timeout_max: millis(VOTE_TIMEOUT) + 1,
         enable_tick: false,
-        max_payload_entries: ENTRIES_A_MESSAGE,
-        // Who lags behind further than the log reaches back gets an image.
-        replication_lag_threshold: ENTRIES_AN_IMAGE + ENTRIES_KEPT,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_AN_IMAGE),
-        // A follower whose disk was put back ends no leader. Its own node finds out that it has to join as a new voter.
+        max_payload_entries: ENTRIES_PER_MESSAGE,
+        // A follower that lags beyond the retained log gets a snapshot.
+        replication_lag_threshold: ENTRIES_PER_SNAPSHOT + ENTRIES_RETAINED,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_PER_SNAPSHOT),
+        // A rolled-back follower must not crash the leader. Its own node detects the rollback and rejoins as
+        // a new voter.
         allow_log_reversion: Some(true),
-        max_in_snapshot_log_to_keep: ENTRIES_KEPT,
+        max_in_snapshot_log_to_keep: ENTRIES_RETAINED,
         purge_batch_size: 256,
         api_channel_size: Some(REQUESTS_MAX),
-        backoff: TRY_AGAIN.into(),
-        // What was committed last is written without waiting for the disk, so a restarted leader asks the others first.
+        backoff: RETRY_BACKOFF.into(),
+        // The commit index is not synced, so a restarted leader must be elected again.
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
@@ -193,8 +197,7 @@ fn config(id: GroupId, timing: Timing) -> Result<openraft::Config, GroupError> {
 }
 
 impl<S: LogStore> Group<S> {
-    /// Takes part again, or for the first time: reads what is on the disk, and waits for the others or for
-    /// [`found`](Self::found).
+    /// Starts a member from its stored state. A new member waits for a leader or for [`found`](Self::found).
     ///
     /// # Errors
     /// [`GroupError::Store`], [`GroupError::Stopped`].
@@ -208,7 +211,7 @@ impl<S: LogStore> Group<S> {
         Self::open_under(id, id, me, transport, store, timing).await
     }
 
-    /// The same, of a group that is kept under another's number: the one that it was before a recovery.
+    /// Like [`open`](Self::open), for a recovered group that is still stored under its old id `key`.
     pub(crate) async fn open_under<T: Transport>(
         key: GroupId,
         id: GroupId,
@@ -217,13 +220,13 @@ impl<S: LogStore> Group<S> {
         store: Arc<S>,
         timing: Timing,
     ) -> Result<Self, GroupError> {
-        let heard = Heard::new(timing.lease());
+        let heard = ElectionState::new(timing.lease());
         let log = RaftLog::open(key, store.clone())?.noting(heard.clone());
         let state = State::restore(key, store, &log).await?;
         let view = state.view.clone();
         let log_entries = state.log_entries.clone();
         let image_due = state.image_due.clone();
-        let asker = Arc::new(Asker {
+        let local = Arc::new(LocalMember {
             group: id,
             me,
             transport,
@@ -233,20 +236,21 @@ impl<S: LogStore> Group<S> {
             heard: heard.clone(),
         });
         let config = Arc::new(config(id, timing)?);
-        let raft = openraft::Raft::new(me, config, Links(asker.clone()), log.clone(), state).await?;
-        // Set once: the engine was made just now.
-        let _ = asker.metrics.set(raft.metrics());
+        let raft = openraft::Raft::new(me, config, Links(local.clone()), log.clone(), state).await?;
+        // Cannot fail, since the engine was just created.
+        let _ = local.metrics.set(raft.metrics());
         let hearing = heard.clone();
         let entries = log_entries.clone();
-        let pulse = Pulse { raft: raft.clone(), heard: hearing, log_entries: entries, timing };
+        let ticker = Ticker { raft: raft.clone(), heard: hearing, log_entries: entries, timing };
         let panicked = PanicCell::default();
         let ended = panicked.clone();
         let running = raft.clone();
         tokio::spawn(async move {
-            pulse.keep().await;
+            ticker.keep().await;
             ended.look(id, &running).await;
         });
-        // Until its first report it would look as if it had not been let into the group yet. One that has failed says so by itself.
+        // Wait for the first metrics, or the member would look as if it had not been admitted. A failure
+        // shows up in the metrics.
         let _ = raft.with_raft_state(|_| ()).await;
         let ending = CancellationToken::new();
         let entries = log_entries.clone();
@@ -255,21 +259,24 @@ impl<S: LogStore> Group<S> {
         Ok(Self { id, me, raft, view, log, log_entries, heard, panicked, ending })
     }
 
-    /// Which group.
+    /// Returns the group's id.
     pub const fn id(&self) -> GroupId {
         self.id
     }
 
-    /// This member.
+    /// Returns this member's id.
     pub const fn me(&self) -> VoterId {
         self.me
     }
 
-    /// Makes these members the first voters. Only on members that never heard of each other in this group, and only with the
-    /// same voters everywhere; on one of them is enough.
+    /// Initializes the group with `voters`.
+    ///
+    /// None of them may have been in this group before. Calling it on one member is enough, and all callers
+    /// must pass the same voters.
     ///
     /// # Errors
-    /// [`GroupError::Founded`], [`GroupError::Members`] without this member among them.
+    /// [`GroupError::Founded`] if the group exists, or [`GroupError::Members`] if `voters` does not include
+    /// this member.
     pub async fn found(&self, voters: BTreeSet<VoterId>) -> Result<(), GroupError> {
         Ok(self
             .raft
@@ -277,8 +284,8 @@ impl<S: LogStore> Group<S> {
             .await?)
     }
 
-    /// Waits until this member, the leader, has applied all that was committed when it was asked, having made sure that
-    /// it leads. What is read then is as if read from a single copy.
+    /// Confirms leadership and waits until everything committed before the call is applied. Reads that follow
+    /// are linearizable.
     ///
     /// # Errors
     /// [`GroupError::NotLeader`], [`GroupError::NoQuorum`].
@@ -287,32 +294,32 @@ impl<S: LogStore> Group<S> {
         self.next_round(true).await
     }
 
-    /// Waits until a majority has answered something that this member, the leader, sent after it was asked. Sends nothing for that, unless
-    /// there is hurry: a heartbeat is due soon.
+    /// Waits until a quorum has acknowledged a message sent after this call. Relies on the next regular
+    /// heartbeat unless `hurry` is set.
     pub(crate) async fn next_round(&self, hurry: bool) -> Result<(), GroupError> {
         let newer = LinearizerOption::new(Some(Duration::ZERO), hurry);
-        self.raft.ensure_linearizable(newer.with_wait_timeout(APPENDED_MAX)).await?;
+        self.raft.ensure_linearizable(newer.with_wait_timeout(APPEND_TIMEOUT)).await?;
         Ok(())
     }
 
-    /// Looks at the objects as this member knows them now: perhaps not the newest, unless after
-    /// [`read_barrier`](Self::read_barrier).
+    /// Reads the local objects, which may be stale unless [`read_barrier`](Self::read_barrier) was called
+    /// first.
     pub fn look<R>(&self, at: impl FnOnce(&Objects) -> R) -> R {
         at(&self.view.objects.read())
     }
 
-    /// All changes from now on, as this member learns of them. Who lags behind too far is told so, and should
-    /// [`look`](Self::look) again.
+    /// Subscribes to all changes applied from now on. A receiver that lags gets an error and should re-read
+    /// the state with [`look`](Self::look).
     pub fn watch(&self) -> broadcast::Receiver<Change> {
         self.view.watch()
     }
 
-    /// The same, of sessions alone: who needs no others is not woken for them.
+    /// Subscribes to session changes only.
     pub(crate) fn watch_sessions(&self) -> broadcast::Receiver<Change> {
         self.view.watch_sessions()
     }
 
-    /// Entries of an application's log from `from` to below `end`: as many as fit `bytes_max`, but one at least.
+    /// Reads application log entries in `from..end`, up to `bytes_max` but at least one.
     ///
     /// # Errors
     /// [`GroupError::Store`].
@@ -323,20 +330,20 @@ impl<S: LogStore> Group<S> {
         end: LogOffset,
         bytes_max: usize,
     ) -> Result<Vec<LogEntry>, GroupError> {
-        let kept = self.log_entries.read(log, from.0, end.0, bytes_max)?;
-        kept.into_iter().map(|(offset, kept)| Ok(LogEntry::open(offset, kept)?)).collect()
+        let stored = self.log_entries.read(log, from.0, end.0, bytes_max)?;
+        stored.into_iter().map(|(offset, stored)| Ok(LogEntry::open(offset, stored)?)).collect()
     }
 
-    /// Lets a node follow the group, without a vote.
+    /// Adds a non-voting member.
     ///
     /// # Errors
-    /// [`GroupError::NotLeader`], [`GroupError::Members`] while another change is under way.
+    /// [`GroupError::NotLeader`], or [`GroupError::Members`] while another change is in progress.
     pub async fn add_learner(&self, learner: VoterId) -> Result<(), GroupError> {
         self.raft.add_learner(learner, EmptyNode {}, false).await?;
         Ok(())
     }
 
-    /// Makes these the voters, all of them being voters or learners now. Who loses its vote is a member no more.
+    /// Sets the voters, which must already be members. Former voters are removed from the group.
     ///
     /// # Errors
     /// [`GroupError::NotLeader`], [`GroupError::Members`], [`GroupError::Unknown`].
@@ -344,17 +351,17 @@ impl<S: LogStore> Group<S> {
         self.change_voters(voters, false).await
     }
 
-    /// The same, but who loses its vote goes on as a learner.
+    /// Sets the voters and demotes former voters to learners.
     ///
     /// # Errors
-    /// The same.
+    /// See [`set_voters`](Self::set_voters).
     pub async fn replace_voters(&self, voters: BTreeSet<VoterId>) -> Result<(), GroupError> {
         self.change_voters(voters, true).await
     }
 
     async fn change_voters(&self, voters: BTreeSet<VoterId>, keeps_others: bool) -> Result<(), GroupError> {
         self.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), keeps_others).await?;
-        // If the leader changes half-way, the two sets of voters stay until somebody makes the second step.
+        // After a leader change midway, the joint configuration stays until a leader completes it.
         if self.status().is_changing {
             return Err(GroupError::Members(
                 "the change is not complete: both the old and the new voters decide".into(),
@@ -363,7 +370,7 @@ impl<S: LogStore> Group<S> {
         Ok(())
     }
 
-    /// Removes members that have no vote.
+    /// Removes non-voting members.
     ///
     /// # Errors
     /// [`GroupError::NotLeader`], [`GroupError::Members`].
@@ -372,11 +379,12 @@ impl<S: LogStore> Group<S> {
         Ok(())
     }
 
-    /// Asks another voter to take over, and returns once somebody else leads.
+    /// Transfers leadership to `to`, and waits until any other member leads.
     ///
     /// # Errors
-    /// [`GroupError::NotLeader`] if this member does not lead, [`GroupError::NoQuorum`] if nobody took over within `patience`.
-    pub async fn transfer(&self, to: VoterId, patience: Duration) -> Result<(), GroupError> {
+    /// [`GroupError::NotLeader`] if this member is not the leader, or [`GroupError::NoQuorum`] if no member
+    /// takes over within `timeout`.
+    pub async fn transfer(&self, to: VoterId, timeout: Duration) -> Result<(), GroupError> {
         let status = self.status();
         if !status.is_leader() {
             return Err(GroupError::NotLeader { leader: status.leader });
@@ -385,13 +393,13 @@ impl<S: LogStore> Group<S> {
         let me = self.me;
         let led_by_another = self
             .raft
-            .wait(Some(patience))
+            .wait(Some(timeout))
             .metrics(|metrics| metrics.current_leader.is_some_and(|leader| leader != me), "another leader")
             .await;
         led_by_another.map(drop).map_err(|_| GroupError::NoQuorum)
     }
 
-    /// Writes an image of the objects now, so that the log can be shortened.
+    /// Triggers a snapshot, which allows the Raft log to be purged.
     ///
     /// # Errors
     /// [`GroupError::Stopped`].
@@ -399,8 +407,8 @@ impl<S: LogStore> Group<S> {
         Ok(self.raft.trigger().snapshot().await?)
     }
 
-    /// Removes the entries of this member's log up to `through` that are part of its image: else a part of them stays for a
-    /// while, for followers that are a little behind.
+    /// Purges Raft log entries up to `through`, as far as the snapshot covers them. Normally some are
+    /// retained for lagging followers.
     ///
     /// # Errors
     /// [`GroupError::Stopped`].
@@ -408,9 +416,9 @@ impl<S: LogStore> Group<S> {
         Ok(self.raft.trigger().purge_log(through).await?)
     }
 
-    /// What this member knows of the group now.
+    /// Returns this member's current view of the group.
     pub fn status(&self) -> GroupStatus {
-        // Cloned at once: whoever holds the borrow holds up the engine.
+        // Clone immediately, because holding the borrow blocks the engine.
         let metrics = self.raft.metrics().borrow_watched().clone();
         let leader = leader(&metrics);
         let membership = metrics.membership_config.membership();
@@ -436,12 +444,12 @@ impl<S: LogStore> Group<S> {
         }
     }
 
-    /// Who leads, as far as this member knows: [`status`](Self::status) has it, too, and costs more.
+    /// Returns the known leader. Cheaper than [`status`](Self::status).
     pub(crate) fn leader(&self) -> Option<VoterId> {
         leader(&self.raft.metrics().borrow_watched())
     }
 
-    /// The same with its term, and who votes at that instant.
+    /// Returns a consistent view of the leader, term and voters.
     pub(crate) fn lead(&self) -> Lead {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -455,7 +463,8 @@ impl<S: LogStore> Group<S> {
         }
     }
 
-    /// How long ago the other members were heard, at the leader `None` for one that has not answered since this one leads.
+    /// Returns the time since the last contact with each other member. On the leader, `None` means no
+    /// response in this term.
     pub(crate) fn heard(&self) -> BTreeMap<VoterId, Option<Duration>> {
         let answered = self.raft.metrics().borrow_watched().heartbeat.clone();
         let ages: BTreeMap<_, _> = match answered {
@@ -470,27 +479,28 @@ impl<S: LogStore> Group<S> {
         ages.into_iter().filter(|(member, _)| *member != self.me).collect()
     }
 
-    /// How long ago this member heard its leader.
+    /// Returns the time since the last contact with the leader.
     pub(crate) fn leader_heard(&self) -> Option<Duration> {
         self.heard.age()
     }
 
-    /// What other voters call committed: this member neither leads without it nor votes for anybody who does.
+    /// Sets the commit positions reported by other voters. This member neither leads without them nor votes
+    /// for a candidate that lacks them.
     pub(crate) fn note_claims(&self, claims: Vec<Claim>) {
         self.heard.note_claims(claims);
     }
 
-    /// Whether this member has stopped because a leader lacks entries that it knows to be committed: the group went on without them.
+    /// Returns whether this member stopped because the leader lacks locally committed entries.
     pub(crate) fn is_contradicted(&self) -> bool {
         self.heard.is_contradicted()
     }
 
-    /// Whether this member's engine runs. One that failed, for want of room on the disk say, knows no more than it did then.
+    /// Returns whether the engine is running. A failed engine's view of the group is frozen.
     pub(crate) fn runs(&self) -> bool {
         self.panicked().is_none() && self.raft.metrics().borrow_watched().running_state.is_ok()
     }
 
-    /// For how long others may have known more than this member: since it heard its leader, or as the leader a majority.
+    /// Returns the time since the last contact with the leader or, on the leader, with a quorum.
     pub(crate) fn out_of_touch(&self) -> Duration {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -503,16 +513,15 @@ impl<S: LogStore> Group<S> {
         }
     }
 
-    /// Tells when this member's role changes, or who leads, or who the members are.
+    /// Subscribes to changes of this member's role, the leader and the membership.
     pub fn roles(&self) -> Roles {
         Roles(self.raft.server_metrics())
     }
 
-    /// Waits until `is_so` of the group's status, as this member sees it. `None` if it is not within `patience`, or this
-    /// member stops.
+    /// Waits until the status satisfies `is_so`. Returns `None` on timeout or if the member stops.
     pub async fn wait_until(
         &self,
-        patience: Duration,
+        timeout: Duration,
         is_so: impl Fn(&GroupStatus) -> bool,
     ) -> Option<GroupStatus> {
         let mut metrics = self.raft.metrics();
@@ -525,28 +534,28 @@ impl<S: LogStore> Group<S> {
                 metrics.changed().await.ok()?;
             }
         };
-        tokio::time::timeout(patience, waiting).await.ok().flatten()
+        tokio::time::timeout(timeout, waiting).await.ok().flatten()
     }
 
-    /// Returns when this member is told to [`stop`](Self::stop).
+    /// Completes when [`stop`](Self::stop) is called.
     pub(crate) async fn ended(&self) {
         self.ending.cancelled().await;
     }
 
-    /// Takes no part any more. What was acknowledged stays on the disk.
+    /// Stops the member. Acknowledged entries remain on disk.
     pub async fn stop(&self) {
         self.ending.cancel();
         let _ = self.raft.shutdown().await;
         self.panicked.look(self.id, &self.raft).await;
     }
 
-    /// Whether the engine has ended in a panic.
+    /// Returns the engine's panic, if it ended in one.
     pub(crate) fn panicked(&self) -> Option<Panicked> {
         self.panicked.get()
     }
 
     #[cfg(test)]
     pub(crate) async fn panic(&self) {
-        let _ = self.raft.external_request(|_| panic!("as was asked for")).await;
+        let _ = self.raft.external_request(|_| panic!("injected panic")).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Groups of several members on the in-memory network, under paused time.
+//! Tests of multi-member groups on the in-memory network, under paused time.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -20,10 +20,10 @@ use crate::consensus::{GroupId, MemoryFaults, MemoryStore};
 const GROUP: GroupId = GroupId(0xfeed);
 const LOG: &str = "orders";
 
-/// No step of a test takes longer, in the time of the test.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for each test step, in virtual time.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Gives a group's streams to it, once it is there.
+/// Passes inbound streams to the group once it is open.
 #[derive(Clone, Default)]
 struct Handler(Arc<OnceLock<Group<MemoryStore>>>);
 
@@ -38,7 +38,7 @@ impl Inbound<MemoryTransport> for Handler {
     }
 }
 
-/// One member: its disk outlives it.
+/// A member whose disk survives restarts.
 struct Member {
     number: u8,
     storage: u64,
@@ -68,7 +68,7 @@ impl Member {
 }
 
 impl Mesh {
-    /// So many members that know where the others are, and nothing else.
+    /// Starts `count` connected members without founding a group.
     async fn new(seed: u64, count: u8) -> Self {
         let network = MemoryNetwork::new(seed);
         network.set_faults(Faults::lan());
@@ -82,7 +82,7 @@ impl Mesh {
         mesh
     }
 
-    /// So many voters of one group, with a leader.
+    /// Founds a group of `count` voters and waits for a leader.
     async fn founded(seed: u64, count: u8) -> Self {
         let mesh = Self::new(seed, count).await;
         let voters = mesh.members.iter().map(|member| member.group().me()).collect();
@@ -93,7 +93,7 @@ impl Mesh {
 
     async fn start(&mut self, at: usize) {
         let member = &mut self.members[at];
-        // As where the port of a dead process answers that nobody is there.
+        // A short dial timeout mimics the port-unreachable reply for a dead process.
         let config = MemoryConfig { dial_timeout: Duration::from_millis(20), ..member.number.into() };
         let transport = self.network.node(config);
         let me = VoterId { node: transport.local().id, storage: member.storage };
@@ -112,7 +112,7 @@ impl Mesh {
         member.running = Some(Running { group, stop, served });
     }
 
-    /// The process is gone, and nobody is told; what was not synced goes with it.
+    /// Crashes a member, losing its unsynced writes.
     async fn kill(&mut self, at: usize) {
         let member = &mut self.members[at];
         let running = member.running.take().expect("the member runs");
@@ -127,7 +127,7 @@ impl Mesh {
         self.members.iter().enumerate().filter(|(_, member)| member.running.is_some())
     }
 
-    /// Waits until a majority follows somebody, and says which of the members.
+    /// Waits for a leader with a quorum and returns its index.
     async fn leader(&self) -> usize {
         self.leader_among(&self.running().map(|(at, _)| at).collect::<Vec<_>>()).await
     }
@@ -146,12 +146,12 @@ impl Mesh {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, agreed).await.expect("somebody leads")
+        tokio::time::timeout(TIMEOUT, agreed).await.expect("a leader should be elected")
     }
 
     async fn all_have(&self, applied: u64) {
         for (_, member) in self.running() {
-            let there = member.group().wait_until(PATIENCE, |status| status.applied >= Some(applied)).await;
+            let there = member.group().wait_until(TIMEOUT, |status| status.applied >= Some(applied)).await;
             assert!(
                 there.is_some(),
                 "member {} does not catch up: {:?}",
@@ -170,7 +170,7 @@ fn log_name() -> LogName {
     LOG.parse().unwrap()
 }
 
-/// Somebody who appends numbered entries to the log, each until it was acknowledged.
+/// A client that appends numbered entries, retrying each until it is acknowledged.
 struct Appender {
     by: NodeId,
     writer: WriterId,
@@ -187,7 +187,7 @@ impl Appender {
         }
     }
 
-    /// Asks whoever leads, again and again.
+    /// Proposes a command on the current leader until it succeeds.
     async fn insist(mesh: &Mesh, command: &Command) -> Answer {
         let insisting = async {
             loop {
@@ -199,7 +199,7 @@ impl Appender {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, insisting).await.expect("the command is committed")
+        tokio::time::timeout(TIMEOUT, insisting).await.expect("the command is committed")
     }
 
     /// Appends one entry, and returns its offset.
@@ -222,7 +222,7 @@ fn entry(number: u64) -> Bytes {
     Bytes::from(format!("entry {number}"))
 }
 
-/// The whole log as a member has it.
+/// Reads the whole log from one member.
 fn entries(group: &Group<MemoryStore>) -> Vec<Bytes> {
     let Some(log) = group.look(|objects| objects.log(&log_name())) else { return Vec::new() };
     let mut from = log.first;
@@ -236,7 +236,7 @@ fn entries(group: &Group<MemoryStore>) -> Vec<Bytes> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_acknowledged_is_the_same_everywhere() {
+async fn members_agree_on_acknowledged_entries() {
     let mesh = Mesh::founded(1, 3).await;
     let mut appender = Appender::open(&mesh).await;
     for number in 0..50 {
@@ -257,7 +257,7 @@ async fn what_is_acknowledged_is_the_same_everywhere() {
     }
 }
 
-/// Every member that runs has exactly the entries that were acknowledged, in order.
+/// Asserts that every running member has exactly the acknowledged entries, in order.
 async fn all_have_what_was_acknowledged(mesh: &Mesh, appender: &Appender) {
     let leader = mesh.leader().await;
     mesh.all_have(mesh.members[leader].group().status().applied.unwrap()).await;
@@ -268,7 +268,7 @@ async fn all_have_what_was_acknowledged(mesh: &Mesh, appender: &Appender) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn acknowledged_entries_survive_the_death_of_one_leader_after_the_other() {
+async fn acknowledged_entries_survive_successive_leader_crashes() {
     let mut mesh = Mesh::founded(2, 3).await;
     let mut appender = Appender::open(&mesh).await;
     for round in 0..6 {
@@ -286,7 +286,7 @@ async fn acknowledged_entries_survive_the_death_of_one_leader_after_the_other() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn acknowledged_entries_survive_the_death_of_all() {
+async fn acknowledged_entries_survive_a_crash_of_all_members() {
     let mut mesh = Mesh::founded(3, 3).await;
     let mut appender = Appender::open(&mesh).await;
     for round in 0..5 {
@@ -308,7 +308,7 @@ async fn acknowledged_entries_survive_the_death_of_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn disks_that_only_say_that_they_synced_are_noticed() {
+async fn test_detects_disks_that_fake_syncs() {
     let mut mesh = Mesh::founded(4, 3).await;
     let mut appender = Appender::open(&mesh).await;
     appender.append(&mesh).await;
@@ -323,16 +323,12 @@ async fn disks_that_only_say_that_they_synced_are_noticed() {
         mesh.start(at).await;
     }
     let leader = mesh.leader().await;
-    let kept = entries(mesh.members[leader].group());
-    assert_eq!(
-        kept,
-        [entry(0)],
-        "the second one was acknowledged, and this test must be able to see that it is lost"
-    );
+    let stored = entries(mesh.members[leader].group());
+    assert_eq!(stored, [entry(0)], "the test must be able to observe the loss of an acknowledged entry");
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_away_for_too_long_gets_an_image_with_the_entries_of_logs() {
+async fn lagging_member_gets_a_snapshot_with_log_entries() {
     let mut mesh = Mesh::founded(5, 3).await;
     let mut appender = Appender::open(&mesh).await;
     appender.append(&mesh).await;
@@ -346,8 +342,8 @@ async fn who_was_away_for_too_long_gets_an_image_with_the_entries_of_logs() {
     mesh.start(away).await;
     all_have_what_was_acknowledged(&mesh, &appender).await;
     let image = mesh.members[away].group().status().image;
-    assert!(image.is_some(), "it got an image, not the log");
-    // And it can be restarted from what it got.
+    assert!(image.is_some(), "the member must have received a snapshot");
+    // The member can also restart from the received snapshot.
     mesh.kill(away).await;
     mesh.start(away).await;
     appender.append(&mesh).await;
@@ -355,7 +351,7 @@ async fn who_was_away_for_too_long_gets_an_image_with_the_entries_of_logs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_away_has_the_log_a_moment_after_it_is_back() {
+async fn returning_member_catches_up_quickly() {
     let mut mesh = Mesh::founded(11, 3).await;
     let mut appender = Appender::open(&mesh).await;
     for round in 0..5 {
@@ -374,7 +370,7 @@ async fn who_was_away_has_the_log_a_moment_after_it_is_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_comes_back_from_behind_a_cut_does_not_depose_the_leader() {
+async fn partitioned_follower_does_not_depose_the_leader() {
     let mesh = Mesh::founded(6, 3).await;
     let leader = mesh.leader().await;
     let before = mesh.members[leader].group().status();
@@ -393,7 +389,7 @@ async fn a_follower_that_comes_back_from_behind_a_cut_does_not_depose_the_leader
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_come_and_go_one_change_at_a_time() {
+async fn membership_changes_one_step_at_a_time() {
     let mut mesh = Mesh::new(7, 4).await;
     let first = mesh.members[0].group().me();
     mesh.members[0].group().found([first].into()).await.unwrap();
@@ -409,15 +405,15 @@ async fn members_come_and_go_one_change_at_a_time() {
     let caught_up = |status: &GroupStatus| {
         ids[1..3].iter().all(|id| status.matched.get(id).copied().flatten() >= status.last)
     };
-    group.wait_until(PATIENCE, caught_up).await.expect("the learners catch up");
+    group.wait_until(TIMEOUT, caught_up).await.expect("the learners catch up");
     group.set_voters(ids[..3].iter().copied().collect()).await.unwrap();
     let status = group.status();
     assert_eq!((status.voters.len(), status.is_changing), (3, false));
-    // One is lost with its disk, and replaced.
+    // Replace a voter that is permanently lost.
     mesh.kill(1).await;
     group.add_learner(ids[3]).await.unwrap();
     let caught_up = |status: &GroupStatus| status.matched.get(&ids[3]).copied().flatten() >= status.last;
-    group.wait_until(PATIENCE, caught_up).await.expect("the replacement catches up");
+    group.wait_until(TIMEOUT, caught_up).await.expect("the replacement catches up");
     group.set_voters([ids[0], ids[2], ids[3]].into()).await.unwrap();
     assert!(!group.status().voters.contains(&ids[1]));
     appender.append(&mesh).await;
@@ -425,7 +421,7 @@ async fn members_come_and_go_one_change_at_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_planned_change_of_leaders_is_quick() {
+async fn leadership_transfer_is_fast() {
     let mesh = Mesh::founded(8, 3).await;
     for _ in 0..10 {
         let leader = mesh.leader().await;
@@ -433,21 +429,21 @@ async fn a_planned_change_of_leaders_is_quick() {
         let to = (leader + 1) % 3;
         let successor = mesh.members[to].group().me();
         group
-            .wait_until(PATIENCE, |status| status.matched.get(&successor).copied().flatten() >= status.last)
+            .wait_until(TIMEOUT, |status| status.matched.get(&successor).copied().flatten() >= status.last)
             .await;
         let begun = tokio::time::Instant::now();
-        group.transfer(successor, PATIENCE).await.unwrap();
+        group.transfer(successor, TIMEOUT).await.unwrap();
         assert!(begun.elapsed() <= Duration::from_millis(50), "{:?}", begun.elapsed());
         assert_eq!(mesh.leader().await, to);
     }
     let leader = mesh.leader().await;
     let follower = mesh.members[(leader + 1) % 3].group();
-    let refused = follower.transfer(follower.me(), PATIENCE).await;
+    let refused = follower.transfer(follower.me(), TIMEOUT).await;
     assert!(matches!(refused, Err(GroupError::NotLeader { leader: Some(_) })), "{refused:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_fails_stops_its_member_and_nobody_else() {
+async fn disk_failure_stops_only_its_member() {
     let mut mesh = Mesh::founded(9, 3).await;
     let mut appender = Appender::open(&mesh).await;
     appender.append(&mesh).await;
@@ -467,7 +463,7 @@ async fn a_disk_that_fails_stops_its_member_and_nobody_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_disk_stalls_keeps_its_place_unless_that_lasts() {
+async fn leader_survives_only_a_short_disk_stall() {
     let mesh = Mesh::founded(12, 3).await;
     let mut appender = Appender::open(&mesh).await;
     let leader = mesh.leader().await;
@@ -486,9 +482,9 @@ async fn a_leader_whose_disk_stalls_keeps_its_place_unless_that_lasts() {
     all_have_what_was_acknowledged(&mesh, &appender).await;
 }
 
-/// The followers are told of each commit meanwhile, which takes as long.
+/// Commit notifications are in flight at the same time and must not delay the write.
 #[tokio::test(start_paused = true)]
-async fn a_write_among_nodes_far_apart_takes_a_single_round_trip() {
+async fn write_takes_a_single_round_trip() {
     let mesh = Mesh::founded(13, 3).await;
     let group = mesh.members[mesh.leader().await].group();
     let latency = Duration::from_millis(15);
@@ -505,7 +501,7 @@ async fn a_write_among_nodes_far_apart_takes_a_single_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_cut_off_answers_no_reads_and_commits_nothing() {
+async fn partitioned_leader_serves_no_reads_or_writes() {
     let mesh = Mesh::founded(10, 3).await;
     let old = mesh.leader().await;
     let others: Vec<_> = (0..3).filter(|at| *at != old).collect();
@@ -515,8 +511,8 @@ async fn a_leader_that_is_cut_off_answers_no_reads_and_commits_nothing() {
     let by = group.me().node;
     let cut_off = tokio::spawn(async move {
         let drop = asked(by, Request::DropLog { log: "x".parse().unwrap() });
-        let read = tokio::time::timeout(PATIENCE, group.read_barrier()).await;
-        let written = tokio::time::timeout(PATIENCE, group.propose(&drop)).await;
+        let read = tokio::time::timeout(TIMEOUT, group.read_barrier()).await;
+        let written = tokio::time::timeout(TIMEOUT, group.propose(&drop)).await;
         (read, written)
     });
     let new = mesh.leader_among(&others).await;
@@ -526,9 +522,9 @@ async fn a_leader_that_is_cut_off_answers_no_reads_and_commits_nothing() {
     assert!(!matches!(written, Ok(Ok(_))), "{written:?}");
 }
 
-/// It would be too large for the others, and nothing behind it would ever be committed.
+/// An oversized entry could not be replicated and would block all later commits.
 #[tokio::test(start_paused = true)]
-async fn a_leader_proposes_nothing_that_is_refused_in_the_end() {
+async fn invalid_command_is_refused_before_it_is_proposed() {
     let mesh = Mesh::founded(21, 3).await;
     let group = mesh.members[mesh.leader().await].group();
     let append = |bytes: usize| {
@@ -539,7 +535,7 @@ async fn a_leader_proposes_nothing_that_is_refused_in_the_end() {
         asked(group.me().node, request)
     };
     assert!(matches!(group.propose(&append(2 * 1024 * 1024)).await, Ok(Answer::Refused(_))));
-    assert!(matches!(group.propose(&append(1)).await, Ok(Answer::Refused(_))), "nobody knows the writer");
+    assert!(matches!(group.propose(&append(1)).await, Ok(Answer::Refused(_))), "the writer is unknown");
 }
 
 #[path = "disk_test.rs"]

@@ -1,14 +1,14 @@
-//! What a follower has of applications' logs before it gets an image: only the rest is sent.
+//! Finds out which application log entries a follower already has, so that a snapshot transfer can skip them.
 //!
 //! ```text
-//!   leader ── RAFT_HELD: of this log, what do you have from 0 to 70,000? ──▶ follower, which reads it
-//!          ◀── RAFT_HELD: all before 50,000, and I am still reading ───────
-//!          ◀── RAFT_HELD: all before 64,300 ───────────────────────────────
+//! leader ── RAFT_HELD: which of offsets 0..70,000? ──▶ follower
+//!        ◀─ RAFT_HELD: 0..50,000, still reading ──────
+//!        ◀─ RAFT_HELD: 0..64,300 ─────────────────────
 //! ```
 //!
-//! An entry never changes once it is committed. So what was sent before a connection broke need not be sent again, nor what a member has that
-//! was away for long: what its objects count, and what a leader sent since it was started. Whatever else is on its disk, and what cannot be
-//! read any more, counts as missing.
+//! Committed entries never change, so neither an interrupted transfer nor a long absence requires resending
+//! them. A follower vouches for the entries that its objects cover and those that a leader has sent since
+//! startup. Any other entries, and unreadable ones, count as missing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,19 +24,20 @@ use super::types::VoterId;
 use crate::consensus::objects::{LogId, LogInfo};
 use crate::consensus::{GroupId, LogStore};
 
-/// Of a smaller log, all is sent: to ask takes about as long.
+/// Logs below this size are sent whole, since asking would take about as long.
 pub(super) const ASKED_BYTES_MIN: u64 = 256 * 1024;
 
-/// So much is read before the leader is told how far it is, in bytes.
-const TOLD_EACH: usize = 8 * 1024 * 1024;
+/// Number of bytes read between progress reports to the leader.
+const PROGRESS_INTERVAL_BYTES: usize = 8 * 1024 * 1024;
 
-/// The same is read at a time.
+/// Number of bytes per read.
 const PAGE_BYTES: usize = 256 * 1024;
 
-/// How long a follower may take to read so much.
+/// Timeout for the follower's next progress report.
 const PAGE_MAX: Duration = Duration::from_secs(30);
 
-/// Asks a follower up to which offset it has a log, from its first entry on. `None`: it does not answer such questions.
+/// Asks a follower for the offset up to which it has `log` without gaps. Returns `None` if it does not
+/// answer.
 pub(super) async fn ask<T: Transport>(
     transport: &T,
     group: GroupId,
@@ -59,7 +60,7 @@ pub(super) async fn ask<T: Transport>(
     }
 }
 
-/// Answers such questions, at the follower.
+/// Serves [`ask`] on the follower.
 pub(super) async fn serve<S: LogStore>(
     log_entries: &LogEntries<S>,
     view: &View,
@@ -88,7 +89,7 @@ pub(super) async fn serve<S: LogStore>(
             let end = whole_until(log_entries, log, at, known, &mut read);
             let is_reading = end > at && end < known;
             at = end;
-            if !is_reading || read >= TOLD_EACH {
+            if !is_reading || read >= PROGRESS_INTERVAL_BYTES {
                 read = 0;
                 let answer = wire::RaftHeld { end, is_reading, ..Default::default() };
                 tx.send(Frame::new(FrameKind::RAFT_HELD, &answer, Bytes::new())?).await?;
@@ -96,7 +97,7 @@ pub(super) async fn serve<S: LogStore>(
             if !is_reading {
                 break;
             }
-            // The disk was read on the thread that serves all others.
+            // The read above blocked the runtime thread.
             tokio::task::yield_now().await;
         }
         next = rx.recv().await?;
@@ -104,7 +105,7 @@ pub(super) async fn serve<S: LogStore>(
     Ok(tx.finish()?)
 }
 
-/// Up to where a page of a log has each entry, from this one on; `read` counts the bytes.
+/// Reads one page and returns the end of the gapless run starting at `from`. Adds the bytes to `read`.
 fn whole_until<S: LogStore>(
     log_entries: &LogEntries<S>,
     log: LogId,

@@ -1,7 +1,7 @@
-//! The Raft log and the vote, as openraft wants them, on a [`LogStore`].
+//! openraft's log and vote storage, implemented on a [`LogStore`].
 //!
-//! What was appended is readable at once and on the disk a little later, so the newest entries are kept in memory as well:
-//! the appliers and the followers read them from there.
+//! Appended entries must be readable before they reach the disk, so the newest are also cached in memory for
+//! the state machine and for replication.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -19,36 +19,36 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 
-use super::candidacy::Heard;
+use super::candidacy::ElectionState;
 use super::codec::{ballot_in, ballot_out, entry_in, entry_out, position_in, position_out, stored};
 use super::types::{Ballot, Entry, Position, Types};
 use crate::consensus::store::{Batch, read_for_engine, write_durably};
 use crate::consensus::{GroupId, LogStore, Slot, StoreError, Write};
 
-/// Entries that are sent in one message, in bytes, unless a single one is larger.
+/// Maximum size of the entries in one message, in bytes. A single entry may be larger.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 
-/// The newest entries that are kept in memory, in bytes; those that are not on the disk yet come on top.
+/// Size of the cache of recent entries, in bytes. Unsynced entries are kept beyond it.
 const RECENT_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// A group's log. Clones are the same log.
+/// A group's Raft log. Clones refer to the same log.
 pub(crate) struct RaftLog<S> {
     group: GroupId,
     store: Arc<S>,
     shared: Arc<Mutex<Shared>>,
     /// The index after the last entry that was appended.
     end: watch::Sender<u64>,
-    heard: Heard,
+    heard: ElectionState,
 }
 
-/// What a member has on its disk.
+/// A summary of a member's persisted Raft state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Kept {
-    /// The last term in which it voted.
+pub(crate) struct DurableState {
+    /// The last term in which the member voted.
     pub(crate) term: u64,
-    /// The last entry of its log.
+    /// The last log entry.
     pub(crate) last: Option<Position>,
-    /// The last entry that it knows to be committed.
+    /// The last entry known to be committed.
     pub(crate) committed: Option<Position>,
 }
 
@@ -60,7 +60,7 @@ struct Shared {
     recent: Recent,
 }
 
-/// The end of the log, in memory.
+/// The cached tail of the log.
 #[derive(Default)]
 struct Recent {
     entries: VecDeque<(Entry, usize)>,
@@ -105,7 +105,7 @@ impl Recent {
         self.bytes = self.entries.iter().map(|(_, bytes)| bytes).sum();
     }
 
-    /// The entries from `from` to below `end`, as many as fit.
+    /// Returns the entries in `from..end`, up to `bytes_max` but at least one.
     fn read(&self, from: u64, end: u64, bytes_max: usize) -> Vec<Entry> {
         let Some(first) = self.first() else { return Vec::new() };
         let skipped = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
@@ -123,10 +123,10 @@ impl Recent {
 }
 
 impl<S: LogStore> RaftLog<S> {
-    /// Reads what is kept of the group's log.
+    /// Loads the log's metadata from the store.
     ///
     /// # Errors
-    /// [`StoreError`], also for what was written by no version of this program.
+    /// [`StoreError`] if the store fails or its contents are malformed.
     pub(crate) fn open(group: GroupId, store: Arc<S>) -> Result<Self, StoreError> {
         let position = |slot| Ok::<_, StoreError>(stored(&*store, group, slot)?.map(position_in));
         let committed = position(Slot::Committed)?;
@@ -135,7 +135,8 @@ impl<S: LogStore> RaftLog<S> {
             None => (None, 0),
         };
         let entry = entry.map(|(_, bytes)| entry_in(bytes)).transpose()?;
-        // Read last: an engine may be at work, and notes both before its log gets shorter. Else acknowledged entries would seem to be lost.
+        // Read these last. A running engine writes both before it shortens the log, so another order could
+        // make acknowledged entries look lost.
         let purged = position(Slot::Purged)?;
         let ballot = stored(&*store, group, Slot::Vote)?.map(|ballot| ballot_in(Some(ballot))).transpose()?;
         let last = entry.map(|entry| entry.log_id()).max(purged);
@@ -143,25 +144,25 @@ impl<S: LogStore> RaftLog<S> {
         let end = watch::Sender::new(last.map_or(0, |last: Position| last.index + 1));
         let shared = Shared { ballot, committed, purged, last, recent };
         let shared = Arc::new(Mutex::new(shared));
-        let heard = Heard::new(Duration::ZERO);
+        let heard = ElectionState::new(Duration::ZERO);
         Ok(Self { group, store, shared, end, heard })
     }
 
-    /// What was on the disk when it was opened.
-    pub(crate) fn kept(&self) -> Kept {
+    /// Returns the last term, entry and commit position.
+    pub(crate) fn durable(&self) -> DurableState {
         let shared = self.shared.lock();
         let term = shared.ballot.map_or(0, |ballot| ballot.leader_id.term);
-        // What is part of the image was committed.
-        Kept { term, last: shared.last, committed: shared.committed.max(shared.purged) }
+        // Purged entries are in the snapshot, and therefore committed.
+        DurableState { term, last: shared.last, committed: shared.committed.max(shared.purged) }
     }
 
-    /// Tells where the log ends, whenever something is appended.
+    /// Subscribes to the log's end index.
     pub(crate) fn end(&self) -> watch::Receiver<u64> {
         self.end.subscribe()
     }
 
-    /// Has others know when ballots are written.
-    pub(super) fn noting(self, heard: Heard) -> Self {
+    /// Reports vote writes to `heard`.
+    pub(super) fn noting(self, heard: ElectionState) -> Self {
         Self { heard, ..self }
     }
 
@@ -169,10 +170,11 @@ impl<S: LogStore> RaftLog<S> {
         Ok(self.store.write(Batch { group: self.group, writes, urgent: false, done: None })?)
     }
 
-    /// Whether the log of a leader, which sent these places of it in order, has another entry than one that is committed here. That is noted.
+    /// Checks whether the positions `sent` by a leader conflict with a locally committed entry, and records a
+    /// conflict.
     ///
-    /// Raft rules it out as long as no voter forgets what it acknowledged, and the engine relies on that: it panics, or takes the one for the
-    /// other.
+    /// Raft rules this out unless a voter forgets what it acknowledged. The engine relies on that, and would
+    /// panic or confuse the two entries.
     pub(super) fn contradicts(
         &self,
         ballot: &Ballot,
@@ -182,14 +184,14 @@ impl<S: LogStore> RaftLog<S> {
             let shared = self.shared.lock();
             (shared.ballot, shared.committed.max(shared.purged), shared.purged)
         };
-        // One that was deposed may lack it.
+        // A deposed leader may legitimately lack the entry.
         let leads = mine.is_none_or(|mine| *ballot >= mine);
         let Some(committed) = committed.filter(|_| leads) else { return Ok(false) };
         let Some(at) = sent.take_while(|at| at.index <= committed.index).last() else { return Ok(false) };
         let is_same = if at.index == committed.index {
             at == committed
         } else if let Some(purged) = purged.filter(|purged| at.index <= purged.index) {
-            // No more is known of it.
+            // The entry is purged, so only its order can be checked.
             at <= purged
         } else {
             self.read(at.index, at.index + 1, 0)?.first().is_none_or(|entry| entry.log_id() == at)
@@ -200,7 +202,7 @@ impl<S: LogStore> RaftLog<S> {
         Ok(!is_same)
     }
 
-    /// Entries from `from` to below `end`: those in memory, and before them those on the disk.
+    /// Reads entries in `from..end` from the disk or the cache.
     pub(super) fn read(&self, from: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, StoreError> {
         let first = {
             let shared = self.shared.lock();
@@ -216,7 +218,7 @@ impl<S: LogStore> RaftLog<S> {
         stored.into_iter().map(|(_, bytes)| Ok(entry_in(bytes)?)).collect()
     }
 
-    /// The entries of a range, read as they are asked for: who catches up may have more to apply than fits its memory.
+    /// Streams a range page by page, since a catch-up may not fit in memory.
     fn stream(&self, (from, end): (u64, u64)) -> impl Stream<Item = io::Result<Entry>> + Send + use<S> {
         let pages = stream::try_unfold((self.clone(), from), move |(log, from)| async move {
             let page = read_for_engine(&*log.store, || log.read(from, end, MESSAGE_BYTES_MAX)).await?;
@@ -227,7 +229,7 @@ impl<S: LogStore> RaftLog<S> {
     }
 }
 
-/// From and end, exclusive.
+/// Converts a range to half-open bounds.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,
@@ -323,7 +325,7 @@ impl<S: LogStore> RaftLogStorage<Types> for RaftLog<S> {
         let done = Box::new(move |result: Result<(), StoreError>| {
             if result.is_ok() {
                 let recent = &mut shared.lock().recent;
-                // A truncation that came later has taken some of them away.
+                // A later truncation may have removed some of these entries.
                 let last = recent.entries.back().map_or(end, |(entry, _)| entry.index() + 1);
                 recent.synced = recent.synced.max(end.min(last));
                 recent.shrink();

@@ -1,4 +1,4 @@
-//! Raft's questions to the others, over the mesh's streams.
+//! The client side of Raft's RPCs, over mesh streams.
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -24,7 +24,7 @@ use prost::Message as _;
 use tokio::sync::watch;
 
 use super::appends::Appends;
-use super::candidacy::Heard;
+use super::candidacy::ElectionState;
 use super::codec::{
     CodecError, ballot_in, ballot_out, entries_out, group_parts, image_out, position_in, position_out,
     voter_out,
@@ -36,44 +36,46 @@ use super::types::{Ballot, Types, VoterId};
 use crate::consensus::objects::LogId;
 use crate::consensus::{GroupId, LogStore};
 
-/// How long a follower may take to answer an append.
-pub(super) const APPENDED_MAX: Duration = Duration::from_secs(2);
+/// Timeout for a follower's response to an append.
+pub(super) const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a vote, or a transfer, may take: a disk may take a second to write it, and has to finish what it is at before.
-pub(super) const VOTED_MAX: Duration = Duration::from_secs(4);
+/// Timeout for a vote or leadership transfer. A slow disk may need a second for the write, after finishing
+/// its current one.
+pub(super) const VOTE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A follower that takes nothing of an image for so long gets it anew: its disk may be slow, and the image large.
-const STALLED_MAX: Duration = Duration::from_secs(30);
+/// Time without progress after which a snapshot transfer is restarted. Allows for a slow disk.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a follower may take to install an image that it has: it writes the objects in one piece.
-const INSTALLED_MAX: Duration = Duration::from_secs(600);
+/// Timeout for installing a received snapshot, which is a single large write.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How much of an image goes in one frame, in bytes.
+/// Size of a snapshot chunk, in bytes.
 const PART_BYTES: usize = 256 * 1024;
 
 pub(super) type Rpc<T> = Result<T, RPCError<Types>>;
 
-/// The member that asks.
-pub(crate) struct Asker<T, S> {
+/// The local member's state, shared by all of its links.
+pub(crate) struct LocalMember<T, S> {
     pub(crate) group: GroupId,
     pub(crate) me: VoterId,
     pub(crate) transport: T,
     pub(crate) log_entries: LogEntries<S>,
-    /// Where its log ends.
+    /// End index of the local log.
     pub(crate) log_end: watch::Receiver<u64>,
-    /// What the engine says of itself, once it runs.
+    /// The engine's metrics, set once it has started.
     pub(crate) metrics: OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>,
-    pub(crate) heard: Heard,
+    pub(crate) heard: ElectionState,
 }
 
-/// Makes a [`Link`] to each other member of the group.
-pub(crate) struct Links<T, S>(pub(crate) Arc<Asker<T, S>>);
+/// Creates a [`Link`] for each other member.
+pub(crate) struct Links<T, S>(pub(crate) Arc<LocalMember<T, S>>);
 
-/// The way to one other member.
+/// The RPC client for one other member.
 pub(crate) struct Link<T: Transport, S> {
-    pub(super) asker: Arc<Asker<T, S>>,
+    pub(super) local: Arc<LocalMember<T, S>>,
     pub(super) to: VoterId,
-    /// The stream of the last append, for the next one. The lock is never taken: openraft wants links to be `Sync`.
+    /// The append stream, kept for reuse. The mutex is never locked and only makes the link `Sync` for
+    /// openraft.
     pub(super) appends: Mutex<Option<(T::Tx, T::Rx)>>,
 }
 
@@ -81,7 +83,7 @@ impl<T: Transport, S: LogStore> RaftNetworkFactory<Types> for Links<T, S> {
     type Network = Link<T, S>;
 
     async fn new_client(&mut self, target: VoterId, _node: &openraft::EmptyNode) -> Link<T, S> {
-        Link { asker: self.0.clone(), to: target, appends: Mutex::default() }
+        Link { local: self.0.clone(), to: target, appends: Mutex::default() }
     }
 }
 
@@ -97,42 +99,41 @@ pub(super) fn over() -> RPCError<Types> {
     RPCError::Network(NetworkError::from_string("the stream ended before the answer"))
 }
 
-/// A frame without a payload.
+/// Builds a frame without a payload.
 fn frame(kind: FrameKind, header: &impl prost::Message) -> Rpc<Frame> {
     Frame::new(kind, header, Bytes::new()).map_err(broken)
 }
 
 impl<T: Transport, S: LogStore> Link<T, S> {
     pub(super) fn timed_out(&self, action: RPCTypes, timeout: Duration) -> RPCError<Types> {
-        Timeout { action, id: self.asker.me, target: self.to, timeout }.into()
+        Timeout { action, id: self.local.me, target: self.to, timeout }.into()
     }
 
-    /// Opens a stream.
     pub(super) async fn open(&self, first: Frame) -> Rpc<(T::Tx, T::Rx)> {
-        self.asker.transport.stream(self.to.node, first).await.map_err(unreachable)
+        self.local.transport.stream(self.to.node, first).await.map_err(unreachable)
     }
 
-    /// Whether the follower gets appends at once.
+    /// Returns whether this follower gets appends without delay. See [`pace`].
     pub(super) fn is_first(&self) -> bool {
-        let Some(metrics) = self.asker.metrics.get() else { return true };
+        let Some(metrics) = self.local.metrics.get() else { return true };
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
-        metrics.replication.as_ref().is_none_or(|has| pace::is_first(self.to, self.asker.me, members, has))
+        metrics.replication.as_ref().is_none_or(|has| pace::is_first(self.to, self.local.me, members, has))
     }
 
-    /// One frame there, one back.
-    async fn ask(&self, action: RPCTypes, frame: Frame, patience: Duration) -> Rpc<Frame> {
+    /// Sends one frame and waits for the response.
+    async fn ask(&self, action: RPCTypes, frame: Frame, timeout: Duration) -> Rpc<Frame> {
         let asking = async {
             let (mut tx, mut rx) = self.open(frame).await?;
             tx.finish().map_err(broken)?;
             rx.recv().await.map_err(broken)?.ok_or_else(over)
         };
-        let answer = tokio::time::timeout(patience, asking).await;
-        answer.unwrap_or_else(|_| Err(self.timed_out(action, patience)))
+        let answer = tokio::time::timeout(timeout, asking).await;
+        answer.unwrap_or_else(|_| Err(self.timed_out(action, timeout)))
     }
 
     pub(super) fn append_frame(&self, request: &AppendEntriesRequest<Types>) -> Rpc<Frame> {
-        let (group_high, group_low) = group_parts(self.asker.group);
+        let (group_high, group_low) = group_parts(self.local.group);
         let header = wire::RaftAppend {
             group_high,
             group_low,
@@ -144,10 +145,10 @@ impl<T: Transport, S: LogStore> Link<T, S> {
         Frame::new(FrameKind::RAFT_APPEND, &header, entries_out(&request.entries)).map_err(broken)
     }
 
-    /// What the follower said to an append.
+    /// Decodes a follower's response to an append.
     pub(super) fn appended(&self, frame: &Frame) -> Rpc<StreamAppendResult<Types>> {
         let answer: wire::RaftAppended = frame.header().map_err(broken)?;
-        self.asker.heard.note_disk(self.to, answer.full);
+        self.local.heard.note_disk(self.to, answer.full);
         let last = answer.last.map(position_in);
         match answer.outcome() {
             wire::RaftOutcome::Matched => Ok(Ok(last)),
@@ -159,13 +160,13 @@ impl<T: Transport, S: LogStore> Link<T, S> {
                 Ok(Err(StreamAppendError::HigherVote(ballot_in(answer.ballot).map_err(broken)?)))
             }
             wire::RaftOutcome::NotReady | wire::RaftOutcome::Unspecified => {
-                Err(broken(CodecError::Payload("an outcome that an append has not")))
+                Err(broken(CodecError::Payload("invalid outcome for an append")))
             }
         }
     }
 
     async fn ask_for_vote(&self, request: VoteRequest<Types>, trial: bool) -> Rpc<VoteResponse<Types>> {
-        let (group_high, group_low) = group_parts(self.asker.group);
+        let (group_high, group_low) = group_parts(self.local.group);
         let header = wire::RaftVoteRequest {
             group_high,
             group_low,
@@ -175,8 +176,8 @@ impl<T: Transport, S: LogStore> Link<T, S> {
             trial,
             storage: self.to.storage,
         };
-        let answer = self.ask(RPCTypes::Vote, frame(FrameKind::RAFT_VOTE, &header)?, VOTED_MAX).await?;
-        let heard = &self.asker.heard;
+        let answer = self.ask(RPCTypes::Vote, frame(FrameKind::RAFT_VOTE, &header)?, VOTE_TIMEOUT).await?;
+        let heard = &self.local.heard;
         heard.note_voter(self.to);
         let answer: wire::RaftVoteAnswer = answer.header().map_err(broken)?;
         Ok(VoteResponse {
@@ -187,7 +188,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
     }
 
     async fn send_image(&self, ballot: &Ballot, snapshot: SnapshotOf<Types, Image>) -> Rpc<Frame> {
-        let Asker { group, transport, .. } = &*self.asker;
+        let LocalMember { group, transport, .. } = &*self.local;
         let (group_high, group_low) = group_parts(*group);
         let header = wire::RaftSnapshot {
             group_high,
@@ -212,25 +213,25 @@ impl<T: Transport, S: LogStore> Link<T, S> {
             self.send_part(&mut tx, &wire::RaftSnapshotPart::default(), part).await?;
         }
         tx.finish().map_err(broken)?;
-        match tokio::time::timeout(INSTALLED_MAX, rx.recv()).await {
+        match tokio::time::timeout(INSTALL_TIMEOUT, rx.recv()).await {
             Ok(answer) => answer.map_err(broken)?.ok_or_else(over),
-            Err(_) => Err(self.timed_out(RPCTypes::InstallSnapshot, INSTALLED_MAX)),
+            Err(_) => Err(self.timed_out(RPCTypes::InstallSnapshot, INSTALL_TIMEOUT)),
         }
     }
 
     async fn send_part(&self, tx: &mut T::Tx, header: &wire::RaftSnapshotPart, payload: Bytes) -> Rpc<()> {
         let frame = Frame::new(FrameKind::RAFT_SNAPSHOT_PART, header, payload).map_err(broken)?;
-        match tokio::time::timeout(STALLED_MAX, tx.send(frame)).await {
+        match tokio::time::timeout(STALL_TIMEOUT, tx.send(frame)).await {
             Ok(sent) => sent.map_err(broken),
-            Err(_) => Err(self.timed_out(RPCTypes::InstallSnapshot, STALLED_MAX)),
+            Err(_) => Err(self.timed_out(RPCTypes::InstallSnapshot, STALL_TIMEOUT)),
         }
     }
 
-    /// Sends the entries of an application's log. What was trimmed since the image was made is left out: the receiver will
-    /// hear that it was trimmed.
+    /// Sends the entries of an application log. Skips those trimmed since the snapshot, since the receiver
+    /// will apply the same trim.
     async fn send_log(&self, tx: &mut T::Tx, log: LogId, mut next: u64, end: u64) -> Rpc<()> {
         loop {
-            let entries = self.asker.log_entries.read(log, next, end, PART_BYTES).map_err(broken)?;
+            let entries = self.local.log_entries.read(log, next, end, PART_BYTES).map_err(broken)?;
             let Some((last, _)) = entries.last() else { return Ok(()) };
             next = last + 1;
             for (offset, entry) in entries {
@@ -297,7 +298,7 @@ impl<T: Transport, S: LogStore> RaftNetworkV2<Types> for Link<T, S> {
         request: TransferLeaderRequest<Types>,
         _option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<Types>> {
-        let (group_high, group_low) = group_parts(self.asker.group);
+        let (group_high, group_low) = group_parts(self.local.group);
         let header = wire::RaftTransfer {
             group_high,
             group_low,
@@ -306,7 +307,7 @@ impl<T: Transport, S: LogStore> RaftNetworkV2<Types> for Link<T, S> {
             last: request.last_log_id().map(position_out),
         };
         let frame = frame(FrameKind::RAFT_TRANSFER, &header)?;
-        let answer = self.ask(RPCTypes::TransferLeader, frame, VOTED_MAX).await?;
+        let answer = self.ask(RPCTypes::TransferLeader, frame, VOTE_TIMEOUT).await?;
         let answer: wire::RaftAppended = answer.header().map_err(broken)?;
         let expected = *request.from_leader();
         Ok(match answer.outcome() {

@@ -1,19 +1,22 @@
-//! Who gets an append at once, and who a moment later.
+//! Decides which followers get appends immediately.
 //!
-//! As many followers as a commit needs get each append at once, those who have answered furthest; the others get it [`LATER`], together with
-//! what came meanwhile: on two cores 64 clients write 19,000 times a second instead of 16,800, and the slowest writes take 14 ms instead of 20
-//! (`cargo xtask bench coordination --clients 64`; "thrifty" in Moraru, Andersen, Kaminsky: There Is More Consensus in Egalitarian Parliaments,
-//! SOSP 2013). If one of the first is slow, the others are soon the ones who have answered further.
+//! The most advanced followers that make up a quorum get each append at once. The rest get it after
+//! [`DEFER_DELAY`], batched with later entries. If a preferred follower slows down, the others overtake it
+//! and become preferred.
+//!
+//! This is "thrifty" operation from Moraru, Andersen and Kaminsky, "There Is More Consensus in Egalitarian
+//! Parliaments" (SOSP 2013). On two cores it raises 64 clients from 16,800 to 19,000 writes per second, and
+//! cuts the slowest writes from 20 ms to 14 ms (`cargo xtask bench coordination --clients 64`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::types::{Membership, Position, VoterId};
 
-/// How much later.
-pub(super) const LATER: Duration = Duration::from_millis(1);
+/// Delay for followers that the quorum does not need.
+pub(super) const DEFER_DELAY: Duration = Duration::from_millis(1);
 
-/// Whether a follower gets what there is at once, when the members have so much of their leader's log.
+/// Returns whether `follower` gets appends immediately, given each member's match position.
 pub(super) fn is_first(
     follower: VoterId,
     leader: VoterId,
@@ -21,7 +24,7 @@ pub(super) fn is_first(
     matched: &BTreeMap<VoterId, Option<Position>>,
 ) -> bool {
     let voters: Vec<VoterId> = members.voter_ids().collect();
-    // Of two sets of voters each has its own majority, and a leader without a vote needs more of the others.
+    // A joint configuration needs two quorums, and a non-voting leader needs more followers.
     if members.get_joint_config().len() > 1 || !voters.contains(&leader) {
         return true;
     }
@@ -50,7 +53,7 @@ mod tests {
         Membership::new(sets, nodes).unwrap()
     }
 
-    /// Who is first if 0 leads, and these have the log up to there.
+    /// Returns the preferred followers of leader 0, given their match indices.
     fn first(members: &Membership, matched: &[(u8, u64)]) -> Vec<u8> {
         let at = |index| Some(position_in(wire::RaftPosition { term: 1, index }));
         let matched = matched.iter().map(|(number, index)| (voter(*number), at(*index))).collect();
@@ -58,21 +61,21 @@ mod tests {
     }
 
     #[test]
-    fn as_many_as_a_majority_needs_are_first_and_always_those_who_are_furthest() {
+    fn most_advanced_followers_needed_for_a_quorum_go_first() {
         for (voters, needed) in [(2u8, 1), (3, 1), (4, 2), (5, 2), (7, 3)] {
             let members = members(&[&(0..voters).collect::<Vec<_>>()]);
             assert_eq!(first(&members, &[]).len(), needed, "of {voters}");
             let mut matched = vec![(1, 7)];
             assert!(first(&members, &matched).contains(&1));
             matched.extend((2..voters).map(|other| (other, 8)));
-            assert_eq!(first(&members, &matched).contains(&1), voters == 2, "it is behind now");
+            assert_eq!(first(&members, &matched).contains(&1), voters == 2, "follower 1 has been overtaken");
         }
     }
 
     #[test]
-    fn while_the_voters_change_nobody_waits() {
+    fn no_follower_is_deferred_during_a_joint_change() {
         assert_eq!(first(&members(&[&[0, 1, 2], &[0, 2, 3]]), &[]), (0..9).collect::<Vec<_>>());
-        assert_eq!(first(&members(&[&[0, 2, 3]]), &[]).len(), 1, "and who has no vote is not first");
+        assert_eq!(first(&members(&[&[0, 2, 3]]), &[]).len(), 1, "learners are never preferred");
         assert_eq!(
             first(&members(&[&[1, 2, 3]]), &[]).len(),
             9,

@@ -1,21 +1,21 @@
-//! Whether a member's engine ended in a panic: a mistake in this program, or something in the log that it does not expect.
+//! Records a panic of the Raft engine, caused by a bug or by unexpected log contents.
 
 use std::sync::{Arc, OnceLock};
 
 use openraft::errors::Fatal;
 use tokio::time::Instant;
 
-use super::pulse::Raft;
+use super::ticker::Raft;
 use crate::consensus::{GroupId, LogStore};
 
-/// When an engine panicked.
+/// A panic of the engine, with the time at which it was noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the Raft engine of its group panicked: the log says where. Please report it")]
 pub(crate) struct Panicked {
     pub(crate) at: Instant,
 }
 
-/// The panic of an engine, once there was one.
+/// Holds the engine's panic, if there was one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PanicCell(Arc<OnceLock<Panicked>>);
 
@@ -24,9 +24,9 @@ impl PanicCell {
         self.0.get().copied()
     }
 
-    /// Notes whether an engine that has ended did so in a panic.
+    /// Records a panic if that is how the engine ended.
     pub(super) async fn look<S: LogStore>(&self, group: GroupId, raft: &Raft<S>) {
-        // It does no harm to one that runs, and whoever asks one that has ended for more finds an error in the log.
+        // A heartbeat is harmless for a running engine. Other calls would log an error on a stopped one.
         if let Err(Fatal::Panicked) = raft.trigger().heartbeat().await
             && self.0.set(Panicked { at: Instant::now() }).is_ok()
         {

@@ -1,29 +1,32 @@
-//! What goes into a group's log, and what does not while disks are full.
+//! Proposes commands, and refuses appends while a majority of the disks is full.
 //!
 //! ```text
-//!   command ── asks for entries, and a majority lacks room ──▶ refused, unless the log has the entries already
-//!      └── else ──▶ committed ──▶ applied ──▶ its answer
+//! command ── an append, and no quorum has space ──▶ refused, unless it is a duplicate
+//!    └── otherwise ──▶ committed ──▶ applied ──▶ answered
 //! ```
 
 use macula_proto::NodeId;
 
 use super::error::GroupError;
 use super::group::Group;
-use super::network::APPENDED_MAX;
+use super::network::APPEND_TIMEOUT;
 use super::types::{Proposal, VoterId};
 use crate::consensus::LogStore;
 use crate::consensus::objects::{Answer, Command, Refusal, Request};
 
 impl<S: LogStore> Group<S> {
-    /// Has a command committed and applied, and returns what came of it.
+    /// Commits and applies a command, and returns its answer.
     ///
     /// # Errors
-    /// [`GroupError::NotLeader`]: nothing was done. [`GroupError::Unknown`]: nobody knows.
+    /// After [`GroupError::NotLeader`] the command had no effect. After [`GroupError::Unknown`] it may have
+    /// been applied.
     pub async fn propose(&self, command: &Command) -> Result<Answer, GroupError> {
-        // First, since callers lose patience here and ask again: an append that was refused then must not be made later.
+        // Wait before the disk-full check. Callers time out here and retry, and if the retry is refused, this
+        // attempt must not succeed later.
         self.log_entries.store.room().await;
         if let Command::Asked { by, request, .. } = command {
-            // It is refused in the end, and might be too large to reach the others: then nothing behind it would be committed.
+            // Refuse invalid requests early. An oversized one could not be replicated and would block all
+            // later commits.
             if let Err(refusal) = request.check() {
                 return Ok(refusal.into());
             }
@@ -40,15 +43,15 @@ impl<S: LogStore> Group<S> {
 
     async fn commit(&self, command: &Command) -> Result<Answer, GroupError> {
         let written = self.raft.client_write(Proposal(command.encode().into())).await?;
-        written.data.ok_or_else(|| GroupError::Stopped("a command without an answer".into()))
+        written.data.ok_or_else(|| GroupError::Stopped("the command produced no answer".into()))
     }
 
-    /// Says that there is no room for entries, unless the log has them: who got no answer asks again.
+    /// Refuses with `DiskFull`, unless the request is a retry of an append that succeeded.
     async fn refuse_entries(&self, by: NodeId, request: &Request) -> Result<Answer, GroupError> {
         if let Request::Append { log, writer, sequence, .. }
         | Request::AppendFenced { log, writer, sequence, .. } = request
         {
-            // Does nothing. Whatever was proposed before it has been applied by the time it is.
+            // Commit a no-op, so that all earlier proposals have been applied.
             self.commit(&Command::Expire { sessions: Vec::new() }).await?;
             if let Some(appended) = self.look(|objects| objects.appended(by, log, *writer, *sequence)) {
                 return Ok(appended);
@@ -57,8 +60,8 @@ impl<S: LogStore> Group<S> {
         Ok(Refusal::DiskFull.into())
     }
 
-    /// Whether this member leads, and so many disks are full that those with room are no majority: one more entry would take from the others
-    /// what they need to read and shorten logs.
+    /// Returns whether this member leads and no quorum has free space. Further entries would use up the space
+    /// needed to read and trim logs.
     fn lacks_room(&self) -> bool {
         let is_full = self.log_entries.store.is_disk_full();
         let full = self.heard.full();
@@ -68,7 +71,7 @@ impl<S: LogStore> Group<S> {
         let voters = self.lead().voters;
         let heard = self.heard();
         let answers =
-            |voter: &VoterId| heard.get(voter).is_some_and(|age| age.is_some_and(|age| age < APPENDED_MAX));
+            |voter: &VoterId| heard.get(voter).is_some_and(|age| age.is_some_and(|age| age < APPEND_TIMEOUT));
         let has_room = |voter: &&VoterId| match **voter == self.me() {
             true => !is_full,
             false => !full.contains(*voter) && answers(voter),

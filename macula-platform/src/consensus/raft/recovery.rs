@@ -1,13 +1,13 @@
-//! Making a group of one member out of what one member of another still has.
+//! Rebuilds a single-member group from one member's surviving state.
 //!
 //! ```text
-//!   before   image │ entries that were committed │ entries that perhaps were │
-//!   after    image of all that, with a new epoch │
+//! before   snapshot │ committed entries │ possibly committed entries │
+//! after    one snapshot of all of it, in a new epoch                 │
 //! ```
 //!
-//! The whole log is applied, not only what this member knows to be committed: a leader that is gone may have acknowledged
-//! any entry that was on this disk. Those that nobody acknowledged take effect as well, which their askers have to expect
-//! of whatever they were given no answer to.
+//! The whole log is applied, not only the part known to be committed, because the lost leader may have
+//! acknowledged any entry on this disk. Unacknowledged entries take effect too, which clients must expect of
+//! any unanswered request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,33 +19,34 @@ use prost::Message as _;
 
 use super::codec::{CodecError, ballot_out, entry_in, image_out, position_in, position_out};
 use super::group::GroupStatus;
-use super::log::{Kept, RaftLog};
+use super::log::{DurableState, RaftLog};
 use super::state::{State, image, leftovers};
 use super::types::{Ballot, Membership, Position, SnapshotMeta, StoredMembership, VoterId};
 use crate::consensus::objects::{Command, Effects, Epoch, LogIndex, Objects};
 use crate::consensus::store::write_durably;
 use crate::consensus::{GroupId, LogStore, Slot, StoreError, Write};
 
-/// Entries that are read at once, in bytes.
+/// Number of bytes of entries per read.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// What a recovery found, and made of it.
+/// The result of [`rebuild`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rebuilt {
     /// The new epoch.
     pub(crate) epoch: Epoch,
-    /// The last entry that this member had.
+    /// Index of the member's last entry.
     pub(crate) last: u64,
-    /// So many of its entries were not known to be committed.
+    /// Number of entries that were not known to be committed.
     pub(crate) uncertain: u64,
 }
 
-/// Turns what is kept under `key` into the first and only member of another group. No engine may run on it.
+/// Turns the replica under `key` into the only member of a new group. No engine may be running on it.
 ///
-/// All of it happens in one write, together with `part`: after a crash in the middle there is the old group, or the new one.
+/// The switch is one atomic write that includes `part`, so a crash leaves either the old group or the new
+/// one.
 ///
 /// # Errors
-/// [`StoreError`]; then nothing has changed.
+/// [`StoreError`], in which case nothing has changed.
 pub(crate) async fn rebuild<S: LogStore>(
     store: &Arc<S>,
     key: GroupId,
@@ -53,12 +54,12 @@ pub(crate) async fn rebuild<S: LogStore>(
     epoch_at_least: Epoch,
     part: Write,
 ) -> Result<Rebuilt, StoreError> {
-    // What the engine left behind on its way to the disk.
+    // Flush the stopped engine's pending writes.
     write_durably(&**store, key, Vec::new()).await?;
     let log = RaftLog::open(key, store.clone())?;
-    let kept = log.kept();
-    let state = State::replay(key, store.clone(), &log, kept.last, false).await?;
-    let term = kept.term.max(state.applied.map_or(0, |at| at.leader_id.term)) + 1;
+    let durable = log.durable();
+    let state = State::replay(key, store.clone(), &log, durable.last, false).await?;
+    let term = durable.term.max(state.applied.map_or(0, |at| at.leader_id.term)) + 1;
     let last = state.applied.map_or(0, |at| at.index);
     let at = position_in(wire::RaftPosition { term, index: last + 1 });
     let (epoch, writes) = {
@@ -71,16 +72,16 @@ pub(crate) async fn rebuild<S: LogStore>(
         (epoch, writes)
     };
     write_durably(&**store, key, writes).await?;
-    let uncertain = last.saturating_sub(kept.committed.map_or(0, |at| at.index));
+    let uncertain = last.saturating_sub(durable.committed.map_or(0, |at| at.index));
     Ok(Rebuilt { epoch, last, uncertain })
 }
 
-/// What a member has on its disk.
-pub(crate) fn kept<S: LogStore>(store: &Arc<S>, key: GroupId) -> Result<Kept, StoreError> {
-    Ok(RaftLog::open(key, store.clone())?.kept())
+/// Reads a member's durable state from the store.
+pub(crate) fn durable<S: LogStore>(store: &Arc<S>, key: GroupId) -> Result<DurableState, StoreError> {
+    Ok(RaftLog::open(key, store.clone())?.durable())
 }
 
-/// Who votes, as far as the log of a member tells: two sets while the voters change, none if the member was not let in yet.
+/// Reads the voter sets from the store: two during a change, and none before the member is admitted.
 pub(crate) fn voters<S: LogStore>(store: &S, key: GroupId) -> Result<Vec<BTreeSet<VoterId>>, StoreError> {
     let mut from = 0;
     let mut voters = Vec::new();
@@ -100,7 +101,7 @@ pub(crate) fn voters<S: LogStore>(store: &S, key: GroupId) -> Result<Vec<BTreeSe
     }
 }
 
-/// What a member that no engine runs for knows of its group.
+/// Reads the status of a member whose engine is not running.
 pub(crate) fn status<S: LogStore>(
     store: &Arc<S>,
     key: GroupId,
@@ -108,7 +109,7 @@ pub(crate) fn status<S: LogStore>(
     me: VoterId,
 ) -> Result<GroupStatus, StoreError> {
     let sets = voters(&**store, key)?;
-    let kept = kept(store, key)?;
+    let durable = durable(store, key)?;
     Ok(GroupStatus {
         group,
         me,
@@ -118,29 +119,29 @@ pub(crate) fn status<S: LogStore>(
         learners: BTreeSet::new(),
         is_changing: sets.len() > 1,
         next_voters: sets.last().cloned().unwrap_or_default(),
-        last: kept.last.map(|last| last.index),
-        applied: kept.committed.map(|committed| committed.index),
+        last: durable.last.map(|last| last.index),
+        applied: durable.committed.map(|committed| committed.index),
         image: None,
         matched: BTreeMap::new(),
         stopped: None,
     })
 }
 
-/// Has a member that no engine runs for vote in no term up to this one: as if it had stood for election itself in it, in vain.
+/// Prevents a stopped member from voting in any term up to `through`, by recording a vote for itself.
 pub(crate) async fn give_vote_up<S: LogStore>(
     store: &Arc<S>,
     key: GroupId,
     me: VoterId,
     through: u64,
 ) -> Result<(), StoreError> {
-    if kept(store, key)?.term >= through {
+    if durable(store, key)?.term >= through {
         return Ok(());
     }
     let ballot = ballot_out(&Ballot::new(through, me)).encode_to_vec();
     write_durably(&**store, key, vec![Write::Set(Slot::Vote, ballot.into())]).await
 }
 
-/// What a member has that was the only one from the start, and has just written an image.
+/// Returns the writes that make the member a sole voter with a fresh snapshot.
 fn first_state(at: Position, me: VoterId, objects: &Objects) -> Result<[Write; 5], StoreError> {
     let nodes = BTreeMap::from([(me, openraft::EmptyNode {})]);
     let members = Membership::new(vec![[me].into()], nodes)

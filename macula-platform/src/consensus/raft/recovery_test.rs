@@ -1,4 +1,4 @@
-//! Recoveries from a lost quorum that break off, after which the group of before goes on.
+//! Interrupted recoveries, after which the old group continues.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
@@ -9,7 +9,7 @@ use crate::consensus::objects::Epoch;
 use crate::consensus::store::Batch;
 use crate::consensus::{LogStore, Slot, StoreError, Write};
 
-/// A disk that takes so many writes.
+/// A store that fails after `writes_max` writes.
 struct Filling {
     disk: MemoryStore,
     writes: AtomicUsize,
@@ -71,7 +71,7 @@ impl LogStore for Filling {
 }
 
 impl Mesh {
-    /// A member takes in entries that nobody else hears of, and dies.
+    /// Makes a member log entries that are never replicated, then crashes it.
     async fn die_with_entries(&mut self, at: usize, appender: &Appender) {
         let group = self.members[at].group().clone();
         let others: Vec<_> =
@@ -84,15 +84,15 @@ impl Mesh {
         let before = group.status().last;
         let proposing = group.clone();
         tokio::spawn(async move { proposing.propose(&append).await });
-        group.wait_until(PATIENCE, |status| status.last > before).await.unwrap();
+        group.wait_until(TIMEOUT, |status| status.last > before).await.unwrap();
         self.kill(at).await;
         self.network.heal_all();
     }
 }
 
-/// Whenever it breaks off: what it took for committed, and others did not commit, is on the disk then.
+/// An interrupted recovery has written application entries that the rest of the group never committed.
 #[tokio::test(start_paused = true)]
-async fn a_recovery_that_breaks_off_leaves_nothing_that_is_taken_for_committed() {
+async fn interrupted_recovery_leaves_no_uncommitted_entries_behind() {
     for writes_max in 0.. {
         let mut mesh = Mesh::founded(50, 3).await;
         let mut appender = Appender::open(&mesh).await;
@@ -106,7 +106,7 @@ async fn a_recovery_that_breaks_off_leaves_nothing_that_is_taken_for_committed()
         let filling = Arc::new(Filling { disk, writes: AtomicUsize::new(0), writes_max });
         let part = Write::Set(Slot::Part, Bytes::new());
         if rebuild(&filling, GROUP, me, Epoch(1), part).await.is_ok() {
-            assert!(writes_max > 2, "it takes entries a page at a time, and the last write decides");
+            assert!(writes_max > 2, "the recovery should write several pages before its final write");
             return;
         }
         for _ in 0..15 {

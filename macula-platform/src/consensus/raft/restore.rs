@@ -1,12 +1,12 @@
-//! How a member that starts gets to the objects as they were when it ended.
+//! Restores the objects at startup.
 //!
 //! ```text
-//!   image │ entries that were committed, a page at a time ──▶ objects
-//!                                └──▶ entries of applications' logs: written only where the store does not have them
+//! snapshot + committed entries, page by page ──▶ objects
+//!                       └──▶ application log entries, written only if the store lacks them
 //! ```
 //!
-//! openraft would apply the log, too. It reads 64 entries at once however long they are, and what came of them would wait in memory
-//! for the disk, all of it.
+//! openraft could replay the log itself, but it reads 64 entries at a time regardless of their size, and all
+//! resulting writes would pile up in memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,34 +19,34 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::log::RaftLog;
-use super::pulse::Raft;
 use super::state::{LogEntries, State, image, leftovers};
+use super::ticker::Raft;
 use super::types::{Position, Types};
 use crate::consensus::objects::Effects;
 use crate::consensus::store::Batch;
 use crate::consensus::{GroupId, LogStore, StoreError, Write};
 
-/// Entries of the log that are applied together, in bytes, unless a single one is longer.
+/// Number of bytes of entries applied at a time. A single entry may be larger.
 const PAGE_BYTES: usize = 256 * 1024;
 
-/// Between two looks whether the disk is full.
-const LOOK_EACH: Duration = Duration::from_secs(1);
+/// Interval between checks for a full disk.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long an image may take to get to a full disk.
+/// Timeout for writing a snapshot to a full disk.
 const IMAGE_MAX: Duration = Duration::from_secs(60);
 
 impl<S: LogStore> State<S> {
-    /// The objects as they were after the last entry that this member knew to be committed.
+    /// Restores the state as of the last entry known to be committed.
     ///
     /// # Errors
-    /// [`StoreError`]; [`StoreError::Damaged`] if entries are missing.
+    /// [`StoreError`], in particular [`StoreError::Damaged`] if entries are missing.
     pub(crate) async fn restore(group: GroupId, store: Arc<S>, log: &RaftLog<S>) -> Result<Self, StoreError> {
-        let state = Self::replay(group, store, log, log.kept().committed, true).await?;
+        let state = Self::replay(group, store, log, log.durable().committed, true).await?;
         state.clean_up()?;
         Ok(state)
     }
 
-    /// Removes what an image that never became complete has left behind. Where there is nothing, nothing is written: the disk may be full.
+    /// Removes the remains of an incomplete snapshot. Avoids empty writes, since the disk may be full.
     fn clean_up(&self) -> Result<(), StoreError> {
         let mut writes = Vec::new();
         for write in leftovers(&*self.store, self.group, &self.view.objects.read())? {
@@ -62,8 +62,8 @@ impl<S: LogStore> State<S> {
         self.store.write(Batch { group: self.group, writes, urgent: false, done: None })
     }
 
-    /// The objects as they were after this entry, from the image on. The store gets the entries of applications' logs that it lacks, and keeps
-    /// those that commands removed unless `removes` is set.
+    /// Replays the log from the snapshot up to `last`. Writes missing application log entries, and applies
+    /// trims only if `removes` is set.
     pub(super) async fn replay(
         group: GroupId,
         store: Arc<S>,
@@ -85,7 +85,7 @@ impl<S: LogStore> State<S> {
             let page = log.read(from, end, PAGE_BYTES)?;
             if page.is_empty() || (from..).zip(&page).any(|(index, entry)| entry.index() != index) {
                 return Err(StoreError::Damaged(
-                    format!("an entry of the log is missing, from {from} on").into(),
+                    format!("the Raft log is missing an entry at or after index {from}").into(),
                 ));
             }
             let mut effects = Effects::default();
@@ -97,8 +97,8 @@ impl<S: LogStore> State<S> {
     }
 }
 
-/// Writes an image whenever the log behind the last one got long, until the member stops. Once the disk is full the log goes at once: its
-/// entries are part of the image, and take room that others need.
+/// Takes a snapshot whenever the log has grown long, until the member stops. When the disk fills up, also
+/// purges the log immediately to free space.
 pub(super) async fn write_images<S: LogStore>(
     raft: Raft<S>,
     log_entries: LogEntries<S>,
@@ -107,7 +107,7 @@ pub(super) async fn write_images<S: LogStore>(
 ) {
     let mut was_full = false;
     loop {
-        let waiting = tokio::time::timeout(LOOK_EACH, due.notified());
+        let waiting = tokio::time::timeout(DISK_CHECK_INTERVAL, due.notified());
         let Some(waited) = ending.run_until_cancelled(waiting).await else { return };
         let is_full = log_entries.store.is_disk_full();
         let gets_full = is_full && !was_full;
@@ -123,7 +123,7 @@ pub(super) async fn write_images<S: LogStore>(
     }
 }
 
-/// Writes an image, and removes all of the log that is part of it.
+/// Takes a snapshot and purges the log that it covers.
 async fn give_up_log<S: LogStore>(raft: &Raft<S>) -> Result<(), Fatal<Types>> {
     let Some(applied) = raft.metrics().borrow_watched().last_applied else { return Ok(()) };
     raft.trigger().snapshot().await?;

@@ -1,4 +1,4 @@
-//! Raft's questions from the others.
+//! The server side of Raft's RPCs.
 
 use bytes::{Bytes, BytesMut};
 use macula_proto::{Frame, FrameKind, NodeId, ProtoError, decode, wire};
@@ -19,10 +19,10 @@ use super::{candidacy, held};
 use crate::consensus::objects::LogId;
 use crate::consensus::{GroupId, LogStore, StoreError};
 
-/// An image of the objects may be so large, in bytes; the entries of logs come beside it.
+/// Maximum size of a snapshot of the objects, in bytes. Application log entries are not included.
 const IMAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Why a stream was not served to its end.
+/// The reason why serving a stream ended early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServeError {
     #[error(transparent)]
@@ -33,22 +33,22 @@ pub(crate) enum ServeError {
     Stream(#[from] StreamError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("this node's part in the group has ended: {0}")]
+    #[error("this member has stopped: {0}")]
     Stopped(String),
-    #[error("{peer} speaks for {claimed}")]
+    #[error("{peer} sent a ballot of {claimed}")]
     Impostor { peer: NodeId, claimed: NodeId },
-    #[error("meant for another store of this node, {0:x}")]
+    #[error("addressed to a previous store of this node, {0:x}")]
     OtherStore(u64),
-    #[error("the leader has another entry than one that is committed here")]
+    #[error("the leader's log conflicts with a locally committed entry")]
     Contradicted,
-    #[error("an image of more than {IMAGE_BYTES_MAX} bytes")]
+    #[error("the snapshot exceeds {IMAGE_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("a frame that does not belong here: {0}")]
+    #[error("unexpected frame: {0}")]
     Misplaced(FrameKind),
 }
 
 impl ServeError {
-    /// What the peer is told.
+    /// Returns the reset code to send to the peer.
     pub(crate) const fn code(&self) -> ResetCode {
         match self {
             Self::Proto(_) | Self::Codec(_) | Self::Impostor { .. } | Self::TooLarge | Self::Misplaced(_) => {
@@ -74,7 +74,7 @@ impl From<RaftError<Types>> for ServeError {
     }
 }
 
-/// What the first frame of each of Raft's streams begins with.
+/// The header prefix shared by the first frames of all Raft streams.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Addressed {
     #[prost(fixed64, tag = "1")]
@@ -83,7 +83,7 @@ struct Addressed {
     group_low: u64,
 }
 
-/// The ballot of a message that is its voter's own.
+/// Decodes a ballot and checks that it belongs to the sender.
 fn own_ballot(from: NodeId, ballot: Option<wire::RaftBallot>) -> Result<Ballot, ServeError> {
     let ballot = ballot_in(ballot)?;
     let claimed = ballot.leader_id.voted_for.node;
@@ -101,7 +101,7 @@ fn outcome_out(
 }
 
 impl<S: LogStore> Group<S> {
-    /// Which group a stream is for that was opened with this frame; `None` if it is none of Raft's.
+    /// Returns the group that a stream's first frame addresses, or `None` if it is not a Raft frame.
     pub fn asked(first: &Frame) -> Option<GroupId> {
         let (FrameKind::RAFT_APPEND
         | FrameKind::RAFT_VOTE
@@ -115,7 +115,7 @@ impl<S: LogStore> Group<S> {
         Some(group_of(group_high, group_low))
     }
 
-    /// Notes that a leader speaks, if it does by this frame, before it is answered.
+    /// Records contact from the leader if `first` is an append, before the stream is served.
     pub(crate) fn hear(&self, from: NodeId, first: &Frame) {
         if first.kind() == FrameKind::RAFT_APPEND
             && let Ok(wire::RaftAppend { ballot, .. }) = first.header()
@@ -130,7 +130,7 @@ impl<S: LogStore> Group<S> {
         let kind = first.kind();
         let served = tokio::select! {
             biased;
-            () = self.ending.cancelled() => Err(ServeError::Stopped("it was told to".into())),
+            () = self.ending.cancelled() => Err(ServeError::Stopped("shutting down".into())),
             served = self.serve_stream(from, first, &mut tx, &mut rx) => served,
         };
         if let Err(cause) = served {
@@ -173,17 +173,18 @@ impl<S: LogStore> Group<S> {
         Ok(tx.finish()?)
     }
 
-    /// What is meant for a store that this node has lost, the present one must not answer: it has acknowledged none of it.
+    /// Rejects messages for a store that this node has lost. The current store never acknowledged its
+    /// entries.
     fn must_be_mine(&self, storage: u64) -> Result<(), ServeError> {
         if storage == self.me().storage { Ok(()) } else { Err(ServeError::OtherStore(storage)) }
     }
 
-    /// Refuses what a leader sends that lacks something committed.
+    /// Rejects a leader whose log conflicts with a committed entry.
     fn must_agree(&self, ballot: &Ballot, sent: impl Iterator<Item = Position>) -> Result<(), ServeError> {
         if self.log.contradicts(ballot, sent)? { Err(ServeError::Contradicted) } else { Ok(()) }
     }
 
-    /// Takes one append after the other, until one is refused.
+    /// Handles appends until the stream ends or one is rejected.
     async fn take_appends(
         &self,
         from: NodeId,
@@ -242,7 +243,7 @@ impl<S: LogStore> Group<S> {
         })
     }
 
-    /// The leader hands over, to this member or to another one.
+    /// Handles a leadership transfer to this or another member.
     async fn take_over(&self, from: NodeId, frame: &Frame) -> Result<wire::RaftAppended, ServeError> {
         let header: wire::RaftTransfer = frame.header()?;
         let leader = own_ballot(from, header.ballot)?;
@@ -261,7 +262,8 @@ impl<S: LogStore> Group<S> {
         })
     }
 
-    /// Takes an image: entries of logs go straight to the disk, the objects are installed once they are complete.
+    /// Receives a snapshot. Application log entries go straight to disk, and the objects are installed once
+    /// complete.
     async fn take_image(
         &self,
         from: NodeId,

@@ -1,8 +1,8 @@
-//! The state machine, as openraft wants it: the group's objects, and the entries of its logs on the disk.
+//! openraft's state machine: the group's objects and the entries of its application logs.
 //!
-//! The objects live in memory; what is on the disk is an image of them as they were after some entry of the Raft log, and the
-//! log from there on. Entries of applications' logs are written as they are applied, by the way: an image is written
-//! after them, so those that it counts are on the disk before it is, and those after it are applied again at a start.
+//! The objects live in memory. The disk holds a snapshot of them and the Raft log that follows it.
+//! Application log entries are written without a sync as they are applied. A snapshot is written after the
+//! entries it covers, so those are durable first, and later ones are replayed at startup.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,36 +28,36 @@ use crate::consensus::objects::{
 use crate::consensus::store::{Batch, Entries, read_for_engine, write_durably};
 use crate::consensus::{GroupId, LogStore, Slot, StoreError, Write};
 
-/// Changes that a watcher may lag behind before it has to look at the objects again.
+/// Number of changes that a watcher may lag behind before it must re-read the objects.
 const CHANGES_MAX: usize = 4_096;
 
-/// The same of sessions: there are few, and each place takes memory.
+/// Capacity of the session change channel. Smaller, since such changes are rare and every slot takes memory.
 const SESSION_CHANGES_MAX: usize = 1_024;
 
-/// After so many bytes of commands the next ones wait until the store has room: a member that catches up applies faster than a disk
-/// writes.
+/// Number of command bytes applied between waits for the store. A member that catches up applies faster than
+/// its disk can write.
 const UNPACED_BYTES_MAX: usize = 256 * 1024;
 
-/// An image is due after so many bytes of commands, if not sooner: a member that starts reads the log behind its image.
-const BYTES_AN_IMAGE: usize = 64 * 1024 * 1024;
+/// Number of command bytes after which a snapshot is due at the latest. Bounds the replay at startup.
+const BYTES_PER_SNAPSHOT: usize = 64 * 1024 * 1024;
 
-/// One entry of an application's log.
+/// One entry of an application log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Where in the log.
+    /// The entry's offset in the log.
     pub offset: LogOffset,
-    /// When it was appended, by the clock of the group's leader; never earlier than the one before.
+    /// Time of the append, by the leader's clock. Never earlier than that of the previous entry.
     pub stamp: UnixMillis,
-    /// What was appended.
+    /// The payload.
     pub entry: Bytes,
 }
 
-/// The entries of applications' logs: on the disk, or on their way to it.
+/// Access to application log entries, including those not yet written to disk.
 pub(crate) struct LogEntries<S> {
     group: GroupId,
     pub(super) store: Arc<S>,
     pending: Arc<Mutex<BTreeMap<(LogId, u64), Bytes>>>,
-    /// The last ones of each log that a leader sent for an image since this member was started.
+    /// For each log, the last contiguous range received in a snapshot transfer since startup.
     sent: Arc<Mutex<BTreeMap<LogId, Range<u64>>>>,
 }
 
@@ -68,7 +68,7 @@ impl<S> Clone for LogEntries<S> {
     }
 }
 
-/// A log's number in the store.
+/// Returns a log's key in the store.
 const fn number(log: LogId) -> u128 {
     ((log.epoch.0 as u128) << 64) | log.index.0 as u128
 }
@@ -78,12 +78,12 @@ impl<S: LogStore> LogEntries<S> {
         Self { group, store, pending: Arc::default(), sent: Arc::default() }
     }
 
-    /// Entries from `from` to below `end`, as they are kept: those that fit `bytes_max`, but one at least if there is one.
+    /// Reads encoded entries in `from..end`, up to `bytes_max` but at least one if any exists.
     pub(crate) fn read(&self, log: LogId, from: u64, end: u64, bytes_max: usize) -> Entries {
         if from >= end {
             return Ok(Vec::new());
         }
-        // Looked at first: what leaves it meanwhile is in the store by then.
+        // Read the pending entries first. Any that are removed afterwards are already in the store.
         let pending: Vec<(u64, Bytes)> = {
             let pending = self.pending.lock();
             let found = pending.range((log, from)..(log, end));
@@ -95,12 +95,13 @@ impl<S: LogStore> LogEntries<S> {
         }
         let stored = self.store.log_entries(self.group, number(log), from, in_store, bytes_max)?;
         let next = stored.last().map_or(from, |(last, _)| last + 1);
-        // A page that holds all that the store has goes on with what is on its way there.
+        // If the page reaches the end of the stored entries, continue with the pending ones.
         let rest = pending.into_iter().filter(|_| next == in_store);
         crate::consensus::store::fitting(stored.into_iter().chain(rest).map(Ok), bytes_max)
     }
 
-    /// Writes what came of commands. Readable at once, on the disk with what is written next.
+    /// Queues the writes of applied commands. They are readable immediately and synced with the next durable
+    /// write.
     pub(super) fn write(&self, effects: Vec<LogWrite>) -> Result<(), StoreError> {
         if effects.is_empty() {
             return Ok(());
@@ -132,8 +133,8 @@ impl<S: LogStore> LogEntries<S> {
         self.store.write(Batch { group: self.group, writes, urgent: false, done: Some(done) })
     }
 
-    /// Writes the entries among what came of commands that the store does not have: whoever applies commands again would write most of them
-    /// twice. `removes`: also what they removed.
+    /// Writes only the entries that the store lacks, since a replay would duplicate most of them. Applies
+    /// trims if `removes` is set.
     pub(super) async fn write_missing(
         &self,
         mut effects: Vec<LogWrite>,
@@ -162,7 +163,7 @@ impl<S: LogStore> LogEntries<S> {
         self.write(effects)
     }
 
-    /// Keeps an entry that came with an image.
+    /// Stores an entry received in a snapshot transfer.
     pub(crate) async fn take(&self, log: LogId, offset: u64, kept: Bytes) -> Result<(), StoreError> {
         let put = Write::LogPut { log: number(log), offset, entry: kept };
         self.store.room().await;
@@ -174,8 +175,8 @@ impl<S: LogStore> LogEntries<S> {
         Ok(())
     }
 
-    /// Up to where a log's entries are sure to be the group's, which they are up to `end`: a leader may have sent the next ones. What comes
-    /// behind may be left over from a recovery that broke off, which takes entries for committed that were not.
+    /// Extends the trusted prefix `end` by adjacent entries that a leader has sent. Entries beyond that may
+    /// be uncommitted remains of an interrupted recovery.
     pub(super) fn known_until(&self, log: LogId, end: u64) -> u64 {
         let sent = self.sent.lock();
         sent.get(&log).filter(|sent| sent.start <= end).map_or(end, |sent| sent.end.max(end))
@@ -190,43 +191,43 @@ fn seal(stamp: UnixMillis, entry: &[u8]) -> Bytes {
 }
 
 impl LogEntry {
-    /// An entry with what is kept beside it.
+    /// Decodes a stored entry and its timestamp.
     pub(super) fn open(offset: u64, mut kept: Bytes) -> Result<Self, StoreError> {
         if kept.len() < 8 {
-            return Err(StoreError::Damaged("an entry of a log without its time".into()));
+            return Err(StoreError::Damaged("a log entry is missing its timestamp".into()));
         }
         let stamp = UnixMillis(kept.get_u64());
         Ok(Self { offset: LogOffset(offset), stamp, entry: kept })
     }
 }
 
-/// The objects at some place in the log.
+/// An encoded snapshot of the objects.
 #[derive(Clone, Debug)]
 pub(crate) struct Image(pub(super) Bytes);
 
 impl Image {
-    /// What is in it.
+    /// Decodes the objects.
     pub(crate) fn objects(&self) -> Result<Objects, StoreError> {
         Objects::decode(&self.0).map_err(|cause| StoreError::Damaged(Arc::from(cause.to_string())))
     }
 }
 
-/// What others may look at while commands are applied.
+/// The part of the state machine that is shared with readers.
 pub(crate) struct View {
-    /// The objects, after all commands applied so far.
+    /// The objects as of the last applied command.
     pub(crate) objects: RwLock<Objects>,
     changes: broadcast::Sender<Change>,
-    /// Of these, the ones of sessions: few among many.
+    /// Only the session changes, which are a small fraction.
     session_changes: broadcast::Sender<Change>,
 }
 
 impl View {
-    /// All changes from now on. Who lags behind too far is told so, and looks at the objects again.
+    /// Subscribes to all changes. A receiver that lags gets an error and must re-read the objects.
     pub(crate) fn watch(&self) -> broadcast::Receiver<Change> {
         self.changes.subscribe()
     }
 
-    /// The same, of sessions alone.
+    /// Subscribes to session changes only.
     pub(crate) fn watch_sessions(&self) -> broadcast::Receiver<Change> {
         self.session_changes.subscribe()
     }
@@ -240,24 +241,24 @@ pub(crate) struct State<S> {
     pub(super) view: Arc<View>,
     pub(super) applied: Option<Position>,
     pub(super) membership: StoredMembership,
-    /// Bytes of commands since the store was last asked for room.
+    /// Bytes of commands since the last wait for the store.
     unpaced: usize,
-    /// Bytes of commands since the last image.
+    /// Bytes of commands since the last snapshot.
     behind_image: usize,
-    /// Told when the log behind the last image gets long.
+    /// Notified when a snapshot is due.
     pub(super) image_due: Arc<Notify>,
     image_at: ImageAt,
 }
 
-/// The last entry that is part of the image on the disk. Locked while one is written: the leader may send one while an older one is built here, and
-/// the log up to the newer one is given up.
+/// Position of the snapshot on disk. Locked during a write, because the leader may send a newer snapshot
+/// while an older one is being built, and the log is then purged up to the newer one.
 type ImageAt = Arc<tokio::sync::Mutex<Option<Position>>>;
 
-/// Who waits for what comes of a command, and that.
+/// A proposer's responder and the answer to send.
 type Answered = (ApplyResponder<Types>, Option<Answer>);
 
 impl<S: LogStore> State<S> {
-    /// An empty one.
+    /// Creates an empty state machine.
     pub(crate) fn new(group: GroupId, store: Arc<S>) -> Self {
         let log_entries = LogEntries::new(group, store.clone());
         let view = View {
@@ -279,7 +280,7 @@ impl<S: LogStore> State<S> {
         }
     }
 
-    /// Applies what is next in the log. `None`: it asks for nothing of the objects.
+    /// Applies the next entry. Returns `None` for blank and membership entries.
     pub(super) fn apply_entry(&mut self, entry: Entry, effects: &mut Effects) -> Option<Answer> {
         let at = entry.log_id();
         let answer = match entry.payload {
@@ -298,12 +299,12 @@ impl<S: LogStore> State<S> {
         answer
     }
 
-    /// Writes and tells what came of commands, then answers them.
-    fn hand_on(&self, effects: &mut Effects, answers: &mut Vec<Answered>) -> Result<(), StoreError> {
+    /// Queues the writes and publishes the changes, then answers the proposers.
+    fn flush_effects(&self, effects: &mut Effects, answers: &mut Vec<Answered>) -> Result<(), StoreError> {
         let Effects { changes, writes } = std::mem::take(effects);
         self.log_entries.write(writes)?;
         for change in changes {
-            // Nobody watching is no error.
+            // Sending fails only if there are no watchers.
             if matches!(change, Change::Session { .. }) {
                 let _ = self.view.session_changes.send(change.clone());
             }
@@ -318,7 +319,7 @@ impl<S: LogStore> State<S> {
     fn apply_command(&self, at: Position, proposal: Proposal, effects: &mut Effects) -> Answer {
         match Command::decode(proposal.0) {
             Ok(command) => self.view.objects.write().apply(LogIndex(at.index), command, effects),
-            // Proposals are decoded before they get into the log, so this is a newer version's; nobody here can apply it.
+            // Proposals are validated before they are logged, so this command must come from a newer release.
             Err(cause) => {
                 tracing::error!(%at, %cause, "skipped a command that this release does not know: update this node");
                 Answer::Done
@@ -331,7 +332,7 @@ impl<S: LogStore> State<S> {
     }
 }
 
-/// The last image on the disk.
+/// Reads the latest snapshot from disk.
 pub(super) fn image<S: LogStore>(
     store: &S,
     group: GroupId,
@@ -340,7 +341,7 @@ pub(super) fn image<S: LogStore>(
     Ok(image.map(|(meta, objects)| (meta, Image(objects))))
 }
 
-/// Removes the logs that an image does not have, and what it has trimmed.
+/// Returns the writes that remove logs and entries that no longer exist in `objects`.
 pub(crate) fn leftovers<S: LogStore>(
     store: &S,
     group: GroupId,
@@ -370,15 +371,15 @@ impl<S: LogStore> RaftStateMachine<Types> for State<S> {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             if self.unpaced >= UNPACED_BYTES_MAX {
-                self.hand_on(&mut effects, &mut answers)?;
+                self.flush_effects(&mut effects, &mut answers)?;
                 self.store.room().await;
                 self.unpaced = 0;
             }
             let answer = self.apply_entry(entry, &mut effects);
             answers.extend(responder.map(|responder| (responder, answer)));
         }
-        self.hand_on(&mut effects, &mut answers)?;
-        if self.behind_image >= BYTES_AN_IMAGE {
+        self.flush_effects(&mut effects, &mut answers)?;
+        if self.behind_image >= BYTES_PER_SNAPSHOT {
             self.behind_image = 0;
             self.image_due.notify_one();
         }
@@ -405,7 +406,7 @@ impl<S: LogStore> RaftStateMachine<Types> for State<S> {
             *image_at = meta.last_log_id;
         }
         *self.view.objects.write() = objects;
-        // The objects count them.
+        // The installed objects now cover these entries.
         self.log_entries.sent.lock().clear();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -418,7 +419,7 @@ impl<S: LogStore> RaftStateMachine<Types> for State<S> {
     }
 }
 
-/// Writes an image of the objects as they were when it was made, unless there is a newer one by then.
+/// Writes a snapshot captured earlier, unless a newer one has been written since.
 pub(crate) struct Builder<S> {
     group: GroupId,
     store: Arc<S>,

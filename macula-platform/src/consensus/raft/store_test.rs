@@ -1,4 +1,4 @@
-//! openraft's own suite for stores, on all of ours.
+//! Runs openraft's storage conformance suite on both stores.
 
 use std::sync::Arc;
 
@@ -46,11 +46,11 @@ impl StoreBuilder<Types, RaftLog<RedbStore>, State<RedbStore>, tempfile::TempDir
 }
 
 #[tokio::test]
-async fn the_store_in_memory_is_what_openraft_expects() {
+async fn memory_store_passes_the_openraft_suite() {
     Suite::test_all(InMemory).await.unwrap();
 }
 
 #[tokio::test]
-async fn the_store_on_disk_is_what_openraft_expects() {
+async fn redb_store_passes_the_openraft_suite() {
     Suite::test_all(OnDisk).await.unwrap();
 }

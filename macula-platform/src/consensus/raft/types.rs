@@ -1,4 +1,4 @@
-//! Which types openraft is used with.
+//! The type configuration for openraft.
 
 use std::fmt;
 
@@ -8,13 +8,15 @@ use openraft::impls::leader_id_std;
 
 use crate::consensus::objects::Answer;
 
-/// A member of a group: a node, and which of its stores. A node that lost its store comes back as somebody else, because
-/// a voter that forgot whom it voted for, or what it acknowledged, would break what Raft promises.
+/// Identifies a member by its node and store.
+///
+/// A node that loses its store rejoins under a new id, because a voter that forgets its vote or acknowledged
+/// entries would break Raft's guarantees.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct VoterId {
     /// The node.
     pub node: NodeId,
-    /// A random number, drawn when the store was created.
+    /// A random number chosen when the store was created.
     pub storage: u64,
 }
 
@@ -30,7 +32,7 @@ impl fmt::Debug for VoterId {
     }
 }
 
-/// A command as it is in the log: encoded, so that it is neither encoded nor decoded on its way to the disk and to others.
+/// An encoded command, which is persisted and replicated without being re-encoded.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Proposal(pub(crate) Bytes);
 
@@ -47,7 +49,7 @@ impl fmt::Debug for Proposal {
 }
 
 openraft::declare_raft_types!(
-    /// The types.
+    /// openraft's type configuration.
     pub(crate) Types:
         D = Proposal,
         R = Option<Answer>,
@@ -65,16 +67,16 @@ pub(crate) type Membership = openraft::Membership<VoterId, openraft::EmptyNode>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 
-/// Who leads a group, and whom.
+/// The leader and the voters at one instant.
 pub(crate) struct Lead {
-    /// The leader, if it is known.
+    /// The leader, if known.
     pub(crate) leader: Option<VoterId>,
-    /// In which term.
+    /// The current term.
     pub(crate) term: u64,
-    /// Nobody until this member was let in.
+    /// Empty until this member has been admitted.
     pub(crate) voters: Vec<VoterId>,
-    /// Which entry of the log made them the voters.
+    /// Index of the entry that configured these voters.
     pub(crate) since: u64,
-    /// Whether that entry is committed, and so stays.
+    /// Whether that entry is committed.
     pub(crate) is_settled: bool,
 }

@@ -1,45 +1,45 @@
-//! An election that can be observed.
+//! The model of an election.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Model, Token};
 
-/// An election that one candidate leads at a time. A leader that died is an [`End`](ElectionCall::End) whose outcome is not
-/// known: it takes effect some time after the death.
+/// An election with one leader at a time. Record a leader's crash as an [`End`](ElectionCall::End) with an
+/// unknown outcome, since it takes effect some time later.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Election;
 
-/// What is asked of an election.
+/// An operation on an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ElectionCall {
-    /// To lead; the operation ends when the candidate does.
+    /// Campaigns, returning once the candidate is elected.
     Campaign {
-        /// Who wants to.
+        /// The candidate's id.
         candidate: u64,
     },
-    /// To lead no longer, and to wait for it no longer.
+    /// Resigns or withdraws the candidacy.
     End {
-        /// Who.
+        /// The candidate's id.
         candidate: u64,
     },
-    /// Who leads.
+    /// Reads the current leader.
     Observe,
 }
 
-/// What an election answers.
+/// The result of an election operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ElectionReturn {
-    /// The candidate leads, with this token.
+    /// The candidate was elected with this token.
     Elected(Token),
-    /// Ended.
+    /// The candidacy has ended.
     Done,
-    /// Nobody leads, or who does and with which token.
+    /// The current leader and its token, if any.
     Leader(Option<(u64, Token)>),
 }
 
-/// Who leads, with which token if anybody was told, and the largest token so far.
+/// The leader, its token once observed, and the largest token so far.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct ElectionState {
     leader: Option<(u64, Option<Token>)>,
@@ -47,7 +47,7 @@ pub struct ElectionState {
 }
 
 impl ElectionState {
-    /// Somebody is told that `candidate` leads with `token`.
+    /// Applies the observation that `candidate` leads with `token`.
     fn told(self, candidate: u64, token: Token) -> Option<Self> {
         let now = Self { leader: Some((candidate, Some(token))), token };
         match self.leader {

@@ -1,45 +1,45 @@
-//! A lock with fencing tokens.
+//! The model of a lock with fencing tokens.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Model, Token};
 
-/// A lock that one client holds at a time. A lock that is lost because its holder died is a
-/// [`Release`](LockCall::Release) whose outcome is not known: it takes effect some time after the death.
+/// An exclusive lock. Record a holder's crash as a [`Release`](LockCall::Release) with an unknown outcome,
+/// since it takes effect some time later.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Lock;
 
-/// What is asked of a lock.
+/// An operation on a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LockCall {
-    /// To get it; the operation may wait.
+    /// Acquires the lock, possibly after waiting.
     Acquire {
-        /// Who wants it.
+        /// The client's id.
         client: u64,
     },
-    /// To give it back.
+    /// Releases the lock.
     Release {
-        /// Who had it.
+        /// The client's id.
         client: u64,
     },
 }
 
-/// What a lock answers.
+/// The result of a lock operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LockReturn {
-    /// Granted, with this token.
+    /// The lock was granted with this token.
     Granted(Token),
-    /// Somebody has it, and the client did not wait.
+    /// The lock was held, and the client did not wait.
     Busy,
-    /// Given back.
+    /// The lock was released.
     Released,
-    /// The client did not have it.
+    /// The client did not hold the lock.
     NotHeld,
 }
 
-/// Who holds the lock, and the largest token so far.
+/// The current holder and the largest token so far.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct LockState {
     holder: Option<u64>,
@@ -63,7 +63,8 @@ impl Model for Lock {
                 free.then_some(LockState { holder: Some(client), token: *new })
             }
             (LockCall::Acquire { .. }, Some(LockReturn::Busy)) => holder.is_some().then_some(*state),
-            // A grant that nobody heard of: its token is larger than all before, and smaller than all after.
+            // An unobserved grant. Its token lies between the previous and the next, so it need not be
+            // tracked.
             (LockCall::Acquire { client }, None) => {
                 Some(LockState { holder: Some(holder.unwrap_or(client)), token })
             }

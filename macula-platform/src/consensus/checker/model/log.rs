@@ -1,10 +1,10 @@
-//! An append-only log.
+//! The model of an append-only log.
 
 use serde::{Deserialize, Serialize};
 
 use super::Model;
 
-/// A log of numbers. States share what they have in common: each is the last entry, which knows the one before.
+/// A log of numbers. Each entry links to its predecessor, so states share their common prefix.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
     entries: Vec<Entry>,
@@ -16,44 +16,44 @@ struct Entry {
     before: LogState,
 }
 
-/// What is asked of a log.
+/// An operation on a log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogCall {
-    /// To append this.
+    /// Appends a value.
     Append(u64),
-    /// The entries from this offset on, up to its end or a bound of the reader's.
+    /// Reads from an offset up to the end of the log or the reader's limit.
     Read {
-        /// The offset of the first.
+        /// Offset of the first entry.
         from: u64,
     },
-    /// The offset that the next entry gets.
+    /// Reads the offset of the next entry.
     End,
 }
 
-/// What a log answers.
+/// The result of a log operation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogReturn {
-    /// Appended, at this offset.
+    /// The value was appended at this offset.
     At(u64),
-    /// These entries; `end`: there were no more.
+    /// The entries that were read.
     Entries {
-        /// In order.
+        /// The values, in order.
         values: Vec<u64>,
-        /// Whether the log ended behind them.
+        /// Whether the read reached the end of the log.
         end: bool,
     },
     /// The next offset.
     End(u64),
 }
 
-/// A log's content, by its length, a hash, and where its last entry is.
+/// A log's contents, represented by length, hash and last entry.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogState {
     length: u64,
     hash: u64,
-    /// In the model's table; meaningless where the log is empty.
+    /// Index into the model's entry table. Unused if the log is empty.
     last: usize,
 }
 
@@ -80,11 +80,11 @@ impl Log {
         LogState { length: before.length + 1, hash, last: self.entries.len() - 1 }
     }
 
-    /// Whether `values` are the entries from `from` on.
+    /// Returns whether reading at `from` in `state` can return `values`.
     fn holds(&self, state: LogState, from: u64, values: &[u64], end: bool) -> bool {
         let until = from.saturating_add(values.len() as u64);
         if until > state.length {
-            // Beyond the end there is nothing.
+            // A read past the end must be empty.
             return values.is_empty() && end;
         }
         if end && until != state.length {

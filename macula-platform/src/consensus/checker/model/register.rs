@@ -1,34 +1,34 @@
-//! A register with compare-and-set.
+//! The model of a register with compare-and-set.
 
 use serde::{Deserialize, Serialize};
 
 use super::Model;
 
-/// A register that holds a number, or nothing at first.
+/// An initially empty register that holds a number.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Register;
 
-/// What is asked of a register.
+/// An operation on a register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RegisterCall {
-    /// What it holds.
+    /// Reads the value.
     Read,
-    /// To hold this.
+    /// Writes a value.
     Write(u64),
-    /// To hold the second, if it holds the first.
+    /// Writes the second value if the register holds the first.
     CompareAndSet(Option<u64>, u64),
 }
 
-/// What a register answers.
+/// The result of a register operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RegisterReturn {
-    /// It holds this.
+    /// The value that was read.
     Value(Option<u64>),
-    /// Written.
+    /// The write completed.
     Done,
-    /// Whether it held what was expected, and so was set.
+    /// Whether the compare-and-set succeeded.
     Set(bool),
 }
 

@@ -1,4 +1,4 @@
-//! Elections, as applications use them.
+//! The application handle for an election.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,36 +13,37 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::consensus::LogStore;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::session::client::{Client, SessionView};
-use crate::consensus::group::session::seen::Look;
+use crate::consensus::group::session::query::Query;
 use crate::consensus::group::session::watched::Observed;
 use crate::consensus::group::wire::message::Question;
 use crate::consensus::objects::{
-    Answer, CandidateInfo, ElectionName, FencingToken, Leader, Request, Standing,
+    Answer, CandidateInfo, ElectionName, FencingToken, GrantStatus, Leader, Request,
 };
 
-/// How long a question to the group takes at most, where nothing else is said.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+/// Default timeout for a request to the group.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What an election looks like from one node.
+/// One node's view of an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ElectionView {
-    /// Who leads, as last heard. A leader that dies is seen here until its session is over.
+    /// The last known leader. A crashed leader remains here until its session expires.
     pub leader: Option<Leader>,
-    /// Whether this node leads, and may rely on it.
+    /// Whether this node is the leader and its lease is valid.
     pub is_leader: bool,
 }
 
-/// Names a callback, to take it back.
+/// Identifies a registered callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallbackId(u64);
 
-/// An election of a realm, seen from this node: it may campaign, or just observe. Clones are the same election.
+/// A handle for campaigning in or observing an election. Clones refer to the same election.
 ///
 /// # Guarantees
-/// At any moment at most one node of the realm gets `true` from [`is_leader`](Self::is_leader), as long as clocks drift by no
-/// more than [`HolderConfig::drift_permille`](crate::consensus::lease::HolderConfig). What a process does after it asked is another
-/// matter: it may be paused for longer than its lease. So whatever is to be done by one node only should carry
-/// [`token`](Self::token) to a resource that refuses tokens lower than one it has seen.
+/// [`is_leader`](Self::is_leader) returns `true` on at most one node of the realm at a time, provided that
+/// clocks drift by no more than [`HolderConfig::drift_permille`](crate::consensus::lease::HolderConfig). A
+/// process can still be paused beyond its lease after that check. Work that only one node may perform should
+/// therefore pass [`token`](Self::token) to a resource that rejects tokens lower than the highest it has
+/// seen.
 pub struct Election<T: Transport, S: LogStore> {
     name: ElectionName,
     client: Arc<Client<T, S>>,
@@ -74,105 +75,110 @@ impl<T: Transport, S: LogStore> Election<T, S> {
         Self { name, client, observed, callbacks: Arc::default() }
     }
 
-    /// Its name.
+    /// Returns the election's name.
     pub const fn name(&self) -> &ElectionName {
         &self.name
     }
 
-    /// Becomes a candidate, or changes the value that observers see of this one. From then on this node leads whenever it
-    /// is its turn, until it [`resign`](Self::resign)s: also after its session was lost, with a new one.
+    /// Becomes a candidate, or updates the value that observers see for this candidate.
     ///
-    /// Returns how it stands: granted, or how many come before. Who leads may rely on it from [`is_leader`](Self::is_leader)
-    /// on, which is at most a moment later.
+    /// The node remains a candidate until it calls [`resign`](Self::resign), and campaigns again with a new
+    /// session if its session is lost.
+    ///
+    /// Returns the grant, or the position in the queue. [`is_leader`](Self::is_leader) turns `true` shortly
+    /// after a grant, and only then may the node act as leader.
     ///
     /// # Errors
-    /// [`CoordinationError::Unavailable`] or [`NoGroup`](CoordinationError::NoGroup) if the group did not answer in ten seconds;
-    /// the node stands for election nevertheless, as soon as it can. [`CoordinationError::Refused`] past a limit.
-    pub async fn campaign(&self, value: Bytes) -> Result<Standing> {
-        let answered = self.client.campaign(&self.name, value, PATIENCE).await;
+    /// [`CoordinationError::Unavailable`] or [`NoGroup`](CoordinationError::NoGroup) if the group does not
+    /// respond within ten seconds. The node still becomes a candidate as soon as it can.
+    /// [`CoordinationError::Refused`] if a limit is exceeded.
+    pub async fn campaign(&self, value: Bytes) -> Result<GrantStatus> {
+        let answered = self.client.campaign(&self.name, value, REQUEST_TIMEOUT).await;
         if let Err(CoordinationError::Refused(_) | CoordinationError::Forbidden(_)) = &answered {
             self.observed.stand_down();
         }
         match answered? {
-            Answer::Standing(standing) => Ok(standing),
+            Answer::Standing(grant_status) => Ok(grant_status),
             other => Err(CoordinationError::Protocol(format!("{other:?}"))),
         }
     }
 
-    /// Stands for election no more; if this node leads, the next candidate does. [`is_leader`](Self::is_leader) is false
-    /// from the call on.
+    /// Withdraws this node's candidacy. If it is the leader, the next candidate takes over.
+    ///
+    /// [`is_leader`](Self::is_leader) returns `false` from the start of the call.
     ///
     /// # Errors
-    /// [`CoordinationError::Unavailable`]: the group has not heard of it. Then its session keeps the place.
+    /// [`CoordinationError::Unavailable`] if the request did not reach the group. The session then keeps its
+    /// position in the election.
     pub async fn resign(&self) -> Result<()> {
         self.observed.stand_down();
         let Some(session) = self.client.session_now().session else { return Ok(()) };
         let election = self.name.clone();
         let campaign = *self.observed.request.lock();
         let resign = Request::Resign { session, election, campaign };
-        let reply = self.client.agent.ask(Question::Request(resign), PATIENCE).await?;
+        let reply = self.client.agent.ask(Question::Request(resign), REQUEST_TIMEOUT).await?;
         let mut resigned = self.observed.resigned.lock();
         *resigned = reply.applied.max(*resigned);
         Ok(())
     }
 
-    /// Whether this node stands for election, or leads.
+    /// Returns whether this node is a candidate or the leader.
     pub fn is_candidate(&self) -> bool {
         self.observed.is_candidate()
     }
 
-    /// Returns when this node does not stand for the election any more: it resigned, whoever asked for that. A candidacy that begins
-    /// afterwards is another one.
+    /// Completes when the current candidacy ends, through any handle. A later candidacy does not affect the
+    /// returned future.
     pub fn resigned(&self) -> impl Future<Output = ()> + Send + 'static {
         self.observed.clone().stood_down()
     }
 
-    /// Whether this node leads now: compares its lease with the clock, and asks nobody.
+    /// Returns whether this node is the leader. This is a local check of the lease against the clock.
     pub fn is_leader(&self) -> bool {
         self.token().is_some()
     }
 
-    /// The fencing token of this node's leadership, if it leads now.
+    /// Returns the fencing token if this node is currently the leader.
     pub fn token(&self) -> Option<FencingToken> {
         let session = self.client.session_now().session?;
         let leader = self.observed.own(self.client.agent.me(), session)?;
         (!self.client.valid_for(session).is_zero()).then_some(leader.token)
     }
 
-    /// For how long this node may rely on it that it leads if the group is not heard again; nothing if it does not lead.
+    /// Returns the remaining lease time, or zero if this node is not the leader.
     pub fn valid_for(&self) -> Duration {
         let session = self.client.session_now().session.filter(|_| self.is_leader());
         session.map_or(Duration::ZERO, |session| self.client.valid_for(session))
     }
 
-    /// Who leads, as this node last heard.
+    /// Returns the last known leader without contacting the group.
     pub fn leader(&self) -> Option<Leader> {
         self.observed.leader.borrow().clone()
     }
 
-    /// Who leads, after asking the group.
+    /// Fetches the current leader from the group.
     ///
     /// # Errors
-    /// [`CoordinationError`] if it does not answer.
+    /// [`CoordinationError`] if the group does not respond.
     pub async fn get_leader(&self) -> Result<Option<Leader>> {
-        let seen = self.client.agent.look(Look::Election(self.name.clone()), PATIENCE).await?;
+        let seen = self.client.agent.look(Query::Election(self.name.clone()), REQUEST_TIMEOUT).await?;
         Ok(seen.elections.into_iter().next().map(|election| election.leader))
     }
 
-    /// All candidates, the leader first, then in the order of their turns; at most 256.
+    /// Fetches up to 256 candidates in queue order, starting with the leader.
     ///
     /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
+    /// [`CoordinationError`] if the group does not respond.
     pub async fn get_members(&self) -> Result<Vec<CandidateInfo>> {
-        Ok(self.client.agent.look(Look::Candidates(self.name.clone()), PATIENCE).await?.candidates)
+        Ok(self.client.agent.look(Query::Candidates(self.name.clone()), REQUEST_TIMEOUT).await?.candidates)
     }
 
-    /// How it looks from here now.
+    /// Returns this node's current view.
     pub fn view(&self) -> ElectionView {
         ElectionView { leader: self.leader(), is_leader: self.is_leader() }
     }
 
-    /// A stream of views: the present one, then each that differs from the one before.
+    /// Returns a stream that yields the current view and then every change.
     pub fn changes(&self) -> ElectionChanges<T, S> {
         ElectionChanges {
             election: self.clone(),
@@ -182,13 +188,15 @@ impl<T: Transport, S: LogStore> Election<T, S> {
         }
     }
 
-    /// The same as [`register_callback`](Self::register_callback).
+    /// Alias for [`register_callback`](Self::register_callback).
     pub fn on_change(&self, callback: impl FnMut(ElectionView) + Send + 'static) -> CallbackId {
         self.register_callback(callback)
     }
 
-    /// Calls `callback` at once with the present view, and then with each change: also when this node's lease runs out
-    /// before anybody else leads. Calls follow each other; one that blocks holds up those after it.
+    /// Calls `callback` with the current view and then on every change, including when this node's lease
+    /// expires before a new leader is known.
+    ///
+    /// Calls are sequential, so a callback that blocks delays later ones.
     pub fn register_callback(&self, mut callback: impl FnMut(ElectionView) + Send + 'static) -> CallbackId {
         let mut changes = self.changes();
         let stop = CancellationToken::new();
@@ -209,13 +217,13 @@ impl<T: Transport, S: LogStore> Election<T, S> {
         id
     }
 
-    /// No more calls. Returns whether there was such a callback.
+    /// Removes a callback. Returns whether it was registered.
     pub fn unregister_callback(&self, id: CallbackId) -> bool {
         self.callbacks.lock().running.remove(&id).is_some()
     }
 }
 
-/// Views of an election, see [`Election::changes`].
+/// The stream returned by [`Election::changes`].
 pub struct ElectionChanges<T: Transport, S: LogStore> {
     election: Election<T, S>,
     leader: watch::Receiver<Option<Leader>>,
@@ -224,7 +232,7 @@ pub struct ElectionChanges<T: Transport, S: LogStore> {
 }
 
 impl<T: Transport, S: LogStore> ElectionChanges<T, S> {
-    /// The next view that differs from the one before; the first time the present one.
+    /// Waits for the view to change. The first call returns the current view immediately.
     pub async fn next(&mut self) -> ElectionView {
         loop {
             self.leader.borrow_and_update();
@@ -234,7 +242,7 @@ impl<T: Transport, S: LogStore> ElectionChanges<T, S> {
                 self.last = Some(view.clone());
                 return view;
             }
-            // A leader looks again when its lease is over.
+            // A leader's view also changes when its lease expires.
             let left = until.since(self.election.client.now());
             tokio::select! {
                 changed = self.leader.changed() => if changed.is_err() { std::future::pending::<()>().await; },

@@ -1,4 +1,4 @@
-//! Locks, as applications use them.
+//! The application handle for a lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,24 +8,26 @@ use macula_transport::Transport;
 use tokio::sync::watch;
 
 use crate::consensus::LogStore;
-use crate::consensus::group::api::election::PATIENCE;
+use crate::consensus::group::api::election::REQUEST_TIMEOUT;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::session::client::Client;
-use crate::consensus::group::session::seen::Look;
+use crate::consensus::group::session::query::Query;
 use crate::consensus::group::session::watched::Hold;
 use crate::consensus::objects::{
-    Answer, FencingToken, LockMode, LockName, Refusal, Request, RequestId, RequestInfo, SessionId, Standing,
+    Answer, FencingToken, GrantStatus, LockMode, LockName, Refusal, Request, RequestId, RequestInfo,
+    SessionId,
 };
 
-/// Who waits in line asks so often how it stands, should it have missed what it was told.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+/// Interval at which a waiter polls its request, in case it missed the grant notification.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Who takes a lock now or not at all waits so long for a session, and so long for an answer: the group may be electing its leader.
-const TRY_MAX: Duration = Duration::from_secs(3);
+/// Time that `try_lock` waits for a session, and again for the reply. Allows for a leader election.
+const TRY_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A lock of a realm. Clones are the same lock.
+/// A distributed lock. Clones refer to the same lock.
 ///
-/// Who waits is served in order; shared holders are let in together, but not past somebody who waits for the lock alone.
+/// Waiters are served in FIFO order. Shared requests are granted together, but never overtake a waiting
+/// exclusive request.
 pub struct Lock<T: Transport, S: LogStore> {
     name: LockName,
     client: Arc<Client<T, S>>,
@@ -42,87 +44,88 @@ impl<T: Transport, S: LogStore> Lock<T, S> {
         Self { name, client }
     }
 
-    /// Its name.
+    /// Returns the lock's name.
     pub const fn name(&self) -> &LockName {
         &self.name
     }
 
-    /// Waits for the lock, alone, for at most `timeout`.
+    /// Acquires the lock exclusively, waiting for at most `timeout`.
     ///
     /// # Errors
-    /// [`CoordinationError::Timeout`]: others have it, and it waits no more. [`CoordinationError::Unavailable`]: the group did not
-    /// even put it in line.
+    /// [`CoordinationError::Timeout`] if the lock stayed held. The request is withdrawn.
+    /// [`CoordinationError::Unavailable`] if the request could not be queued.
     pub async fn acquire(&self, timeout: Duration) -> Result<LockGuard<T, S>> {
         self.wait_for(LockMode::Exclusive, timeout).await
     }
 
-    /// The same, together with others who share it.
+    /// Acquires the lock in shared mode, waiting for at most `timeout`.
     ///
     /// # Errors
-    /// The same.
+    /// See [`acquire`](Self::acquire).
     pub async fn acquire_shared(&self, timeout: Duration) -> Result<LockGuard<T, S>> {
         self.wait_for(LockMode::Shared, timeout).await
     }
 
-    /// Takes the lock if it is free.
+    /// Acquires the lock if it is free.
     ///
     /// # Errors
-    /// [`CoordinationError::Busy`] if it is not; [`CoordinationError::Unavailable`] if nobody can tell.
+    /// [`CoordinationError::Busy`] if it is held, or [`CoordinationError::Unavailable`] if the group does not
+    /// respond.
     pub async fn try_lock(&self, mode: LockMode) -> Result<LockGuard<T, S>> {
-        let place = tokio::select! {
-            place = self.place(mode) => place,
+        let pending = tokio::select! {
+            pending = self.pending(mode) => pending,
             refusal = self.client.refused_session() => Err(refusal),
-            () = tokio::time::sleep(TRY_MAX) => Err(self.client.no_session(TRY_MAX)),
+            () = tokio::time::sleep(TRY_LOCK_TIMEOUT) => Err(self.client.no_session(TRY_LOCK_TIMEOUT)),
         };
-        let place = place?;
-        match place.ask(false, TRY_MAX).await? {
-            Standing::Granted(token) => Ok(place.granted(token)),
-            Standing::Busy | Standing::Waiting { .. } => Err(CoordinationError::Busy),
+        let pending = pending?;
+        match pending.ask(false, TRY_LOCK_TIMEOUT).await? {
+            GrantStatus::Granted(token) => Ok(pending.granted(token)),
+            GrantStatus::Busy | GrantStatus::Waiting { .. } => Err(CoordinationError::Busy),
         }
     }
 
-    /// Who holds it and who waits, in order; at most 256.
+    /// Fetches up to 256 holders and waiters, in queue order.
     ///
     /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
+    /// [`CoordinationError`] if the group does not respond.
     pub async fn requests(&self) -> Result<Vec<RequestInfo>> {
-        Ok(self.client.agent.look(Look::LockRequests(self.name.clone()), PATIENCE).await?.requests)
+        Ok(self.client.agent.look(Query::LockRequests(self.name.clone()), REQUEST_TIMEOUT).await?.requests)
     }
 
     async fn wait_for(&self, mode: LockMode, timeout: Duration) -> Result<LockGuard<T, S>> {
         let until = tokio::time::Instant::now() + timeout;
         loop {
-            let place = tokio::time::timeout_at(until, self.place(mode)).await;
-            let place = place.unwrap_or_else(|_| Err(self.client.no_session(timeout)))?;
-            match tokio::time::timeout_at(until, place.stand_in_line()).await {
-                // This node may have slept while its turn came and went.
+            let pending = tokio::time::timeout_at(until, self.pending(mode)).await;
+            let pending = pending.unwrap_or_else(|_| Err(self.client.no_session(timeout)))?;
+            match tokio::time::timeout_at(until, pending.wait_for_grant()).await {
+                // The grant may already have been lost while this node was suspended.
                 Ok(Ok(token)) => {
-                    let guard = place.granted(token);
-                    match tokio::time::timeout_at(until, guard.counts()).await {
+                    let guard = pending.granted(token);
+                    match tokio::time::timeout_at(until, guard.is_confirmed()).await {
                         Ok(true) => return Ok(guard),
                         Ok(false) => {}
                         Err(_) => return Err(CoordinationError::Timeout(timeout)),
                     }
                 }
-                // The session was lost, and the place in line with it: again, from the end.
+                // The queued request was lost with the session. Queue a new one.
                 Ok(Err(CoordinationError::SessionLost)) => {}
                 Ok(Err(cause)) => return Err(cause),
-                Err(_) => return place.give_up(timeout).await,
+                Err(_) => return pending.give_up(timeout).await,
             }
         }
     }
 
-    async fn place(&self, mode: LockMode) -> Result<Place<T, S>> {
+    async fn pending(&self, mode: LockMode) -> Result<LockRequest<T, S>> {
         self.client.agent.may_use(Some(Object::Lock(self.name.as_str())))?;
         let session = self.client.open_session().await?;
         let request = self.client.next_request();
         let hold = self.client.watched.hold(session, request);
-        Ok(Place { lock: self.clone(), session, request, mode, hold, is_over: false })
+        Ok(LockRequest { lock: self.clone(), session, request, mode, hold, is_over: false })
     }
 }
 
-/// A place in a lock's line: the first one holds the lock. It is given up when it is dropped, unless it is over.
-struct Place<T: Transport, S: LogStore> {
+/// A queued or granted lock request. Dropping it releases the request unless it has already ended.
+struct LockRequest<T: Transport, S: LogStore> {
     lock: Lock<T, S>,
     session: SessionId,
     request: RequestId,
@@ -131,14 +134,14 @@ struct Place<T: Transport, S: LogStore> {
     is_over: bool,
 }
 
-impl<T: Transport, S: LogStore> Place<T, S> {
-    async fn ask(&self, wait: bool, patience: Duration) -> Result<Standing> {
+impl<T: Transport, S: LogStore> LockRequest<T, S> {
+    async fn ask(&self, wait: bool, timeout: Duration) -> Result<GrantStatus> {
         let session = self.session;
         let request = self.request;
         let mode = self.mode;
         let acquire = Request::Acquire { session, lock: self.lock.name.clone(), request, mode, wait };
-        match self.lock.client.agent.request(acquire, patience).await {
-            Ok(Answer::Standing(standing)) => Ok(standing),
+        match self.lock.client.agent.request(acquire, timeout).await {
+            Ok(Answer::Standing(grant_status)) => Ok(grant_status),
             Ok(other) => Err(CoordinationError::Protocol(format!("{other:?}"))),
             Err(CoordinationError::Refused(
                 Refusal::SessionUnknown(_) | Refusal::RequestOver(_) | Refusal::RequestLate(_),
@@ -147,11 +150,11 @@ impl<T: Transport, S: LogStore> Place<T, S> {
         }
     }
 
-    /// Waits until it is granted.
-    async fn stand_in_line(&self) -> Result<FencingToken> {
+    /// Queues the request and waits for the grant.
+    async fn wait_for_grant(&self) -> Result<FencingToken> {
         let mut hold = self.hold.clone();
         loop {
-            if let Standing::Granted(token) = self.ask(true, PATIENCE).await? {
+            if let GrantStatus::Granted(token) = self.ask(true, REQUEST_TIMEOUT).await? {
                 return Ok(token);
             }
             let told = async {
@@ -166,35 +169,35 @@ impl<T: Transport, S: LogStore> Place<T, S> {
                     }
                 }
             };
-            if let Ok(told) = tokio::time::timeout(ASK_AGAIN, told).await {
+            if let Ok(told) = tokio::time::timeout(POLL_INTERVAL, told).await {
                 return told;
             }
         }
     }
 
-    /// Leaves the line, unless it was granted meanwhile.
+    /// Withdraws the request, or returns the guard if it was granted in the meantime.
     async fn give_up(mut self, waited: Duration) -> Result<LockGuard<T, S>> {
         let session = self.session;
         let acquired = self.request;
         let withdraw = Request::Withdraw { session, lock: self.lock.name.clone(), acquired };
-        match self.lock.client.agent.request(withdraw, PATIENCE).await {
-            Ok(Answer::Standing(Standing::Granted(token))) => return Ok(self.granted(token)),
+        match self.lock.client.agent.request(withdraw, REQUEST_TIMEOUT).await {
+            Ok(Answer::Standing(GrantStatus::Granted(token))) => return Ok(self.granted(token)),
             Ok(_) | Err(CoordinationError::Refused(_)) => {
                 self.is_over = true;
                 self.lock.client.watched.release_hold(session, acquired);
             }
-            // The group has not heard of it: it is told until it has.
+            // The withdrawal may not have arrived. `Drop` retries it in the background.
             Err(_) => {}
         }
         Err(CoordinationError::Timeout(waited))
     }
 
     fn granted(self, token: FencingToken) -> LockGuard<T, S> {
-        LockGuard { place: self, token }
+        LockGuard { pending: self, token }
     }
 }
 
-impl<T: Transport, S: LogStore> Drop for Place<T, S> {
+impl<T: Transport, S: LogStore> Drop for LockRequest<T, S> {
     fn drop(&mut self) {
         if !self.is_over {
             self.lock.client.release_later(&self.lock.name, self.session, self.request);
@@ -202,39 +205,40 @@ impl<T: Transport, S: LogStore> Drop for Place<T, S> {
     }
 }
 
-/// A lock that is held. Dropping it gives it back soon; [`release`](Self::release) does so before it returns.
+/// A held lock. Dropping the guard releases the lock in the background. Call [`release`](Self::release) to
+/// wait for the release.
 ///
 /// # Guarantees
-/// At any moment at most one node gets `true` from [`is_held`](Self::is_held) of a guard that holds the lock alone. As with
-/// elections, what is done under the lock should carry [`token`](Self::token) to a resource that checks it.
+/// For exclusive locks, [`is_held`](Self::is_held) returns `true` on at most one node at a time. As with
+/// elections, work done under the lock should pass [`token`](Self::token) to a resource that checks it.
 pub struct LockGuard<T: Transport, S: LogStore> {
-    place: Place<T, S>,
+    pending: LockRequest<T, S>,
     token: FencingToken,
 }
 
 impl<T: Transport, S: LogStore> LockGuard<T, S> {
-    /// The fencing token of this grant.
+    /// Returns the fencing token of this grant.
     pub const fn token(&self) -> FencingToken {
         self.token
     }
 
-    /// How it is held.
+    /// Returns whether the lock is shared or exclusive.
     pub const fn mode(&self) -> LockMode {
-        self.place.mode
+        self.pending.mode
     }
 
-    /// Whether the lock is held now: compares the lease with the clock, and asks nobody.
+    /// Returns whether the lock is still held. This is a local check of the lease against the clock.
     pub fn is_held(&self) -> bool {
         !self.valid_for().is_zero()
     }
 
-    /// Waits until it is known whether the lock is held: `false` if it was lost before this node could rely on it.
-    async fn counts(&self) -> bool {
-        let mut session = self.place.lock.client.session();
-        let mut hold = self.place.hold.clone();
+    /// Waits until the lease is valid. Returns `false` if the lock is lost first.
+    async fn is_confirmed(&self) -> bool {
+        let mut session = self.pending.lock.client.session();
+        let mut hold = self.pending.hold.clone();
         loop {
             let is_over = matches!(*hold.borrow_and_update(), Hold::Over);
-            if is_over || session.borrow_and_update().session != Some(self.place.session) {
+            if is_over || session.borrow_and_update().session != Some(self.pending.session) {
                 return false;
             }
             if self.is_held() {
@@ -250,17 +254,17 @@ impl<T: Transport, S: LogStore> LockGuard<T, S> {
         }
     }
 
-    /// For how long the lock may be relied on if the group is not heard again; nothing once it is lost.
+    /// Returns the remaining lease time, or zero if the lock is lost.
     pub fn valid_for(&self) -> Duration {
-        let Place { lock, session, hold, .. } = &self.place;
+        let LockRequest { lock, session, hold, .. } = &self.pending;
         let is_lost = matches!(*hold.borrow(), Hold::Over);
         if is_lost { Duration::ZERO } else { lock.client.valid_for(*session) }
     }
 
-    /// Returns when the lock is lost: the session of this node ended, or its lease ran out.
+    /// Completes when the lock is lost because the session ended or the lease expired.
     pub async fn lost(&self) {
-        let mut session = self.place.lock.client.session();
-        let mut hold = self.place.hold.clone();
+        let mut session = self.pending.lock.client.session();
+        let mut hold = self.pending.hold.clone();
         loop {
             hold.borrow_and_update();
             session.borrow_and_update();
@@ -276,17 +280,18 @@ impl<T: Transport, S: LogStore> LockGuard<T, S> {
         }
     }
 
-    /// Gives the lock back, and returns when the group knows.
+    /// Releases the lock and waits for the group to confirm.
     ///
     /// # Errors
-    /// [`CoordinationError::Unavailable`] if it does not answer; then the lock is free when this node's session ends.
+    /// [`CoordinationError::Unavailable`] if the group does not respond. The lock is then freed when this
+    /// node's session ends.
     pub async fn release(mut self) -> Result<()> {
-        self.place.is_over = true;
-        let Place { lock, session, request, .. } = &self.place;
+        self.pending.is_over = true;
+        let LockRequest { lock, session, request, .. } = &self.pending;
         let session = *session;
         let acquired = *request;
         let release = Request::Release { session, lock: lock.name.clone(), acquired };
-        let released = lock.client.agent.request(release, PATIENCE).await;
+        let released = lock.client.agent.request(release, REQUEST_TIMEOUT).await;
         lock.client.watched.release_hold(session, acquired);
         match released {
             Ok(_) | Err(CoordinationError::Refused(_)) => Ok(()),

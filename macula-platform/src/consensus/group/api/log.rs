@@ -1,4 +1,4 @@
-//! Logs, as applications use them.
+//! The application handle for a replicated log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use bytes::Bytes;
 use macula_transport::Transport;
 use tokio::sync::{Mutex, watch};
 
-use crate::consensus::group::api::election::PATIENCE;
+use crate::consensus::group::api::election::REQUEST_TIMEOUT;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::session::client::Client;
-use crate::consensus::group::session::seen::{Look, Seen};
+use crate::consensus::group::session::query::{Query, QueryResult};
 use crate::consensus::group::session::watched::Bounds;
 use crate::consensus::objects::limits::Bounded;
 use crate::consensus::objects::{
@@ -21,19 +21,20 @@ use crate::consensus::objects::{
 use crate::consensus::raft::LogEntry;
 use crate::consensus::{GroupId, LogStore};
 
-/// A tail asks so often whether there is more, should it have missed what it was told.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+/// Interval at which a tail polls for new entries, in case it missed a notification.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A log of a realm: entries in one order, each appended once, kept as its [`Retention`] says.
+/// A replicated log. Entries are totally ordered, appended exactly once, and kept according to the log's
+/// [`Retention`].
 ///
-/// Clones share one writer: their appends go one after the other. Two logs opened by the same name append side by side.
+/// Clones share one writer, so their appends are serialized. Separately opened handles append concurrently.
 pub struct Log<T: Transport, S: LogStore> {
     name: LogName,
     client: Arc<Client<T, S>>,
     writer: Arc<Mutex<Option<Writer>>>,
 }
 
-/// This node as a writer of the log.
+/// This handle's writer id and last sequence number.
 #[derive(Clone, Copy, Debug, Default)]
 struct Writer {
     id: WriterId,
@@ -46,12 +47,12 @@ impl<T: Transport, S: LogStore> Clone for Log<T, S> {
     }
 }
 
-/// What was read of a log.
+/// One page of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogPage {
-    /// The log; `None` if there is none of that name.
+    /// The log's metadata, or `None` if it does not exist.
     pub log: Option<LogInfo>,
-    /// Entries, in order: as many as fit half a MiB, at most 256.
+    /// Consecutive entries, limited to 256 entries and 512 KiB.
     pub entries: Vec<LogEntry>,
 }
 
@@ -60,46 +61,48 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         Self { name, client, writer: Arc::default() }
     }
 
-    /// Its name.
+    /// Returns the log's name.
     pub const fn name(&self) -> &LogName {
         &self.name
     }
 
-    /// Appends one entry, and returns its offset. See [`append_all`](Self::append_all).
+    /// Appends one entry and returns its offset.
     ///
     /// # Errors
-    /// The same.
+    /// See [`append_all`](Self::append_all).
     pub async fn append(&self, entry: impl Into<Bytes>) -> Result<LogOffset> {
         self.append_all(vec![entry.into()]).await
     }
 
-    /// Appends entries one behind the other, all or none, and returns the offset of the first. The log is created if it is not
-    /// there.
+    /// Appends the entries atomically and returns the offset of the first. Creates the log if necessary.
     ///
-    /// Each call appends once, however often the group had to be asked. A call whose future is dropped may have appended.
+    /// Internal retries never duplicate entries. If the future is dropped, the entries may still be appended.
     ///
     /// # Errors
-    /// [`CoordinationError::Unavailable`]: it may have appended, or not. [`CoordinationError::Refused`] past a limit, or if the log
-    /// was dropped meanwhile: then nothing was appended.
+    /// [`CoordinationError::Unavailable`] if the outcome is unknown. [`CoordinationError::Refused`] if a
+    /// limit is exceeded or the log was deleted concurrently, in which case nothing was appended.
     pub async fn append_all(&self, entries: Vec<Bytes>) -> Result<LogOffset> {
         self.append_with(None, entries).await
     }
 
-    /// Appends one entry as whoever has the fencing token: as the leader of an election, or the holder of a lock. The log refuses it if
-    /// an entry came with a newer token. So once somebody else was granted the election or the lock and has appended, nothing comes from
-    /// the one before: read the log after your first append, not before it.
+    /// Appends one entry under the fencing token of an election or a lock.
+    ///
+    /// The log rejects the entry if it has accepted one with a newer token, so a previous leader or holder
+    /// cannot append once its successor has. A successor should therefore read the log after its first
+    /// append, not before.
     ///
     /// # Errors
-    /// [`Refusal::Fenced`] if an entry came with a newer token; [`Refusal::Version`] while some member of the group runs a release that
-    /// does not know fencing. Nothing was appended then. Else as [`append_all`](Self::append_all).
+    /// [`Refusal::Fenced`] if the token is stale, or [`Refusal::Version`] while a member of the group runs a
+    /// release without fencing. Nothing is appended in either case. See also
+    /// [`append_all`](Self::append_all).
     pub async fn append_fenced(&self, token: FencingToken, entry: impl Into<Bytes>) -> Result<LogOffset> {
         self.append_all_fenced(token, vec![entry.into()]).await
     }
 
-    /// Appends entries so, one behind the other, all or none, and returns the offset of the first.
+    /// Appends the entries atomically under a fencing token and returns the offset of the first.
     ///
     /// # Errors
-    /// As [`append_fenced`](Self::append_fenced).
+    /// See [`append_fenced`](Self::append_fenced).
     pub async fn append_all_fenced(&self, token: FencingToken, entries: Vec<Bytes>) -> Result<LogOffset> {
         self.append_with(Some(token), entries).await
     }
@@ -107,8 +110,8 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     async fn append_with(&self, token: Option<FencingToken>, entries: Vec<Bytes>) -> Result<LogOffset> {
         let mut slot = self.writer.lock().await;
         match self.append_as(&mut slot, token, entries.clone()).await {
-            // The group was recovered from a lost quorum, and some of this writer's appends were lost: so this one is certainly
-            // not there, and goes on as another writer's.
+            // A quorum-loss recovery dropped some of this writer's appends, so this one cannot be in the log.
+            // Retry with a new writer.
             Err(CoordinationError::Refused(Refusal::SequenceGap { .. })) => {
                 self.append_as(&mut slot, token, entries).await
             }
@@ -122,27 +125,29 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         token: Option<FencingToken>,
         entries: Vec<Bytes>,
     ) -> Result<LogOffset> {
-        // Taken, so that an append whose outcome is not known is followed by a new writer, not by a gap in the numbers.
+        // Take the writer out of the slot. If the outcome is unknown, the next append then opens a new writer
+        // instead of leaving a gap in the sequence.
         let mut writer = match slot.take() {
             Some(writer) => writer,
             None => {
-                // No log is created for what it would not take.
+                // Validate first, so that an invalid append does not create the log.
                 self.append_by(Writer::default(), token, entries.clone()).check()?;
                 self.open_writer().await?
             }
         };
         writer.sequence.0 += 1;
         let append = self.append_by(writer, token, entries);
-        match self.client.agent.request(append, PATIENCE).await {
+        match self.client.agent.request(append, REQUEST_TIMEOUT).await {
             Ok(Answer::Appended { first, .. }) => {
                 *slot = Some(writer);
                 Ok(first)
             }
             Ok(other) => Err(CoordinationError::Protocol(format!("{other:?}"))),
             Err(CoordinationError::Refused(refusal)) => {
-                // Leaders of earlier releases say that the disk is full without a look at what the log has: the number may be taken.
+                // Older leaders report a full disk without checking for a duplicate, so the sequence number
+                // may be used.
                 if !is_of_another_history(&refusal) && refusal != Refusal::DiskFull {
-                    // Nothing was appended, so the number is free.
+                    // Nothing was appended, so the sequence number can be reused.
                     writer.sequence.0 -= 1;
                     *slot = Some(writer);
                 }
@@ -152,7 +157,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         }
     }
 
-    /// Appends an entry, and goes on as if no answer had come.
+    /// Appends an entry and simulates a lost reply.
     #[cfg(test)]
     pub(crate) async fn append_unheard(&self, entry: &'static str) -> Result<LogOffset> {
         let mut slot = self.writer.lock().await;
@@ -173,23 +178,24 @@ impl<T: Transport, S: LogStore> Log<T, S> {
 
     async fn open_writer(&self) -> Result<Writer> {
         let open = Request::OpenWriter { log: self.name.clone(), nonce: Nonce(self.client.agent.draw()) };
-        match self.client.agent.request(open, PATIENCE).await? {
+        match self.client.agent.request(open, REQUEST_TIMEOUT).await? {
             Answer::WriterOpened { writer, .. } => Ok(Writer { id: writer, sequence: WriterSequence(0) }),
             other => Err(CoordinationError::Protocol(format!("{other:?}"))),
         }
     }
 
-    /// Entries from an offset on, or from the oldest that is kept if that is later: one page, empty at the end.
+    /// Reads one page starting at `from`, or at the oldest retained entry if that is later. The page is empty
+    /// at the end of the log.
     ///
     /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
+    /// [`CoordinationError`] if the group does not respond.
     pub async fn read(&self, from: LogOffset) -> Result<LogPage> {
-        let look = Look::LogEntries { log: self.name.clone(), from };
-        let Seen { logs, entries, .. } = self.client.agent.look(look, PATIENCE).await?;
+        let look = Query::LogEntries { log: self.name.clone(), from };
+        let QueryResult { logs, entries, .. } = self.client.agent.look(look, REQUEST_TIMEOUT).await?;
         Ok(LogPage { log: logs.into_iter().next(), entries })
     }
 
-    /// Entries from an offset on, one after the other, also those that will be appended.
+    /// Returns a stream of existing and future entries, starting at `from`.
     pub fn tail(&self, from: LogOffset) -> LogTail<T, S> {
         let bounds = self.client.watched.log(&self.name);
         LogTail {
@@ -203,27 +209,27 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         }
     }
 
-    /// The log's bounds and settings; `None` if there is none of that name.
+    /// Fetches the log's bounds and settings, or `None` if it does not exist.
     ///
     /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
+    /// [`CoordinationError`] if the group does not respond.
     pub async fn info(&self) -> Result<Option<LogInfo>> {
-        let seen = self.client.agent.look(Look::Log(self.name.clone()), PATIENCE).await?;
+        let seen = self.client.agent.look(Query::Log(self.name.clone()), REQUEST_TIMEOUT).await?;
         Ok(seen.logs.into_iter().next())
     }
 
-    /// Says how much of the log is kept. A log that nobody limits keeps everything.
+    /// Sets the retention policy. By default a log keeps everything.
     ///
     /// # Errors
-    /// [`CoordinationError::Refused`] if there is no such log, or nothing would be kept.
+    /// [`CoordinationError::Refused`] if the log does not exist or the policy would retain nothing.
     pub async fn retain(&self, retention: Retention) -> Result<()> {
         let retain = |retention| {
             let retain = Request::Retain { log: self.name.clone(), retention };
-            self.client.agent.request(retain, PATIENCE)
+            self.client.agent.request(retain, REQUEST_TIMEOUT)
         };
         let for_first = retention.for_first();
         match retain(retention).await {
-            // A leader of the first release knows no log without limits.
+            // A leader running the first release does not support unlimited logs.
             Err(CoordinationError::Refused(
                 Refusal::TooLarge { of: Bounded::RetainedEntries, .. }
                 | Refusal::Full { of: Bounded::RetainedBytes, .. },
@@ -232,42 +238,49 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         }
     }
 
-    /// Deletes the log with all its entries. Whoever appends to it then creates a new one, with offsets from 0.
+    /// Deletes the log and its entries. A later append creates a new log that starts at offset 0.
     ///
     /// # Errors
-    /// [`CoordinationError`] if the group does not answer.
+    /// [`CoordinationError`] if the group does not respond.
     pub async fn delete(&self) -> Result<()> {
-        self.client.agent.request(Request::DropLog { log: self.name.clone() }, PATIENCE).await.map(drop)
+        self.client
+            .agent
+            .request(Request::DropLog { log: self.name.clone() }, REQUEST_TIMEOUT)
+            .await
+            .map(drop)
     }
 }
 
-/// A log's entries as they come, see [`Log::tail`].
+/// The stream returned by [`Log::tail`].
 pub struct LogTail<T: Transport, S: LogStore> {
     log: Log<T, S>,
     next: LogOffset,
     page: VecDeque<LogEntry>,
     bounds: watch::Receiver<Bounds>,
-    /// Whose log it is.
+    /// The group that served the last read.
     group: Option<GroupId>,
-    /// Which of its name.
+    /// Distinguishes the log from a re-created one of the same name.
     id: Option<LogId>,
-    /// Of the last recovery that this tail knows of.
+    /// Epoch of the latest recovery that this tail has seen.
     epoch: Option<Epoch>,
 }
 
 impl<T: Transport, S: LogStore> LogTail<T, S> {
-    /// The offset of the next entry: keep it to go on after a crash.
+    /// Returns the offset of the next entry. Persist it to resume after a crash.
     pub const fn position(&self) -> LogOffset {
         self.next
     }
 
-    /// Waits for the next entry. Entries that retention removed before they were read are passed over: offsets tell.
+    /// Waits for the next entry. Entries removed by retention are skipped, which shows as a gap in the
+    /// offsets.
     ///
     /// # Errors
-    /// [`CoordinationError::LogRewound`] once for each recovery from a lost quorum that took back entries which this tail has given,
-    /// where the node gave up its group for another one, and where the log was deleted and begun anew: it goes on at the first offset
-    /// that may hold another entry than before. [`CoordinationError`] if the group does not answer for ten seconds; the tail goes on
-    /// where it was.
+    /// [`CoordinationError::LogRewound`], once, if entries that were already returned are gone: after a
+    /// quorum-loss recovery, after the node abandoned its group, or after the log was deleted and re-created.
+    /// The tail resumes at the first offset that may have changed.
+    ///
+    /// Another [`CoordinationError`] if the group does not respond for ten seconds. The position is then
+    /// unchanged.
     pub async fn next(&mut self) -> Result<LogEntry> {
         loop {
             if let Some(entry) = self.page.pop_front() {
@@ -276,7 +289,7 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
             }
             self.bounds.borrow_and_update();
             let LogPage { log, entries } = self.log.read(self.next).await?;
-            self.look_back(log.as_ref())?;
+            self.check_rewound(log.as_ref())?;
             self.page = entries.into();
             if self.page.is_empty() {
                 self.more().await;
@@ -284,8 +297,8 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
         }
     }
 
-    /// Whether what this tail has given is still there.
-    fn look_back(&mut self, log: Option<&LogInfo>) -> Result<()> {
+    /// Rewinds the tail and fails if entries that it has returned no longer exist.
+    fn check_rewound(&mut self, log: Option<&LogInfo>) -> Result<()> {
         let newest = log.and_then(|log| log.recovered.last()).map_or(Epoch(0), |recovery| recovery.epoch);
         let known = self.epoch.replace(newest);
         let lineage = self.log.client.agent.lineage();
@@ -315,15 +328,15 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
         }
     }
 
-    /// Waits until there may be more.
+    /// Waits for an append notification or the poll interval.
     async fn more(&mut self) {
         let next = self.next;
         let told = self.bounds.wait_for(|bounds| bounds.is_some_and(|(_, _, end)| end > next));
-        let _ = tokio::time::timeout(ASK_AGAIN, told).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, told).await;
     }
 }
 
-/// Whether the log knows nothing of what the writer did: it was dropped, or what it had was lost in a recovery.
+/// Returns whether the log has lost this writer's history, through deletion or a recovery.
 const fn is_of_another_history(refusal: &Refusal) -> bool {
     matches!(
         refusal,

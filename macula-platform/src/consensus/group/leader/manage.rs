@@ -1,4 +1,4 @@
-//! What others have the leader change: operators, and nodes that leave the mesh.
+//! Membership changes requested by operators and by nodes that leave the mesh.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,38 +8,38 @@ use macula_transport::Transport;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::consensus::group::leader::duty::{Done, Duties, call, make};
 use crate::consensus::group::leader::planner::{Step, Unwilling};
+use crate::consensus::group::leader::task::{Done, LeaderTask, call, make};
 use crate::consensus::group::wire::message::{Manage, Question};
 use crate::consensus::objects::Command;
 use crate::consensus::raft::{Group, GroupError, GroupStatus};
 use crate::consensus::{LogStore, VoterId};
 
-/// How long a planned change of leaders may take.
-const TRANSFER_MAX: Duration = Duration::from_secs(2);
+/// Timeout for a leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Voters that do not answer for so many heartbeats may be dead.
+/// Number of missed heartbeats after which a voter is suspected to be dead.
 const BEATS_MAX: u32 = 3;
 
-/// Nodes that are called at once to take a vote.
+/// Maximum number of nodes prompted at once to replace a departing voter.
 const CALLED_MAX: usize = 3;
 
-/// Why a member is removed.
+/// The reason for removing a member.
 #[derive(Clone, Copy, Debug)]
 enum Removal {
-    /// An operator wants it. Later leaders do not take it again either.
+    /// An operator removed it. Later leaders will not readmit it either.
     Ordered(NodeId),
-    /// Its node leaves the mesh.
+    /// The node is leaving the mesh.
     Leaves(NodeId),
 }
 
-/// Who asked for a change is told what came of it.
+/// Reply channel of a membership change.
 pub(crate) type Answered = oneshot::Sender<Result<(), ManageError>>;
 
-/// Why a change that was asked for is not made.
+/// An error from a membership change.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ManageError {
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
     #[error(transparent)]
     Unwilling(#[from] Unwilling),
@@ -60,8 +60,8 @@ impl From<GroupError> for ManageError {
     }
 }
 
-impl<T: Transport, S: LogStore> Duties<T, S> {
-    /// Makes a change that an operator asks for.
+impl<T: Transport, S: LogStore> LeaderTask<T, S> {
+    /// Carries out an operator's membership change.
     pub(super) fn manage(&mut self, manage: Manage, answer: Answered) {
         let status = self.group.status();
         let peers = self.agent.env.peers.clone();
@@ -76,14 +76,14 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
                     }
                     let invited = self.planner.invite(node, &status, is_there);
                     if invited.is_ok() && node != status.me.node {
-                        // Should another one lead before it has a vote, it says so there.
+                        // Tell the node, so that it can renew the invitation if the leader changes first.
                         call(self.agent.clone(), node, Question::Manage(Manage::Add(node)));
                     }
                     invited.map(|()| None).map_err(ManageError::from)
                 }
                 Manage::Remove(node) => {
                     match self.planner.remove(node, &status, |node| peers.is_gone(node)) {
-                        // The next leader does it, and then knows whom not to take again.
+                        // Hand over first. The next leader performs the removal and records it.
                         Ok(_) if node == status.me.node => {
                             let asked_again = Err(GroupError::NotLeader { leader: None });
                             return self.transfer(None, &status, answer, asked_again);
@@ -111,7 +111,7 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         }
     }
 
-    /// A node leaves the mesh: others vote without it, and take it again when it is back.
+    /// Removes a node that is leaving the mesh. It may rejoin later.
     pub(super) fn let_go(&mut self, node: NodeId, answer: Answered) {
         let status = self.group.status();
         let peers = &self.agent.env.peers;
@@ -124,22 +124,22 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         };
         match planned.and_then(|step| step.map_err(ManageError::from)) {
             Ok(step) => self.remove(step, Removal::Leaves(node), answer),
-            // It asks again, as it has not heard that it is done.
+            // A retry of a removal that already succeeded.
             Err(ManageError::Unwilling(Unwilling::NoMember(_))) => _ = answer.send(Ok(())),
             Err(cause) => _ = answer.send(Err(cause)),
         }
     }
 
-    /// Removes a member if those who are left can complete the change. With one more of them dead, whom nobody misses yet, it would stay half
-    /// done, and the group stand still.
+    /// Removes a member after checking that the remaining voters have a quorum. An undetected failure among
+    /// them would leave the change half done and stall the group.
     fn remove(&mut self, step: Step, removal: Removal, answer: Answered) {
         self.stepping = true;
         let group = self.group.clone();
         let agent = self.agent.clone();
-        let patience = self.agent.config.timing.heartbeat * BEATS_MAX;
+        let timeout = self.agent.config.timing.heartbeat * BEATS_MAX;
         self.work.spawn(async move {
             if let Step::SetVoters(rest) = &step
-                && !is_followed_by(&group, rest, patience).await
+                && !is_followed_by(&group, rest, timeout).await
             {
                 return match removal {
                     Removal::Ordered(_) => Done::Step(Some(answer), Err(GroupError::NoQuorum)),
@@ -160,12 +160,13 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         });
     }
 
-    /// A node that leaves cannot be spared: whoever is no member yet is called to take its vote. It asks again.
+    /// Prompts non-members to replace a departing voter that the quorum still needs. The voter retries its
+    /// withdrawal.
     pub(super) fn replace(&mut self, node: NodeId, answer: Answered) {
         self.stepping = false;
         self.planner.part(self.agent.env.clock.now(), node);
-        // Those who are called are wanted from now on.
-        self.look_after_members();
+        // Plan first, so that their offers are accepted.
+        self.manage_members();
         let status = self.group.status();
         let is_member =
             |node: &NodeId| status.voters.iter().chain(&status.learners).any(|member| member.node == *node);
@@ -177,7 +178,7 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         let _ = answer.send(Err(ManageError::Busy));
     }
 
-    /// Has another voter lead, and answers `then`.
+    /// Transfers leadership and replies with `then` on success.
     fn transfer(
         &mut self,
         to: Option<NodeId>,
@@ -192,18 +193,17 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         };
         let group = self.group.clone();
         self.work.spawn(async move {
-            Done::Step(Some(answer), group.transfer(successor, TRANSFER_MAX).await.and(then))
+            Done::Step(Some(answer), group.transfer(successor, TRANSFER_TIMEOUT).await.and(then))
         });
         self.stepping = true;
     }
 
-    /// The voter to hand over to: the one asked for, or of those that answer the one that has most of the log.
+    /// Picks the transfer target: `to` if given, otherwise the responsive voter with the longest log.
     fn successor(&self, to: Option<NodeId>, status: &GroupStatus) -> Option<VoterId> {
         let peers = &self.agent.env.peers;
         let heard = self.group.heard();
-        let patience = self.agent.config.timing.heartbeat * BEATS_MAX;
-        let answers =
-            |voter: &VoterId| heard.get(voter).copied().flatten().is_some_and(|age| age <= patience);
+        let timeout = self.agent.config.timing.heartbeat * BEATS_MAX;
+        let answers = |voter: &VoterId| heard.get(voter).copied().flatten().is_some_and(|age| age <= timeout);
         let others = status.voters.iter().filter(|voter| **voter != status.me && !peers.is_gone(&voter.node));
         others
             .filter(|voter| to.is_none_or(|to| voter.node == to))
@@ -212,15 +212,15 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
     }
 }
 
-/// Whether a majority of these voters answers what this member, which leads them, sends from now on.
+/// Returns whether a majority of `voters` responds to this leader within `timeout`.
 async fn is_followed_by<S: LogStore>(
     group: &Group<S>,
     voters: &BTreeSet<VoterId>,
-    patience: Duration,
+    timeout: Duration,
 ) -> bool {
     let asked = Instant::now();
-    // So that nobody waits for the next heartbeat.
-    let _ = tokio::time::timeout(patience, group.next_round(true)).await;
+    // Trigger a heartbeat instead of waiting for the next one.
+    let _ = tokio::time::timeout(timeout, group.next_round(true)).await;
     let is_followed = |_: &GroupStatus| {
         let since = asked.elapsed();
         let heard = group.heard();
@@ -230,5 +230,5 @@ async fn is_followed_by<S: LogStore>(
         };
         voters.iter().filter(has_answered).count() * 2 > voters.len()
     };
-    group.wait_until(patience.saturating_sub(asked.elapsed()), is_followed).await.is_some()
+    group.wait_until(timeout.saturating_sub(asked.elapsed()), is_followed).await.is_some()
 }

@@ -1,17 +1,19 @@
-//! Who should be a voter: what the leader of a group changes, one step at a time.
+//! Plans the leader's membership changes, one step at a time.
 //!
 //! ```text
-//!   a node offers itself ──▶ learner ── has caught up, and is needed ──▶ voter
-//!                              │  ▲                                        │
-//!          gone for minutes    ▼  └── gone, and another one has caught up ─┘
-//!                             out
+//! offer ──▶ learner ── caught up and needed ──▶ voter
+//!            │  ▲                                 │
+//!            │  └──── absent, and replaced ───────┘
+//!            ▼ absent for minutes
+//!          removed
 //! ```
 //!
-//! Two rules keep a group safe. A voter is only let in once it has the log, so that no vote counts that could not be used. And
-//! nobody loses its vote without a replacement, because fewer voters survive fewer deaths; only an operator may do that.
+//! Two rules keep the group safe. A node becomes a voter only after it has caught up, so that every counted
+//! vote is usable. A voter is never removed without a replacement, except by an operator, because fewer
+//! voters tolerate fewer failures.
 //!
-//! A voter that is dead is replaced within seconds, as the next death may be the one that the group does not survive. It loses nothing
-//! but its vote: when it is back it follows as before, and is the next replacement.
+//! A dead voter is replaced within seconds, since a second failure could cost the quorum. It is demoted to a
+//! learner, so if it returns it is the next replacement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,88 +23,88 @@ use macula_proto::{NodeId, Timestamp};
 use crate::consensus::group::peers::Peers;
 use crate::consensus::raft::{GroupStatus, VoterId};
 
-/// Offers that are remembered, at most.
+/// Maximum number of pending offers.
 const OFFERS_MAX: usize = 256;
 
-/// An offer that is not repeated is forgotten after this time.
-const OFFER_KEPT: Duration = Duration::from_secs(30);
+/// Time after which an offer expires unless it is repeated.
+const OFFER_TTL: Duration = Duration::from_secs(30);
 
-/// A learner this many entries behind has caught up: the rest comes within a heartbeat.
+/// Maximum lag of a learner that counts as caught up. The rest arrives within a heartbeat.
 const CAUGHT_UP_ENTRIES: u64 = 64;
 
-/// Voters of one group, at most: more make it slower, not safer.
+/// Maximum number of voters. More would make the group slower, not safer.
 const VOTERS_MAX: usize = 7;
 
-/// Learners of one group, at most, also while most of them are gone: nodes that come and go would all become some.
+/// Maximum number of learners, including absent ones. Bounds the effect of node churn.
 const LEARNERS_MAX: usize = 7;
 
-/// A voter that died is replaced after this time, from when membership was sure. Until then it was silent for some seconds, as a node
-/// that only starts again is not.
+/// Grace period before replacing a voter that was declared dead. The failure detector has already waited
+/// longer than a restart takes.
 const DEAD_MAX: Duration = Duration::from_secs(3);
 
-/// One that said goodbye is replaced after this time: most are started again soon.
+/// Grace period before replacing a voter that left gracefully. Most are only restarting.
 const AWAY_MAX: Duration = Duration::from_secs(15);
 
-/// And after this time its replacement may begin to learn, which costs a copy of all logs.
+/// Time after a graceful leave at which a replacement may start catching up, which copies all logs.
 const AWAY_LEARN: Duration = Duration::from_secs(5);
 
-/// One that is about to leave, and cannot be spared, makes room for a replacement for so long. Then it is looked whether it can be spared.
+/// Time spent looking for a replacement for a departing voter before checking again whether it is needed.
 const PARTING_MAX: Duration = Duration::from_secs(3);
 
-/// A learner that does not answer for so long, though its node is there, keeps nobody else from learning.
+/// Time after which an unresponsive learner on a live node stops blocking other candidates.
 const MUTE_MAX: Duration = Duration::from_secs(15);
 
-/// A member whose last answer is older than this is silent: many heartbeats, also of a group that is far apart.
+/// Age of the last response beyond which a member is silent. Spans many heartbeats, even with WAN timing.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// How a member looks from the leader.
+/// A member's liveness as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// It answers.
+    /// Responding.
     Here,
-    /// It does not, and nobody knows why.
+    /// Not responding, for an unknown reason.
     Silent,
-    /// It said goodbye, or nobody knows it any more.
+    /// Left gracefully, or unknown to the membership layer.
     Left,
-    /// Membership is sure that it is dead.
+    /// Declared dead by the membership layer.
     Dead,
 }
 
 impl Presence {
-    /// Of a member that answered so long ago, if ever.
+    /// Classifies a member, given the age of its last response.
     pub(crate) fn of(member: &VoterId, answered: Option<Duration>, peers: &dyn Peers) -> Self {
         match answered {
             Some(age) if age <= ANSWER_AGE_MAX => Self::Here,
             _ if peers.has_left(&member.node) => Self::Left,
             _ if peers.is_gone(&member.node) => Self::Dead,
-            // It went before this leader's node was started, which hears of those who are there only.
+            // It disappeared before this node started, so no death was ever observed here.
             _ if !peers.is_present(&member.node) => Self::Left,
             _ => Self::Silent,
         }
     }
 }
 
-/// A member that is gone.
+/// When and how a member disappeared.
 #[derive(Clone, Copy, Debug)]
 struct Gone {
     since: Timestamp,
     presence: Presence,
 }
 
-/// The next change.
+/// A single membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Let it follow.
+    /// Adds a learner.
     AddLearner(VoterId),
-    /// These are the voters from now on; who is not among them is no member any more.
+    /// Sets the voters and removes former voters from the group.
     SetVoters(BTreeSet<VoterId>),
-    /// These are the voters from now on; who is not among them goes on as a learner.
+    /// Sets the voters and demotes former voters to learners.
     ReplaceVoters(BTreeSet<VoterId>),
-    /// They are members no more.
+    /// Removes learners.
     RemoveLearners(BTreeSet<VoterId>),
 }
 
-/// Why an operator's change is not made.
+/// The reason for declining an operator's change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unwilling {
     #[error("node {} is not a member of the group", .0.short())]
@@ -119,27 +121,28 @@ pub(crate) enum Unwilling {
     Full,
 }
 
-/// The leader's view on its members.
+/// The leader's planning state.
 #[derive(Debug)]
 pub(crate) struct Planner {
-    /// So many voters are wanted.
+    /// Target number of voters.
     wanted: usize,
-    /// A member without a vote that is gone for so long is one no more.
+    /// Time after which an absent learner is removed.
     replace_after: Duration,
-    /// The last offer of each node, and when it came.
+    /// Each node's latest offer and its arrival time.
     offers: BTreeMap<NodeId, (VoterId, Timestamp)>,
     gone: BTreeMap<VoterId, Gone>,
-    /// Nodes that are about to leave and have to vote until others do so in their place, and since when.
+    /// Departing voters that need a replacement first, with the time of their request.
     parting: BTreeMap<NodeId, Timestamp>,
-    /// Voters that are gone for so long that others may learn to replace them.
+    /// Number of voters that have been absent long enough for replacements to start catching up.
     leaving: usize,
-    /// Since when each learner answers: those that come and go are the last to get a vote.
+    /// Time since which each learner has been responsive. The most stable learner is promoted first.
     here: BTreeMap<VoterId, Timestamp>,
-    /// Since when the others do not, though their nodes are there: perhaps these cannot use their disks, or want no vote any more.
+    /// Time since which each learner on a live node has been unresponsive. Its disk may have failed, or it
+    /// may no longer be eligible.
     mute: BTreeMap<VoterId, Timestamp>,
-    /// Whom an operator wants to be a voter.
+    /// Nodes that an operator asked to add as voters.
     invited: BTreeSet<NodeId>,
-    /// Whom operators removed, as the group knows: they offer themselves again, and are not taken.
+    /// Nodes that an operator removed, according to the replicated state. Their offers are ignored.
     dismissed: BTreeSet<NodeId>,
 }
 
@@ -151,21 +154,21 @@ impl Planner {
         Self { wanted, replace_after, offers, gone, parting, leaving: 0, here, mute, invited, dismissed }
     }
 
-    /// Takes in whom operators removed, as the group knows. What was asked for before that is over.
+    /// Updates the set of removed nodes. A new removal cancels an earlier invitation.
     pub(crate) fn see_dismissed(&mut self, dismissed: BTreeSet<NodeId>) {
         self.invited.retain(|node| self.dismissed.contains(node) || !dismissed.contains(node));
         self.dismissed = dismissed;
     }
 
-    /// Takes nobody who does not offer itself from now on.
+    /// Discards all pending offers.
     pub(crate) fn forget_offers(&mut self) {
         self.offers.clear();
     }
 
-    /// A node would be a member. Returns whether it is wanted.
+    /// Records a node's offer to join. Returns whether the node is needed.
     pub(crate) fn on_offer(&mut self, now: Timestamp, voter: VoterId, status: &GroupStatus) -> bool {
         if self.offers.len() >= OFFERS_MAX {
-            self.offers.retain(|_, (_, at)| now.since(*at) < OFFER_KEPT);
+            self.offers.retain(|_, (_, at)| now.since(*at) < OFFER_TTL);
         }
         if self.offers.len() < OFFERS_MAX {
             self.offers.insert(voter.node, (voter, now));
@@ -176,7 +179,8 @@ impl Planner {
         is_member || lost_its_store || is_welcome || self.invited.contains(&voter.node)
     }
 
-    /// Whether there is a place for one more. A learner that is gone holds none: it had no vote, so nothing is lost without it.
+    /// Returns whether another learner is needed. Absent learners do not count, since they can be evicted
+    /// without loss.
     pub(crate) fn wants_more(&self, status: &GroupStatus) -> bool {
         let has_room = status.learners.len() < LEARNERS_MAX || self.least_missed(status).is_some();
         has_room && self.missing(status) > self.learning(status)
@@ -188,17 +192,18 @@ impl Planner {
         gone.min_by_key(|(_, gone)| gone.since).map(|(member, _)| *member)
     }
 
-    /// How many learners may become voters soon.
+    /// Returns the number of learners that may soon become voters.
     fn learning(&self, status: &GroupStatus) -> usize {
         status.learners.iter().filter(|learner| !self.gone.contains_key(learner)).count()
     }
 
-    /// How many members are to become voters.
+    /// Returns the number of voters to add or replace.
     fn missing(&self, status: &GroupStatus) -> usize {
         self.wanted.saturating_sub(status.voters.len()) + self.leaving
     }
 
-    /// An operator wants a node to have a vote, which `is_there` in the realm, or is not.
+    /// Records an operator's request to make `node` a voter. `is_there` is whether it is present in the
+    /// realm.
     pub(crate) fn invite(
         &mut self,
         node: NodeId,
@@ -218,7 +223,7 @@ impl Planner {
         Ok(())
     }
 
-    /// An operator wants a node to be a member no more: what to do.
+    /// Plans the removal of `node`.
     pub(crate) fn remove(
         &mut self,
         node: NodeId,
@@ -248,7 +253,7 @@ impl Planner {
         Ok(Step::SetVoters(rest))
     }
 
-    /// A node leaves the mesh, and may be a member again when it is back: what to do.
+    /// Plans the removal of a node that is leaving the mesh and may rejoin later.
     pub(crate) fn let_go(
         &mut self,
         node: NodeId,
@@ -259,17 +264,17 @@ impl Planner {
         self.remove(node, status, is_gone)
     }
 
-    /// A node is about to leave, and the other voters are no majority without it: somebody is to take its vote first.
+    /// Marks a departing voter that must be replaced first, because the others have no quorum without it.
     pub(crate) fn part(&mut self, now: Timestamp, node: NodeId) {
         self.parting.insert(node, now);
     }
 
-    /// Whether somebody is looked for who takes the vote of this node.
+    /// Returns whether a replacement is being sought for `node`.
     pub(crate) fn is_parting(&self, now: Timestamp, node: &NodeId) -> bool {
         self.parting.get(node).is_some_and(|since| now.since(*since) < PARTING_MAX)
     }
 
-    /// The next step, if there is one to make now.
+    /// Returns the next change to make, if any.
     pub(crate) fn plan(
         &mut self,
         now: Timestamp,
@@ -279,13 +284,13 @@ impl Planner {
         if status.is_changing {
             let next = status.next_voters.clone();
             let mut leaving = status.voters.difference(&status.next_voters);
-            // openraft has a leader without a vote go on leading, but not one that is no member.
+            // openraft lets a demoted leader keep leading, but not a removed one.
             let is_ordered = leaving.any(|voter| self.dismissed.contains(&voter.node) || *voter == status.me);
             return Some(if is_ordered { Step::SetVoters(next) } else { Step::ReplaceVoters(next) });
         }
         let is_gone = |member: &VoterId| matches!(presence(member), Presence::Left | Presence::Dead);
-        self.offers.retain(|_, (offer, at)| now.since(*at) < OFFER_KEPT && !is_gone(offer));
-        // Whatever was asked for before, also of another leader, is over for those who vote now.
+        self.offers.retain(|_, (offer, at)| now.since(*at) < OFFER_TTL && !is_gone(offer));
+        // An invitation is complete once the node votes, whichever leader promoted it.
         let votes = |node: &NodeId| status.voters.iter().any(|voter| voter.node == *node);
         self.invited.retain(|node| !votes(node));
         self.note(now, status, &presence);
@@ -298,7 +303,7 @@ impl Planner {
             .or_else(|| self.leftover(now, status, is_gone))
     }
 
-    /// Notes who is there, and since when.
+    /// Updates the liveness of all members.
     fn note(&mut self, now: Timestamp, status: &GroupStatus, presence: impl Fn(&VoterId) -> Presence) {
         let mute = status.learners.iter().filter(|learner| presence(learner) == Presence::Silent);
         self.mute = mute.map(|learner| (*learner, self.mute.get(learner).copied().unwrap_or(now))).collect();
@@ -328,7 +333,7 @@ impl Planner {
         self.gone = gone;
     }
 
-    /// Whether the node of a member came back without the store that the member was.
+    /// Returns whether the member's node has come back with a different store.
     fn has_other_store(&self, member: &VoterId) -> bool {
         self.offers.get(&member.node).is_some_and(|(offer, _)| offer != member)
     }
@@ -339,27 +344,27 @@ impl Planner {
         has_log && self.here.contains_key(learner) && !self.gone.contains_key(learner)
     }
 
-    /// A voter that is gone makes room for a learner.
+    /// Replaces an absent voter with a learner that has caught up.
     fn replacement(&self, now: Timestamp, status: &GroupStatus, ready: &[VoterId]) -> Option<Step> {
         let is_due = |voter: &VoterId| {
             let gone = self.gone.get(voter)?;
-            let patience = if gone.presence == Presence::Left { AWAY_MAX } else { DEAD_MAX };
-            let is_over = now.since(gone.since) >= patience.min(self.replace_after);
+            let timeout = if gone.presence == Presence::Left { AWAY_MAX } else { DEAD_MAX };
+            let is_over = now.since(gone.since) >= timeout.min(self.replace_after);
             let is_parting = self.parting.contains_key(&voter.node);
             (is_over || is_parting || self.has_other_store(voter)).then_some(*voter)
         };
         let gone = status.voters.iter().find_map(is_due)?;
-        // Its own node, if that is back, else any other.
+        // Prefer a learner on the same node.
         let new = ready.iter().find(|learner| learner.node == gone.node).or_else(|| ready.first())?;
         let mut voters = status.voters.clone();
         voters.remove(&gone);
         voters.insert(*new);
-        // What its node had is lost: nobody comes back as this member.
+        // If the store is lost, this member can never return, so remove it instead of demoting it.
         let is_lost = self.has_other_store(&gone);
         Some(if is_lost { Step::SetVoters(voters) } else { Step::ReplaceVoters(voters) })
     }
 
-    /// More voters: from an odd number to the next, because an even one survives no more deaths than the odd one below.
+    /// Promotes learners to reach the next odd number of voters. An even number adds no fault tolerance.
     fn growth(&self, status: &GroupStatus, ready: &[VoterId]) -> Option<Step> {
         let have = status.voters.len();
         if let Some(invited) = ready.iter().find(|learner| self.invited.contains(&learner.node)) {
@@ -372,7 +377,7 @@ impl Planner {
         Some(Step::SetVoters(status.voters.iter().chain(&ready[..more]).copied().collect()))
     }
 
-    /// One more learner.
+    /// Adds a learner from the pending offers, evicting an absent one if necessary.
     fn newcomer(&self, status: &GroupStatus) -> Option<Step> {
         let is_new = |offer: &&VoterId| !status.voters.contains(*offer) && !status.learners.contains(*offer);
         let mut offers = self.offers.values().map(|(offer, _)| offer).filter(is_new);
@@ -388,8 +393,8 @@ impl Planner {
         })
     }
 
-    /// Learners that are gone for long, or that nobody needs. Not sooner: one that comes and goes would be put out and let in
-    /// each time, and holds up nobody meanwhile.
+    /// Removes learners that have been absent for `replace_after` or have lost their store. Removing them
+    /// sooner would only make a flapping node leave and rejoin repeatedly.
     fn leftover(
         &self,
         now: Timestamp,

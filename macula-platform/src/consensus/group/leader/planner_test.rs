@@ -21,7 +21,7 @@ fn at(seconds: u64) -> Timestamp {
     Timestamp::from_start(Duration::from_secs(seconds))
 }
 
-/// A group with 100 entries, which all of its members have.
+/// Builds the status of a group whose members all have its 100 entries.
 fn status(voters: &[u8], learners: &[u8]) -> GroupStatus {
     let voters = set(voters);
     let learners = set(learners);
@@ -58,7 +58,7 @@ fn all_here(_: &VoterId) -> Presence {
     Presence::Here
 }
 
-/// This one looks so, and all others are there.
+/// Gives one member `presence` and reports all others as responsive.
 fn only(number: u8, presence: Presence) -> impl Fn(&VoterId) -> Presence + Copy {
     move |member| if member.node == node(number) { presence } else { Presence::Here }
 }
@@ -68,7 +68,7 @@ fn dead(number: u8) -> impl Fn(&VoterId) -> Presence + Copy {
 }
 
 #[test]
-fn one_voter_becomes_three_once_two_others_have_caught_up() {
+fn grows_to_three_voters_once_two_learners_catch_up() {
     let mut planner = planner(&[2, 3, 4]);
     let one = status(&[1], &[]);
     let two = status(&[1], &[2]);
@@ -83,7 +83,7 @@ fn one_voter_becomes_three_once_two_others_have_caught_up() {
 }
 
 #[test]
-fn a_voter_that_died_is_replaced_within_seconds_by_one_that_has_caught_up() {
+fn dead_voter_is_replaced_within_seconds() {
     let mut planner = planner(&[]);
     let full = status(&[1, 2, 3], &[]);
     assert_eq!(planner.plan(at(0), &full, dead(3)), None);
@@ -91,17 +91,21 @@ fn a_voter_that_died_is_replaced_within_seconds_by_one_that_has_caught_up() {
     planner.on_offer(at(1), voter(4), &full);
     assert_eq!(planner.plan(at(1), &full, dead(3)), Some(Step::AddLearner(voter(4))));
     let mut learning = status(&[1, 2, 3], &[4]);
-    assert_eq!(planner.plan(at(2), &learning, dead(3)), None, "it may have started again this moment");
+    assert_eq!(planner.plan(at(2), &learning, dead(3)), None, "still in the grace period");
     learning.matched.insert(voter(4), Some(1));
-    assert_eq!(planner.plan(at(100), &learning, dead(3)), None, "nobody can take its place");
+    assert_eq!(planner.plan(at(100), &learning, dead(3)), None, "the learner has not caught up");
     learning.matched.insert(voter(4), Some(100));
-    // It keeps what it has, for it may be back.
+    // The dead voter is demoted rather than removed, since it may return.
     assert_eq!(planner.plan(at(100), &learning, dead(3)), Some(Step::ReplaceVoters(set(&[1, 2, 4]))));
-    assert_eq!(planner.plan(at(101), &status(&[1, 2, 4], &[3]), all_here), None, "the next spare");
+    assert_eq!(
+        planner.plan(at(101), &status(&[1, 2, 4], &[3]), all_here),
+        None,
+        "it stays as a spare learner"
+    );
 }
 
 #[test]
-fn an_offer_from_before_an_upgrade_counts_no_more() {
+fn upgrade_discards_pending_offers() {
     let mut planner = planner(&[]);
     let alone = status(&[1], &[]);
     planner.on_offer(at(0), voter(2), &alone);
@@ -112,18 +116,18 @@ fn an_offer_from_before_an_upgrade_counts_no_more() {
 }
 
 #[test]
-fn a_planned_restart_changes_nothing() {
+fn rolling_restart_changes_nothing() {
     for learners in [&[][..], &[4]] {
         let mut planner = planner(&[]);
         let members = status(&[1, 2, 3], learners);
-        // One after the other, each for some seconds.
+        // Restart the followers in turn, for a few seconds each.
         for second in 0..90 {
             planner.on_offer(at(second), voter(5), &members);
             let away = only(2 + (second / 10) as u8 % 2, Presence::Left);
             let presence = |member: &VoterId| if second % 10 < 4 { away(member) } else { Presence::Here };
             assert_eq!(planner.plan(at(second), &members, presence), None, "second {second}");
         }
-        // This one stays away.
+        // This time the voter does not return.
         let away = only(3, Presence::Left);
         assert_eq!(planner.plan(at(100), &members, away), None);
         let learns = learners.is_empty().then_some(Step::AddLearner(voter(5)));
@@ -134,7 +138,7 @@ fn a_planned_restart_changes_nothing() {
 }
 
 #[test]
-fn a_voter_that_comes_and_goes_is_replaced_by_one_that_stays() {
+fn stable_learner_is_promoted_first() {
     let mut planner = planner(&[]);
     let members = status(&[1, 2, 3], &[4, 5]);
     assert_eq!(planner.plan(at(0), &members, only(4, Presence::Silent)), None);
@@ -143,7 +147,7 @@ fn a_voter_that_comes_and_goes_is_replaced_by_one_that_stays() {
 }
 
 #[test]
-fn who_is_silent_without_being_dead_keeps_its_vote() {
+fn silent_voter_keeps_its_vote() {
     let mut planner = planner(&[4]);
     for seconds in [0, 10, 1_000] {
         let silent = only(3, Presence::Silent);
@@ -152,7 +156,7 @@ fn who_is_silent_without_being_dead_keeps_its_vote() {
 }
 
 #[test]
-fn nobody_is_put_out_without_a_replacement() {
+fn voter_is_not_removed_without_a_replacement() {
     let mut planner = planner(&[]);
     for seconds in [0, 300, 100_000] {
         assert_eq!(planner.plan(at(seconds), &status(&[1, 2, 3], &[]), dead(3)), None);
@@ -160,7 +164,7 @@ fn nobody_is_put_out_without_a_replacement() {
 }
 
 #[test]
-fn a_voter_that_is_back_with_another_store_is_replaced_at_once_by_itself() {
+fn voter_with_a_new_store_replaces_itself_immediately() {
     let mut planner = planner(&[4]);
     let again = VoterId { storage: 2, ..voter(3) };
     let full = status(&[1, 2, 3], &[]);
@@ -174,27 +178,31 @@ fn a_voter_that_is_back_with_another_store_is_replaced_at_once_by_itself() {
 }
 
 #[test]
-fn a_change_that_a_former_leader_left_half_done_is_completed_first() {
+fn unfinished_joint_change_is_completed_first() {
     let mut changing = status(&[1, 2, 3, 4], &[]);
     changing.is_changing = true;
     changing.next_voters = set(&[1, 2, 4]);
     assert_eq!(
         planner(&[5]).plan(at(1), &changing, all_here),
         Some(Step::ReplaceVoters(set(&[1, 2, 4]))),
-        "who loses its vote may be dead, and come back"
+        "the old voter is demoted, since it may return"
     );
     changing.me = voter(3);
     let left = Some(Step::SetVoters(set(&[1, 2, 4])));
-    assert_eq!(planner(&[5]).plan(at(1), &changing, all_here), left, "nobody leads without a vote");
+    assert_eq!(
+        planner(&[5]).plan(at(1), &changing, all_here),
+        left,
+        "a leader that loses its vote is removed"
+    );
     changing.me = voter(1);
     let mut planner = planner(&[5]);
     planner.dismissed.insert(node(3));
     let removed = Some(Step::SetVoters(set(&[1, 2, 4])));
-    assert_eq!(planner.plan(at(1), &changing, all_here), removed, "an operator said so");
+    assert_eq!(planner.plan(at(1), &changing, all_here), removed, "removed by an operator");
 }
 
 #[test]
-fn an_operator_may_add_and_remove_but_not_below_a_living_majority() {
+fn operator_changes_must_keep_a_live_quorum() {
     let mut planner = planner(&[4]);
     let full = status(&[1, 2, 3], &[]);
     assert_eq!(planner.invite(node(9), &full, false), Err(Unwilling::Absent(node(9))));
@@ -220,25 +228,25 @@ fn an_operator_may_add_and_remove_but_not_below_a_living_majority() {
 }
 
 #[test]
-fn who_was_removed_comes_back_only_when_asked_for() {
+fn removed_node_rejoins_only_when_invited() {
     let mut planner = planner(&[4]);
     let left = status(&[1, 2], &[]);
     assert_eq!(planner.remove(node(3), &status(&[1, 2, 3], &[]), nobody), Ok(Step::SetVoters(set(&[1, 2]))));
     planner.dismissed.insert(node(3));
-    assert!(!planner.on_offer(at(1), voter(3), &left), "it offers itself again");
+    assert!(!planner.on_offer(at(1), voter(3), &left), "its offer is ignored");
     assert!(planner.on_offer(at(1), voter(4), &left));
     assert_eq!(planner.plan(at(1), &left, all_here), Some(Step::AddLearner(voter(4))));
     assert_eq!(planner.plan(at(1), &status(&[1, 2, 4], &[]), all_here), None);
     assert_eq!(planner.invite(node(3), &left, true), Ok(()));
     assert!(planner.on_offer(at(2), voter(3), &left));
-    // Under another leader it was added, and removed again.
+    // Another leader readmitted it and removed it again.
     planner.see_dismissed(BTreeSet::new());
     planner.see_dismissed([node(3)].into());
     assert!(!planner.on_offer(at(3), voter(3), &left));
 }
 
 #[test]
-fn learners_that_are_gone_for_long_are_removed() {
+fn long_absent_learners_are_removed() {
     let mut planner = planner(&[]);
     let members = status(&[1, 2, 3], &[4]);
     assert_eq!(planner.plan(at(0), &members, dead(4)), None);
@@ -246,7 +254,7 @@ fn learners_that_are_gone_for_long_are_removed() {
 }
 
 #[test]
-fn a_learner_that_is_gone_holds_no_place() {
+fn absent_learner_does_not_block_a_new_one() {
     let mut planner = planner(&[2, 3, 4]);
     let learning = status(&[1], &[2, 3]);
     assert_eq!(planner.plan(at(1), &learning, all_here), Some(Step::SetVoters(set(&[1, 2, 3]))));
@@ -254,7 +262,7 @@ fn a_learner_that_is_gone_holds_no_place() {
     let replaced = status(&[1], &[2, 3, 4]);
     assert!(!planner.wants_more(&replaced));
     assert_eq!(planner.plan(at(2), &replaced, dead(2)), Some(Step::SetVoters(set(&[1, 3, 4]))));
-    // It may come and go as it likes: the members stay.
+    // A flapping learner causes no membership changes.
     let full = status(&[1, 3, 4], &[2]);
     for seconds in 3..20 {
         let presence = only(2, if seconds % 2 == 0 { Presence::Dead } else { Presence::Here });
@@ -263,7 +271,7 @@ fn a_learner_that_is_gone_holds_no_place() {
 }
 
 #[test]
-fn a_learner_whose_node_is_there_and_never_answers_holds_no_place_for_long() {
+fn unresponsive_learner_stops_blocking_after_a_timeout() {
     let mut planner = planner(&[]);
     let learning = status(&[1, 2, 3], &[4]);
     let lost = |member: &VoterId| match member.node.as_bytes()[0] {
@@ -273,7 +281,7 @@ fn a_learner_whose_node_is_there_and_never_answers_holds_no_place_for_long() {
     };
     assert_eq!(planner.plan(at(0), &learning, lost), None);
     planner.on_offer(at(1), voter(5), &learning);
-    assert_eq!(planner.plan(at(1), &learning, lost), None, "it may only begin to learn");
+    assert_eq!(planner.plan(at(1), &learning, lost), None, "the learner may still be starting");
     assert_eq!(planner.plan(at(15), &learning, lost), Some(Step::AddLearner(voter(5))));
     assert_eq!(planner.plan(at(315), &status(&[1, 2, 5], &[4]), lost), Some(Step::RemoveLearners(set(&[4]))));
 }
@@ -311,7 +319,7 @@ fn a_full_group_keeps_its_dead_learners_until_an_operator_invites_a_node() {
 }
 
 #[test]
-fn one_that_died_long_ago_makes_room_for_who_is_to_replace_a_voter() {
+fn dead_learner_is_evicted_for_a_voter_replacement() {
     let mut planner = planner(&[]);
     let learners: Vec<u8> = (4..=10).collect();
     let mut members = status(&[1, 2, 3], &learners);
@@ -325,7 +333,7 @@ fn one_that_died_long_ago_makes_room_for_who_is_to_replace_a_voter() {
     assert_eq!(planner.plan(at(11), &members, also_three), Some(Step::AddLearner(voter(20))));
 }
 
-/// Knows of nobody who is gone, and of these who are there.
+/// A membership layer that knows these nodes and has observed no deaths.
 struct There(Vec<NodeId>);
 
 impl Liveness for There {
@@ -345,25 +353,29 @@ impl Peers for There {
 }
 
 #[test]
-fn who_died_before_the_leader_was_started_makes_room_too() {
+fn member_unknown_to_the_membership_layer_counts_as_left() {
     let there = There(vec![node(1), node(2)]);
     assert_eq!(Presence::of(&voter(2), None, &there), Presence::Silent);
     assert_eq!(Presence::of(&voter(3), None, &there), Presence::Left);
-    assert_eq!(Presence::of(&voter(3), Some(Duration::ZERO), &there), Presence::Here, "it answers");
+    assert_eq!(
+        Presence::of(&voter(3), Some(Duration::ZERO), &there),
+        Presence::Here,
+        "a responsive member is present"
+    );
 }
 
 #[test]
-fn who_leaves_is_no_member_at_once_and_taken_when_it_offers_itself_again() {
+fn departing_voter_is_removed_and_may_rejoin() {
     let mut planner = planner(&[3]);
     let left = status(&[1, 2], &[]);
     assert_eq!(planner.let_go(node(3), &status(&[1, 2, 3], &[]), nobody), Ok(Step::SetVoters(set(&[1, 2]))));
-    assert_eq!(planner.plan(at(1), &left, all_here), None, "what it offered before counts no more");
+    assert_eq!(planner.plan(at(1), &left, all_here), None, "its earlier offer is discarded");
     assert!(planner.on_offer(at(2), voter(3), &left));
     assert_eq!(planner.plan(at(2), &left, all_here), Some(Step::AddLearner(voter(3))));
 }
 
 #[test]
-fn who_leaves_and_cannot_be_spared_votes_until_another_one_does() {
+fn needed_voter_departs_only_after_its_replacement() {
     let mut planner = planner(&[]);
     let full = status(&[1, 2, 3], &[]);
     planner.part(at(0), node(3));
@@ -373,5 +385,5 @@ fn who_leaves_and_cannot_be_spared_votes_until_another_one_does() {
     assert_eq!(planner.plan(at(0), &full, all_here), Some(Step::AddLearner(voter(4))));
     let learning = status(&[1, 2, 3], &[4]);
     assert_eq!(planner.plan(at(0), &learning, all_here), Some(Step::ReplaceVoters(set(&[1, 2, 4]))));
-    assert_eq!(planner.plan(at(3), &learning, all_here), None, "it has stayed after all");
+    assert_eq!(planner.plan(at(3), &learning, all_here), None, "the departure request has expired");
 }

@@ -1,8 +1,8 @@
-//! Getting a group on to the version that a request needs.
+//! Upgrades a group to the version that a request needs.
 //!
 //! ```text
-//!   a request that version 1 cannot do ──▶ the leader asks all members ── all know version 2 ──▶ version 2 ──▶ the request
-//!                                                └── one does not ──▶ refused, or done as far as version 1 can
+//! request needs version 2 ──▶ query all members ── all support it ──▶ upgrade, then propose
+//!                               └── otherwise ──▶ refuse, or adapt the request to version 1
 //! ```
 
 use std::collections::BTreeMap;
@@ -15,20 +15,20 @@ use parking_lot::Mutex;
 
 use crate::consensus::LogStore;
 use crate::consensus::group::error::{CoordinationError, Result};
-use crate::consensus::group::leader::duty::{Duty, ask_duty};
+use crate::consensus::group::leader::task::{LeaderRequest, ask_leader_task};
 use crate::consensus::group::member::agent::{Agent, Member};
-use crate::consensus::group::plant::Plant;
+use crate::consensus::group::plant::CoordinationBug;
 use crate::consensus::group::wire::message::{Question, Reply};
 use crate::consensus::objects::{Answer, Command, GroupVersion, Objects, Refusal, Request};
 use crate::consensus::raft::{Group, GroupError};
 
-/// How long a member may take to say what it knows.
-const ASKED_MAX: Duration = Duration::from_millis(500);
+/// Timeout for querying a member's supported version.
+const VERSION_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Nodes whose version is remembered, at most.
+/// Maximum number of nodes whose version is cached.
 const KNOWN_MAX: usize = 256;
 
-/// What nodes said that they know: counts for those that do not answer.
+/// The last version that each node reported. Used for nodes that do not respond.
 #[derive(Debug, Default)]
 pub(crate) struct KnownVersions(Mutex<BTreeMap<NodeId, GroupVersion>>);
 
@@ -50,15 +50,15 @@ impl KnownVersions {
 }
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// The newest version that this node knows.
+    /// Returns the newest version that this node supports.
     pub(crate) fn newest_version(&self) -> GroupVersion {
-        match self.config.has(Plant::FirstVersion) {
+        match self.config.has(CoordinationBug::FirstVersion) {
             true => GroupVersion::FIRST,
             false => GroupVersion::NEWEST,
         }
     }
 
-    /// Has a request committed, in a form that all members know.
+    /// Proposes a request in a form that all members support.
     pub(crate) async fn propose_request(
         &self,
         from: NodeId,
@@ -76,8 +76,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     async fn prepare(&self, member: &Member<S>, request: Request) -> Result<Request, GroupError> {
-        // Longer only while the members change, which need not be waited for.
-        let upgraded = tokio::time::timeout(ASKED_MAX * 2, ask_duty(member, Duty::Upgrade)).await;
+        // It takes longer only during a membership change, which is not worth waiting for.
+        let upgraded =
+            tokio::time::timeout(VERSION_QUERY_TIMEOUT * 2, ask_leader_task(member, LeaderRequest::Upgrade))
+                .await;
         let is_newest = matches!(upgraded, Ok(Some(true)));
         if let Request::Append { log, .. } = &request
             && !is_newest
@@ -95,19 +97,21 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(member.group.look(|objects| objects.adapt(request)))
     }
 
-    /// What comes of a request that the node which is to be asked does not know: it is not sent there.
+    /// Returns a local refusal if `node` does not support `request`, which then must not be sent.
     ///
     /// # Errors
-    /// [`CoordinationError::Unreachable`]: the node does not say what it knows.
+    /// [`CoordinationError::Unreachable`] if the node's version cannot be determined.
     pub(crate) async fn refused_for(&self, node: NodeId, request: &Request) -> Result<Option<Reply>> {
         let needed = request.version();
         if self.versions.of(&node) >= needed {
             return Ok(None);
         }
-        // Not with the others: to the first release this request would be garbage among them.
+        // Probe on a separate stream. The first release would treat this request as garbage on the shared
+        // one.
         let broken = |cause: &dyn std::fmt::Display| CoordinationError::Unreachable(cause.to_string());
         let question = self.question(Question::Where).to_frame().map_err(|cause| broken(&cause))?;
-        let asking = tokio::time::timeout(ASKED_MAX, Box::pin(self.ask_alone(node, question))).await;
+        let asking =
+            tokio::time::timeout(VERSION_QUERY_TIMEOUT, Box::pin(self.ask_alone(node, question))).await;
         let frame = asking.map_err(|cause| broken(&cause))?.map_err(CoordinationError::Unreachable)?;
         let present = Reply::from_frame(&frame).map_err(|cause| broken(&cause))?.version;
         self.versions.note(node, present);
@@ -115,16 +119,16 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok((present < needed).then(|| self.reply_with(refused.encode())))
     }
 
-    /// What a node knows, or knew when it was heard last.
+    /// Queries a node's version, falling back to the cached one.
     async fn version_of(&self, node: NodeId) -> GroupVersion {
         let question = self.question(Question::Where);
-        match tokio::time::timeout(ASKED_MAX, self.ask_node(node, &question)).await {
+        match tokio::time::timeout(VERSION_QUERY_TIMEOUT, self.ask_node(node, &question)).await {
             Ok(Ok(reply)) => reply.version,
             _ => self.versions.of(&node),
         }
     }
 
-    /// Has the group go on to the newest version if all members know it. Returns whether it is there.
+    /// Upgrades the group if all members support the newest version. Returns whether the group now runs it.
     pub(crate) async fn upgrade(&self, group: &Group<S>) -> bool {
         let version = self.newest_version();
         if group.look(Objects::version) >= version {

@@ -1,10 +1,10 @@
-//! Groups some of whose members run the first release.
+//! Groups in which some members run the first release.
 
 use super::*;
 use crate::consensus::objects::{GroupVersion, Objects, Refusal, Retention};
 
 fn first_release() -> CoordinationConfig {
-    CoordinationConfig { plant: Some(Plant::FirstVersion), ..CoordinationConfig::default() }
+    CoordinationConfig { plant: Some(CoordinationBug::FirstVersion), ..CoordinationConfig::default() }
 }
 
 async fn append_fenced(mesh: &Mesh, at: usize, token: FencingToken) -> Result<LogOffset, CoordinationError> {
@@ -12,24 +12,24 @@ async fn append_fenced(mesh: &Mesh, at: usize, token: FencingToken) -> Result<Lo
 }
 
 #[tokio::test(start_paused = true)]
-async fn tokens_count_once_all_members_know_them_and_are_refused_before() {
+async fn fenced_appends_need_support_from_all_members() {
     let mut mesh = Mesh::new(40);
     mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
     mesh.add(CoordinationConfig::default());
     mesh.add(first_release());
-    mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
-    let standing = mesh.election(1).campaign("till 2".into()).await.unwrap();
-    let Standing::Granted(old) = standing else { panic!("{standing:?}") };
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
+    let grant_status = mesh.election(1).campaign("till 2".into()).await.unwrap();
+    let GrantStatus::Granted(old) = grant_status else { panic!("{grant_status:?}") };
     for at in 0..2 {
         let refused = append_fenced(&mesh, at, old).await;
         assert!(
             matches!(refused, Err(CoordinationError::Refused(Refusal::Version { .. }))),
             "node {at}: {refused:?}"
         );
-        assert_eq!(mesh.log(at).append("entry").await.unwrap(), LogOffset(at as u64), "all else works");
+        assert_eq!(mesh.log(at).append("entry").await.unwrap(), LogOffset(at as u64), "plain appends work");
     }
     mesh.stop(2).await;
-    mesh.places[2].config = CoordinationConfig::default();
+    mesh.hosts[2].config = CoordinationConfig::default();
     mesh.start(2);
     let updated = async {
         while append_fenced(&mesh, 1, old).await.is_err() {
@@ -37,11 +37,11 @@ async fn tokens_count_once_all_members_know_them_and_are_refused_before() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, updated).await.expect("all members know tokens");
-    // Another leads, has appended, and the one before does not know it yet.
+    tokio::time::timeout(TIMEOUT, updated).await.expect("the group should upgrade");
+    // A new leader has appended, and the old one still uses its stale token.
     mesh.election(1).resign().await.unwrap();
-    let standing = mesh.election(0).campaign("till 1".into()).await.unwrap();
-    let Standing::Granted(new) = standing else { panic!("{standing:?}") };
+    let grant_status = mesh.election(0).campaign("till 1".into()).await.unwrap();
+    let GrantStatus::Granted(new) = grant_status else { panic!("{grant_status:?}") };
     append_fenced(&mesh, 0, new).await.unwrap();
     let refused = append_fenced(&mesh, 1, old).await;
     assert!(matches!(refused, Err(CoordinationError::Refused(Refusal::Fenced { .. }))), "{refused:?}");
@@ -50,7 +50,7 @@ async fn tokens_count_once_all_members_know_them_and_are_refused_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_knows_less_than_the_members_is_served_and_is_none() {
+async fn outdated_node_is_served_but_cannot_vote() {
     let mut mesh = Mesh::new(41);
     mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
     mesh.log(0).append("first").await.unwrap();
@@ -64,7 +64,7 @@ async fn who_knows_less_than_the_members_is_served_and_is_none() {
     for _ in 0..2 {
         mesh.add(CoordinationConfig::default());
     }
-    mesh.until(|mesh| mesh.places[0].voters() == 3).await;
-    assert!(!votes(&mesh.places[1]));
+    mesh.until(|mesh| mesh.hosts[0].voters() == 3).await;
+    assert!(!votes(&mesh.hosts[1]));
     assert_eq!(mesh.log(1).append("still served").await.unwrap(), LogOffset(2));
 }

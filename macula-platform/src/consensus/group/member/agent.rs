@@ -1,4 +1,4 @@
-//! This node at the group of one realm: a member, which keeps it, or a client of those that do.
+//! The state that this node keeps for one realm's group, as a member or as a client.
 
 use std::sync::Arc;
 
@@ -12,85 +12,85 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
-use crate::consensus::group::access::Heeded;
+use crate::consensus::group::access::CheckedGenerations;
 use crate::consensus::group::config::CoordinationConfig;
 use crate::consensus::group::error::{CoordinationError, Result};
-use crate::consensus::group::leader::duty::Duty;
+use crate::consensus::group::leader::task::LeaderRequest;
 use crate::consensus::group::leader::version::KnownVersions;
 use crate::consensus::group::member::compare::Disks;
 use crate::consensus::group::member::damage::Faults;
-use crate::consensus::group::member::place::{Effect, Place, Role};
-use crate::consensus::group::member::recover::Foreign;
+use crate::consensus::group::member::participation::{Effect, Participation, Role};
+use crate::consensus::group::member::recover::RivalGroup;
 use crate::consensus::group::member::replica::{NO_STORAGE, Replica};
 use crate::consensus::group::metrics::GroupMetrics;
 use crate::consensus::group::service::CoordinationEnvironment;
-use crate::consensus::group::session::leave::Attendance;
+use crate::consensus::group::session::leave::MeshPresence;
 use crate::consensus::group::session::watching::Watchers;
-use crate::consensus::group::wire::line::Line;
 use crate::consensus::group::wire::message::{Ask, GroupInfo, Outcome, Question, Reply};
+use crate::consensus::group::wire::pipeline::RequestPipeline;
 use crate::consensus::objects::FencingToken;
 use crate::consensus::raft::{Group, Lead, recovery};
 use crate::consensus::store::write_durably;
 use crate::consensus::{GroupId, LogStore, Slot, StoreError, VoterId, Write};
 
-/// This node at the group of one realm.
+/// This node's representative in the group of one realm.
 pub(crate) struct Agent<T: Transport, S: LogStore> {
     pub(crate) realm: Realm,
     pub(crate) env: CoordinationEnvironment<T, S>,
     pub(crate) config: CoordinationConfig,
-    /// This node coordinates in no other realm: nothing else is in its store.
+    /// Whether this is the node's only realm, so that the store holds no other groups.
     pub(crate) is_only_realm: bool,
     rng: Mutex<StdRng>,
     pub(crate) state: Mutex<State<S>>,
-    /// Counts what may interest those who wait for a group.
+    /// Incremented whenever knowledge of the group changes.
     changed: watch::Sender<u64>,
-    /// Since when anybody needs the group.
+    /// Time at which the group was first needed.
     pub(crate) needed: watch::Sender<Option<Instant>>,
-    /// The task that keeps this node's place is to look again.
+    /// Wakes the task that maintains this node's membership.
     pub(crate) called: Notify,
-    /// Held by whoever opens, ends or replaces this node's replica.
+    /// Held while opening, stopping or replacing the local replica.
     pub(crate) moving: tokio::sync::Mutex<()>,
-    /// Held by whoever changes what is on the disk of it.
+    /// Held while writing the replica's metadata.
     pub(crate) writing: tokio::sync::Mutex<()>,
-    /// Who watches here.
+    /// Open watch streams, by peer.
     pub(crate) watchers: Watchers,
     pub(crate) versions: KnownVersions,
-    pub(crate) line: Line,
-    pub(crate) attendance: Attendance,
-    pub(crate) heeded: Heeded,
+    pub(crate) pipeline: RequestPipeline,
+    pub(crate) presence: MeshPresence,
+    pub(crate) checked_generations: CheckedGenerations,
     pub(crate) metrics: GroupMetrics,
     pub(crate) events: Events,
 }
 
-/// What changes of it.
+/// The mutable part of an [`Agent`].
 pub(crate) struct State<S: LogStore> {
-    pub(crate) place: Place,
-    /// The engine of this node's replica, also once it has stopped.
+    pub(crate) participation: Participation,
+    /// The Raft engine of the local replica. Remains set after the engine stops.
     pub(crate) member: Option<Member<S>>,
-    /// The number of this node's next replica.
+    /// Storage id for this node's next replica.
     storage: u64,
-    /// A node that knows another group, and is to be asked for it.
+    /// A node that mentioned a different group and should be asked about it.
     pub(crate) stranger: Option<NodeId>,
-    /// While no group is known: the nodes that said at the last look that they may found one.
+    /// Nodes that reported in the last discovery round that they may found the group.
     pub(crate) founders: Vec<NodeId>,
-    /// Why this node can be no member at the moment, if its own store is to blame.
+    /// The store error that currently prevents this node from being a member.
     pub(crate) trouble: Option<StoreError>,
-    /// The leader that knows that an operator wants this node to have a vote, until it has one.
+    /// The leader that holds an operator's invitation for this node, until the node is a voter.
     pub(crate) invited_by: Option<NodeId>,
-    /// While this node leads: the members that do not answer it.
+    /// Members that do not respond. Only set on the leader.
     pub(crate) silent: Vec<VoterId>,
-    /// Since when this node leads with all that was committed before, on a clock that does not jump.
+    /// Monotonic time at which this node, as leader, had applied all earlier commits.
     pub(crate) serving_since: Option<Instant>,
     pub(crate) disks: Disks,
     pub(crate) faults: Faults,
-    /// Since when this node does not rely on what is on its disk.
+    /// Time at which this node stopped trusting its replica.
     pub(crate) aside_since: Option<Timestamp>,
 }
 
-/// A member at work.
+/// A running member: the Raft engine and the channel to its task.
 pub(crate) struct Member<S: LogStore> {
     pub(crate) group: Group<S>,
-    pub(crate) duties: mpsc::Sender<Duty>,
+    pub(crate) duties: mpsc::Sender<LeaderRequest>,
 }
 
 impl<S: LogStore> Clone for Member<S> {
@@ -99,7 +99,7 @@ impl<S: LogStore> Clone for Member<S> {
     }
 }
 
-/// What this node knows.
+/// Accessors.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) fn new(
         realm: Realm,
@@ -111,7 +111,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ) -> Arc<Self> {
         let mut rng = StdRng::seed_from_u64(env.seed);
         let state = State {
-            place: Place::default(),
+            participation: Participation::default(),
             member: None,
             storage: new_storage(&mut rng),
             stranger: None,
@@ -138,9 +138,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             writing: Default::default(),
             watchers: Watchers::default(),
             versions: KnownVersions::default(),
-            line: Line::default(),
-            attendance: Attendance::default(),
-            heeded: Heeded::default(),
+            pipeline: RequestPipeline::default(),
+            presence: MeshPresence::default(),
+            checked_generations: CheckedGenerations::default(),
             metrics,
             events,
         })
@@ -150,10 +150,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.env.transport.local().id
     }
 
-    /// The voter that this node is, or would be.
+    /// Returns the voter id that this node has, or would have if it joined.
     pub(crate) fn my_voter(&self) -> VoterId {
         let state = self.state.lock();
-        let storage = state.place.replica().map_or(state.storage, |replica| replica.storage);
+        let storage = state.participation.replica().map_or(state.storage, |replica| replica.storage);
         VoterId { node: self.me(), storage }
     }
 
@@ -161,48 +161,52 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.state.lock().member.clone()
     }
 
-    /// What this node has of the group on its disk.
+    /// Returns the metadata of the local replica.
     pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
-        self.state.lock().place.replica().cloned()
+        self.state.lock().participation.replica().cloned()
     }
 
-    /// Whether this node's group was recovered without it, and as which.
+    /// Returns the successor group if this node's group was recovered without it.
     pub(crate) fn superseded(&self) -> Option<GroupId> {
         let state = self.state.lock();
-        let is_superseded = state.place.role() == Role::Superseded;
-        state.place.foreign().filter(|_| is_superseded).map(|foreign| foreign.group)
+        let is_superseded = state.participation.role() == Role::Superseded;
+        state.participation.foreign().filter(|_| is_superseded).map(|foreign| foreign.group)
     }
 
-    /// Another group of the realm, as long as the node that told of it is there.
-    pub(crate) fn foreign(&self) -> Option<Foreign> {
-        let foreign = self.state.lock().place.foreign()?;
+    /// Returns a rival group of the realm, as long as the node that reported it is present.
+    pub(crate) fn foreign(&self) -> Option<RivalGroup> {
+        let foreign = self.state.lock().participation.foreign()?;
         let is_there = || self.env.peers.others(&self.realm).contains(&foreign.node);
         (self.superseded().is_some() || is_there()).then_some(foreign)
     }
 
-    /// The group, and those that it came from by recoveries.
+    /// Returns the group followed by the groups it was recovered from.
     pub(crate) fn lineage(&self) -> Vec<GroupId> {
         let state = self.state.lock();
-        state.place.lineage().map(|(group, replaces)| [&[group], replaces].concat()).unwrap_or_default()
+        state
+            .participation
+            .lineage()
+            .map(|(group, replaces)| [&[group], replaces].concat())
+            .unwrap_or_default()
     }
 
     pub(crate) fn group_id(&self) -> Option<GroupId> {
-        self.state.lock().place.group()
+        self.state.lock().participation.group()
     }
 
-    /// What others say of the group.
+    /// Returns the group information reported by peers.
     pub(crate) fn known(&self) -> Option<GroupInfo> {
-        self.state.lock().place.info().cloned()
+        self.state.lock().participation.info().cloned()
     }
 
-    /// What this node knows of the group: as a member, or as others say.
+    /// Returns the group information from the local engine, or else from peers.
     pub(crate) fn info(&self) -> Option<GroupInfo> {
         let state = self.state.lock();
         let lead =
             state.member.as_ref().map(|member| (member.group.id(), member.group.me(), member.group.lead()));
-        // Who has not been let in yet knows nobody.
+        // A member that has not been admitted yet has an empty configuration.
         let Some((group, me, lead)) = lead.filter(|(.., lead)| !lead.voters.is_empty()) else {
-            return state.place.info().map(|info| GroupInfo { silent: Vec::new(), ..info.clone() });
+            return state.participation.info().map(|info| GroupInfo { silent: Vec::new(), ..info.clone() });
         };
         let Lead { leader, term, voters, since, is_settled } = lead;
         Some(GroupInfo {
@@ -212,7 +216,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             is_wanted: voters.len() < self.config.voters,
             voters,
             voters_since: if is_settled { since } else { 0 },
-            replaces: state.place.lineage().map(|(_, replaces)| replaces.to_vec()).unwrap_or_default(),
+            replaces: state
+                .participation
+                .lineage()
+                .map(|(_, replaces)| replaces.to_vec())
+                .unwrap_or_default(),
             silent: if leader == Some(me) { state.silent.clone() } else { Vec::new() },
         })
     }
@@ -225,7 +233,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ask { realm: self.realm.clone(), group: None, question }
     }
 
-    /// A reply without an answer.
+    /// Builds a reply without a payload.
     pub(crate) fn reply(&self, outcome: Outcome) -> Reply {
         let at = |member: &Member<S>| {
             member.group.look(|objects| FencingToken::new(objects.epoch(), objects.last_index()))
@@ -253,24 +261,25 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 }
 
-/// What it hears.
+/// Updates from peers.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// The group is needed, here or elsewhere: who does not know it looks for it, and founds it if it may.
+    /// Marks the group as needed, which starts discovery and, if permitted, founding.
     pub(crate) fn need(&self) {
         self.needed.send_if_modified(|since| since.is_none() && since.replace(Instant::now()).is_none());
     }
 
-    /// Waits until the group is needed.
+    /// Waits for the first call to [`need`](Self::need).
     pub(crate) async fn until_needed(&self) {
         let mut needed = self.needed.subscribe();
         while needed.borrow_and_update().is_none() && needed.changed().await.is_ok() {}
     }
 
-    /// Somebody asks where the group is. Who leads it perhaps wants this node to have a vote, or no more; and who knows another one
-    /// is to be asked for it.
+    /// Handles a discovery request. From the leader, it may mean that this node's membership has changed.
+    /// From a node in a different group, it triggers a query back.
     pub(crate) fn note_asked_by(&self, from: NodeId, theirs: Option<GroupId>) {
         let leads = self.info().is_some_and(|info| {
-            // A client has not heard of the latest leader, perhaps. Who only looks for the group names the one that it knows.
+            // A client may not know the latest leader. A plain discovery request names the sender's group, so
+            // one without a group may come from the leader.
             let may_lead = theirs.is_none() && self.member().is_none();
             info.leader.is_some_and(|leader| leader.node == from)
                 || may_lead && info.voters.iter().any(|voter| voter.node == from)
@@ -278,7 +287,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let foreign = self.foreign().map(|foreign| foreign.group);
         let mut state = self.state.lock();
         let is_stranger =
-            theirs.is_some_and(|theirs| Some(theirs) != foreign && state.place.is_stranger(theirs));
+            theirs.is_some_and(|theirs| Some(theirs) != foreign && state.participation.is_stranger(theirs));
         if is_stranger {
             state.stranger = Some(from);
         }
@@ -287,14 +296,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Takes in what a node says of the group.
+    /// Merges the group information reported by `from`.
     pub(crate) fn learn(&self, from: NodeId, told: &GroupInfo) {
         let mut effects = Vec::new();
         let (before, now) = {
-            let State { place, member, .. } = &mut *self.state.lock();
-            let before = place.group();
-            let key = place.replica().map(|replica| replica.key);
-            let is_fellow = |node: &NodeId| match (member.as_ref(), key) {
+            let State { participation, member, .. } = &mut *self.state.lock();
+            let before = participation.group();
+            let key = participation.replica().map(|replica| replica.key);
+            let is_co_member = |node: &NodeId| match (member.as_ref(), key) {
                 (Some(member), _) => {
                     let status = member.group.status();
                     status.voters.iter().chain(&status.learners).any(|member| member.node == *node)
@@ -305,8 +314,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 }
                 (None, None) => false,
             };
-            place.on_info(from, told, is_fellow, &mut effects);
-            (before, place.group())
+            participation.on_info(from, told, is_co_member, &mut effects);
+            (before, participation.group())
         };
         if let (Some(ours), Some(theirs)) = (before, now)
             && ours != theirs
@@ -323,8 +332,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         for effect in effects {
             match effect {
-                Effect::Changed => self.tell(),
-                Effect::Warn(Foreign { group: theirs, node, kinship }) => {
+                Effect::Changed => self.notify_changed(),
+                Effect::Warn(RivalGroup { group: theirs, node, kinship }) => {
                     let ours = now.map(tracing::field::display);
                     tracing::warn!(realm = %self.realm, ours, %theirs, %node, "{kinship}");
                 }
@@ -337,7 +346,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Runs no engine from now on, and remembers who the other members are.
+    /// Drops the engine but remembers the other members.
     pub(crate) fn step_aside(&self) {
         let info = self.info();
         let now = self.env.clock.now();
@@ -345,31 +354,32 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             let mut state = self.state.lock();
             state.member = None;
             state.aside_since.get_or_insert(now);
-            state.place.rest();
+            state.participation.rest();
         }
         if let Some(info) = info {
             self.learn(self.me(), &GroupInfo { leader: None, ..info });
         }
-        self.tell();
+        self.notify_changed();
     }
 
-    /// What others told is of no use, as the members do not answer: whoever is around is asked at once.
+    /// Discards stale group information and triggers discovery.
     pub(crate) fn forget_known(&self) {
-        if self.state.lock().place.forget_info() {
+        if self.state.lock().participation.forget_info() {
             self.called.notify_one();
         }
     }
 
-    /// Told when something is known that was not known before.
+    /// Subscribes to changes in what is known about the group.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    pub(crate) fn tell(&self) {
+    pub(crate) fn notify_changed(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
 
-    /// Returns when the group is another one than at the call, or than the first one that is known after it.
+    /// Completes when this node switches to a different group. If no group is known yet, the first one found
+    /// is the baseline.
     pub(crate) async fn until_elsewhere(&self) {
         let mut changed = self.changes();
         let mut first = self.group_id();
@@ -386,25 +396,25 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 }
 
-/// What it draws.
+/// Randomness.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// A number that nobody drew before.
+    /// Returns a random nonce.
     pub(crate) fn draw(&self) -> u64 {
         self.rng.lock().random()
     }
 
-    /// The number of a group that nobody founded before.
+    /// Returns a random, non-zero group id.
     pub(crate) fn draw_group(&self) -> GroupId {
         GroupId(self.rng.lock().random::<u128>().max(1))
     }
 
-    /// Some of several, in no order.
+    /// Returns up to `count` random elements.
     pub(crate) fn sample<E: Copy>(&self, of: &[E], count: usize) -> Vec<E> {
         of.sample(&mut *self.rng.lock(), count).copied().collect()
     }
 }
 
-/// What it has on its disk.
+/// Replica storage.
 impl<T: Transport, S: LogStore> Agent<T, S> {
     fn replicas(&self) -> Result<Vec<Replica>> {
         let mut replicas = Vec::new();
@@ -415,24 +425,25 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(replicas)
     }
 
-    /// The replica of this realm's group that is on the disk.
+    /// Reads this realm's replica from the store.
     pub(crate) fn stored_replica(&self) -> Result<Option<Replica>> {
         Ok(self.replicas()?.into_iter().find(|replica| replica.storage != NO_STORAGE))
     }
 
-    /// Whether the disk has a replica of a group of this realm, or says that one was given up: then this node founds none.
+    /// Returns whether the store has, or once had, a replica for this realm. Such a node never founds a
+    /// group.
     pub(crate) fn had_replica(&self) -> Result<bool> {
         Ok(!self.replicas()?.is_empty())
     }
 
-    /// Puts a new replica on the disk, with the first entry of its log if this node founds the group.
+    /// Persists a new replica. A founder passes the first log entry as `first`.
     pub(crate) async fn create(&self, mut replica: Replica, first: Option<Write>) -> Result<Arc<Replica>> {
         let store = &self.env.store;
         let key = replica.key;
         store.begin(key)?;
         replica.owner = Some(self.me());
         replica.starts.begin(self.env.clock.unix());
-        // What was copied is one that was given up before.
+        // Any unconfirmed data under this key belongs to a replica that was already abandoned.
         if store.doubt(key).is_some() {
             store.trust(key)?;
         }
@@ -441,7 +452,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(Arc::new(replica))
     }
 
-    /// Changes what is on the disk of this node's replica, but for logs and objects.
+    /// Updates and persists the replica's metadata.
     pub(crate) async fn change_replica(&self, change: impl FnOnce(&mut Replica)) -> Result<Arc<Replica>> {
         let _writing = self.writing.lock().await;
         let before = self.replica().ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
@@ -452,11 +463,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         write_durably(&*self.env.store, replica.key, vec![replica.write(&self.realm)]).await?;
         let replica = Arc::new(replica);
-        self.state.lock().place.on_written(replica.clone());
+        self.state.lock().participation.on_written(replica.clone());
         Ok(replica)
     }
 
-    /// Removes this node's replica from the disk. It founds no group any more: there is one, and `info` is what is known of it.
+    /// Deletes the local replica and leaves a tombstone, so that this node never founds a second group. Keeps
+    /// `info` as the last known group information.
     pub(crate) async fn give_up(&self, replica: &Replica, info: Option<GroupInfo>) -> Result<()> {
         let _writing = self.writing.lock().await;
         let nothing = vec![Write::Forget, Write::Set(Slot::Part, Replica::given_up(&self.realm))];
@@ -465,20 +477,21 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(())
     }
 
-    /// Forgets all but this. What is on the disk is read anew; and should there be nothing, nobody ever answers as the voter of before again.
+    /// Resets the in-memory state except for `info`, so that the store is read again. Draws a new storage id,
+    /// so that a new replica never acts as the previous voter.
     pub(crate) fn forget(&self, info: Option<GroupInfo>) {
         let storage = new_storage(&mut self.rng.lock());
         {
             let mut state = self.state.lock();
             (state.member, state.storage) = (None, storage);
             (state.faults, state.aside_since) = (Faults::default(), None);
-            state.place.give_up(info);
+            state.participation.give_up(info);
         }
-        self.tell();
+        self.notify_changed();
     }
 }
 
-/// The number of a store; see [`VoterId`].
+/// Returns a random storage id. See [`VoterId`].
 fn new_storage(rng: &mut StdRng) -> u64 {
     rng.random::<u64>().max(NO_STORAGE + 1)
 }

@@ -1,4 +1,4 @@
-//! What the voters of a group have on their disks, compared after some of them may have been put back to an earlier state.
+//! Compares the voters' durable state to detect disks that were rolled back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,41 +10,41 @@ use prost::Message as _;
 use crate::consensus::group::member::starts::{Starts, misses};
 use crate::consensus::group::wire::message::MessageError;
 use crate::consensus::raft::codec::{position_in, position_out, voter_in, voter_out};
-use crate::consensus::raft::{Claim, Kept, Position};
+use crate::consensus::raft::{Claim, DurableState, Position};
 use crate::consensus::{GroupId, VoterId};
 
-/// What one of them has.
+/// One voter's report of its durable state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VoterState {
     pub(crate) voter: VoterId,
-    pub(crate) kept: Kept,
-    /// Its last starts, see [`Starts`](crate::consensus::group::member::starts::Starts).
+    pub(crate) durable: DurableState,
+    /// The voter's recent start markers. See [`Starts`](crate::consensus::group::member::starts::Starts).
     pub(crate) starts: Vec<u64>,
-    /// What it knows of whoever asks.
-    pub(crate) of_asker: Remembered,
-    /// It went on with an old copy of its disk, and is not to lead with less than this.
+    /// The voter's record of the requester.
+    pub(crate) of_requester: Remembered,
+    /// Set if the voter resumed from an old copy. It must not lead with a log shorter than this.
     pub(crate) floor: Option<Position>,
-    /// Its disk may be an old copy.
-    pub(crate) is_doubted: bool,
+    /// Whether the voter's disk may be an old copy.
+    pub(crate) is_unconfirmed: bool,
 }
 
-/// What a member knows of another one's store.
+/// One member's record of another member's store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Remembered {
-    /// The last start that it heard of before; 0: none.
+    /// The last start marker seen before this exchange, or 0.
     pub(crate) start: u64,
-    /// The last entry that the other one acknowledged to it, if it leads; 0: none.
+    /// The last index that the other member acknowledged to this one as leader, or 0.
     pub(crate) acknowledged: u64,
 }
 
-/// Why a group cannot go on with what its voters have.
+/// The reason why a group cannot resume from its voters' state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Gap {
-    /// These did not say what they have.
+    /// These voters did not report their state.
     Silent(Vec<NodeId>),
-    /// What some of them know to be committed is not on the disks of a majority any more.
+    /// An entry known to be committed is no longer on a majority of the disks.
     Committed,
-    /// It is the only voter that it knows of, and looks for others.
+    /// The only known voter is still searching for others.
     Others,
 }
 
@@ -61,55 +61,60 @@ impl fmt::Display for Gap {
     }
 }
 
-/// Whether the voters together have all that any of them knows to be committed, each entry on a majority: then whoever they elect has it
-/// as well. Returns the last term in which any of them voted.
+/// Checks that every entry known to be committed is on a majority, so that any elected leader has it. Returns
+/// the highest term in which a voter has voted.
 ///
-/// All have to be asked. Of those who are not, one might know more.
-pub(crate) fn find_gap(sets: &[BTreeSet<VoterId>], kept: &BTreeMap<VoterId, Kept>) -> Result<u64, Gap> {
-    let silent: BTreeSet<_> = sets.iter().flatten().filter(|voter| !kept.contains_key(voter)).collect();
+/// All voters must report, since a missing one might know of later commits.
+pub(crate) fn find_gap(
+    sets: &[BTreeSet<VoterId>],
+    durable: &BTreeMap<VoterId, DurableState>,
+) -> Result<u64, Gap> {
+    let silent: BTreeSet<_> = sets.iter().flatten().filter(|voter| !durable.contains_key(voter)).collect();
     if !silent.is_empty() {
         return Err(Gap::Silent(silent.into_iter().map(|voter| voter.node).collect()));
     }
-    let committed = kept.values().map(|kept| kept.committed).max().flatten();
-    let has_all = |voter: &&VoterId| kept.get(voter).is_some_and(|kept| kept.last >= committed);
+    let committed = durable.values().map(|durable| durable.committed).max().flatten();
+    let has_all = |voter: &&VoterId| durable.get(voter).is_some_and(|durable| durable.last >= committed);
     if sets.iter().any(|set| set.iter().filter(has_all).count() * 2 <= set.len()) {
         return Err(Gap::Committed);
     }
-    Ok(kept.values().map(|kept| kept.term).max().unwrap_or(0))
+    Ok(durable.values().map(|durable| durable.term).max().unwrap_or(0))
 }
 
-/// Whether others know of something that a member did, and that is not on its disk.
+/// Returns whether other voters remember activity of this member that is missing from its disk.
 pub(crate) fn is_outdated<'a>(
     starts: &Starts,
-    kept: &Kept,
+    durable: &DurableState,
     others: impl IntoIterator<Item = &'a VoterState>,
 ) -> bool {
-    let knows_more =
-        |state: &VoterState| misses(&starts.own, state.of_asker.start) || lacks_acknowledged(kept, state);
+    let knows_more = |state: &VoterState| {
+        misses(&starts.own, state.of_requester.start) || lacks_acknowledged(durable, state)
+    };
     others.into_iter().any(knows_more)
 }
 
-/// Whether a member lacks an entry that it acknowledged to a leader. A later leader may have had it remove some that were not committed.
-pub(crate) fn lacks_acknowledged(kept: &Kept, leader: &VoterState) -> bool {
-    let last = kept.last.map_or(0, |last| last.index);
-    leader.of_asker.acknowledged > last && kept.term <= leader.kept.term
+/// Returns whether a member lacks an entry that it acknowledged to `leader`. Does not apply if it has seen a
+/// later term, whose leader may have truncated uncommitted entries.
+pub(crate) fn lacks_acknowledged(durable: &DurableState, leader: &VoterState) -> bool {
+    let last = durable.last.map_or(0, |last| last.index);
+    leader.of_requester.acknowledged > last && durable.term <= leader.durable.term
 }
 
-/// What a member knows of the others' disks.
+/// This member's records of the other voters' disks.
 #[derive(Debug, Default)]
 pub(crate) struct Disks {
     known: BTreeMap<NodeId, Disk>,
-    /// When this member notes its next start, while it runs.
+    /// Time at which the next periodic start marker is due.
     pub(crate) next_start: Timestamp,
 }
 
 #[derive(Debug, Default)]
 struct Disk {
-    /// When its voter was last asked what it has.
+    /// Time of the last comparison with this voter.
     met: Option<Timestamp>,
-    /// It went on with an old copy, and is not to lead with less than this.
+    /// Minimum log position that the voter needs to lead, after it resumed from an old copy.
     floor: Option<Position>,
-    /// What it calls committed, and in which group.
+    /// The voter's commit position, and the group it refers to.
     claim: Option<(GroupId, Claim)>,
 }
 
@@ -122,24 +127,24 @@ impl Disks {
         self.known.get(node)?.floor
     }
 
-    /// A voter was asked what it has, or is to be asked again.
+    /// Records the time of a comparison. `None` forces a new one.
     pub(crate) fn meet(&mut self, node: NodeId, at: Option<Timestamp>) {
         self.known.entry(node).or_default().met = at;
     }
 
-    /// A voter says what it has.
+    /// Records a voter's report.
     pub(crate) fn note(&mut self, group: GroupId, state: &VoterState) {
         let disk = self.known.entry(state.voter.node).or_default();
         disk.floor = state.floor;
-        let Some(at) = state.kept.committed else { return };
-        // Answers may overtake each other.
+        let Some(at) = state.durable.committed else { return };
+        // Replies can be reordered.
         let is_newer = disk.claim.is_some_and(|(of, claim)| of == group && claim.counts() && claim.at > at);
         if !is_newer {
             disk.claim = Some((group, Claim::new(at)));
         }
     }
 
-    /// What the voters of a group call committed.
+    /// Returns the unexpired commit positions reported for `group`.
     pub(crate) fn claims(&self, group: GroupId) -> Vec<Claim> {
         let claims = self.known.values().filter_map(|disk| disk.claim);
         claims.filter(|(of, claim)| *of == group && claim.counts()).map(|(_, claim)| claim).collect()
@@ -148,17 +153,24 @@ impl Disks {
 
 impl VoterState {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let Self { voter, kept: Kept { term, last, committed }, starts, of_asker, floor, is_doubted } = self;
+        let Self {
+            voter,
+            durable: DurableState { term, last, committed },
+            starts,
+            of_requester,
+            floor,
+            is_unconfirmed,
+        } = self;
         let state = wire::GroupKept {
             voter: Some(voter_out(voter)),
             term: *term,
             last: last.as_ref().map(position_out),
             committed: committed.as_ref().map(position_out),
             starts: starts.clone(),
-            seen: of_asker.start,
-            acknowledged: of_asker.acknowledged,
+            seen: of_requester.start,
+            acknowledged: of_requester.acknowledged,
             floor: floor.as_ref().map(position_out),
-            doubted: *is_doubted,
+            doubted: *is_unconfirmed,
         };
         state.encode_to_vec()
     }
@@ -166,10 +178,11 @@ impl VoterState {
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, MessageError> {
         let wire::GroupKept { voter, term, last, committed, starts, seen, acknowledged, floor, doubted } =
             decode(bytes)?;
-        let kept = Kept { term, last: last.map(position_in), committed: committed.map(position_in) };
-        let of_asker = Remembered { start: seen, acknowledged };
+        let durable =
+            DurableState { term, last: last.map(position_in), committed: committed.map(position_in) };
+        let of_requester = Remembered { start: seen, acknowledged };
         let floor = floor.map(position_in);
-        Ok(Self { voter: voter_in(voter)?, kept, starts, of_asker, floor, is_doubted: doubted })
+        Ok(Self { voter: voter_in(voter)?, durable, starts, of_requester, floor, is_unconfirmed: doubted })
     }
 }
 
@@ -181,37 +194,42 @@ mod tests {
         VoterId { node: NodeId::from_bytes([number; 32]), storage: u64::from(number) }
     }
 
-    /// Terms and indices: of the last entry, and of the last that is known to be committed.
-    fn kept(last: (u64, u64), committed: (u64, u64)) -> Kept {
+    /// Builds a state from the `(term, index)` of the last entry and of the last committed entry.
+    fn durable(last: (u64, u64), committed: (u64, u64)) -> DurableState {
         let position = |(term, index)| Some(position_in(wire::RaftPosition { term, index }));
-        Kept { term: last.0 + 1, last: position(last), committed: position(committed) }
+        DurableState { term: last.0 + 1, last: position(last), committed: position(committed) }
     }
 
-    fn gap(states: &[Kept]) -> Result<u64, Gap> {
+    fn gap(states: &[DurableState]) -> Result<u64, Gap> {
         let voters: [BTreeSet<VoterId>; 1] = [[1, 2, 3].map(voter).into()];
         find_gap(&voters, &(1..).map(voter).zip(states.iter().copied()).collect())
     }
 
     #[test]
-    fn voters_go_on_if_a_majority_has_what_any_of_them_knows_to_be_committed() {
-        let old = kept((2, 10), (2, 10));
-        let new = kept((3, 20), (3, 19));
+    fn no_gap_if_a_quorum_has_every_committed_entry() {
+        let old = durable((2, 10), (2, 10));
+        let new = durable((3, 20), (3, 19));
         assert_eq!(gap(&[new, new, old]), Ok(4));
         assert_eq!(gap(&[new, old, old]), Err(Gap::Committed));
-        assert_eq!(gap(&[old, old, old]), Ok(3), "one backup of all");
-        assert_eq!(gap(&[new, new]), Err(Gap::Silent(vec![voter(3).node])), "who might know more");
-        let of_older_term = kept((2, 30), (2, 10));
-        assert_eq!(gap(&[new, of_older_term, old]), Err(Gap::Committed), "longer, and without the newest");
-        assert_eq!(gap(&[Kept::default(); 3]), Ok(0));
+        assert_eq!(gap(&[old, old, old]), Ok(3), "all restored from the same backup");
+        assert_eq!(
+            gap(&[new, new]),
+            Err(Gap::Silent(vec![voter(3).node])),
+            "the third voter might know more"
+        );
+        let of_older_term = durable((2, 30), (2, 10));
+        assert_eq!(gap(&[new, of_older_term, old]), Err(Gap::Committed), "a longer log from an older term");
+        assert_eq!(gap(&[DurableState::default(); 3]), Ok(0));
     }
 
     #[test]
-    fn while_the_voters_change_both_sets_count() {
-        let old = kept((2, 10), (2, 10));
-        let new = kept((3, 20), (3, 19));
+    fn joint_configuration_needs_a_quorum_in_both_sets() {
+        let old = durable((2, 10), (2, 10));
+        let new = durable((3, 20), (3, 19));
         let sets: [BTreeSet<VoterId>; 2] = [[1].map(voter).into(), [1, 2, 3].map(voter).into()];
-        let states =
-            |first, others: Kept| BTreeMap::from([(voter(1), first), (voter(2), others), (voter(3), others)]);
+        let states = |first, others: DurableState| {
+            BTreeMap::from([(voter(1), first), (voter(2), others), (voter(3), others)])
+        };
         assert_eq!(find_gap(&sets, &states(old, new)), Err(Gap::Committed));
         assert_eq!(find_gap(&sets, &states(new, new)), Ok(4));
     }
@@ -220,25 +238,26 @@ mod tests {
     fn a_member_is_outdated_only_if_its_disk_lacks_what_it_acknowledged() {
         let leader = |term, acknowledged| VoterState {
             voter: voter(1),
-            kept: Kept { term, ..kept((term, 20), (term, 20)) },
+            durable: DurableState { term, ..durable((term, 20), (term, 20)) },
             starts: Vec::new(),
-            of_asker: Remembered { start: 0, acknowledged },
+            of_requester: Remembered { start: 0, acknowledged },
             floor: None,
-            is_doubted: false,
+            is_unconfirmed: false,
         };
-        let mine = |term, index| Kept { term, ..kept((term, index), (1, 1)) };
+        let mine = |term, index| DurableState { term, ..durable((term, index), (1, 1)) };
         assert!(lacks_acknowledged(&mine(3, 9), &leader(3, 10)));
         assert!(!lacks_acknowledged(&mine(3, 10), &leader(3, 10)));
-        assert!(!lacks_acknowledged(&mine(4, 9), &leader(3, 10)), "the next leader lacked the last one");
+        assert!(!lacks_acknowledged(&mine(4, 9), &leader(3, 10)), "a later leader truncated the entry");
     }
 
     #[test]
-    fn a_state_is_read_as_it_was_written() {
-        for kept in [kept((3, 20), (3, 19)), Kept::default()] {
-            let of_asker = Remembered { start: 30, acknowledged: 17 };
+    fn voter_state_round_trips() {
+        for durable in [durable((3, 20), (3, 19)), DurableState::default()] {
+            let of_requester = Remembered { start: 30, acknowledged: 17 };
             let starts = vec![50, 30];
-            let floor = kept.last;
-            let state = VoterState { voter: voter(7), kept, starts, of_asker, floor, is_doubted: true };
+            let floor = durable.last;
+            let state =
+                VoterState { voter: voter(7), durable, starts, of_requester, floor, is_unconfirmed: true };
             assert_eq!(VoterState::decode(state.encode().into()).unwrap(), state);
         }
     }

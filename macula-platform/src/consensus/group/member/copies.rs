@@ -1,7 +1,8 @@
-//! Members that run compare their disks, as one of them may have been put back to an earlier state.
+//! Detects rolled-back disks among running members.
 //!
-//! They know when each of them was started last (`starts.rs`), and their leader knows what was acknowledged to it. Who finds that others know more
-//! of it than is on its own disk stops, and goes on as `resume.rs` says.
+//! Members know each other's latest start markers (`starts.rs`), and the leader knows what each has
+//! acknowledged. A member that learns of activity missing from its own disk stops and resumes as described in
+//! `resume.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,31 +16,31 @@ use crate::consensus::group::error::Result;
 use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::member::compare::{Remembered, VoterState, is_outdated};
 use crate::consensus::group::member::replica::Replica;
-use crate::consensus::group::member::starts::{LAP, misses};
+use crate::consensus::group::member::starts::{START_MARKER_INTERVAL, misses};
 use crate::consensus::group::wire::message::{Ask, Outcome, Question, Reply};
 use crate::consensus::objects::{Answer, Command, Epoch, Objects};
 use crate::consensus::raft::codec::position_in;
 use crate::consensus::raft::{Group, GroupError, GroupStatus, recovery};
 use crate::consensus::{GroupId, LogStore, VoterId};
 
-/// A member that starts waits so long for what the others know of it. Those that are heard later are asked then.
-pub(crate) const KNOWN_MAX: Duration = Duration::from_millis(300);
+/// Time that a starting member waits for the other voters' reports. Slower voters are compared later.
+pub(crate) const COMPARE_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// A member that was not asked for so long may have been put back to an earlier state meanwhile.
-const MET_MAX: Duration = Duration::from_secs(5);
+/// Time for which a comparison stays valid. A peer could have been rolled back since an older one.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Asking, and being asked.
+/// The state exchange.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Tells other voters what this one has, and asks the same of them.
+    /// Exchanges durable state with the other voters.
     pub(crate) async fn ask_states(
         &self,
         replica: &Replica,
         voters: &BTreeSet<VoterId>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<BTreeMap<VoterId, VoterState>> {
         let mine = self.state_on_disk(replica)?;
         let others = voters.iter().filter(|other| other.node != mine.voter.node);
-        let asking = others.map(|other| self.ask_state(*other, replica, &mine, patience));
+        let asking = others.map(|other| self.ask_state(*other, replica, &mine, timeout));
         let told = join_all(asking).await.into_iter().flatten();
         Ok(told.map(|state| (state.voter, state)).collect())
     }
@@ -49,12 +50,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         other: VoterId,
         replica: &Replica,
         mine: &VoterState,
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<VoterState> {
         let start = replica.starts.seen.get(&other).copied().unwrap_or(0);
-        let mine = VoterState { of_asker: Remembered { start, acknowledged: 0 }, ..mine.clone() };
+        let mine = VoterState { of_requester: Remembered { start, acknowledged: 0 }, ..mine.clone() };
         let ask = Ask { group: Some(replica.group), ..self.question(Question::Compare(mine)) };
-        let reply = tokio::time::timeout(patience, self.ask_node(other.node, &ask)).await.ok()?.ok()?;
+        let reply = tokio::time::timeout(timeout, self.ask_node(other.node, &ask)).await.ok()?.ok()?;
         let state = VoterState::decode(reply.answer).ok()?;
         let now = self.env.clock.now();
         self.state.lock().disks.meet(other.node, Some(now));
@@ -63,25 +64,25 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     pub(crate) fn state_on_disk(&self, replica: &Replica) -> Result<VoterState> {
-        let kept = recovery::kept(&self.env.store, replica.key)?;
+        let durable = recovery::durable(&self.env.store, replica.key)?;
         Ok(VoterState {
             voter: VoterId { node: self.me(), storage: replica.storage },
-            kept,
+            durable,
             starts: replica.starts.own.clone(),
-            of_asker: Remembered::default(),
-            floor: replica.starts.floor.filter(|floor| kept.last < Some(*floor)),
-            is_doubted: self.state.lock().aside_since.is_some(),
+            of_requester: Remembered::default(),
+            floor: replica.starts.floor.filter(|floor| durable.last < Some(*floor)),
+            is_unconfirmed: self.state.lock().aside_since.is_some(),
         })
     }
 
-    /// Tells another voter what this one has, and what it knows of the other one.
+    /// Replies to a comparison with this voter's state and its record of the requester.
     pub(crate) async fn answer_compare(
         &self,
         from: NodeId,
         group: Option<GroupId>,
-        asker: &VoterState,
+        requester: &VoterState,
     ) -> Reply {
-        match self.state_for(from, group, asker).await {
+        match self.state_for(from, group, requester).await {
             Ok(Some(state)) => self.reply_with(state.encode()),
             Ok(None) => self.reply(Outcome::NoGroup),
             Err(cause) => self.refuse(Outcome::Failed, cause),
@@ -92,62 +93,64 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         &self,
         from: NodeId,
         group: Option<GroupId>,
-        asker: &VoterState,
+        requester: &VoterState,
     ) -> Result<Option<VoterState>> {
         let Some(mut replica) = self.replica().filter(|replica| Some(replica.group) == group) else {
             return Ok(None);
         };
-        let mut of_asker = Remembered::default();
-        // Only of voters, or others could have it forget them.
-        if asker.voter.node == from && self.is_voter(&replica, &asker.voter)? {
+        let mut of_requester = Remembered::default();
+        // Record only voters, so that other nodes cannot evict their entries.
+        if requester.voter.node == from && self.is_voter(&replica, &requester.voter)? {
             if self.member().is_some() {
-                self.heed(std::iter::once(asker)).await?;
+                self.check_own_state(std::iter::once(requester)).await?;
             }
-            self.note_disk(replica.group, asker);
+            self.note_disk(replica.group, requester);
             let seeing = self.change_replica(|replica| {
-                of_asker.start = replica.starts.see(asker.voter, &asker.starts);
-                replica.starts.had_copies |= asker.is_doubted;
+                of_requester.start = replica.starts.see(requester.voter, &requester.starts);
+                replica.starts.had_copies |= requester.is_unconfirmed;
             });
             replica = seeing.await?;
-            of_asker.acknowledged = self.acknowledged_by(asker);
+            of_requester.acknowledged = self.acknowledged_by(requester);
         }
-        Ok(Some(VoterState { of_asker, ..self.state_on_disk(&replica)? }))
+        Ok(Some(VoterState { of_requester, ..self.state_on_disk(&replica)? }))
     }
 
-    /// Whether it is a voter of this node's group, also while this node is only about to take part.
+    /// Returns whether `voter` is in this node's group. Works before the engine has started.
     fn is_voter(&self, replica: &Replica, voter: &VoterId) -> Result<bool> {
         let is_known = self.voters().contains(voter);
         let sets = || recovery::voters(&*self.env.store, replica.key);
         Ok(is_known || sets()?.iter().any(|set| set.contains(voter)))
     }
 
-    /// The last entry that a voter acknowledged to this node, which leads. Leaders of later terms may have had it give up some.
+    /// Returns the last index that `voter` acknowledged to this leader, or 0 if a later leader may have
+    /// truncated its log.
     fn acknowledged_by(&self, voter: &VoterState) -> u64 {
         let status = self.member().map(|member| member.group.status());
-        let leads = status.filter(|status| status.is_leader() && voter.kept.term <= status.term);
+        let leads = status.filter(|status| status.is_leader() && voter.durable.term <= status.term);
         leads.and_then(|status| status.matched.get(&voter.voter).copied().flatten()).unwrap_or(0)
     }
 
-    /// Notes what another voter has on its disk.
+    /// Records another voter's report.
     fn note_disk(&self, group: GroupId, state: &VoterState) {
         self.state.lock().disks.note(group, state);
         if let Some(member) = self.member() {
-            self.tell_committed(&member.group);
+            self.apply_commit_claims(&member.group);
         }
     }
 
-    /// Has a member lead with all that others said is committed, or not at all.
-    pub(crate) fn tell_committed(&self, group: &Group<S>) {
+    /// Passes the reported commit positions to the engine, so that no candidate that lacks them is elected.
+    pub(crate) fn apply_commit_claims(&self, group: &Group<S>) {
         let claims = self.state.lock().disks.claims(group.id());
         group.note_claims(claims);
     }
 }
 
-/// What follows from it.
+/// Checks based on the exchange.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Whether another member may be answered that opened a stream with this frame.
+    /// Returns whether to serve a Raft stream that `node` opened with `first`.
     pub(crate) async fn may_answer(&self, node: NodeId, first: &Frame) -> Result<bool> {
-        // A leader that was sound when it was met last is trusted meanwhile: a disk may take a second for what is compared.
+        // Count the heartbeat of a previously verified leader right away, since the comparison can take a
+        // second on a slow disk.
         let is_known = self.state.lock().disks.met(&node).is_some();
         if let Some(member) = self.member().filter(|_| is_known) {
             member.group.hear(node, first);
@@ -155,20 +158,21 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(self.is_sound(node).await? && !self.lacks(node, first)?)
     }
 
-    /// Compares with another member before anything else is answered to it. Returns whether neither of the two has an old copy of its disk.
+    /// Compares state with `node` unless that was done recently. Returns `false` if either disk is an old
+    /// copy.
     async fn is_sound(&self, node: NodeId) -> Result<bool> {
         let now = self.env.clock.now();
         let met = self.state.lock().disks.met(&node);
-        if met.is_some_and(|met| now.since(met) < MET_MAX) || !self.env.store.is_questioned() {
+        if met.is_some_and(|met| now.since(met) < COMPARE_INTERVAL) || !self.env.store.is_questioned() {
             return Ok(true);
         }
         let (Some(member), Some(replica)) = (self.member(), self.replica()) else { return Ok(true) };
         let Some(other) = member.group.lead().voters.into_iter().find(|voter| voter.node == node) else {
             return Ok(true);
         };
-        let states = self.ask_states(&replica, &[other].into(), KNOWN_MAX).await?;
+        let states = self.ask_states(&replica, &[other].into(), COMPARE_TIMEOUT).await?;
         let Some(state) = states.into_values().next() else {
-            // One of the first release does not say.
+            // The first release does not support the comparison.
             self.state.lock().disks.meet(node, Some(now));
             return Ok(true);
         };
@@ -177,11 +181,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if is_copy {
             self.state.lock().disks.meet(node, None);
         }
-        Ok(self.heed(std::iter::once(&state)).await? && !is_copy)
+        Ok(self.check_own_state(std::iter::once(&state)).await? && !is_copy)
     }
 
-    /// Whether a node asks for votes that is not to lead: it lacks what it may have had, or what this one may have had, before one of the two
-    /// went on with an old copy of its disk.
+    /// Returns whether `first` is a vote request from a candidate that may lack entries lost when it or this
+    /// node resumed from an old copy.
     fn lacks(&self, node: NodeId, first: &Frame) -> Result<bool> {
         if first.kind() != FrameKind::RAFT_VOTE {
             return Ok(false);
@@ -193,14 +197,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         let Some(replica) = self.replica() else { return Ok(false) };
         let Some(floor) = replica.starts.floor.filter(|floor| last < Some(*floor)) else { return Ok(false) };
-        Ok(recovery::kept(&self.env.store, replica.key)?.last < Some(floor))
+        Ok(recovery::durable(&self.env.store, replica.key)?.last < Some(floor))
     }
 
-    /// Takes in what others know of this member. If that is more than is on its disk, it stops. Returns whether it may go on.
-    pub(crate) async fn heed<'a>(&self, states: impl Iterator<Item = &'a VoterState>) -> Result<bool> {
+    /// Stops this member if other voters remember activity that is missing from its disk. Returns whether it
+    /// may continue.
+    pub(crate) async fn check_own_state<'a>(
+        &self,
+        states: impl Iterator<Item = &'a VoterState>,
+    ) -> Result<bool> {
         let Some(replica) = self.replica() else { return Ok(true) };
-        // What the engine says of its log is late: others may know that an entry is on this disk before it does.
-        let is_old = is_outdated(&replica.starts, &recovery::kept(&self.env.store, replica.key)?, states);
+        // Read the store, because the engine's metrics lag. Peers may learn of a write before the metrics do.
+        let is_old = is_outdated(&replica.starts, &recovery::durable(&self.env.store, replica.key)?, states);
         if is_old && self.env.store.is_questioned() {
             self.change_replica(|replica| replica.starts.is_outdated = true).await?;
             if let Some(member) = self.member() {
@@ -210,7 +218,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(!is_old)
     }
 
-    /// Notes now and then that this node runs, before others hear of it. Returns its replica, and whether it was time for that.
+    /// Persists a start marker if one is due, before peers can see it. Returns the replica and whether a
+    /// marker was due.
     pub(crate) async fn note_start(&self) -> Result<(Arc<Replica>, bool)> {
         let now = self.env.clock.now();
         let start = self.env.clock.unix();
@@ -224,12 +233,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         });
         let replica = noting.await?;
         if is_due {
-            self.state.lock().disks.next_start = now + LAP;
+            self.state.lock().disks.next_start = now + START_MARKER_INTERVAL;
         }
         Ok((replica, is_due))
     }
 
-    /// Compares with the voters that this member has not met since it was started, and now and then with all.
+    /// Compares state with voters not yet seen since startup, and periodically with all voters.
     pub(crate) async fn compare_notes(&self, status: &GroupStatus) -> Result<()> {
         if self.member().is_none() {
             return Ok(());
@@ -243,14 +252,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if asked.is_empty() {
             return Ok(());
         }
-        let states = self.ask_states(&replica, &asked, KNOWN_MAX).await?;
-        self.heed(states.values()).await.map(drop)
+        let states = self.ask_states(&replica, &asked, COMPARE_TIMEOUT).await?;
+        self.check_own_state(states.values()).await.map(drop)
     }
 }
 
-/// Tokens of a group that went on with copies.
+/// Fencing tokens after a resume from old copies.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Has something done by the group that this member leads. After it went on with copies, its epoch is raised first.
+    /// Proposes a command, raising the epoch first if a voter resumed from an old copy.
     pub(crate) async fn propose(&self, member: &Member<S>, command: &Command) -> Result<Answer, GroupError> {
         if self.had_copies() {
             Box::pin(self.raise_epoch_after_copies(&member.group)).await?;
@@ -259,10 +268,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 
     fn had_copies(&self) -> bool {
-        self.state.lock().place.replica().is_some_and(|replica| replica.starts.had_copies)
+        self.state.lock().participation.replica().is_some_and(|replica| replica.starts.had_copies)
     }
 
-    /// Has the group that this member leads grant larger tokens than any that may have been granted since copies were made.
+    /// Raises the epoch above any token that may have been granted since the copies were made.
     pub(crate) async fn raise_epoch_after_copies(&self, group: &Group<S>) -> Result<(), GroupError> {
         if !self.had_copies() {
             return Ok(());
@@ -270,7 +279,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let seconds = Epoch(self.env.clock.unix().0 / 1_000);
         let epoch = group.look(Objects::epoch).max(seconds);
         group.propose(&Command::Outgrow { epoch }).await?;
-        // If that is not kept, it is done once more.
+        // If this write fails, the epoch is simply raised again.
         let _ = self.change_replica(|replica| replica.starts.had_copies = false).await;
         Ok(())
     }

@@ -1,16 +1,16 @@
-//! Whole nodes whose disks were put back to an earlier state, or moved to others.
+//! Nodes whose disks were rolled back or swapped.
 
 use super::*;
 
 impl Mesh {
-    /// All have what was committed up to now.
-    async fn until_level(&self) {
-        let applied = |place: &Place| place.member().and_then(|member| member.applied);
-        self.until(|mesh| mesh.places.iter().all(|place| applied(place) == applied(&mesh.places[0]))).await;
+    /// Waits until all members have applied the same entries.
+    async fn until_caught_up(&self) {
+        let applied = |host: &TestHost| host.member().and_then(|member| member.applied);
+        self.until(|mesh| mesh.hosts.iter().all(|host| applied(host) == applied(&mesh.hosts[0]))).await;
     }
 
     async fn token(&self, at: usize) -> FencingToken {
-        let guard = self.lock(at).acquire(PATIENCE).await.unwrap();
+        let guard = self.lock(at).acquire(TIMEOUT).await.unwrap();
         let token = guard.token();
         guard.release().await.unwrap();
         token
@@ -22,7 +22,7 @@ impl Mesh {
         }
     }
 
-    /// They are gone for so long that everybody knows, and may come back.
+    /// Kills the nodes and waits for the failure detector to notice.
     async fn down(&mut self, nodes: &[usize]) {
         for at in nodes {
             self.kill(*at).await;
@@ -32,31 +32,31 @@ impl Mesh {
     }
 
     fn is_member(&self, at: usize) -> bool {
-        self.places[at].member().is_some()
+        self.hosts[at].member().is_some()
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_copy_of_a_voter_votes_only_once_all_is_there_again() {
+async fn restored_voter_waits_until_committed_entries_are_available() {
     let mut mesh = Mesh::three_voters(60, 0).await;
     mesh.append_all(0, &["before"]).await;
-    mesh.until_level().await;
-    let backup = mesh.places[0].disk.copy();
+    mesh.until_caught_up().await;
+    let backup = mesh.hosts[0].disk.copy();
     mesh.kill(2).await;
     mesh.append_all(1, &["one", "two"]).await;
     let token = mesh.token(1).await;
     mesh.down(&[0, 1]).await;
-    mesh.places[0].disk = backup;
+    mesh.hosts[0].disk = backup;
     mesh.start(0);
     mesh.start(2);
-    // Together they would be a majority that never heard of the last entries.
+    // Together they would form a quorum that lacks the last entries.
     let refused = mesh.log(2).append("too early").await;
     assert!(matches!(refused, Err(CoordinationError::Unavailable { .. })), "{refused:?}");
     assert!(!mesh.is_member(0));
     let (_, why) = mesh.node(0).troubles().pop().unwrap();
     assert!(why.to_string().contains("a copy") && why.to_string().contains("raft recover"), "{why}");
     mesh.start(1);
-    mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
     assert!(mesh.node(0).troubles().is_empty());
     let expected = ["before", "one", "two"].map(Bytes::from);
     assert_eq!(mesh.read_all(0).await[..3], expected);
@@ -64,20 +64,20 @@ async fn an_old_copy_of_a_voter_votes_only_once_all_is_there_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_whose_disks_were_all_copied_goes_on_with_larger_tokens() {
+async fn fully_restored_group_resumes_with_larger_tokens() {
     let mut mesh = Mesh::three_voters(61, 0).await;
     mesh.append_all(0, &["kept"]).await;
-    mesh.until_level().await;
-    let backups: Vec<_> = mesh.places.iter().map(|place| place.disk.copy()).collect();
+    mesh.until_caught_up().await;
+    let backups: Vec<_> = mesh.hosts.iter().map(|host| host.disk.copy()).collect();
     mesh.append_all(1, &["later than the backup"]).await;
     let token = mesh.token(1).await;
     mesh.down(&[0, 1, 2]).await;
     for (at, backup) in backups.into_iter().enumerate() {
-        mesh.places[at].disk = backup;
+        mesh.hosts[at].disk = backup;
     }
     mesh.start(0);
     mesh.start(1);
-    // The third one may have more than they.
+    // They must wait, because the third voter may have newer entries.
     // tidy: allow(sleep): paused time; they could have gone on long ago
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(!mesh.is_member(0) && !mesh.is_member(1));
@@ -85,28 +85,28 @@ async fn a_group_whose_disks_were_all_copied_goes_on_with_larger_tokens() {
     mesh.until(|mesh| mesh.group_leader().is_some()).await;
     assert_eq!(mesh.read_all(0).await, [Bytes::from("kept")]);
     assert!(mesh.token(2).await > token);
-    // What was trusted once is not doubted at the next start.
+    // A confirmed copy stays trusted after the next restart.
     mesh.down(&[0]).await;
     mesh.start(0);
-    mesh.until(|mesh| mesh.places.iter().all(votes)).await;
-    assert_eq!(mesh.places[0].voters(), 3);
+    mesh.until(|mesh| mesh.hosts.iter().all(votes)).await;
+    assert_eq!(mesh.hosts[0].voters(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn copies_that_lack_what_was_committed_wait_for_an_operator() {
+async fn copies_missing_committed_entries_wait_for_an_operator() {
     let mut mesh = Mesh::three_voters(62, 0).await;
     mesh.append_all(0, &["kept"]).await;
-    mesh.until_level().await;
-    let backups = [0, 1].map(|at| mesh.places[at].disk.copy());
+    mesh.until_caught_up().await;
+    let backups = [0, 1].map(|at| mesh.hosts[at].disk.copy());
     mesh.append_all(0, &["on all"]).await;
-    mesh.until_level().await;
+    mesh.until_caught_up().await;
     // tidy: allow(sleep): paused time; the last voter hears that it is committed
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.append_all(0, &["on all, too"]).await;
-    mesh.until_level().await;
+    mesh.until_caught_up().await;
     mesh.down(&[0, 1, 2]).await;
     for (at, backup) in backups.into_iter().enumerate() {
-        mesh.places[at].disk = backup;
+        mesh.hosts[at].disk = backup;
     }
     for at in 0..3 {
         mesh.start(at);
@@ -118,76 +118,78 @@ async fn copies_that_lack_what_was_committed_wait_for_an_operator() {
     mesh.until(committed).await;
     assert!(mesh.group_leader().is_none());
     let old = mesh.node(0).part_at_rest(&Realm::default()).and_then(|part| part.last);
-    let newest = mesh.places[2].member().and_then(|member| member.last);
-    assert!(old.is_some() && old < newest, "operators see who has most: {old:?}, {newest:?}");
-    // That one goes on. What the others have may be all that is left of something else, so they wait until they are told to join it.
+    let newest = mesh.hosts[2].member().and_then(|member| member.last);
+    assert!(old.is_some() && old < newest, "the status must show the longest log: {old:?}, {newest:?}");
+    // Recover from the longest log. The others may hold unique data, so they wait for an explicit `abandon`.
     mesh.node(2).recover(&Realm::default(), true).await.unwrap();
     for at in 0..2 {
-        mesh.until(|mesh| mesh.kinship(at) == Some(Kinship::Newer) && mesh.node(at).troubles().is_empty())
-            .await;
-        let status = mesh.places[at].member().unwrap();
+        mesh.until(|mesh| {
+            mesh.kinship(at) == Some(GroupLineage::Newer) && mesh.node(at).troubles().is_empty()
+        })
+        .await;
+        let status = mesh.hosts[at].member().unwrap();
         assert!(status.stopped.is_some(), "{status:?}");
         assert!(mesh.node(at).has_part(&Realm::default()));
         mesh.node(at).abandon(&Realm::default()).await.unwrap();
     }
-    mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
     assert_eq!(mesh.read_all(0).await, ["kept", "on all", "on all, too"].map(Bytes::from));
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_voter_goes_on_with_a_copy_and_larger_tokens() {
+async fn restored_sole_voter_resumes_with_larger_tokens() {
     let mut mesh = Mesh::founded(63, 0).await;
     mesh.append_all(0, &["kept"]).await;
-    let backup = mesh.places[0].disk.copy();
+    let backup = mesh.hosts[0].disk.copy();
     let token = mesh.token(0).await;
     mesh.down(&[0]).await;
-    mesh.places[0].disk = backup;
+    mesh.hosts[0].disk = backup;
     mesh.start(0);
     assert!(mesh.token(0).await > token);
     assert_eq!(mesh.read_all(0).await, [Bytes::from("kept")]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_from_before_the_others_were_let_in_does_not_lead_a_group_of_its_own() {
+async fn copy_from_before_growth_does_not_form_its_own_group() {
     let mut mesh = Mesh::founded(64, 0).await;
     mesh.append_all(0, &["alone"]).await;
-    let backup = mesh.places[0].disk.copy();
+    let backup = mesh.hosts[0].disk.copy();
     mesh.add(CoordinationConfig::default());
     mesh.add(CoordinationConfig::default());
-    mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
     mesh.append_all(0, &["together"]).await;
     mesh.down(&[0]).await;
-    mesh.places[0].disk = backup;
+    mesh.hosts[0].disk = backup;
     mesh.start(0);
-    mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
     assert_eq!(mesh.read_all(0).await, ["alone", "together"].map(Bytes::from));
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_copy_goes_on_if_an_operator_says_so() {
+async fn operator_can_recover_from_the_last_copy() {
     let mut mesh = Mesh::three_voters(65, 0).await;
     mesh.append_all(0, &["kept"]).await;
-    mesh.until_level().await;
-    let backup = mesh.places[0].disk.copy();
+    mesh.until_caught_up().await;
+    let backup = mesh.hosts[0].disk.copy();
     mesh.down(&[0, 1, 2]).await;
-    mesh.places[0].disk = backup;
+    mesh.hosts[0].disk = backup;
     mesh.start(0);
     mesh.until(|mesh| !mesh.node(0).troubles().is_empty()).await;
     mesh.node(0).recover(&Realm::default(), false).await.unwrap();
-    mesh.until(|mesh| votes(&mesh.places[0])).await;
+    mesh.until(|mesh| votes(&mesh.hosts[0])).await;
     assert_eq!(mesh.read_all(0).await, [Bytes::from("kept")]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn disks_that_were_swapped_are_named_and_work_once_they_are_back() {
+async fn swapped_disks_are_reported_and_work_once_swapped_back() {
     let mut mesh = Mesh::three_voters(66, 0).await;
     mesh.append_all(0, &["kept"]).await;
-    mesh.until_level().await;
+    mesh.until_caught_up().await;
     let names = [0, 1].map(|at| mesh.node(at).me().to_string());
     let swap = |mesh: &mut Mesh| {
-        let first = mesh.places[0].disk.clone();
-        let second = mesh.places[1].disk.clone();
-        (mesh.places[0].disk, mesh.places[1].disk) = (second, first);
+        let first = mesh.hosts[0].disk.clone();
+        let second = mesh.hosts[1].disk.clone();
+        (mesh.hosts[0].disk, mesh.hosts[1].disk) = (second, first);
     };
     mesh.down(&[0, 1, 2]).await;
     swap(&mut mesh);
@@ -208,19 +210,19 @@ async fn disks_that_were_swapped_are_named_and_work_once_they_are_back() {
     assert_eq!(mesh.read_all(0).await, [Bytes::from("kept")]);
 }
 
-/// Of a machine's whole disk: the store does not notice.
+/// The store cannot detect a snapshot of the whole disk by itself.
 #[tokio::test(start_paused = true)]
-async fn an_old_snapshot_of_a_machine_is_noticed_by_the_other_voters() {
+async fn peers_detect_a_rolled_back_machine_snapshot() {
     for (seed, is_started_again) in [(67, true), (68, false)] {
         let mut mesh = Mesh::three_voters(seed, 0).await;
         mesh.append_all(0, &["before"]).await;
         // tidy: allow(sleep): paused time; they tell each other when they were started
         tokio::time::sleep(Duration::from_secs(5)).await;
-        mesh.until_level().await;
+        mesh.until_caught_up().await;
         let leader = mesh.group_leader().unwrap();
         let old = (leader + 1) % 3;
         let other = (leader + 2) % 3;
-        let snapshot = mesh.places[old].disk.snapshot();
+        let snapshot = mesh.hosts[old].disk.snapshot();
         if is_started_again {
             mesh.down(&[old]).await;
             mesh.start(old);
@@ -228,73 +230,73 @@ async fn an_old_snapshot_of_a_machine_is_noticed_by_the_other_voters() {
         }
         mesh.kill(other).await;
         mesh.append_all(leader, &["one", "two"]).await;
-        // The one that knows nothing of the last entries knows of the last start.
+        // The other follower lacks the last entries, but remembers the last start marker.
         let gone = if is_started_again { vec![old, leader] } else { vec![old] };
         mesh.down(&gone).await;
-        mesh.places[old].disk = snapshot;
+        mesh.hosts[old].disk = snapshot;
         mesh.start(old);
         mesh.start(other);
-        mesh.until(|mesh| !mesh.node(old).troubles().is_empty() || mesh.places[old].voters() == 3).await;
+        mesh.until(|mesh| !mesh.node(old).troubles().is_empty() || mesh.hosts[old].voters() == 3).await;
         if is_started_again {
             let refused = mesh.log(other).append("too early").await;
             assert!(matches!(refused, Err(CoordinationError::Unavailable { .. })), "{refused:?}");
             mesh.start(leader);
         }
-        mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
+        mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
         assert_eq!(mesh.read_all(old).await, ["before", "one", "two"].map(Bytes::from));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_led_and_lost_its_disk_is_served_by_the_next_leader_at_once() {
+async fn former_leader_without_its_disk_is_served_immediately() {
     let mut mesh = Mesh::three_voters(69, 0).await;
     let leader = mesh.group_leader().unwrap();
     mesh.kill(leader).await;
-    mesh.places[leader].disk = MemoryStore::default();
+    mesh.hosts[leader].disk = MemoryStore::default();
     mesh.start(leader);
     let begun = Instant::now();
     mesh.log(leader).append("served").await.unwrap();
     assert!(begun.elapsed() <= Duration::from_secs(2), "{:?}", begun.elapsed());
 }
 
-/// The last entry is on the leader's disk alone then, which does not know yet that it was committed.
+/// The last entry then exists only on the leader, which has not recorded it as committed.
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_is_trusted_helps_nobody_to_lead_who_has_less() {
+async fn resumed_copy_does_not_elect_a_shorter_log() {
     for seed in 70..74 {
         let mut mesh = Mesh::three_voters(seed, 0).await;
         mesh.append_all(0, &["before"]).await;
-        mesh.until_level().await;
+        mesh.until_caught_up().await;
         let leader = mesh.group_leader().unwrap();
         let old = (leader + 1) % 3;
         let other = (leader + 2) % 3;
-        let backup = mesh.places[old].disk.copy();
+        let backup = mesh.hosts[old].disk.copy();
         mesh.kill(other).await;
         mesh.append_all(leader, &["acknowledged"]).await;
         mesh.down(&[old, leader]).await;
-        mesh.places[old].disk = backup;
+        mesh.hosts[old].disk = backup;
         (0..3).for_each(|at| mesh.start(at));
-        mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
+        mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
         let kept = ["before", "acknowledged"].map(Bytes::from);
         assert_eq!(mesh.read_all(other).await, kept, "seed {seed}");
     }
 }
 
-/// The leader is gone, which alone knows what the copy acknowledged; but another voter has it as well.
+/// Only the dead leader knows what the copy acknowledged, but another voter also has the entry.
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_nobody_notices_helps_nobody_to_lead_without_what_is_committed() {
+async fn undetected_copy_does_not_elect_a_leader_missing_commits() {
     let mut mesh = Mesh::new(75);
     for at in 0..5 {
         let founding = if at == 0 { Founding::Alone } else { Founding::Others };
         mesh.add(CoordinationConfig { founding, voters: 5, ..CoordinationConfig::default() });
     }
-    mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 5)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 5)).await;
     mesh.append_all(0, &["before"]).await;
     // tidy: allow(sleep): paused time; they tell each other when they were started
     tokio::time::sleep(Duration::from_secs(5)).await;
-    mesh.until_level().await;
+    mesh.until_caught_up().await;
     let leader = mesh.group_leader().unwrap();
     let [old, other, behind, also_behind] = [1, 2, 3, 4].map(|next| (leader + next) % 5);
-    let snapshot = mesh.places[old].disk.snapshot();
+    let snapshot = mesh.hosts[old].disk.snapshot();
     for at in [behind, also_behind] {
         mesh.kill(at).await;
     }
@@ -302,8 +304,8 @@ async fn a_copy_that_nobody_notices_helps_nobody_to_lead_without_what_is_committ
     // tidy: allow(sleep): paused time; the others hear that it is committed
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.down(&[old, leader]).await;
-    mesh.places[old].disk = snapshot;
-    // The one that has it reaches the copy alone, which is a majority together with those that are behind.
+    mesh.hosts[old].disk = snapshot;
+    // The voter with the entry reaches only the copy, which forms a quorum with the two lagging voters.
     for at in [behind, also_behind] {
         mesh.start(at);
         mesh.network.partition(mesh.node(other).me(), mesh.node(at).me());
@@ -317,33 +319,33 @@ async fn a_copy_that_nobody_notices_helps_nobody_to_lead_without_what_is_committ
     assert_eq!(mesh.read_all(behind).await, ["before", "acknowledged"].map(Bytes::from));
 }
 
-/// One voter died, the disk of the second was put back, and the third was off.
+/// One voter dies, the second is rolled back, and the third was offline.
 #[tokio::test(start_paused = true)]
-async fn who_alone_has_what_was_committed_joins_the_group_that_went_on_without() {
+async fn contradicted_voter_rejoins_as_a_new_voter() {
     let mut mesh = Mesh::three_voters(76, 0).await;
     mesh.append_all(0, &["before"]).await;
     // tidy: allow(sleep): paused time; they tell each other when they were started
     tokio::time::sleep(Duration::from_secs(5)).await;
-    mesh.until_level().await;
+    mesh.until_caught_up().await;
     let first = mesh.group_leader().unwrap();
     let old = (first + 1) % 3;
     let behind = (first + 2) % 3;
-    let snapshot = mesh.places[old].disk.snapshot();
+    let snapshot = mesh.hosts[old].disk.snapshot();
     mesh.kill(behind).await;
     mesh.append_all(first, &["lost", "lost as well"]).await;
     // tidy: allow(sleep): paused time; it is known to be committed
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let before = mesh.places[first].member().unwrap().me;
+    let before = mesh.hosts[first].member().unwrap().me;
     mesh.down(&[old, first]).await;
-    mesh.places[old].disk = snapshot;
+    mesh.hosts[old].disk = snapshot;
     mesh.start(old);
     mesh.start(behind);
     mesh.append_all(behind, &["goes on"]).await;
     mesh.start(first);
-    // Until it hears the leader it takes itself for the voter that it was.
-    mesh.until(|mesh| mesh.places[first].member().is_some_and(|member| member.me != before)).await;
-    mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
-    // Whoever leads answers with what it has itself.
+    // It keeps its old voter id until it hears from the leader.
+    mesh.until(|mesh| mesh.hosts[first].member().is_some_and(|member| member.me != before)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
+    // Reads are served by the leader, so rotate leadership to check every replica.
     for at in [first, old, behind] {
         let lead = Manage::Transfer(Some(mesh.node(at).me()));
         mesh.node(at).manage(&Realm::default(), lead).await.unwrap();
@@ -352,17 +354,17 @@ async fn who_alone_has_what_was_committed_joins_the_group_that_went_on_without()
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_joins_anew_after_a_part_was_copied_that_it_had_given_up_is_not_doubted() {
+async fn copy_of_an_abandoned_replica_does_not_taint_a_new_one() {
     let mut mesh = Mesh::three_voters(77, 0).await;
     mesh.node(2).abandon(&Realm::default()).await.unwrap();
-    let copy = mesh.places[2].disk.copy();
+    let copy = mesh.hosts[2].disk.copy();
     mesh.down(&[2]).await;
-    mesh.places[2].disk = copy;
+    mesh.hosts[2].disk = copy;
     mesh.start(2);
-    mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
-    let voter = mesh.places[2].member().unwrap().me;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
+    let voter = mesh.hosts[2].member().unwrap().me;
     mesh.down(&[2]).await;
     mesh.start(2);
     mesh.until(|mesh| mesh.is_member(2)).await;
-    assert_eq!(mesh.places[2].member().unwrap().me, voter);
+    assert_eq!(mesh.hosts[2].member().unwrap().me, voter);
 }

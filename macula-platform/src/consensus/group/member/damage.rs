@@ -1,19 +1,19 @@
-//! A voter that cannot use what it kept: a bit flipped, a file is missing or another's, a disk has lost a sector. Or its engine panics, and does
-//! so again within a minute.
+//! Handles a voter whose store is unusable (corruption, a missing or foreign file, a lost sector), or whose
+//! engine panics twice within a minute.
 //!
 //! ```text
-//!   cannot use its store ── its applications use the group through the other voters
-//!        │
-//!        ├── a majority follows a leader without this node ──▶ the files are put aside, and it joins as a new voter
-//!        └── else ──▶ nothing is given up, and its health says what is wrong and what to do
+//! unusable store ── applications continue through the other voters
+//!    ├── a quorum without this node has a leader ──▶ set the files aside, rejoin as a new voter
+//!    └── otherwise ──▶ keep the files, and report the problem and the remedy
 //! ```
 //!
-//! A voter has promised to give one vote a term, and to keep what it acknowledged. Who cannot read its vote or its log can keep neither promise.
-//! So nothing runs on such a store, and nobody ever answers for its number ([`VoterId`]) again. Under another number the same
-//! node is another voter, which has promised nothing yet: the leader lets it in once it has the log, and takes the old one out in the same change.
+//! Raft requires a voter to vote once per term and to keep what it has acknowledged. A voter that cannot read
+//! its vote or log can guarantee neither, so its [`VoterId`] is retired for good. The node rejoins under a
+//! new id, and the leader swaps the two in one change once it has caught up.
 //!
-//! If others are lost as well, what cannot be read here may be all that is left. So the files make room only while a majority of the voters,
-//! this one not among them, follows a leader. Whatever was acknowledged is on a majority too, so one of them has it; and then their leader has it.
+//! If other voters are lost too, the damaged files may be the only remaining data. They are therefore
+//! replaced only while a quorum without this node follows a leader. That quorum overlaps with every
+//! acknowledged write, so its leader has them all.
 
 use std::time::Duration;
 
@@ -23,27 +23,27 @@ use macula_transport::Transport;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::Agent;
 use crate::consensus::group::member::replica::Replica;
-use crate::consensus::group::member::run::ASKED_AT_ONCE;
+use crate::consensus::group::member::run::DISCOVERY_FANOUT;
 use crate::consensus::raft::{Group, Panicked};
 use crate::consensus::{GroupId, LogStore, StoreError, VoterId};
 
-/// For so long after it was started a node may not have heard of those who keep its group, nor these that it lost its store.
+/// Time after startup during which a node may not have found its group, nor the group noticed the lost store.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
 
-/// An engine that panics again within this time is off for as long.
+/// An engine that panics twice within this time stays off for the same time.
 const PROBATION: Duration = Duration::from_secs(60);
 
-/// What went wrong with the replica that this node has.
+/// Failure history of the local replica.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
-    /// The last panic of its engine, and whether it was the second one within a while.
+    /// The engine's last panic, and whether it followed another within [`PROBATION`].
     panicked: Option<(Panicked, bool)>,
-    /// It is damaged in parts, and this node has tried to replace it.
+    /// Whether this node has already tried to replace a partly damaged replica.
     has_given_way: bool,
 }
 
 impl Faults {
-    /// Notes whether an engine, which has ended, panicked.
+    /// Records the panic of a stopped engine, if there was one.
     pub(crate) fn note<S: LogStore>(&mut self, group: &Group<S>) {
         let before = self.panicked.map(|(panicked, _)| panicked);
         if let Some(panicked) = group.panicked().filter(|panicked| Some(*panicked) != before) {
@@ -52,44 +52,44 @@ impl Faults {
         }
     }
 
-    /// Why the engine is off, if it is.
+    /// Returns the panic that keeps the engine off, if any.
     fn off(&self) -> Option<Panicked> {
         let (panicked, is_repeated) = self.panicked?;
         (is_repeated && panicked.at.elapsed() < PROBATION).then_some(panicked)
     }
 }
 
-/// Why a store that cannot be used stays where it is.
+/// The reason why an unusable store is not replaced.
 #[derive(Debug)]
 enum Obstacle {
-    /// Others may be found yet who know the group.
+    /// Discovery is still in progress.
     Searching,
-    /// Nobody else is heard who votes in its group.
+    /// No other voter of the group is known.
     Alone,
-    /// The others have no leader that a majority follows.
+    /// The other voters have no leader with a quorum.
     NoMajority,
-    /// The realm's group does not count this node among its members.
+    /// This node is not a member of the realm's group.
     Stranger,
-    /// There are other groups in it.
+    /// The store also holds groups of other realms.
     OtherRealms,
-    /// No room can be made.
+    /// A new store could not be created.
     Store(StoreError),
 }
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// What is wrong with the store, if that is why this node has no place in its group.
+    /// Returns the store error behind `error`, if the store is the cause.
     pub(crate) fn blame(&self, error: &CoordinationError) -> Option<StoreError> {
         match error {
-            // Whoever may have an old copy asks the other voters again.
+            // An unconfirmed copy is resolved by asking the other voters again.
             CoordinationError::Store(StoreError::Doubted(_)) => None,
             CoordinationError::Store(cause) => Some(cause.clone()),
-            // The engine has words of its own for what it could not read.
+            // The engine wraps store errors in its own, so ask the store directly.
             CoordinationError::Stopped(_) => self.env.store.damage(self.replica()?.key),
             _ => None,
         }
     }
 
-    /// What is wrong with this node's store, and what to do.
+    /// Returns the current store problem, with advice for the operator.
     pub(crate) fn trouble(&self) -> Option<StoreError> {
         let (trouble, has_given_way) = {
             let state = self.state.lock();
@@ -100,25 +100,23 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         let damage = self.damage()?;
         let is_alone = self.voters().iter().all(|voter| voter.node == self.me());
-        let way_out = match is_alone || has_given_way {
+        let remedy = match is_alone || has_given_way {
             true => format!("only a backup of {} can restore it", self.files()),
             false => "this node rejoins as a new voter once the others have a majority without it".into(),
         };
         let damage = self.named(&damage);
-        Some(StoreError::Lost(
-            format!("{damage}. The node continues with what it can read; {way_out}").into(),
-        ))
+        Some(StoreError::Lost(format!("{damage}. The node continues with what it can read; {remedy}").into()))
     }
 
-    /// What a member found to be damaged of its replica, though it runs.
+    /// Returns the damage that a running member has found in its replica.
     fn damage(&self) -> Option<StoreError> {
         let state = self.state.lock();
-        let replica = state.place.replica().filter(|_| state.member.is_some())?;
+        let replica = state.participation.replica().filter(|_| state.member.is_some())?;
         self.env.store.damage(replica.key)
     }
 
-    /// Whether a member that runs has found damage, and the others can do without it.
-    pub(crate) fn gives_way(&self) -> bool {
+    /// Returns whether the running replica is damaged and the other voters have a quorum without it.
+    pub(crate) fn should_give_up_replica(&self) -> bool {
         if self.damage().is_none() || self.state.lock().faults.has_given_way {
             return false;
         }
@@ -127,41 +125,44 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         status.voters.iter().filter(is_there).count() * 2 > status.voters.len()
     }
 
-    /// The store is of no use: finds others through whom this node uses the group. Returns once this node may join that as a new voter.
+    /// Falls back to using the group as a client. Returns `Ok` if this node may now rejoin as a new voter.
     ///
     /// # Errors
-    /// [`CoordinationError::Store`]: it may not, why, and what to do.
+    /// [`CoordinationError::Store`] with the reason why it may not, and what to do.
     pub(crate) async fn do_without_store(&self, cause: StoreError) -> Result<()> {
         if cause.is_damage() {
-            return Ok(self.begin_anew(&cause).await?);
+            return Ok(self.reset_store(&cause).await?);
         }
-        // It may work again soon. A member asks those that it knows meanwhile.
+        // The failure may be temporary. A member already knows the other voters, so only non-members need
+        // discovery.
         if self.member().is_none() {
-            self.look_around(self.some_others(ASKED_AT_ONCE)).await;
+            self.discover(self.some_others(DISCOVERY_FANOUT)).await;
         }
         Err(cause.into())
     }
 
-    /// Whether a member that found damage in its replica has made room for a new one. That is tried once: if it fails, what can be read has to do.
+    /// Tries once to replace a damaged replica, and returns whether that worked. Otherwise the member
+    /// continues with the readable data.
     pub(crate) async fn makes_room(&self, damage: StoreError) -> bool {
         if std::mem::replace(&mut self.state.lock().faults.has_given_way, true) {
             return false;
         }
-        let begun = self.begin_anew(&damage).await;
+        let begun = self.reset_store(&damage).await;
         if let Err(cause) = &begun {
             tracing::error!(realm = %self.realm, %cause, "this node continues with what it can read of the group");
         }
         begun.is_ok()
     }
 
-    /// Whether the engine of this member was off, and the group went on without it: then its replica was given up.
+    /// Abandons the replica if repeated panics keep its engine off and the group continues without it.
+    /// Returns whether it was abandoned.
     ///
     /// # Errors
-    /// [`CoordinationError::Store`]: it is off, and nothing is given up.
+    /// [`CoordinationError::Store`] if the engine is off and the replica must be kept.
     pub(crate) async fn gave_way_to_others(&self) -> Result<bool> {
         let off = self.state.lock().faults.off();
         let Some(panicked) = off else { return Ok(false) };
-        if self.begin_anew(&StoreError::Lost(panicked.to_string().into())).await.is_ok() {
+        if self.reset_store(&StoreError::Lost(panicked.to_string().into())).await.is_ok() {
             return Ok(true);
         }
         let text = format!(
@@ -171,11 +172,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Err(StoreError::Lost(text.into()).into())
     }
 
-    /// Puts new files in the place of those that are there, if the group goes on without this node.
+    /// Replaces the store with an empty one, provided that the group continues without this node.
     ///
     /// # Errors
-    /// Why they stay, and what to do.
-    async fn begin_anew(&self, cause: &StoreError) -> Result<(), StoreError> {
+    /// The reason why the files were kept, and what to do.
+    async fn reset_store(&self, cause: &StoreError) -> Result<(), StoreError> {
         self.step_aside();
         let realm = &self.realm;
         let cause = self.named(cause);
@@ -191,7 +192,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             Err(Obstacle::Alone | Obstacle::Stranger) if self.has_just_begun() => Obstacle::Searching,
             Err(obstacle) => obstacle,
         };
-        Err(StoreError::Lost(format!("{cause}. {}", obstacle.way_out(&self.files())).into()))
+        Err(StoreError::Lost(format!("{cause}. {}", obstacle.remedy(&self.files())).into()))
     }
 
     fn has_just_begun(&self) -> bool {
@@ -199,15 +200,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         since.is_some_and(|since| self.env.clock.now().since(since) < SEARCH_MAX)
     }
 
-    /// Returns where the files of before are.
+    /// Replaces the store and returns the location of the old files.
     async fn replace_store(&self) -> Result<String, Obstacle> {
-        let Some(info) = self.led_without().await else {
+        let Some(info) = self.leader_without_self().await else {
             let has_others = self.voters().iter().any(|voter| voter.node != self.me());
             return Err(if has_others { Obstacle::NoMajority } else { Obstacle::Alone });
         };
         let is_ours = match self.stored_replica() {
             Ok(Some(replica)) => replica.is_in(&info),
-            // It was in none.
+            // This node had no replica.
             Ok(None) => true,
             Err(_) => info.voters.iter().chain(&info.silent).any(|member| member.node == self.me()),
         };
@@ -222,7 +223,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(aside)
     }
 
-    /// What a new store has to have of other realms: the groups that this node gave up there.
+    /// Returns the tombstones of other realms, which must be carried over to a new store.
     fn marks_of_others(&self) -> Result<Vec<(GroupId, Bytes)>, Obstacle> {
         let Ok(replicas) = self.env.store.groups() else {
             return if self.is_only_realm { Ok(Vec::new()) } else { Err(Obstacle::OtherRealms) };
@@ -235,7 +236,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// What is wrong, with the file in it.
+    /// Formats `cause`, prefixed with the store's path.
     fn named(&self, cause: &StoreError) -> String {
         let text = cause.to_string();
         match self.env.store.path().map(|path| path.display().to_string()) {
@@ -244,15 +245,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// All that belongs to the store, for a shell.
+    /// Returns a shell glob that matches all of the store's files.
     fn files(&self) -> String {
         self.env.store.path().map_or_else(|| "its files".into(), |path| format!("{}*", path.display()))
     }
 }
 
 impl Obstacle {
-    /// What to do, with these files.
-    fn way_out(&self, files: &str) -> String {
+    /// Returns advice for the operator.
+    fn remedy(&self, files: &str) -> String {
         let move_away = format!("stop the node, move {files} elsewhere, and start it again");
         match self {
             Self::Searching => "The node is looking for other voters of the group".into(),

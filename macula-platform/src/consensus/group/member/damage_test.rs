@@ -1,14 +1,14 @@
-//! Whole nodes that cannot read what they kept.
+//! Nodes with damaged stores.
 
 use super::*;
 
 impl Mesh {
-    /// It is killed, and bits flip before it is started again.
+    /// Kills a node, corrupts its disk and restarts it.
     async fn damage(&mut self, at: usize) {
         self.kill(at).await;
         // tidy: allow(sleep): paused time; membership notices
         tokio::time::sleep(Duration::from_secs(6)).await;
-        self.places[at].disk.spoil();
+        self.hosts[at].disk.spoil();
         self.start(at);
     }
 
@@ -17,10 +17,10 @@ impl Mesh {
     }
 
     fn me(&self, at: usize) -> crate::consensus::VoterId {
-        self.places[at].member().unwrap().me
+        self.hosts[at].member().unwrap().me
     }
 
-    /// The engine of a member panics, and that is known.
+    /// Makes a member's engine panic and waits until the panic is recorded.
     async fn panic(&self, at: usize) {
         let member = self.node(at).agent().member().unwrap();
         member.group.panic().await;
@@ -30,16 +30,16 @@ impl Mesh {
 
     async fn until_it_runs(&self, at: usize) {
         let runs = |member: crate::consensus::GroupStatus| member.stopped.is_none();
-        self.until(|mesh| votes(&mesh.places[at]) && mesh.places[at].member().is_some_and(runs)).await;
+        self.until(|mesh| votes(&mesh.hosts[at]) && mesh.hosts[at].member().is_some_and(runs)).await;
     }
 
     async fn until_all_vote(&self) {
-        self.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
+        self.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_cannot_read_its_store_is_served_at_once_and_votes_soon_as_another() {
+async fn damaged_voter_is_served_and_rejoins_with_a_new_id() {
     for seed in 80..83 {
         let mut mesh = Mesh::three_voters(seed, 0).await;
         mesh.log(0).append("before").await.unwrap();
@@ -47,19 +47,19 @@ async fn a_voter_that_cannot_read_its_store_is_served_at_once_and_votes_soon_as_
         let before = mesh.me(seed as usize % 3);
         mesh.damage(at).await;
         let begun = Instant::now();
-        mesh.lock(at).acquire(PATIENCE).await.unwrap().release().await.unwrap();
+        mesh.lock(at).acquire(TIMEOUT).await.unwrap().release().await.unwrap();
         assert!(begun.elapsed() <= Duration::from_secs(2), "seed {seed}: {:?}", begun.elapsed());
         mesh.until_all_vote().await;
-        let after = mesh.places[at].member().unwrap();
+        let after = mesh.hosts[at].member().unwrap();
         assert!(after.me.node == before.node && !after.voters.contains(&before), "{after:?}");
-        assert!(mesh.places[at].disk.has_aside());
+        assert!(mesh.hosts[at].disk.has_aside());
         assert_eq!(mesh.read_all(at).await, [Bytes::from("before")]);
         assert_eq!(mesh.trouble(at), "");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_given_up_while_the_others_are_no_majority() {
+async fn damaged_store_is_kept_without_a_quorum() {
     let mut mesh = Mesh::three_voters(83, 0).await;
     mesh.log(0).append("before").await.unwrap();
     mesh.kill(1).await;
@@ -67,39 +67,39 @@ async fn nothing_is_given_up_while_the_others_are_no_majority() {
     let refused = mesh.log(0).append("too early").await.unwrap_err().to_string();
     assert!(refused.contains("this node takes no part") && refused.contains("a bit flipped"), "{refused}");
     mesh.until(|mesh| mesh.trouble(0).contains("macula_ctl raft recover")).await;
-    assert!(!mesh.places[0].disk.has_aside());
+    assert!(!mesh.hosts[0].disk.has_aside());
     mesh.start(1);
     mesh.until_all_vote().await;
     assert_eq!(mesh.read_all(0).await, [Bytes::from("before")]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_voter_founds_nothing_and_says_what_brings_its_group_back() {
+async fn damaged_sole_voter_reports_the_remedy_and_founds_nothing() {
     let mut mesh = Mesh::founded(84, 0).await;
     mesh.log(0).append("before").await.unwrap();
     mesh.damage(0).await;
     let refused = mesh.log(0).append("again").await;
     assert!(matches!(&refused, Err(CoordinationError::Store(_))), "{refused:?}");
     mesh.until(|mesh| mesh.trouble(0).contains("only a backup")).await;
-    assert_eq!(mesh.places[0].status().unwrap().group, None);
-    assert!(!mesh.places[0].disk.has_aside());
+    assert_eq!(mesh.hosts[0].status().unwrap().group, None);
+    assert!(!mesh.hosts[0].disk.has_aside());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_is_damaged_twice_is_for_people_to_look_at_and_everybody_sees_who_is_silent() {
+async fn second_corruption_needs_an_operator_and_shows_as_silent() {
     let mut mesh = Mesh::three_voters(85, 1).await;
-    let voters = mesh.voters_first();
+    let voters = mesh.voter_indices();
     let at = voters[1];
-    // Whoever takes its place would hide that it is silent.
+    // Make the client ineligible, since a replacement would hide the silent voter.
     let client = (0..4).find(|at| !voters.contains(at)).unwrap();
-    mesh.until(|mesh| mesh.places[client].member().is_none()).await;
-    mesh.places[client].config.eligible = false;
+    mesh.until(|mesh| mesh.hosts[client].member().is_none()).await;
+    mesh.hosts[client].config.eligible = false;
     mesh.stop(client).await;
     mesh.start(client);
     for is_first in [true, false] {
         mesh.damage(at).await;
         if is_first {
-            mesh.until(|mesh| votes(&mesh.places[at]) && mesh.places[at].voters() == 3).await;
+            mesh.until(|mesh| votes(&mesh.hosts[at]) && mesh.hosts[at].voters() == 3).await;
         }
     }
     mesh.until(|mesh| mesh.trouble(at).contains("aside already")).await;
@@ -112,7 +112,7 @@ async fn a_store_that_is_damaged_twice_is_for_people_to_look_at_and_everybody_se
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_cannot_read_a_log_leaves_its_place_to_who_can() {
+async fn leader_with_an_unreadable_log_steps_aside() {
     let mesh = Mesh::three_voters(86, 0).await;
     for entry in ["one", "two"] {
         mesh.log(0).append(entry).await.unwrap();
@@ -120,44 +120,44 @@ async fn a_leader_that_cannot_read_a_log_leaves_its_place_to_who_can() {
     mesh.until(|mesh| mesh.group_leader().is_some()).await;
     let leader = mesh.group_leader().unwrap();
     let before = mesh.me(leader);
-    mesh.places[leader].disk.spoil_logs();
+    mesh.hosts[leader].disk.spoil_logs();
     let begun = Instant::now();
     for at in 0..3 {
         assert_eq!(mesh.read_all(at).await[0], Bytes::from("one"));
     }
     assert!(begun.elapsed() <= Duration::from_secs(5), "{:?}", begun.elapsed());
-    mesh.until(|mesh| votes(&mesh.places[leader]) && mesh.me(leader) != before).await;
-    assert!(mesh.places[leader].disk.has_aside());
+    mesh.until(|mesh| votes(&mesh.hosts[leader]) && mesh.me(leader) != before).await;
+    assert!(mesh.hosts[leader].disk.has_aside());
     assert_eq!(mesh.trouble(leader), "");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_voter_goes_on_with_what_it_can_read() {
+async fn sole_voter_continues_with_readable_data() {
     let mesh = Mesh::founded(87, 0).await;
     for entry in ["one", "two"] {
         mesh.log(0).append(entry).await.unwrap();
     }
-    mesh.places[0].disk.spoil_logs();
+    mesh.hosts[0].disk.spoil_logs();
     let unread = mesh.log(0).read(LogOffset(0)).await.unwrap_err().to_string();
     assert!(unread.contains("a bit flipped"), "{unread}");
     assert!(mesh.trouble(0).contains("only a backup"), "{}", mesh.trouble(0));
-    mesh.lock(0).acquire(PATIENCE).await.unwrap().release().await.unwrap();
+    mesh.lock(0).acquire(TIMEOUT).await.unwrap().release().await.unwrap();
     assert_eq!(mesh.log(0).append("three").await.unwrap(), LogOffset(2));
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_may_keep_groups_of_other_realms_as_well_gives_up_none_and_is_served() {
+async fn multi_realm_store_is_not_replaced() {
     let mut mesh = Mesh::three_voters(88, 0).await;
     mesh.realms.push("elsewhere".parse().unwrap());
     mesh.damage(1).await;
     mesh.log(1).append("served").await.unwrap();
     let why = |mesh: &Mesh| mesh.node(1).troubles().first().map(|(_, why)| why.to_string());
     mesh.until(|mesh| why(mesh).is_some_and(|why| why.contains("groups of other realms"))).await;
-    assert!(!mesh.places[1].disk.has_aside());
+    assert!(!mesh.hosts[1].disk.has_aside());
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_engine_that_panics_is_started_again_and_the_next_time_its_node_joins_as_another_voter() {
+async fn panicked_engine_restarts_once_then_rejoins_with_a_new_id() {
     let mesh = Mesh::three_voters(89, 0).await;
     mesh.log(0).append("before").await.unwrap();
     for at in [0, mesh.group_leader().unwrap()] {
@@ -172,15 +172,15 @@ async fn an_engine_that_panics_is_started_again_and_the_next_time_its_node_joins
     mesh.panic(1).await;
     mesh.until_it_runs(1).await;
     mesh.panic(1).await;
-    mesh.until(|mesh| votes(&mesh.places[1]) && mesh.me(1) != before).await;
+    mesh.until(|mesh| votes(&mesh.hosts[1]) && mesh.me(1) != before).await;
     mesh.until_all_vote().await;
-    assert!(mesh.places[1].disk.has_aside());
+    assert!(mesh.hosts[1].disk.has_aside());
     assert_eq!(mesh.trouble(1), "");
     assert_eq!(mesh.read_all(1).await, [Bytes::from("before")]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_voter_whose_engine_panics_again_says_so_and_goes_on_after_a_while() {
+async fn sole_voter_restarts_after_repeated_panics() {
     let mesh = Mesh::founded(90, 0).await;
     mesh.log(0).append("before").await.unwrap();
     mesh.panic(0).await;
@@ -191,6 +191,6 @@ async fn the_only_voter_whose_engine_panics_again_says_so_and_goes_on_after_a_wh
     tokio::time::sleep(Duration::from_secs(50)).await;
     assert!(mesh.trouble(0).contains("restarts after a minute"), "{}", mesh.trouble(0));
     mesh.until_it_runs(0).await;
-    assert!(!mesh.places[0].disk.has_aside());
+    assert!(!mesh.hosts[0].disk.has_aside());
     assert_eq!(mesh.read_all(0).await, [Bytes::from("before")]);
 }

@@ -1,4 +1,4 @@
-//! Which node founds a group where none is found, and what it waits for until then.
+//! Decides which node founds a missing group, and when.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use macula_transport::Transport;
 use crate::consensus::group::config::Founding;
 use crate::consensus::group::member::agent::Agent;
 use crate::consensus::group::member::replica::NO_STORAGE;
-use crate::consensus::group::member::run::ASKED_AT_ONCE;
+use crate::consensus::group::member::run::DISCOVERY_FANOUT;
 use crate::consensus::group::wire::message::Reply;
 use crate::consensus::{LogStore, VoterId};
 
-/// A node that expects other founders looks for them among at most 64 nodes at a time.
+/// Number of nodes queried per round when searching for the expected founders.
 const SEARCHED_AT_ONCE: usize = 64;
 
-/// Why a node that may found a group does not.
+/// The reason why a potential founder is still waiting.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Waiting {
     #[error(
@@ -36,22 +36,24 @@ pub(crate) enum Waiting {
 }
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// The nodes to ask for the group, while this node may still found it. Expected founders must all answer in the same round, and
-    /// may be few among many nodes: those that were found are asked again.
-    pub(crate) fn fellow_founders(&self) -> BTreeSet<NodeId> {
+    /// Returns the nodes to query while this node may still found the group.
+    ///
+    /// The expected founders must all reply in the same round and may be few among many nodes, so known ones
+    /// are always included.
+    pub(crate) fn founder_candidates(&self) -> BTreeSet<NodeId> {
         let expects_others = self.config.founding == Founding::Others && self.config.founders_expected > 0;
         if !expects_others || self.group_id().is_some() {
-            return self.some_others(ASKED_AT_ONCE);
+            return self.some_others(DISCOVERY_FANOUT);
         }
         let mut asked = self.some_others(SEARCHED_AT_ONCE);
         asked.extend(&self.state.lock().founders);
         asked
     }
 
-    /// The first voters, if this node is to found a group now. `None` if founding is left to others.
+    /// Returns the initial voters if this node should found the group now, or `None` if it is not a founder.
     pub(crate) fn founders(&self, replies: &[(NodeId, Reply)]) -> Option<Result<BTreeSet<VoterId>, Waiting>> {
         let me = self.my_voter();
-        // They were asked just now, and so know that the group is needed.
+        // The query has also told these nodes that the group is needed.
         let others = replies.iter().filter(|(_, reply)| reply.storage != NO_STORAGE);
         let others = others.map(|(node, reply)| VoterId { node: *node, storage: reply.storage });
         let voters: BTreeSet<VoterId> = others.chain([me]).collect();
@@ -61,16 +63,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let alone = || lower(&nodes).map_or_else(|| Ok([me].into()), |node| Err(Waiting::Lowest(node)));
         let expected = self.config.founders_expected;
         Some(match &self.config.founding {
-            // Of several that may found one alone, the one with the lowest id does.
+            // If several nodes may found a group alone, the lowest id wins.
             Founding::Alone => alone(),
-            // The same of those that are to do it together, once all have said that they have empty stores.
+            // Likewise for listed founders, once all of them have reported an empty store.
             Founding::With(named) => match lower(named) {
                 None if nodes == *named => Ok(voters),
                 Some(node) if nodes == *named => Err(Waiting::Lowest(node)),
                 _ => Err(Waiting::Missing(named.difference(&nodes).copied().collect())),
             },
             Founding::Others if expected == 0 => return None,
-            // All whom they expect have to be there: a node that lost its disk must not take a group that it cannot reach for none.
+            // Wait for all expected nodes. Otherwise a node that lost its disk could mistake an unreachable
+            // group for a missing one.
             Founding::Others if nodes.len() == expected => alone(),
             Founding::Others => Err(Waiting::Count { expected, found: nodes.len() }),
         })

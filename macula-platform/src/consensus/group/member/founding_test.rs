@@ -1,9 +1,9 @@
-//! Who founds a group, and what the others say while nobody does.
+//! Founding a group, and the warnings while founders wait.
 
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn nodes_with_one_list_found_a_group_together_within_a_second() {
+async fn listed_founders_form_a_group_within_a_second() {
     let mut mesh = Mesh::new(2);
     let ids: BTreeSet<_> = (1..=3u8).map(|number| mesh.network.node(number).local().id).collect();
     let begun = Instant::now();
@@ -13,13 +13,13 @@ async fn nodes_with_one_list_found_a_group_together_within_a_second() {
             ..CoordinationConfig::default()
         });
     }
-    mesh.until(|mesh| mesh.group_leader().is_some_and(|at| mesh.places[at].voters() == 3)).await;
+    mesh.until(|mesh| mesh.group_leader().is_some_and(|at| mesh.hosts[at].voters() == 3)).await;
     assert!(begun.elapsed() <= Duration::from_secs(1), "{:?}", begun.elapsed());
     mesh.log(0).append("first").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_expect_each_other_found_one_group_and_never_a_second() {
+async fn expected_founders_form_exactly_one_group() {
     for seed in 0..10 {
         let mut mesh = Mesh::new(seed);
         let config = CoordinationConfig { founders_expected: 3, ..CoordinationConfig::default() };
@@ -31,10 +31,10 @@ async fn nodes_that_expect_each_other_found_one_group_and_never_a_second() {
         };
         assert!(!is_written(&mesh, 0).await, "seed {seed}: the third one may know a group");
         mesh.add(config.clone());
-        mesh.until(|mesh| mesh.group_leader().is_some_and(|at| mesh.places[at].voters() == 3)).await;
+        mesh.until(|mesh| mesh.group_leader().is_some_and(|at| mesh.hosts[at].voters() == 3)).await;
         assert!(is_written(&mesh, 0).await, "seed {seed}");
 
-        // One that has lost its disk, while the others are away, waits for them.
+        // A node with an empty disk must wait while the others are down.
         mesh.kill(1).await;
         mesh.kill(2).await;
         mesh.add(config);
@@ -43,13 +43,13 @@ async fn nodes_that_expect_each_other_found_one_group_and_never_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_may_all_found_alone_found_one_group_if_they_see_each_other() {
+async fn connected_solo_founders_form_one_group() {
     let mut mesh = Mesh::new(11);
     for _ in 0..3 {
         mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
     }
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
-    assert!(mesh.places.iter().all(|place| place.status().unwrap().foreign.is_none()));
+    mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
+    assert!(mesh.hosts.iter().all(|host| host.status().unwrap().foreign.is_none()));
 }
 
 fn expecting(founders_expected: usize) -> CoordinationConfig {
@@ -57,7 +57,7 @@ fn expecting(founders_expected: usize) -> CoordinationConfig {
 }
 
 #[tokio::test(start_paused = true)]
-async fn three_founders_among_many_nodes_find_each_other_at_once() {
+async fn founders_find_each_other_among_many_nodes() {
     let mut mesh = Mesh::new(12);
     for at in 0..33 {
         let config =
@@ -70,18 +70,22 @@ async fn three_founders_among_many_nodes_find_each_other_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_founder_that_was_found_is_asked_again_among_thousands_of_nodes() {
+async fn known_founder_is_queried_again_among_thousands_of_nodes() {
     let mut mesh = Mesh::new(14);
     mesh.add(expecting(3));
     mesh.add(expecting(3));
     tokio::time::sleep(Duration::from_secs(3)).await;
     let ids = (0..=255).flat_map(|high| (0..16).map(move |low| [[high, low]; 16]));
-    mesh.around.0.lock().0.extend(ids.map(|id| NodeId::from_bytes(id.as_flattened().try_into().unwrap())));
-    let asked = mesh.node(0).agent().fellow_founders();
+    mesh.membership
+        .roster
+        .lock()
+        .known
+        .extend(ids.map(|id| NodeId::from_bytes(id.as_flattened().try_into().unwrap())));
+    let asked = mesh.node(0).agent().founder_candidates();
     assert!(asked.contains(&mesh.node(1).me()) && asked.len() <= 65, "{}", asked.len());
 }
 
-/// Starts nodes, the lowest id first, that found no group. Returns the warning of each.
+/// Starts nodes that cannot found a group, in id order. Returns their ids and warnings.
 async fn warnings(configs: impl FnOnce(&[NodeId]) -> Vec<CoordinationConfig>) -> (Vec<NodeId>, Vec<String>) {
     let mut mesh = Mesh::new(13);
     let mut numbers = [1, 2, 3];
@@ -90,7 +94,12 @@ async fn warnings(configs: impl FnOnce(&[NodeId]) -> Vec<CoordinationConfig>) ->
     let heard = Arc::new(Mutex::new(Vec::new()));
     let configs = configs(&ids);
     for (at, config) in configs.into_iter().enumerate() {
-        mesh.places.push(Place { number: numbers[at], config, disk: MemoryStore::default(), running: None });
+        mesh.hosts.push(TestHost {
+            number: numbers[at],
+            config,
+            disk: MemoryStore::default(),
+            running: None,
+        });
         mesh.start(at);
         let heard = heard.clone();
         mesh.node(at).events().listen(move |event| {
@@ -99,16 +108,19 @@ async fn warnings(configs: impl FnOnce(&[NodeId]) -> Vec<CoordinationConfig>) ->
         });
     }
     tokio::time::sleep(Duration::from_secs(4)).await;
-    assert!(heard.lock().is_empty(), "nodes may be starting");
-    tokio::time::sleep(PATIENCE).await;
+    assert!(heard.lock().is_empty(), "no warning during startup");
+    tokio::time::sleep(TIMEOUT).await;
     let mut heard = heard.lock().clone();
     heard.sort();
-    assert!(heard.iter().map(|(at, _)| *at).eq(0..mesh.places.len()), "each says it once: {heard:?}");
+    assert!(
+        heard.iter().map(|(at, _)| *at).eq(0..mesh.hosts.len()),
+        "expected one warning per node: {heard:?}"
+    );
     (ids.into(), heard.into_iter().map(|(_, cause)| cause).collect())
 }
 
 #[tokio::test(start_paused = true)]
-async fn founders_say_what_they_wait_for() {
+async fn founders_report_what_they_wait_for() {
     let alone = CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() };
     let (ids, said) = warnings(|_| vec![expecting(5), expecting(2), alone]).await;
     assert!(said[0].contains("is 5, but the number of nodes that may found the group is 3"), "{said:?}");

@@ -1,14 +1,14 @@
-//! Recovery from a lost quorum: what an operator orders when a majority of a group's voters is gone for good.
+//! Operator-initiated recovery after a majority of the voters is permanently lost.
 //!
 //! ```text
-//!   member of the old group ── its engine stops ── one write ──▶ only member of a new group, which says what it replaces
-//!                                                                      │ no session for TTL_MAX: leases run out
-//!                                                                      ▼
-//!                                                              grants as any other group
+//! old member ── stop the engine, one atomic write ──▶ sole member of a successor group
+//!                                                       │ no sessions for TTL_MAX
+//!                                                       ▼
+//!                                                     normal operation
 //! ```
 //!
-//! A member of the old group that comes back keeps to it, and serves nobody once one of its own fellow members tells it that
-//! the group was recovered: until then its tokens are older than those of the new group, which resources refuse.
+//! A returning member of the old group stops serving once another of its members reports the recovery. Until
+//! then its tokens are lower than those of the new group, so fenced resources reject them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,42 +20,42 @@ use macula_transport::Transport;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::member::replica::Replica;
-use crate::consensus::group::member::run::{ASKED_AT_ONCE, WHERE_MAX};
-use crate::consensus::group::session::seen::Look;
+use crate::consensus::group::member::run::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT};
+use crate::consensus::group::session::query::Query;
 use crate::consensus::group::wire::message::{Ask, Outcome, Question, Reply};
 use crate::consensus::objects::{Command, Epoch, Objects};
 use crate::consensus::raft::{GroupStatus, recovery};
 use crate::consensus::{GroupId, LogStore, VoterId};
 
-/// Epochs are seconds of the wall clock, or little more, and clocks may be years ahead. One that is later than the present time by a
-/// century is nobody's.
+/// Maximum accepted distance of an epoch from the present, in seconds. Epochs follow the wall clock, which
+/// may be years ahead, but not a century.
 const EPOCH_AHEAD_MAX: u64 = 100 * 365 * 86_400;
 
-/// In terms of the group's own timing: so many election timeouts may pass until it counts as one without a leader.
+/// Number of election timeouts after which a group counts as leaderless.
 pub(crate) const ELECTIONS: u32 = 8;
 
-/// How long the new group may take to get its leader, which is this node.
+/// Time to wait for this node to become the leader of the recovered group.
 const LEADS_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long another group may take to grant larger tokens than the one that is given up for it: its leader may have to be replaced.
+/// Time to wait for a rival group to raise its epoch. Allows for a leader election there.
 const RAISED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Between two tries.
-const RAISE_AGAIN: Duration = Duration::from_millis(100);
+/// Delay between attempts to raise a rival group's epoch.
+const RAISE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How another group of the same realm relates to the one that this node knows.
+/// How another group of the same realm is related to this node's group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kinship {
-    /// Both were founded.
+pub enum GroupLineage {
+    /// Neither group was recovered from the other.
     Stranger,
-    /// It is what this node's group was before it was recovered: somebody kept to it.
+    /// This node's group was recovered from the other group, which still has members.
     Older,
-    /// It is what this node's group has become when it was recovered without this node.
+    /// The other group was recovered from this node's group, without this node.
     Newer,
 }
 
-impl Kinship {
-    /// Of theirs to ours, each with the groups that it replaces.
+impl GroupLineage {
+    /// Classifies `theirs` relative to `ours`. Each is a group with the groups it replaces.
     pub(crate) fn of(ours: (GroupId, &[GroupId]), theirs: (GroupId, &[GroupId])) -> Self {
         match (theirs.1.contains(&ours.0), ours.1.contains(&theirs.0)) {
             (true, _) => Self::Newer,
@@ -65,8 +65,8 @@ impl Kinship {
     }
 }
 
-/// What it means, and what to do.
-impl fmt::Display for Kinship {
+/// Describes the situation and the remedy.
+impl fmt::Display for GroupLineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Stranger => {
@@ -85,32 +85,32 @@ impl fmt::Display for Kinship {
     }
 }
 
-/// Another group of the same realm.
+/// A second group in the same realm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Foreign {
-    /// Which one.
+pub struct RivalGroup {
+    /// The other group's id.
     pub group: GroupId,
-    /// A node that belongs to it.
+    /// A node of the other group.
     pub node: NodeId,
-    /// How it relates to this node's.
-    pub kinship: Kinship,
+    /// The other group's relation to this node's group.
+    pub kinship: GroupLineage,
 }
 
-/// What a recovery made.
+/// The result of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// The group that is no more.
+    /// The old group.
     pub replaced: GroupId,
-    /// The group that this node is the only member of.
+    /// The new group, whose only member is this node.
     pub group: GroupId,
-    /// Its epoch: all its fencing tokens are larger than those of before.
+    /// The new epoch. Its fencing tokens are larger than all earlier ones.
     pub epoch: Epoch,
-    /// The last entry of the log that this member had. What was behind it is lost.
+    /// Index of this member's last Raft log entry. Later entries are lost.
     pub last: u64,
-    /// So many of its entries were not known to be committed. They are kept all the same, for they may have been
+    /// Number of entries that were not known to be committed. They are kept, since they may have been
     /// acknowledged.
     pub uncertain: u64,
-    /// The voters that the old group had beside this one.
+    /// The other voters of the old group.
     pub lost: Vec<VoterId>,
 }
 
@@ -135,7 +135,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             let _writing = self.writing.lock().await;
             let (before, _) = self.replica_at_rest()?;
             let replica = Replica { owner: Some(self.me()), ..before.recovered_as(self.draw_group()) };
-            // The seconds make the epochs of members that are recovered one after the other differ, whatever each knows.
+            // Wall-clock seconds give members that are recovered one after another distinct epochs.
             let epoch = Epoch(self.env.clock.unix().0 / 1_000);
             let store = &self.env.store;
             let written = replica.write(&self.realm);
@@ -152,24 +152,24 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             }
         };
         tracing::warn!(realm = %self.realm, ?recovered, "recovered the group from a lost quorum, as an operator asked");
-        // What was written stands, even if this takes longer.
+        // The recovery is already durable, even if this times out.
         let _ = tokio::time::timeout(LEADS_WITHIN, self.until_leading(recovered.group)).await;
         Ok(recovered)
     }
 
-    /// Another group is given up for this one, whose tokens are to be larger from now on.
+    /// Raises the epoch above that of a group being abandoned for this one.
     pub(crate) async fn raise_epoch(&self, member: &Member<S>, epoch: Epoch) -> Reply {
         if epoch.0 > self.env.clock.unix().0 / 1_000 + EPOCH_AHEAD_MAX {
-            return self.refuse(Outcome::BadQuestion, "an epoch of the future");
+            return self.refuse(Outcome::BadQuestion, "the epoch is too far in the future");
         }
         let raised = member.group.propose(&Command::Outgrow { epoch }).await;
         self.outcome(raised.map(|_| Vec::new()))
     }
 
-    /// Has another group, for which this node gives up its own, go on with larger tokens than those of this one.
-    pub(crate) async fn have_epoch_raised_by(&self, foreign: Foreign) -> Result<()> {
-        // One that came from this one by a recovery does already.
-        if foreign.kinship == Kinship::Newer {
+    /// Asks the rival group to raise its epoch above this group's, before this node abandons its own.
+    pub(crate) async fn have_epoch_raised_by(&self, foreign: RivalGroup) -> Result<()> {
+        // A group recovered from this one already has a higher epoch.
+        if foreign.kinship == GroupLineage::Newer {
             return Ok(());
         }
         let member = self.member().ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;
@@ -179,18 +179,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let mut why = String::new();
         let asking = async {
             loop {
-                let reply = tokio::time::timeout(WHERE_MAX, self.ask_node(node, &ask)).await;
+                let reply = tokio::time::timeout(DISCOVERY_TIMEOUT, self.ask_node(node, &ask)).await;
                 let reply = reply.ok().and_then(Result::ok);
                 if reply.as_ref().is_some_and(|reply| reply.outcome == Outcome::Done) {
                     return;
                 }
                 let leader = reply.as_ref().and_then(Reply::leader).filter(|leader| *leader != node);
                 why = match reply {
-                    Some(reply) if reply.text.is_empty() => "nobody leads it".into(),
+                    Some(reply) if reply.text.is_empty() => "it has no leader".into(),
                     Some(reply) => reply.text,
                     None => format!("{} does not answer", node.short()),
                 };
-                tokio::time::sleep(RAISE_AGAIN).await;
+                tokio::time::sleep(RAISE_RETRY_DELAY).await;
                 node = match leader {
                     Some(leader) => leader,
                     None => self.other_leader_of(foreign, node).await,
@@ -198,7 +198,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             }
         };
         tokio::time::timeout(RAISED_WITHIN, asking).await.map_err(|_| {
-            let Foreign { group, .. } = foreign;
+            let RivalGroup { group, .. } = foreign;
             CoordinationError::Unwilling(format!(
                 "nothing was abandoned: the other group, {group}, must first make its fencing tokens larger than those of this one, and \
                  does not: {why}"
@@ -206,9 +206,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         })
     }
 
-    /// Who may lead another group, as some nodes around say, and is not the one that was `asked` in vain.
-    async fn other_leader_of(&self, foreign: Foreign, asked: NodeId) -> NodeId {
-        let replies = self.look_around(self.some_others(ASKED_AT_ONCE)).await;
+    /// Finds a likely leader of the rival group other than `asked`.
+    async fn other_leader_of(&self, foreign: RivalGroup, asked: NodeId) -> NodeId {
+        let replies = self.discover(self.some_others(DISCOVERY_FANOUT)).await;
         let is_theirs = |reply: &Reply| reply.info.as_ref().is_some_and(|info| info.group == foreign.group);
         let theirs = replies.iter().filter(|(_, reply)| is_theirs(reply));
         let mut leaders = theirs.map(|(node, reply)| reply.leader().unwrap_or(*node));
@@ -220,18 +220,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if let Some(group) = self.superseded() {
             return unwilling(format!("the group has been recovered already, as {group}"));
         }
-        let patience = self.config.timing.election_timeout * ELECTIONS;
-        match self.ask(Question::Look(Look::Sessions(None)), patience).await {
+        let timeout = self.config.timing.election_timeout * ELECTIONS;
+        match self.ask(Question::Query(Query::Sessions(None)), timeout).await {
             Ok(_) => return unwilling("the group has a leader that a majority follows".into()),
             Err(CoordinationError::Unavailable { .. } | CoordinationError::NoGroup { .. }) => {}
-            // That this node's own store may be old is no reason to keep the group lost.
+            // An unconfirmed local store must not block the recovery.
             Err(CoordinationError::Store(_)) => {}
             Err(other) => return Err(other),
         }
-        // Membership takes a while to be sure that somebody is dead.
+        // Probe the voters directly, since the failure detector lags.
         let votes = usize::from(status.voters.contains(&status.me));
         let others = status.voters.iter().map(|voter| voter.node).filter(|node| *node != self.me());
-        let living = self.look_around(others.collect()).await.len() + votes;
+        let living = self.discover(others.collect()).await.len() + votes;
         let voters = status.voters.len();
         if living * 2 > voters {
             return unwilling(format!(
@@ -261,12 +261,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinship_is_told_by_what_each_replaces() {
+    fn lineage_follows_from_the_replaced_groups() {
         let [a, b, c] = [1, 2, 3].map(GroupId);
-        assert_eq!(Kinship::of((a, &[]), (b, &[])), Kinship::Stranger);
-        assert_eq!(Kinship::of((a, &[]), (b, &[a])), Kinship::Newer);
-        assert_eq!(Kinship::of((b, &[a]), (a, &[])), Kinship::Older);
-        assert_eq!(Kinship::of((a, &[]), (c, &[b, a])), Kinship::Newer, "twice recovered");
-        assert_eq!(Kinship::of((b, &[a]), (c, &[a])), Kinship::Stranger, "recovered on two sides");
+        assert_eq!(GroupLineage::of((a, &[]), (b, &[])), GroupLineage::Stranger);
+        assert_eq!(GroupLineage::of((a, &[]), (b, &[a])), GroupLineage::Newer);
+        assert_eq!(GroupLineage::of((b, &[a]), (a, &[])), GroupLineage::Older);
+        assert_eq!(GroupLineage::of((a, &[]), (c, &[b, a])), GroupLineage::Newer, "twice recovered");
+        assert_eq!(GroupLineage::of((b, &[a]), (c, &[a])), GroupLineage::Stranger, "recovered on two sides");
     }
 }

@@ -1,4 +1,4 @@
-//! Whole nodes that lose their quorum.
+//! Recovery from a lost quorum.
 
 use super::*;
 use crate::consensus::group::session::feed::Interest;
@@ -6,18 +6,18 @@ use crate::consensus::objects::limits::TTL_MAX;
 use crate::consensus::objects::{LogIndex, Refusal};
 
 impl Mesh {
-    /// Three voters and so many clients beside them; the first voter and the others.
+    /// Starts a mesh with three voters and `clients` further nodes.
     async fn three_voters(seed: u64, clients: u8) -> Self {
         let mesh = Self::founded(seed, 2 + clients).await;
-        mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
+        mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
         mesh
     }
 
-    fn voters_first(&self) -> Vec<usize> {
-        (0..self.places.len()).filter(|at| votes(&self.places[*at])).collect()
+    fn voter_indices(&self) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|at| votes(&self.hosts[*at])).collect()
     }
 
-    /// The nodes are gone, and membership has not noticed yet.
+    /// Kills the nodes without waiting for the failure detector.
     async fn lose(&mut self, nodes: &[usize]) {
         for at in nodes {
             self.kill(*at).await;
@@ -29,26 +29,26 @@ impl Mesh {
         page.entries.into_iter().map(|entry| entry.entry).collect()
     }
 
-    fn kinship(&self, at: usize) -> Option<Kinship> {
-        Some(self.places[at].status()?.foreign?.kinship)
+    fn kinship(&self, at: usize) -> Option<GroupLineage> {
+        Some(self.hosts[at].status()?.foreign?.kinship)
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_member_goes_on_with_all_that_it_had_and_with_larger_tokens() {
+async fn recovery_keeps_entries_and_raises_tokens() {
     let mut mesh = Mesh::three_voters(40, 0).await;
     let survivor = 1;
     let others = [0, 2];
     for number in 0..20 {
         mesh.log(number % 3).append(format!("entry {number}")).await.unwrap();
     }
-    let guard = mesh.lock(survivor).acquire(PATIENCE).await.unwrap();
+    let guard = mesh.lock(survivor).acquire(TIMEOUT).await.unwrap();
     let token = guard.token();
-    let before = mesh.places[survivor].status().unwrap().group.unwrap();
-    // The last entry has reached the survivor once the followers agree.
+    let before = mesh.hosts[survivor].status().unwrap().group.unwrap();
+    // Wait until the survivor has the last entry.
     mesh.until(|mesh| {
-        let applied = |place: &Place| place.member().and_then(|member| member.applied);
-        mesh.places.iter().all(|place| applied(place) == applied(&mesh.places[0]))
+        let applied = |host: &TestHost| host.member().and_then(|member| member.applied);
+        mesh.hosts.iter().all(|host| applied(host) == applied(&mesh.hosts[0]))
     })
     .await;
     mesh.lose(&others).await;
@@ -56,20 +56,19 @@ async fn the_last_member_goes_on_with_all_that_it_had_and_with_larger_tokens() {
     let recovered = mesh.node(survivor).recover(&Realm::default(), false).await.unwrap();
     assert_eq!((recovered.replaced, recovered.lost.len()), (before, 2));
     assert_ne!(recovered.group, before);
-    let status = mesh.places[survivor].status().unwrap();
+    let status = mesh.hosts[survivor].status().unwrap();
     assert!(status.recovering && status.member.unwrap().is_leader());
     let expected: Vec<_> = (0..20).map(|number| Bytes::from(format!("entry {number}"))).collect();
     assert_eq!(mesh.read_all(survivor).await, expected);
-    assert_eq!(mesh.log(survivor).append("goes on").await.unwrap(), LogOffset(20), "logs need not wait");
-    assert!(!guard.is_held(), "nobody knows who else was granted it");
-    // Those who lost everything come back before the pause is over, and whoever leads then waits in full.
+    assert_eq!(mesh.log(survivor).append("goes on").await.unwrap(), LogOffset(20), "logs are not paused");
+    assert!(!guard.is_held(), "a recovery must end all sessions");
+    // The lost nodes rejoin during the grant pause. Any new leader restarts the wait.
     for at in others {
-        mesh.places[at].disk = MemoryStore::default();
+        mesh.hosts[at].disk = MemoryStore::default();
         mesh.start(at);
     }
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place) && place.voters() == 3).count() == 3)
-        .await;
-    // And nobody takes a leap of the clock for that.
+    mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host) && host.voters() == 3).count() == 3).await;
+    // A clock jump must not shorten the pause.
     *mesh.clock.ahead.lock() = TTL_MAX;
     let early = mesh.lock(others[0]).acquire(Duration::from_secs(5)).await.map(|guard| guard.token());
     let is_told = |why: &str| why.contains("recovered from a lost quorum");
@@ -78,20 +77,17 @@ async fn the_last_member_goes_on_with_all_that_it_had_and_with_larger_tokens() {
     assert!(matches!(now_or_never, Err(CoordinationError::Refused(Refusal::Recovering))), "{now_or_never:?}");
     let again = mesh.lock(others[0]).acquire(TTL_MAX * 2).await.unwrap();
     assert!(begun.elapsed() >= TTL_MAX, "{:?}", begun.elapsed());
-    assert!(
-        again.is_held(),
-        "its lease counts from when the session was opened, not from when it was wanted"
-    );
+    assert!(again.is_held(), "the lease must count from the attempt that opened the session");
     assert!(again.token() > token, "{} after {token}", again.token());
     assert_eq!(again.token().epoch, recovered.epoch);
-    assert!(!mesh.places[survivor].status().unwrap().recovering);
+    assert!(!mesh.hosts[survivor].status().unwrap().recovering);
     assert_eq!(mesh.read_all(others[1]).await.len(), 21);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_only_the_lost_members_had_is_noticed_by_those_who_read_it() {
+async fn tail_detects_entries_lost_in_a_recovery() {
     let mut mesh = Mesh::three_voters(41, 1).await;
-    let voters = mesh.voters_first();
+    let voters = mesh.voter_indices();
     let client = (0..4).find(|at| !voters.contains(at)).unwrap();
     let leader = mesh.group_leader().unwrap();
     let survivor = voters.iter().copied().find(|at| *at != leader).unwrap();
@@ -112,7 +108,7 @@ async fn what_only_the_lost_members_had_is_noticed_by_those_who_read_it() {
     }
     mesh.lose(&others).await;
     let recovered = mesh.node(survivor).recover(&Realm::default(), false).await.unwrap();
-    // The same writer, whose last appends are not there any more, and the same tail.
+    // Reuse the writer whose last appends were lost, and the tail that read them.
     assert_eq!(log.append("another").await.unwrap(), LogOffset(5));
     match tail.next().await {
         Err(CoordinationError::LogRewound { from, epoch, .. }) => {
@@ -123,25 +119,29 @@ async fn what_only_the_lost_members_had_is_noticed_by_those_who_read_it() {
     assert_eq!(tail.next().await.unwrap().entry, Bytes::from("another"));
     let info = log.info().await.unwrap().unwrap();
     assert_eq!(info.recovered.len(), 1);
-    assert_eq!(mesh.places[client].status().unwrap().group, Some(recovered.group), "clients go over");
+    assert_eq!(
+        mesh.hosts[client].status().unwrap().group,
+        Some(recovered.group),
+        "clients follow the recovery"
+    );
     assert_eq!(mesh.kinship(client), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_comes_back_with_the_old_group_serves_nobody_and_both_sides_say_so() {
+async fn superseded_members_stop_serving_and_are_reported() {
     let mut mesh = Mesh::three_voters(42, 0).await;
     mesh.log(0).append("kept").await.unwrap();
     // tidy: allow(sleep): paused time; the entry gets to all
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.lose(&[1, 2]).await;
     let recovered = mesh.node(0).recover(&Realm::default(), false).await.unwrap();
-    // Both of them: the old group would have a majority again.
+    // Restart both, which would give the old group a quorum again.
     mesh.start(1);
     mesh.start(2);
-    mesh.until(|mesh| mesh.kinship(0) == Some(Kinship::Older)).await;
-    mesh.until(|mesh| (1..3).all(|at| mesh.kinship(at) == Some(Kinship::Newer))).await;
+    mesh.until(|mesh| mesh.kinship(0) == Some(GroupLineage::Older)).await;
+    mesh.until(|mesh| (1..3).all(|at| mesh.kinship(at) == Some(GroupLineage::Newer))).await;
     mesh.until(|mesh| {
-        (1..3).all(|at| mesh.places[at].member().is_some_and(|member| member.stopped.is_some()))
+        (1..3).all(|at| mesh.hosts[at].member().is_some_and(|member| member.stopped.is_some()))
     })
     .await;
     let refused = mesh.log(1).append("to the old one").await;
@@ -151,31 +151,31 @@ async fn who_comes_back_with_the_old_group_serves_nobody_and_both_sides_say_so()
     for at in 1..3 {
         assert_eq!(mesh.node(at).abandon(&Realm::default()).await.unwrap(), recovered.replaced);
     }
-    mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
-    mesh.until(|mesh| mesh.places.iter().all(|place| place.status().unwrap().foreign.is_none())).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| host.status().unwrap().foreign.is_none())).await;
     assert_eq!(mesh.read_all(2).await, [Bytes::from("kept")]);
-    // The recovered group is found again after a restart, under the number that it has now.
+    // The recovered group keeps its new id across a restart.
     mesh.kill(0).await;
     mesh.start(0);
     mesh.until(|mesh| {
-        mesh.places[0].status().unwrap().group == Some(recovered.group) && votes(&mesh.places[0])
+        mesh.hosts[0].status().unwrap().group == Some(recovered.group) && votes(&mesh.hosts[0])
     })
     .await;
     mesh.log(0).append("after a restart").await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_that_is_not_lost_is_recovered_by_force_alone() {
+async fn live_group_is_recovered_only_by_force() {
     let mut mesh = Mesh::three_voters(43, 0).await;
     let refused = mesh.node(1).recover(&Realm::default(), false).await;
     assert!(matches!(refused, Err(CoordinationError::Unwilling(_))), "it has a leader: {refused:?}");
-    // Two that seem to run, and lost their disks.
+    // Two voters are running but have lost their disks.
     mesh.log(0).append("kept").await.unwrap();
     // tidy: allow(sleep): paused time; the entry gets to all
     tokio::time::sleep(Duration::from_secs(1)).await;
     for at in [1, 2] {
         mesh.kill(at).await;
-        mesh.places[at].disk = MemoryStore::default();
+        mesh.hosts[at].disk = MemoryStore::default();
     }
     // tidy: allow(sleep): paused time; membership has noticed that they were gone
     tokio::time::sleep(Duration::from_secs(6)).await;
@@ -187,21 +187,21 @@ async fn a_group_that_is_not_lost_is_recovered_by_force_alone() {
         "{refused:?}"
     );
     mesh.node(0).recover(&Realm::default(), true).await.unwrap();
-    mesh.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
     assert_eq!(mesh.read_all(1).await, [Bytes::from("kept")]);
     let stranger = mesh.node(0).recover(&"elsewhere".parse().unwrap(), true).await;
     assert!(matches!(stranger, Err(CoordinationError::NotInRealm(_))));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovery_that_a_loss_of_power_undoes_leaves_the_old_group() {
+async fn recovery_undone_by_power_loss_leaves_the_old_group() {
     let mut mesh = Mesh::three_voters(44, 0).await;
     mesh.log(0).append("kept").await.unwrap();
     // tidy: allow(sleep): paused time; the entry gets to all
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let before = mesh.places[0].status().unwrap().group;
+    let before = mesh.hosts[0].status().unwrap().group;
     mesh.lose(&[1, 2]).await;
-    let disk = mesh.places[0].disk.clone();
+    let disk = mesh.hosts[0].disk.clone();
     disk.set_faults(crate::consensus::MemoryFaults { lies: true, ..Default::default() });
     mesh.node(0).recover(&Realm::default(), false).await.unwrap();
     mesh.log(0).append("lost with the power").await.unwrap();
@@ -211,39 +211,39 @@ async fn a_recovery_that_a_loss_of_power_undoes_leaves_the_old_group() {
         mesh.start(at);
     }
     mesh.until(|mesh| mesh.group_leader().is_some()).await;
-    assert!(mesh.places.iter().all(|place| place.status().unwrap().group == before));
+    assert!(mesh.hosts.iter().all(|host| host.status().unwrap().group == before));
     assert_eq!(mesh.read_all(0).await, [Bytes::from("kept")]);
     assert_eq!(mesh.log(1).append("goes on").await.unwrap(), LogOffset(1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn entries_that_were_only_logged_are_kept_and_a_disk_that_fails_changes_nothing() {
+async fn recovery_keeps_uncommitted_entries_and_fails_atomically() {
     let mut mesh = Mesh::three_voters(45, 0).await;
     let leader = mesh.group_leader().unwrap();
     let others: Vec<_> = (0..3).filter(|at| *at != leader).collect();
     let log = mesh.log(leader);
     log.append("committed").await.unwrap();
-    // The others die while the leader goes on: what it takes in is on its own disk alone.
+    // Kill the followers, so that the next entry reaches only the leader's disk.
     for at in &others {
         mesh.kill(*at).await;
     }
     let appending = tokio::spawn(async move { log.append("perhaps").await });
-    let last = mesh.places[leader].member().unwrap().last;
-    mesh.until(|mesh| mesh.places[leader].member().is_some_and(|member| member.last > last)).await;
+    let last = mesh.hosts[leader].member().unwrap().last;
+    mesh.until(|mesh| mesh.hosts[leader].member().is_some_and(|member| member.last > last)).await;
     // tidy: allow(sleep): paused time; membership notices
     tokio::time::sleep(Duration::from_secs(6)).await;
-    let disk = mesh.places[leader].disk.clone();
+    let disk = mesh.hosts[leader].disk.clone();
     disk.set_faults(crate::consensus::MemoryFaults { fails: true, ..Default::default() });
     let failed = mesh.node(leader).recover(&Realm::default(), false).await;
     assert!(matches!(failed, Err(CoordinationError::Store(_))), "{failed:?}");
     disk.set_faults(crate::consensus::MemoryFaults::default());
-    // The engine may have met the failing disk as well: it is opened again.
-    mesh.until(|mesh| mesh.places[leader].member().is_some_and(|member| member.stopped.is_none())).await;
+    // The disk failure may have stopped the engine. Wait for it to reopen.
+    mesh.until(|mesh| mesh.hosts[leader].member().is_some_and(|member| member.stopped.is_none())).await;
     let recovered = mesh.node(leader).recover(&Realm::default(), false).await.unwrap();
     assert!(recovered.uncertain > 0);
     assert!(LogIndex(recovered.last) > LogIndex(last.unwrap()));
     assert_eq!(mesh.read_all(leader).await[..2], [Bytes::from("committed"), Bytes::from("perhaps")]);
-    // Whether it was told or not, it was appended once.
+    // The entry is appended exactly once, whether or not the caller saw a reply.
     match appending.await.unwrap() {
         Ok(offset) => assert_eq!(offset, LogOffset(1)),
         Err(
@@ -255,9 +255,9 @@ async fn entries_that_were_only_logged_are_kept_and_a_disk_that_fails_changes_no
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_hears_of_the_next_leader_before_it_gives_up_the_dead_one() {
+async fn client_finds_the_new_leader_before_timing_out() {
     let mut mesh = Mesh::three_voters(46, 1).await;
-    let voters = mesh.voters_first();
+    let voters = mesh.voter_indices();
     let client = (0..4).find(|at| !voters.contains(at)).unwrap();
     let log = mesh.log(client);
     log.append("before").await.unwrap();
@@ -269,11 +269,11 @@ async fn a_client_hears_of_the_next_leader_before_it_gives_up_the_dead_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_watches_with_few_streams_at_a_time() {
+async fn watch_streams_per_node_are_limited() {
     use macula_transport::{StreamRx as _, StreamTx as _};
     let mesh = Mesh::three_voters(47, 1).await;
-    let at = mesh.voters_first()[0];
-    let group = mesh.places[at].status().unwrap().group.unwrap();
+    let at = mesh.voter_indices()[0];
+    let group = mesh.hosts[at].status().unwrap().group.unwrap();
     let transport = mesh.network.node(200);
     mesh.network.introduce_all();
     let interest = Interest::default();
@@ -283,7 +283,7 @@ async fn a_node_watches_with_few_streams_at_a_time() {
         open.push(transport.stream(mesh.node(at).me(), first.clone()).await.unwrap());
     }
     let (_tx, mut fifth) = transport.stream(mesh.node(at).me(), first.clone()).await.unwrap();
-    assert!(fifth.recv().await.is_err(), "it is refused");
+    assert!(fifth.recv().await.is_err(), "the fifth stream must be refused");
     for (mut tx, _) in open.drain(..) {
         tx.finish().unwrap();
     }
@@ -291,7 +291,7 @@ async fn a_node_watches_with_few_streams_at_a_time() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let (_tx, mut again) = transport.stream(mesh.node(at).me(), first).await.unwrap();
     let told = tokio::time::timeout(Duration::from_secs(1), again.recv()).await;
-    assert!(told.is_err(), "it waits for changes");
+    assert!(told.is_err(), "the stream must stay open");
 }
 
 #[path = "copy_test.rs"]

@@ -1,4 +1,4 @@
-//! A node's replica of a group: what its disk says of it, beside the log and the objects.
+//! Persistent metadata of a node's replica, stored beside the Raft log and the snapshot.
 
 use std::collections::BTreeSet;
 
@@ -12,37 +12,37 @@ use crate::consensus::objects::codec::id_out;
 use crate::consensus::raft::codec::{group_of, group_parts, position_in, position_out, voter_in, voter_out};
 use crate::consensus::{GroupId, Slot, VoterId, Write};
 
-/// In place of a store's number: this node is a member no more.
+/// Storage id that marks an abandoned replica.
 pub(crate) const NO_STORAGE: u64 = 0;
 
-/// Groups that one came from by recoveries and that are remembered, at most.
+/// Maximum number of predecessor groups that are remembered.
 const REPLACED_MAX: usize = 8;
 
-/// A replica of a group.
+/// Metadata of the local replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Replica {
-    /// Under which number it is kept: the first one that the group had here. A recovery gives the group another number, and
-    /// leaves all that is kept where it is.
+    /// Key in the store: the first id that the group had on this node. A recovery changes the group id but
+    /// not the key.
     pub(crate) key: GroupId,
-    /// The group.
+    /// The current group id.
     pub(crate) group: GroupId,
-    /// The number of this node's store there.
+    /// This node's storage id in the group.
     pub(crate) storage: u64,
-    /// What the group was before recoveries, the last one first.
+    /// The groups that this one was recovered from, newest first.
     pub(crate) replaces: Vec<GroupId>,
-    /// The node that wrote it; the first release did not say.
+    /// The node that wrote the replica. The first release did not record it.
     pub(crate) owner: Option<NodeId>,
-    /// What tells an old copy of all this.
+    /// Markers for detecting an old copy of the replica.
     pub(crate) starts: Starts,
 }
 
 impl Replica {
-    /// In a group that has not been recovered here.
+    /// Creates metadata for a group that has not been recovered on this node.
     pub(crate) const fn new(group: GroupId, storage: u64, replaces: Vec<GroupId>) -> Self {
         Self { key: group, group, storage, replaces, owner: None, starts: Starts::new() }
     }
 
-    /// The same, in the group that the present one becomes by a recovery.
+    /// Returns the metadata after a recovery that creates `group`.
     pub(crate) fn recovered_as(&self, group: GroupId) -> Self {
         let replaces = [self.group].into_iter().chain(self.replaces.iter().copied());
         let replaces = replaces.take(REPLACED_MAX).collect();
@@ -70,7 +70,7 @@ impl Replica {
         Write::Set(Slot::Part, part.encode_to_vec().into())
     }
 
-    /// What this says of the group, whose log names these voters.
+    /// Builds group information from this replica and the voters in its log.
     pub(crate) fn info(&self, voters: Vec<VoterId>) -> GroupInfo {
         let leader = None;
         let term = 0;
@@ -81,7 +81,7 @@ impl Replica {
         GroupInfo { group: self.group, leader, term, voters, voters_since, is_wanted, replaces, silent }
     }
 
-    /// The first entry of the log of a group that is founded: who votes.
+    /// Returns the first log entry of a new group, which lists the initial voters.
     pub(crate) fn founded_by(voters: &BTreeSet<VoterId>) -> Write {
         let member = |voter| wire::RaftMember { voter: Some(voter_out(voter)), sets: 1 };
         let members = wire::RaftMembership { members: voters.iter().map(member).collect() };
@@ -89,28 +89,28 @@ impl Replica {
         Write::Append(0, entry.encode_to_vec().into())
     }
 
-    /// In place of a replica that was given up.
+    /// Returns the tombstone for an abandoned replica.
     pub(crate) fn given_up(realm: &Realm) -> Bytes {
         let part = wire::GroupPart { realm: realm.to_wire(), storage: NO_STORAGE, ..Default::default() };
         part.encode_to_vec().into()
     }
 
-    /// Whether what is kept is of this realm. What cannot be read is of none.
+    /// Returns whether stored metadata is readable and belongs to `realm`.
     pub(crate) fn is_of(part: Bytes, realm: &Realm) -> bool {
         decode(part).is_ok_and(|part: wire::GroupPart| part.realm == realm.to_wire())
     }
 
-    /// Whether it was given up, whichever realm it is of.
+    /// Returns whether stored metadata is a tombstone, of any realm.
     pub(crate) fn is_given_up(part: Bytes) -> bool {
         decode(part).is_ok_and(|part: wire::GroupPart| part.storage == NO_STORAGE)
     }
 
-    /// Whether it is of the group that is known so, or of one that this came from.
+    /// Returns whether this replica belongs to the described group or one of its predecessors.
     pub(crate) fn is_in(&self, info: &GroupInfo) -> bool {
         info.group == self.group || info.replaces.contains(&self.group)
     }
 
-    /// What is kept under a number; `None`: of another realm.
+    /// Decodes the metadata stored under `key`. Returns `None` if it belongs to another realm.
     pub(crate) fn read(key: GroupId, part: Bytes, realm: &Realm) -> Result<Option<Self>, MessageError> {
         let wire::GroupPart {
             realm: of,
@@ -124,7 +124,7 @@ impl Replica {
             floor,
             outgrows,
         } = decode(part)?;
-        // One that cannot be read tells nothing.
+        // Skip malformed entries.
         let seen_in = |seen: wire::VoterStart| Some((voter_in(seen.voter).ok()?, seen.start));
         let seen = seen.into_iter().filter_map(seen_in).collect();
         let floor = floor.map(position_in);
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_is_read_as_it_was_written_and_only_in_its_realm() {
+    fn replica_round_trips_within_its_realm() {
         let home = Realm::default();
         let away = "away".parse().unwrap();
         let owner = NodeId::from_bytes([7; 32]);
@@ -170,7 +170,9 @@ mod tests {
         assert_eq!((recovered.key, recovered.group), (GroupId(7), GroupId(9)));
         assert_eq!(recovered.replaces, [GroupId(8), GroupId(7)]);
         for part in [first, recovered] {
-            let Write::Set(Slot::Part, bytes) = part.write(&home) else { panic!("not a part") };
+            let Write::Set(Slot::Part, bytes) = part.write(&home) else {
+                panic!("expected a write of the replica metadata")
+            };
             assert_eq!(Replica::read(GroupId(7), bytes.clone(), &home).unwrap(), Some(part));
             assert_eq!(Replica::read(GroupId(7), bytes, &away).unwrap(), None);
         }

@@ -1,19 +1,20 @@
-//! A node that starts with a replica on its disk, which may be an old copy: a backup, a golden image, a directory that was copied back, a
-//! machine's snapshot.
+//! Resumes from a stored replica that may be an old copy, such as a backup, a golden image, a copied
+//! directory or a machine snapshot.
 //!
 //! ```text
-//!   doubted ── a majority goes on without it ──────────────────────────────▶ forgets what it has, joins as a new voter
-//!     │  ▲
-//!     │  └── some voters do not say what they have: asks again
-//!     ├── all voters say what they have, and nothing that was committed is missing ──▶ goes on, with larger tokens
-//!     └── the group was recovered without it ──▶ waits for an operator, as any other member of before
+//! unconfirmed replica
+//!   ├── a quorum continues without it ─────────────────▶ delete it, rejoin as a new voter
+//!   ├── some voters do not report their state ─────────▶ retry
+//!   ├── all report, and no committed entry is missing ─▶ resume, with a higher epoch
+//!   └── the group was recovered without it ────────────▶ wait for an operator
 //! ```
 //!
-//! Until then no engine runs on the replica: an old copy that voted, or acknowledged entries, would help a majority to forget what it once
-//! acknowledged. Where none of this comes true, operators decide (`recover.rs`).
+//! No engine runs on an unconfirmed replica, because an old copy that votes or acknowledges entries could
+//! make a quorum forget committed ones. If the situation does not resolve, an operator decides
+//! (`recover.rs`).
 //!
-//! The store doubts itself if its file is a copy ([`LogStore::doubt`]). Copies that keep the file, as those of a machine's whole disk do,
-//! are noticed by the other voters (`copies.rs`).
+//! The store detects when its file has been copied ([`LogStore::doubt`]). Whole-disk copies preserve the
+//! file's identity and are detected by the other voters instead (`copies.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,30 +26,31 @@ use macula_transport::Transport;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::Agent;
 use crate::consensus::group::member::compare::{Gap, find_gap, lacks_acknowledged};
-use crate::consensus::group::member::copies::KNOWN_MAX;
+use crate::consensus::group::member::copies::COMPARE_TIMEOUT;
 use crate::consensus::group::member::recover::ELECTIONS;
 use crate::consensus::group::member::replica::Replica;
-use crate::consensus::group::member::run::{ASKED_AT_ONCE, Running, WHERE_MAX};
+use crate::consensus::group::member::run::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT, Running};
 use crate::consensus::group::wire::message::GroupInfo;
 use crate::consensus::raft::{GroupStatus, Position, recovery};
 use crate::consensus::store::write_durably;
 use crate::consensus::{LogStore, StoreError, VoterId};
 
-/// The only voter of a group looks for others for so long: they may have been let in after the copy was made.
+/// Time that a sole voter searches for others, which may have joined after the copy was made.
 const ALONE_AFTER: Duration = Duration::from_secs(3);
 
-/// What all voters together have.
+/// The combined state of all voters.
 struct Agreed {
-    /// The last term in which any of them voted.
+    /// Highest term in which any voter has voted.
     term: u64,
-    /// The starts of this one that they know of.
+    /// This node's start markers as remembered by the others.
     starts: Vec<u64>,
-    /// The end of the longest log.
+    /// End of the most up-to-date log.
     newest: Option<Position>,
 }
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Goes on with the replica that is on the disk, if there is one. `None`: there is none, or no more, or it waits for an operator.
+    /// Starts the engine on the stored replica. Returns `None` if there is no replica, or if it was abandoned
+    /// or superseded.
     pub(crate) async fn resume(self: &Arc<Self>) -> Result<Option<Running<S>>> {
         let Some(replica) = self.replica() else { return Ok(None) };
         let store = &self.env.store;
@@ -58,7 +60,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 store.begin(key)?;
                 self.change_replica(|replica| replica.starts.is_outdated = true).await?;
             }
-            // Seldom needed, and large.
+            // Boxed because the future is large and rarely needed.
             if let Some(damage) = store.damage(key)
                 && Box::pin(self.makes_room(damage)).await
             {
@@ -75,7 +77,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         let sets = recovery::voters(&**store, key)?;
         let voters: BTreeSet<VoterId> = sets.iter().flatten().copied().collect();
-        // Others are told of the group, so that nobody founds another one, and this node asks its voters.
+        // Publish the stored group, so that peers do not found another and this node can query its voters.
         if self.known().is_none() && !voters.is_empty() {
             self.learn(self.me(), &replica.info(voters.iter().copied().collect()));
         }
@@ -84,16 +86,16 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         {
             return Ok(None);
         }
-        // On a store that takes nothing, an engine would end at once.
+        // Check that the store is writable, or the engine would stop immediately.
         write_durably(&**store, key, Vec::new()).await?;
-        let trusted = self.state.lock().place.trust();
+        let trusted = self.state.lock().participation.trust();
         match trusted {
             Some(replica) => self.open(replica).await,
             None => Ok(None),
         }
     }
 
-    /// Why there may be something newer of this member than what is on its disk.
+    /// Returns the reason to suspect that the replica is an old copy, if any.
     async fn doubt(&self, voters: &BTreeSet<VoterId>) -> Result<Option<Arc<str>>> {
         let (Some(replica), me) = (self.replica(), self.me()) else { return Ok(None) };
         if let Some(owner) = replica.owner.filter(|owner| *owner != me) {
@@ -107,17 +109,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         let mut is_old = replica.starts.is_outdated;
         if !is_old && self.env.store.is_questioned() {
-            let states = self.ask_states(&replica, voters, KNOWN_MAX).await?;
-            is_old = !self.heed(states.values()).await?;
+            let states = self.ask_states(&replica, voters, COMPARE_TIMEOUT).await?;
+            is_old = !self.check_own_state(states.values()).await?;
         }
         let text = "this node's copy of the group is outdated: other voters have newer entries";
         Ok(is_old.then(|| text.into()))
     }
 
-    /// Whether this node may go on with a replica that is doubted. Else it was given up, or waits for an operator.
+    /// Tries to confirm a suspect replica. Returns `false` if it was abandoned or superseded.
     ///
     /// # Errors
-    /// [`StoreError::Doubted`]: nobody can tell yet.
+    /// [`StoreError::Doubted`] if there is not enough information yet.
     async fn is_resolved(
         &self,
         doubt: Arc<str>,
@@ -126,7 +128,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ) -> Result<bool> {
         let Some(replica) = self.replica() else { return Ok(false) };
         self.step_aside();
-        let leads = self.led_without().await;
+        let leads = self.leader_without_self().await;
         if self.superseded().is_some() {
             return Ok(false);
         }
@@ -153,35 +155,37 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Err(StoreError::Doubted(text.into()).into())
     }
 
-    /// What a leader says that a majority follows, while this node is none of them.
-    pub(crate) async fn led_without(&self) -> Option<GroupInfo> {
-        // Others may know of voters, or of a recovery, that this node does not know.
-        self.look_around(self.some_others(ASKED_AT_ONCE)).await;
+    /// Returns the group information of a leader that has a quorum without this node.
+    pub(crate) async fn leader_without_self(&self) -> Option<GroupInfo> {
+        // Peers may know of new voters or of a recovery.
+        self.discover(self.some_others(DISCOVERY_FANOUT)).await;
         if self.known()?.voters.iter().all(|voter| voter.node == self.me()) {
             return None;
         }
-        // This node may have led until now.
-        self.ask_leader_where(WHERE_MAX.max(self.config.timing.election_timeout * ELECTIONS)).await
+        // Allow time for an election, since this node may have been the leader.
+        self.ask_leader_where(DISCOVERY_TIMEOUT.max(self.config.timing.election_timeout * ELECTIONS)).await
     }
 
-    /// Compares what all voters have.
+    /// Collects and compares the durable state of all voters.
     async fn compare(
         &self,
         replica: &Replica,
         sets: &[BTreeSet<VoterId>],
         voters: &BTreeSet<VoterId>,
     ) -> Result<Agreed, Gap> {
-        let mut states = self.ask_states(replica, voters, WHERE_MAX).await.unwrap_or_default();
-        let starts = states.values().map(|state| state.of_asker.start).filter(|start| *start > 0).collect();
+        let mut states = self.ask_states(replica, voters, DISCOVERY_TIMEOUT).await.unwrap_or_default();
+        let starts =
+            states.values().map(|state| state.of_requester.start).filter(|start| *start > 0).collect();
         if let Ok(mine) = self.state_on_disk(replica) {
-            // A leader that is there all the same counts on what was acknowledged to it.
-            if states.values().any(|state| lacks_acknowledged(&mine.kept, state)) {
+            // A live leader still relies on the entries that were acknowledged to it.
+            if states.values().any(|state| lacks_acknowledged(&mine.durable, state)) {
                 return Err(Gap::Committed);
             }
             states.insert(mine.voter, mine);
         }
-        let newest = states.values().map(|state| state.kept.last).max().flatten();
-        let term = find_gap(sets, &states.into_iter().map(|(voter, state)| (voter, state.kept)).collect())?;
+        let newest = states.values().map(|state| state.durable.last).max().flatten();
+        let term =
+            find_gap(sets, &states.into_iter().map(|(voter, state)| (voter, state.durable)).collect())?;
         let since = self.state.lock().aside_since.unwrap_or_default();
         let is_alone = voters.iter().all(|voter| voter.node == self.me());
         if is_alone && self.env.clock.now().since(since) < ALONE_AFTER {
@@ -190,8 +194,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(Agreed { term, starts, newest })
     }
 
-    /// Relies on what is on the disk, once all voters know what this one is not to lead without: else some of them are silent. It votes in a later
-    /// term than any in which a voter voted.
+    /// Trusts the replica once all voters know the minimum log that it needs to lead. Returns the silent
+    /// voters otherwise.
+    ///
+    /// The member gives up its vote in every term in which any voter has voted.
     async fn rely_on(&self, agreed: Agreed, voters: &BTreeSet<VoterId>) -> Result<Option<Gap>> {
         let me = self.my_voter();
         let store = &self.env.store;
@@ -202,7 +208,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         });
         let replica = replica.await?;
         recovery::give_vote_up(store, replica.key, me, agreed.term).await?;
-        let told = self.ask_states(&replica, voters, WHERE_MAX).await?;
+        let told = self.ask_states(&replica, voters, DISCOVERY_TIMEOUT).await?;
         let silent = voters.iter().filter(|voter| **voter != me && !told.contains_key(voter));
         let silent: Vec<NodeId> = silent.map(|voter| voter.node).collect();
         if !silent.is_empty() {
@@ -213,7 +219,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(None)
     }
 
-    /// The replica that is on the disk while no engine runs on it, and what it says of the group.
+    /// Reads the stored replica and its status while no engine is running.
     pub(crate) fn replica_at_rest(&self) -> Result<(Replica, GroupStatus)> {
         let replica =
             self.stored_replica()?.ok_or_else(|| CoordinationError::NoMember(self.realm.clone()))?;

@@ -1,4 +1,4 @@
-//! How a node gets its place in a group, and keeps it: it goes on where it stopped, founds a group, or joins the one that there is.
+//! The membership loop: resumes a stored replica, founds a group or joins the existing one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,44 +14,44 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::consensus::group::config::Founding;
 use crate::consensus::group::error::{CoordinationError, Result};
-use crate::consensus::group::leader::duty::Duties;
+use crate::consensus::group::leader::task::LeaderTask;
 use crate::consensus::group::member::agent::{Agent, Member};
-use crate::consensus::group::member::lookout::{FOREIGN_PAUSE, Lookout};
-use crate::consensus::group::member::recover::Kinship;
+use crate::consensus::group::member::recover::GroupLineage;
 use crate::consensus::group::member::replica::Replica;
-use crate::consensus::group::session::seen::Look;
+use crate::consensus::group::member::rival_groups::{RIVAL_SCAN_INTERVAL, RivalScan};
+use crate::consensus::group::session::query::Query;
 use crate::consensus::group::wire::message::{Ask, GroupInfo, Manage, Question, Reply};
 use crate::consensus::raft::{Group, GroupStatus};
 use crate::consensus::{GroupId, LogStore, VoterId};
 
-/// Nodes that are asked at once for the group.
-pub(crate) const ASKED_AT_ONCE: usize = 4;
+/// Number of nodes queried per discovery round.
+pub(crate) const DISCOVERY_FANOUT: usize = 4;
 
-/// How long one of them may take.
-pub(crate) const WHERE_MAX: Duration = Duration::from_secs(1);
+/// Timeout for one discovery query.
+pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Between two looks for the group, while there is none.
+/// Initial delay between discovery rounds.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 
-/// The same after a while in vain.
+/// Maximum delay between discovery rounds.
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Between two offers of a node that would be a voter.
+/// Interval between a node's offers to become a voter.
 const OFFER_PAUSE: Duration = Duration::from_secs(2);
 
-/// A voter that hears its leader for so long no more asks the others whether it still is one.
+/// Time without contact after which a voter checks whether it has been removed.
 const UNHEARD: Duration = Duration::from_secs(2);
 
-/// A member that has just started asks more often: the group may have been recovered without it.
+/// Time after startup during which a member checks more often, in case the group was recovered without it.
 const NEW: Duration = Duration::from_secs(5);
 
-/// So often it does.
+/// Check interval during [`NEW`].
 const NEW_PAUSE: Duration = Duration::from_millis(250);
 
-/// Duties that wait for the member's task, at most.
-const DUTIES_MAX: usize = 1_024;
+/// Capacity of the leader task's request queue.
+const LEADER_REQUESTS_MAX: usize = 1_024;
 
-/// A member at work, until it is dropped.
+/// A running member. Dropping it stops the engine and its task.
 pub(crate) struct Running<S: LogStore> {
     pub(crate) group: Group<S>,
     since: Timestamp,
@@ -60,7 +60,8 @@ pub(crate) struct Running<S: LogStore> {
 }
 
 impl<S: LogStore> Running<S> {
-    /// Whether this member hears its leader, or as the leader a majority. Nobody deposes a leader whose followers were all replaced.
+    /// Returns whether this member hears from its leader or, as leader, from a quorum. A leader whose
+    /// followers were all replaced is never told to step down.
     pub(crate) fn is_in_touch(&self, status: &GroupStatus) -> bool {
         match status.is_leader() {
             true => self.group.out_of_touch() < UNHEARD,
@@ -70,7 +71,7 @@ impl<S: LogStore> Running<S> {
 }
 
 impl<S: LogStore> Drop for Running<S> {
-    /// Nobody is left who does a member's duties: an engine that went on could lead the group all the same.
+    /// Stops the engine, which could otherwise keep leading without a task to serve sessions.
     fn drop(&mut self) {
         if let Ok(runtime) = Handle::try_current() {
             let group = self.group.clone();
@@ -80,12 +81,14 @@ impl<S: LogStore> Drop for Running<S> {
 }
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Keeps the place until told to stop. A node that is no member yet does nothing before the group is needed. In the end a leader
-    /// hands over, so that nobody has to notice that it is gone.
+    /// Maintains this node's membership until `stop` is cancelled.
+    ///
+    /// A node without a replica stays idle until the group is needed. On shutdown, a leader transfers
+    /// leadership so that the group does not have to wait for an election timeout.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut running: Option<Running<S>> = None;
         let mut pause = SEARCH_PAUSE;
-        let mut lookout = Lookout::at(self.env.clock.now());
+        let mut rival_groups = RivalScan::at(self.env.clock.now());
         let mut warned = None;
         let mut was_called = false;
         if matches!(self.stored_replica(), Ok(None)) {
@@ -99,16 +102,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             running.take_if(|running| self.has_ended(running));
             let worked = match &running {
                 Some(running) => {
-                    self.keep_place(running, std::mem::take(&mut was_called), &mut lookout).await
+                    self.maintain_membership(running, std::mem::take(&mut was_called), &mut rival_groups)
+                        .await
                 }
-                None => self.take_place().await.map(|started| running = started),
+                None => self.start_participating().await.map(|started| running = started),
             };
             running.take_if(|running| self.has_ended(running));
             self.note(worked.err(), running.is_some(), &mut warned);
             pause = match &running {
                 Some(running) if self.is_new(running) => NEW_PAUSE,
                 Some(_) => OFFER_PAUSE,
-                None if self.is_served() => FOREIGN_PAUSE,
+                None if self.is_served() => RIVAL_SCAN_INTERVAL,
                 None => (pause * 2).min(SEARCH_PAUSE_MAX),
             };
             let mut changed = self.changes();
@@ -126,8 +130,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// What was in the way this time: who asks is told, and the log says it once, until it is something else or over.
-    fn note(&self, trouble: Option<CoordinationError>, has_place: bool, warned: &mut Option<String>) {
+    /// Records the latest failure for callers, and logs it only when it changes or clears.
+    fn note(&self, trouble: Option<CoordinationError>, is_member: bool, warned: &mut Option<String>) {
         let text = trouble.as_ref().map(ToString::to_string);
         if text.is_some() && text != *warned {
             report!(
@@ -139,7 +143,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 cause = text.as_deref().unwrap_or_default()
             );
             *warned = text;
-        } else if text.is_none() && has_place && warned.take().is_some() {
+        } else if text.is_none() && is_member && warned.take().is_some() {
             let events = &self.events;
             report!(
                 events,
@@ -155,16 +159,16 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         };
     }
 
-    /// Whether others keep the group, and this node is not to be one of them.
+    /// Returns whether the group is known and does not need this node as a member.
     fn is_served(&self) -> bool {
         let state = self.state.lock();
-        let is_wanted = state.place.info().map(|info| info.is_wanted && self.config.eligible);
+        let is_wanted = state.participation.info().map(|info| info.is_wanted && self.config.eligible);
         is_wanted == Some(false) && state.trouble.is_none()
     }
 
-    /// The group's engine stopped, or has to as its store failed or is damaged; or this node's replica was given up.
+    /// Returns whether the engine has stopped, must stop because of a store failure, or has lost its replica.
     fn has_ended(&self, running: &Running<S>) -> bool {
-        if self.env.store.failure().is_some() || self.gives_way() {
+        if self.env.store.failure().is_some() || self.should_give_up_replica() {
             return true;
         }
         let gone = self.member().is_none_or(|member| member.group.id() != running.group.id());
@@ -178,20 +182,26 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     async fn hand_over(&self, running: &Running<S>) {
         let status = running.group.status();
         if status.is_leader() && status.voters.len() > 1 {
-            let handed = self.answer(self.me(), self.question(Question::Manage(Manage::Transfer(None))));
-            let _ = tokio::time::timeout(WHERE_MAX, handed).await;
+            let forwarded = self.answer(self.me(), self.question(Question::Manage(Manage::Transfer(None))));
+            let _ = tokio::time::timeout(DISCOVERY_TIMEOUT, forwarded).await;
         }
-        if self.attendance.is_leaving() {
+        if self.presence.is_leaving() {
             self.withdraw().await;
         }
         running.group.stop().await;
     }
 }
 
-/// A node that is a member.
+/// Behavior as a member.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// A member goes on offering itself until it has a vote, leaves when it was removed, and looks for other groups now and then.
-    async fn keep_place(&self, running: &Running<S>, was_called: bool, lookout: &mut Lookout) -> Result<()> {
+    /// Runs one maintenance pass: leaves if removed, offers this node until it votes, and scans for rival
+    /// groups.
+    async fn maintain_membership(
+        &self,
+        running: &Running<S>,
+        was_called: bool,
+        rival_groups: &mut RivalScan,
+    ) -> Result<()> {
         let status = running.group.status();
         let has_vote = status.voters.contains(&status.me);
         if has_vote {
@@ -210,18 +220,19 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         if !has_vote && self.config.eligible {
             let offered = self.offer().await.ok();
-            // The group was recovered before it let this node in, or others were faster: there is nothing to lose here.
-            let is_over = self.foreign().is_some_and(|foreign| foreign.kinship == Kinship::Newer);
+            // The group was recovered or filled up before admitting this node, so the replica is still empty.
+            let is_over = self.foreign().is_some_and(|foreign| foreign.kinship == GroupLineage::Newer);
             let is_late = offered.as_ref().is_some_and(|info| !info.is_wanted);
             if status.voters.is_empty() && (is_over || is_late) {
                 return self.abandon(offered.filter(|_| !is_over)).await.map(drop);
             }
         }
-        self.look_out(running, &status, lookout).await;
+        self.scan_for_rivals(running, &status, rival_groups).await;
         self.compare_notes(&status).await
     }
 
-    /// What the leader says of the group, if this member is none any more: the leader calls it then, or is heard no more.
+    /// Returns the leader's group information if this member has been removed. Checks only after a prompt
+    /// from the leader or a loss of contact.
     async fn removed(
         &self,
         running: &Running<S>,
@@ -230,26 +241,26 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     ) -> Option<GroupInfo> {
         let lead = running.group.lead();
         let votes = lead.voters.contains(&status.me);
-        // Who has no vote yet may have heard only of the time before it was let in.
+        // A non-voter may only have seen configurations from before it was added.
         let is_called = was_called && votes;
         let is_heard = (!is_called || status.is_leader()) && running.is_in_touch(status);
         let comes_in = status.voters.is_empty() || status.learners.contains(&status.me);
         if comes_in || is_heard {
             return None;
         }
-        let info = self.ask_leader_where(WHERE_MAX).await?;
-        // If this member still has its vote, it may know of a later change, which let it in.
+        let info = self.ask_leader_where(DISCOVERY_TIMEOUT).await?;
+        // If this member is still a voter locally, the leader's configuration must be strictly newer.
         let is_newer = info.voters_since >= lead.since + u64::from(votes);
         if info.group != status.group || !is_newer || info.voters.contains(&status.me) {
             return None;
         }
-        // The leader may want it to go on with what it has.
+        // The leader may still want this replica as a learner.
         let is_wanted = self.config.eligible && self.offer().await.is_ok_and(|info| info.is_wanted);
         (!is_wanted).then_some(info)
     }
 
-    /// Gives up this node's replica of the group, with all that is in it, and founds no other one: it joins the one that there is, of which
-    /// `info` is known. What the other members have stays.
+    /// Deletes the local replica, after which this node can only join an existing group. `info` describes
+    /// that group, if known. Other members are unaffected.
     pub(crate) async fn abandon(&self, info: Option<GroupInfo>) -> Result<GroupId> {
         let _moving = self.moving.lock().await;
         let member = self.member();
@@ -264,30 +275,31 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 }
 
-/// A node that is none.
+/// Behavior as a non-member.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    async fn take_place(self: &Arc<Self>) -> Result<Option<Running<S>>> {
+    async fn start_participating(self: &Arc<Self>) -> Result<Option<Running<S>>> {
         let _moving = self.moving.lock().await;
         if self.superseded().is_some() {
             return Ok(None);
         }
-        // After a restart of this task one may run. Two engines on one store would acknowledge what neither keeps.
+        // An engine may be left over from a restart of this task. Two engines on one store could lose
+        // acknowledged writes.
         if let Some(before) = self.member() {
             before.group.stop().await;
         }
         let found = self.resume_or_join().await;
         let Some(cause) = found.as_ref().err().and_then(|error| self.blame(error)) else { return found };
-        // Seldom needed, and large.
+        // Boxed because the future is large and rarely needed.
         Box::pin(self.do_without_store(cause)).await?;
         self.resume_or_join().await
     }
 
     async fn resume_or_join(self: &Arc<Self>) -> Result<Option<Running<S>>> {
         {
-            // What another voter has this node note meanwhile must not be taken back.
+            // Hold the lock so that a concurrent metadata update is not overwritten.
             let _writing = self.writing.lock().await;
             let stored = self.stored_replica()?;
-            self.state.lock().place.on_stored(stored);
+            self.state.lock().participation.on_stored(stored);
         }
         if let Some(running) = self.resume().await? {
             return Ok(Some(running));
@@ -296,19 +308,19 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return Ok(None);
         }
         let may_found = !self.had_replica()?;
-        let asked = if may_found { self.fellow_founders() } else { self.some_others(ASKED_AT_ONCE) };
-        let replies = self.look_around(asked).await;
+        let asked = if may_found { self.founder_candidates() } else { self.some_others(DISCOVERY_FANOUT) };
+        let replies = self.discover(asked).await;
         let Some(known) = self.known() else {
             return match may_found.then(|| self.founders(&replies)).flatten() {
                 Some(Ok(voters)) => self.found(voters).await,
-                // Nodes that start together wait for each other for a moment.
+                // Founders that start together wait briefly, so warn only after a while.
                 Some(Err(waiting)) if self.misses_group() => {
                     Err(CoordinationError::Unwilling(waiting.to_string()))
                 }
                 Some(Err(_)) | None => Ok(None),
             };
         };
-        // One of those with whom a group is founded hears so that it is.
+        // This is how a co-founder learns that the group has been founded.
         if known.voters.contains(&self.my_voter()) {
             return self.join(known).await;
         }
@@ -317,7 +329,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
         match self.offer().await {
             Ok(info) if info.is_wanted => self.join(info).await,
-            // Whoever knows no better is asked again.
+            // Report the failure only if the group appears to need voters.
             Err(cause) if known.is_wanted => Err(cause),
             Ok(_) | Err(_) => Ok(None),
         }
@@ -325,7 +337,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     async fn found(self: &Arc<Self>, voters: BTreeSet<VoterId>) -> Result<Option<Running<S>>> {
         let replica = Replica::new(self.draw_group(), self.my_voter().storage, Vec::new());
-        // In one write: a replica without voters would wait for ever for a leader that lets it in.
+        // Write both atomically. A replica without voters would wait forever to be admitted.
         let running = self.open(self.create(replica, Some(Replica::founded_by(&voters))).await?).await?;
         if let Some(running) = &running {
             let events = &self.events;
@@ -347,37 +359,37 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         self.open(self.create(replica, None).await?).await
     }
 
-    /// Has an engine run on a replica that is on the disk: from then on this node answers for the group. `None` if it turns out that it may not.
+    /// Starts an engine on a stored replica. Returns `None` if the replica may not be used after all.
     pub(crate) async fn open(self: &Arc<Self>, replica: Arc<Replica>) -> Result<Option<Running<S>>> {
         let key = replica.key;
         let me = VoterId { node: self.me(), storage: replica.storage };
         let transport = self.env.transport.clone();
         let store = self.env.store.clone();
         let group = Group::open_under(key, replica.group, me, transport, store, self.config.timing).await?;
-        let (duties, inbox) = mpsc::channel(DUTIES_MAX);
+        let (duties, inbox) = mpsc::channel(LEADER_REQUESTS_MAX);
         let may_run = {
             let mut state = self.state.lock();
-            let may_run = state.place.run(replica);
+            let may_run = state.participation.run(replica);
             state.member = may_run.then(|| Member { group: group.clone(), duties });
             state.aside_since = None;
             may_run
         };
-        self.tell();
+        self.notify_changed();
         if !may_run {
             group.stop().await;
             return Ok(None);
         }
-        self.tell_committed(&group);
+        self.apply_commit_claims(&group);
         let stop = CancellationToken::new();
-        let duties = Duties::new(self.clone(), group.clone()).run(inbox, stop.clone());
+        let duties = LeaderTask::new(self.clone(), group.clone()).run(inbox, stop.clone());
         let since = self.env.clock.now();
         Ok(Some(Running { group, since, duties: tokio::spawn(duties), _stop: stop.drop_guard() }))
     }
 }
 
-/// Asking for the group.
+/// Group discovery.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Those with whom a group is to be founded, or a few of all.
+    /// Returns the listed co-founders while there is no group, and otherwise a random sample of peers.
     pub(crate) fn some_others(&self, count: usize) -> BTreeSet<NodeId> {
         let me = self.me();
         match &self.config.founding {
@@ -386,50 +398,50 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             }
             _ => {
                 let others = self.env.peers.others(&self.realm);
-                // Whoever expects some has to hear all of them before it may found a group.
+                // All expected founders must reply before the group can be founded.
                 let expected = if self.group_id().is_none() { self.config.founders_expected } else { 0 };
                 self.sample(&others, count.max(expected)).into_iter().collect()
             }
         }
     }
 
-    /// Asks nodes which group they know.
-    pub(crate) async fn look_around(&self, asked: BTreeSet<NodeId>) -> Vec<(NodeId, Reply)> {
-        // Who knows another one asks back.
+    /// Asks the given nodes which group they know.
+    pub(crate) async fn discover(&self, asked: BTreeSet<NodeId>) -> Vec<(NodeId, Reply)> {
+        // Name this node's group, so that a node in a different one queries back.
         let ask = Ask { group: self.group_id(), ..self.question(Question::Where) };
         let asking = asked.into_iter().map(|node| {
             let ask = &ask;
             async move {
-                let reply = tokio::time::timeout(WHERE_MAX, self.ask_node(node, ask)).await;
+                let reply = tokio::time::timeout(DISCOVERY_TIMEOUT, self.ask_node(node, ask)).await;
                 Some((node, reply.ok()?.ok()?))
             }
         });
         join_all(asking).await.into_iter().flatten().collect()
     }
 
-    /// What a leader says of the group that a majority follows.
-    pub(crate) async fn ask_leader_where(&self, patience: Duration) -> Option<GroupInfo> {
-        // To answer this, it has to hear from a majority.
-        self.ask(Question::Look(Look::Logs(None)), patience).await.ok()?.info
+    /// Fetches the group information from a leader that has a quorum.
+    pub(crate) async fn ask_leader_where(&self, timeout: Duration) -> Option<GroupInfo> {
+        // A query needs a quorum round, which proves leadership.
+        self.ask(Question::Query(Query::Logs(None)), timeout).await.ok()?.info
     }
 
-    /// Offers this node as a voter. Returns what the leader says, which may not want it.
+    /// Offers this node as a voter. The returned information says whether the leader wants it.
     async fn offer(&self) -> Result<GroupInfo> {
         self.may_offer()?;
         self.renew_invitation().await;
         let offer = Question::Offer(self.my_voter(), self.newest_version());
-        let info = self.ask(offer, WHERE_MAX).await?.info;
+        let info = self.ask(offer, DISCOVERY_TIMEOUT).await?.info;
         let info =
-            info.ok_or_else(|| CoordinationError::Protocol("an offer to no group was taken".into()))?;
+            info.ok_or_else(|| CoordinationError::Protocol("the reply to an offer names no group".into()))?;
         if !info.is_wanted {
-            // An operator has removed this node since, if the leader is the one that knew.
+            // If the inviting leader declines, an operator has removed this node since.
             let leader = info.leader.map(|leader| leader.node);
             self.state.lock().invited_by.take_if(|inviter| Some(*inviter) == leader);
         }
         Ok(info)
     }
 
-    /// An operator wants this node to have a vote, and who leads now may not know.
+    /// Repeats an operator's invitation to a new leader, which may not know about it.
     async fn renew_invitation(&self) {
         let leader = self.info().and_then(|info| info.leader).map(|leader| leader.node);
         let inviter = self.state.lock().invited_by;
@@ -437,7 +449,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if leader == inviter {
             return;
         }
-        let renewed = self.ask(Question::Manage(Manage::Add(self.me())), WHERE_MAX).await;
+        let renewed = self.ask(Question::Manage(Manage::Add(self.me())), DISCOVERY_TIMEOUT).await;
         self.state.lock().invited_by = match renewed {
             Ok(_) => Some(leader),
             Err(CoordinationError::Unavailable { .. } | CoordinationError::NoGroup { .. }) => return,

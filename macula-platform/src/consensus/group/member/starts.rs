@@ -1,17 +1,19 @@
-//! When the members of a group were started: how an old copy of a member's disk is told from the one that was used last.
+//! Start markers, which distinguish an old copy of a member's disk from the current one.
 //!
 //! ```text
-//!   disk      30 ── copied ──▶ 30 … started from the copy at 70
-//!     └──▶ 30, 50 ── told to others, who keep it ──▶ 50 is not among 30, 70: the copy is outdated
+//! original: 30 ──▶ 30, 50    peers remember 50
+//!            │
+//! copy:      └───▶ 30, 70    50 is missing, so this copy is outdated
 //! ```
 //!
-//! Each start is noted on the disk before others hear of it. Later ones follow while the member runs, so that a copy of a running one is
-//! told as well. A member that was off for long may know of a start that the list has dropped, which says nothing.
+//! A member persists each marker before peers see it. It adds markers periodically, so that copies of a
+//! running member are detected too. A marker older than the whole retained list proves nothing.
 //!
-//! What is younger than the last start that others know of is not told so, though the member ran on after it was copied. Its leader notices, which
-//! knows what was acknowledged to it. Without the leader the copy takes part; but whatever any other voter knows to be committed, nobody leads
-//! without by its vote (`raft/candidacy.rs`). If none of those that are left has the last entries, no disk within reach does, and the copy is like any
-//! disk after a loss of power: who waited for the leader there would keep a group from going on whenever one of its nodes is down.
+//! Markers cannot detect a copy made after the last marker that peers know. The leader detects it instead,
+//! from the entries that were acknowledged to it. Without that leader the copy participates, but it cannot
+//! help elect a candidate that lacks an entry another voter knows to be committed (`raft/candidacy.rs`). If
+//! no remaining voter has the last entries, the copy is indistinguishable from a disk after a power failure.
+//! Waiting for the leader in that case would stall the group whenever one node is down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,27 +23,28 @@ use macula_proto::UnixMillis;
 use crate::consensus::VoterId;
 use crate::consensus::raft::Position;
 
-/// Own starts that are kept, at most.
+/// Maximum number of this member's markers that are retained.
 const OWN_MAX: usize = 16;
 
-/// Other members whose starts are kept, at most.
+/// Maximum number of other members whose latest marker is retained.
 const SEEN_MAX: usize = 16;
 
-/// A member that runs notes a start so often.
-pub(crate) const LAP: Duration = Duration::from_secs(600);
+/// Interval at which a running member adds a marker.
+pub(crate) const START_MARKER_INTERVAL: Duration = Duration::from_secs(600);
 
-/// What a member knows of starts, in milliseconds since 1970.
+/// The start markers known to a member, in Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Starts {
-    /// Its own, the last one first.
+    /// This member's markers, newest first.
     pub(crate) own: Vec<u64>,
-    /// The last one of each of the others.
+    /// The latest marker of each other member.
     pub(crate) seen: BTreeMap<VoterId, u64>,
-    /// Others know of a start that is not among its own.
+    /// Whether peers know a marker that is missing from `own`.
     pub(crate) is_outdated: bool,
-    /// The end of the longest log when this member went on with an old copy: while its own is shorter, it helps nobody to lead who has less.
+    /// End of the longest log when this member resumed from an old copy. Until its own log reaches that
+    /// position, it refuses to vote for candidates below it.
     pub(crate) floor: Option<Position>,
-    /// Some voter had an old copy: before this member grants anything, the epoch is raised above all tokens that were granted since.
+    /// Whether a voter had an old copy, so that the epoch must be raised before the next grant.
     pub(crate) had_copies: bool,
 }
 
@@ -50,14 +53,14 @@ impl Starts {
         Self { own: Vec::new(), seen: BTreeMap::new(), is_outdated: false, floor: None, had_copies: false }
     }
 
-    /// Notes a start. However the clock was set meanwhile, it is later than the one before.
+    /// Adds a marker. Markers increase even if the clock was set back.
     pub(crate) fn begin(&mut self, now: UnixMillis) {
         let start = self.own.first().map_or(now.0, |last| now.0.max(last + 1));
         self.own.insert(0, start);
         self.own.truncate(OWN_MAX);
     }
 
-    /// Takes over starts that others know of, as all that came of them is known.
+    /// Adopts markers that peers remember, after the replica has been confirmed.
     pub(crate) fn adopt(&mut self, starts: impl IntoIterator<Item = u64>) {
         self.own.extend(starts);
         self.own.sort_unstable_by(|one, other| other.cmp(one));
@@ -65,8 +68,8 @@ impl Starts {
         self.own.truncate(OWN_MAX);
     }
 
-    /// Takes in the starts of another member. Returns the last one that was known before. A start that does not follow it is of a copy, and
-    /// not taken in.
+    /// Records another member's latest marker and returns the previous one. Ignores a list that lacks the
+    /// previous marker, since it comes from a copy.
     pub(crate) fn see(&mut self, voter: VoterId, theirs: &[u64]) -> u64 {
         let known = self.seen.get(&voter).copied().unwrap_or(0);
         let Some(last) = theirs.first().copied().filter(|_| !misses(theirs, known)) else { return known };
@@ -80,7 +83,7 @@ impl Starts {
     }
 }
 
-/// Whether a start that others know is missing among those of a member, though older ones are there.
+/// Returns whether `seen` is missing from `own` although older markers are present.
 pub(crate) fn misses(own: &[u64], seen: u64) -> bool {
     own.last().is_some_and(|oldest| *oldest < seen) && !own.contains(&seen)
 }
@@ -98,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_told_by_a_start_that_it_does_not_know() {
+    fn copy_is_detected_by_a_missing_marker() {
         let voter = VoterId { node: NodeId::from_bytes([1; 32]), storage: 1 };
         let mut other = Starts::new();
         let first = started(&Starts::new(), 30);
@@ -106,9 +109,9 @@ mod tests {
         let second = started(&first, 50);
         assert_eq!(other.see(voter, &second.own), 30);
         let of_copy = started(&first, 70);
-        assert_eq!(other.see(voter, &of_copy.own), 50, "what was known stays");
+        assert_eq!(other.see(voter, &of_copy.own), 50, "a copy must not replace the known marker");
         assert!(misses(&of_copy.own, 50) && !misses(&second.own, 50) && !misses(&second.own, 30));
-        assert_eq!(other.see(voter, &started(&of_copy, 90).own), 50, "started once more");
+        assert_eq!(other.see(voter, &started(&of_copy, 90).own), 50, "not even after another restart");
         let mut trusted = of_copy;
         trusted.adopt([50, 50]);
         assert_eq!(trusted.own, [70, 50, 30]);
@@ -116,17 +119,17 @@ mod tests {
     }
 
     #[test]
-    fn many_starts_and_a_clock_that_goes_back_make_no_copy() {
+    fn truncated_history_and_clock_rollback_are_not_copies() {
         let many = (0..100).fold(Starts::new(), |starts, at| started(&starts, at));
         assert_eq!(many.own.len(), OWN_MAX);
-        assert!(!misses(&many.own, 3), "it is older than all that are kept");
+        assert!(!misses(&many.own, 3), "older than the retained markers");
         let back = started(&many, 0);
         assert_eq!(back.own[..2], [100, 99]);
         assert!(!misses(&back.own, 99));
     }
 
     #[test]
-    fn members_that_come_and_go_take_no_more_than_their_room() {
+    fn tracked_members_are_bounded() {
         let mut starts = Starts::new();
         for storage in 1..100 {
             starts.see(VoterId { node: NodeId::from_bytes([1; 32]), storage }, &[storage]);

@@ -1,4 +1,4 @@
-//! What this node wants of a realm's group, and holds there: one session for all its elections and locks.
+//! The client side of a realm's group. One session backs all of the node's elections and locks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,39 +15,39 @@ use tokio_util::sync::CancellationToken;
 use crate::consensus::LogStore;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::Agent;
-use crate::consensus::group::plant::Plant;
+use crate::consensus::group::plant::CoordinationBug;
 use crate::consensus::group::session::watched::{Campaign, Watched};
 use crate::consensus::group::wire::message::Question;
 use crate::consensus::lease::{Holder, HolderEffect, KeptAlive, Lease};
 use crate::consensus::objects::{Answer, ElectionName, LockName, Nonce, Request, RequestId, SessionId};
 
-/// How long one try to open a session takes; tries go on as long as one is wanted.
-const OPEN_MAX: Duration = Duration::from_secs(5);
+/// Timeout for one attempt of a request that is retried indefinitely, such as opening a session.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between two tries of what must be heard in the end.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Delay between retries of a request that must eventually succeed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Elections that a new session stands for at the same time.
+/// Maximum number of concurrent campaigns after a new session opens.
 const CAMPAIGNS_AT_ONCE: usize = 32;
 
-/// How long a node that stops waits until its session is closed.
-const CLOSE_MAX: Duration = Duration::from_secs(1);
+/// Timeout for closing the session on shutdown.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The session of this node, as far as it may rely on it.
+/// The current session and its lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct SessionView {
     pub(crate) session: Option<SessionId>,
     pub(crate) lease: Lease,
 }
 
-/// This node at the group of one realm.
+/// This node's client for the group of one realm.
 pub(crate) struct Client<T: Transport, S: LogStore> {
     pub(crate) agent: Arc<Agent<T, S>>,
     session: watch::Sender<SessionView>,
-    /// Numbers of the session's requests.
+    /// The last request id used in the session.
     requests: AtomicU64,
     is_session_wanted: watch::Sender<bool>,
-    /// Why the last try to open a session failed.
+    /// Error from the last attempt to open a session.
     unopened: watch::Sender<Option<CoordinationError>>,
     pub(crate) watched: Watched,
 }
@@ -68,7 +68,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         self.agent.env.clock.now()
     }
 
-    /// The session now, with its lease.
+    /// Subscribes to the session and its lease.
     pub(crate) fn session(&self) -> watch::Receiver<SessionView> {
         self.session.subscribe()
     }
@@ -77,7 +77,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         *self.session.borrow()
     }
 
-    /// For how long this node may rely on a session if the group is not heard again; nothing once it is over.
+    /// Returns the remaining lease time of `session`, or zero if it has ended.
     pub(crate) fn valid_for(&self, session: SessionId) -> Duration {
         let view = self.session_now();
         let now = self.now();
@@ -91,11 +91,11 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         RequestId(self.requests.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    /// The session, once there is one that this node may rely on: its first time to live may be over when the group
-    /// answers late, until the first keep-alive is answered.
+    /// Waits for a session with a valid lease. If the group replies late, the lease becomes valid only with
+    /// the first keep-alive.
     ///
     /// # Errors
-    /// This node has left the mesh, or the group goes on without it: there will be none.
+    /// Fails if this node has left the mesh or its group was superseded.
     pub(crate) async fn open_session(&self) -> Result<SessionId> {
         self.is_session_wanted.send_replace(true);
         let mut session = self.session();
@@ -105,12 +105,12 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                 return Ok(session);
             }
             self.agent.may_ask()?;
-            // Looked at again now and then, as nobody tells.
-            let _ = tokio::time::timeout(AGAIN, session.changed()).await;
+            // Poll, since there is no notification for `may_ask`.
+            let _ = tokio::time::timeout(RETRY_DELAY, session.changed()).await;
         }
     }
 
-    /// There was no session to rely on within the time `waited`.
+    /// Builds the error for a session that did not become available within `waited`.
     pub(crate) fn no_session(&self, waited: Duration) -> CoordinationError {
         let why = match &*self.unopened.borrow() {
             Some(CoordinationError::Unavailable { why, .. }) => why.clone(),
@@ -121,7 +121,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         CoordinationError::Unavailable { realm: self.agent.realm.clone(), waited, why }
     }
 
-    /// Returns when the group does not want to open a session: there will be none for a while.
+    /// Completes when the group refuses to open a session.
     pub(crate) async fn refused_session(&self) -> CoordinationError {
         let is_refusal = |cause: &Option<_>| {
             matches!(cause, Some(CoordinationError::Refused(_) | CoordinationError::Forbidden(_)))
@@ -134,7 +134,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
-    /// Keeps a session alive, from when one is wanted until told to stop; then it is closed.
+    /// Maintains a session from its first use until `stop` is cancelled, then closes it.
     pub(crate) async fn keep_session(self: Arc<Self>, stop: CancellationToken) {
         loop {
             let wanted = async {
@@ -153,11 +153,11 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                     self.show(SessionView::default());
                     self.watched.lose_holds(session);
                     let close = Request::CloseSession { session };
-                    let _ = self.agent.request(close, CLOSE_MAX).await;
+                    let _ = self.agent.request(close, CLOSE_TIMEOUT).await;
                     return;
                 }
                 () = self.hold(holder) => {}
-                // Places in another group's log mean something else: a session of the same number could be anybody's.
+                // Session ids are log positions, so in another group the same id may belong to any node.
                 () = self.agent.until_elsewhere() => {}
             }
             self.agent.metrics.sessions_lost.inc();
@@ -184,27 +184,21 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     async fn new_session(&self) -> Holder {
         let config = &self.agent.config;
         loop {
-            // Each try is for another session: its time counts from when it was first asked for, and tries may go on for minutes.
-            // One that is opened late by an earlier try ends by itself.
+            // Use a new nonce for each attempt, because a lease counts from the first request and retries can
+            // last for minutes. A session opened late by an earlier attempt simply expires.
             let nonce = Nonce(self.agent.draw());
             let sent = self.now();
             let request = Request::OpenSession { nonce, ttl: config.session_ttl };
-            match self.agent.request(request, OPEN_MAX).await {
+            match self.agent.request(request, ATTEMPT_TIMEOUT).await {
                 Ok(Answer::SessionOpened { session, ttl }) => {
                     self.unopened.send_replace(None);
                     let events = &self.agent.events;
-                    report!(
-                        events,
-                        Debug,
-                        "session_opened",
-                        "this node has a session",
-                        realm = self.agent.realm
-                    );
+                    report!(events, Debug, "session_opened", "opened a session", realm = self.agent.realm);
                     return Holder::new(config.lease, session, ttl, sent, self.now());
                 }
                 Ok(other) => tracing::warn!(?other, "the group gave an unexpected answer"),
                 Err(cause) => {
-                    tracing::debug!(realm = %self.agent.realm, %cause, "no session yet");
+                    tracing::debug!(realm = %self.agent.realm, %cause, "could not open a session yet");
                     self.unopened.send_replace(Some(cause));
                 }
             }
@@ -212,7 +206,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
-    /// Keeps a session alive until it is lost.
+    /// Sends keep-alives until the session is lost.
     async fn hold(&self, mut holder: Holder) {
         self.requests.store(0, Ordering::Relaxed);
         self.show(SessionView { session: Some(holder.session()), lease: holder.lease() });
@@ -243,7 +237,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                         let lease = self.counted(lease);
                         self.show(SessionView { session: Some(holder.session()), lease });
                     }
-                    // Whoever asks compares the lease with the clock, and callbacks wait for its end by themselves.
+                    // Readers compare the lease with the clock, and callbacks have their own timers.
                     HolderEffect::Lapsed => {}
                     HolderEffect::Lost(_) => return,
                 }
@@ -251,16 +245,16 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
-    /// The lease as it is shown.
+    /// Returns the lease to publish, which differs only under an injected bug.
     fn counted(&self, lease: Lease) -> Lease {
         let config = &self.agent.config;
-        match config.has(Plant::LeaseFromReply) && lease.valid(self.now()) {
+        match config.has(CoordinationBug::LeaseFromReply) && lease.valid(self.now()) {
             true => lease.ending_at(self.now() + config.lease.span(config.session_ttl)),
             false => lease,
         }
     }
 
-    /// Has something done, however often the group has to be asked, as long as a session lives. An error is a refusal.
+    /// Retries `request` for as long as `session` is current. Fails only if the group refuses it.
     fn insist(
         &self,
         session: SessionId,
@@ -270,30 +264,30 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         let session_now = self.session();
         async move {
             while session_now.borrow().session == Some(session) {
-                match agent.request(request.clone(), OPEN_MAX).await {
+                match agent.request(request.clone(), ATTEMPT_TIMEOUT).await {
                     Ok(_) => return Ok(()),
                     Err(refusal @ (CoordinationError::Refused(_) | CoordinationError::Forbidden(_))) => {
                         return Err(refusal);
                     }
-                    Err(cause) => tracing::debug!(%cause, "the group has not heard of it; asking again"),
+                    Err(cause) => tracing::debug!(%cause, "the request did not reach the group; retrying"),
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Ok(())
         }
     }
 
-    /// Gives a lock back, or leaves its line, without anybody waiting for it.
+    /// Releases or withdraws a lock request in the background.
     pub(crate) fn release_later(&self, lock: &LockName, session: SessionId, acquired: RequestId) {
         self.watched.release_hold(session, acquired);
-        // Dropped outside of a runtime, the session's end has to do.
+        // Outside a runtime, the lock is released when the session ends.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            // As long as the session lives, nobody else gets the lock, so the group must hear of it.
+            // Retry until it succeeds, since the lock stays blocked for as long as the session lives.
             runtime.spawn(self.insist(session, Request::Release { session, lock: lock.clone(), acquired }));
         }
     }
 
-    /// There is a new session: what the last one stood for, this one does.
+    /// Re-enters all of this node's elections with a new session.
     fn campaign_again(&self, session: SessionId) {
         let again = |Campaign { election, observed, request, value }| {
             let campaigning = self.insist(session, Request::Campaign { session, election, request, value });
@@ -310,12 +304,12 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         tokio::spawn(campaigns.for_each_concurrent(CAMPAIGNS_AT_ONCE, |campaigning| campaigning));
     }
 
-    /// Stands for an election, and says how it stands.
+    /// Campaigns in an election and returns the group's answer.
     pub(crate) async fn campaign(
         &self,
         election: &ElectionName,
         value: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Answer> {
         self.agent.may_use(Some(Object::Election(election.as_str())))?;
         let observed = self.watched.election(election);
@@ -325,10 +319,10 @@ impl<T: Transport, S: LogStore> Client<T, S> {
             let request = self.next_request();
             *observed.request.lock() = request;
             self.agent
-                .request(Request::Campaign { session, election: election.clone(), request, value }, patience)
+                .request(Request::Campaign { session, election: election.clone(), request, value }, timeout)
                 .await
         };
-        let campaigned = tokio::time::timeout(patience, campaigning).await;
-        campaigned.unwrap_or_else(|_| Err(self.no_session(patience)))
+        let campaigned = tokio::time::timeout(timeout, campaigning).await;
+        campaigned.unwrap_or_else(|_| Err(self.no_session(timeout)))
     }
 }

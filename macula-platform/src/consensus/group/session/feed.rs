@@ -1,4 +1,4 @@
-//! Changes on their way to those who watch.
+//! Watch subscriptions and the encoding of change notifications.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use macula_proto::{Frame, FrameKind, ProtoError, Realm, wire};
 
 use crate::consensus::GroupId;
-use crate::consensus::group::session::seen::{leader_in, leader_out, parsed};
+use crate::consensus::group::session::query::{leader_in, leader_out, parsed};
 use crate::consensus::group::wire::message::{MessageError, node_in};
 use crate::consensus::objects::codec::{id_out, millis};
 use crate::consensus::objects::{
@@ -16,13 +16,13 @@ use crate::consensus::objects::{
 };
 use crate::consensus::raft::codec::{group_of, group_parts};
 
-/// Names in one watch, at most; a watcher of more opens it for all.
+/// Maximum number of names in one watch stream.
 pub(crate) const NAMES_MAX: usize = 100_000;
 
-/// Names in one frame.
+/// Maximum number of names in one frame.
 const NAMES_A_FRAME: usize = 200;
 
-/// What somebody watches.
+/// The objects that a watcher subscribes to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Interest {
     pub(crate) session: Option<SessionId>,
@@ -43,7 +43,7 @@ impl Interest {
         self.session.is_none() && self.elections.is_empty() && self.logs.is_empty()
     }
 
-    /// Takes in more; whether there is room.
+    /// Adds subscriptions. Returns `false` if the total exceeds [`NAMES_MAX`].
     pub(crate) fn add(&mut self, more: Self) -> bool {
         self.session = more.session.or(self.session);
         self.elections.extend(more.elections);
@@ -51,7 +51,7 @@ impl Interest {
         self.elections.len() + self.logs.len() <= NAMES_MAX
     }
 
-    /// How things stand now, as if they had just changed.
+    /// Returns the current state of the watched objects as synthetic changes.
     pub(crate) fn present(&self, objects: &Objects) -> Vec<Change> {
         let at = objects.last_index();
         let elections = self.elections.iter().map(|election| {
@@ -65,7 +65,7 @@ impl Interest {
         elections.chain(logs).collect()
     }
 
-    /// As frames that ask for it.
+    /// Encodes the subscriptions as watch frames.
     pub(crate) fn to_frames(&self, realm: &Realm, group: GroupId) -> Result<Vec<Frame>, ProtoError> {
         let (group_high, group_low) = group_parts(group);
         let mut elections = self.elections.iter().map(ToString::to_string);
@@ -91,7 +91,7 @@ impl Interest {
 
     pub(crate) fn from_frame(frame: &Frame) -> Result<(Realm, GroupId, Self), MessageError> {
         if frame.kind() != FrameKind::GROUP_WATCH {
-            return Err(MessageError::Wrong("not what to watch"));
+            return Err(MessageError::Wrong("not a watch request"));
         }
         let header: wire::GroupWatch = frame.header()?;
         let interest = Self {
@@ -104,7 +104,7 @@ impl Interest {
     }
 }
 
-/// A change as a frame.
+/// Encodes a change as a frame.
 pub(crate) fn change_out(change: &Change) -> Result<Frame, ProtoError> {
     use wire::group_change::Change as Kind;
     let (at, kind) = match change {
@@ -185,7 +185,7 @@ fn lock_change_in(kind: u32, token: Option<wire::LogPlace>) -> Result<LockChange
         2 => Ok(LockChange::Granted { mode: LockMode::Shared, token }),
         3 => Ok(LockChange::Released),
         4 => Ok(LockChange::Withdrawn),
-        _ => Err(MessageError::Wrong("a change of a lock of an unknown kind")),
+        _ => Err(MessageError::Wrong("unknown kind of lock change")),
     }
 }
 
@@ -204,6 +204,6 @@ const fn session_change_in(kind: u32, ttl_ms: u64) -> Result<SessionChange, Mess
         2 => Ok(SessionChange::Closed),
         3 => Ok(SessionChange::Expired),
         4 => Ok(SessionChange::Lost),
-        _ => Err(MessageError::Wrong("a change of a session of an unknown kind")),
+        _ => Err(MessageError::Wrong("unknown kind of session change")),
     }
 }

@@ -1,12 +1,12 @@
-//! A node that leaves the mesh gives up its place in a realm's group, and takes it again once it is back.
+//! Withdraws from a realm's group when the node leaves the mesh, and rejoins when it returns.
 //!
 //! ```text
-//!   takes part ── leave ──▶ closes its session ─▶ has another one lead ─▶ gives up its vote ─▶ stops ──▶ out: asks nobody
-//!       ▲                                                                                                 │
-//!       └──────────────────────────── join: with what it has on its disk ─────────────────────────────────┘
+//! participating ──▶ close session ──▶ transfer leadership ──▶ give up vote ──▶ stop ──▶ out
+//!       ▲                                                                                │
+//!       └──────────────────────── rejoin with the stored replica ────────────────────────┘
 //! ```
 //!
-//! The only voter of a group keeps it and goes on alone, for nobody else has what is in it.
+//! A sole voter keeps running its group, since no other node has the data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,18 +23,18 @@ use crate::consensus::group::wire::message::{Manage, Question};
 use crate::consensus::raft::GroupStatus;
 use crate::consensus::{LogStore, VoterId};
 
-/// A learner that is to take over from the only voter gets its vote within this time, or the group stays where it is.
-const HEIR_MAX: Duration = Duration::from_secs(2);
+/// Time allowed for promoting a learner to succeed the sole voter. Otherwise the group stays on this node.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The group takes the vote of a node that leaves within this time, also if another node has to learn all logs first. Else it replaces that
-/// node as any other that said goodbye.
-const WITHDRAWN_MAX: Duration = Duration::from_secs(4);
+/// Time allowed for removing a departing voter, including a replacement's catch-up. After that the group
+/// replaces it like any other node that left.
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Between two tries, while other changes of the members are under way.
-const AGAIN: Duration = Duration::from_millis(50);
+/// Delay between attempts while another membership change is in progress.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// How long all of it may take.
-const LEFT_MAX: Duration = Duration::from_secs(6);
+/// Timeout for the whole departure.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
@@ -44,43 +44,43 @@ enum Phase {
     Out,
 }
 
-/// Whether a node takes part in a group, or has left the mesh.
+/// Whether this node participates in the group, is leaving, or has left.
 #[derive(Debug, Default)]
-pub(crate) struct Attendance(watch::Sender<Phase>);
+pub(crate) struct MeshPresence(watch::Sender<Phase>);
 
-impl Attendance {
-    /// Whether the node has left, and asks nobody for anything.
+impl MeshPresence {
+    /// Returns whether the node has left and sends no more requests.
     pub(crate) fn is_out(&self) -> bool {
         *self.0.borrow() == Phase::Out
     }
 
-    /// Whether it is about to.
+    /// Returns whether the node is in the process of leaving.
     pub(crate) fn is_leaving(&self) -> bool {
         *self.0.borrow() == Phase::Leaving
     }
 
     async fn until(&self, is_so: impl Fn(Phase) -> bool) {
-        // The sender is a part of `self`, so it is there for as long.
+        // Cannot fail, because `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|phase| is_so(*phase)).await;
     }
 
-    /// Goes on to the next phase, unless it is another one by now than it was.
+    /// Moves to `to` if the phase is still `from`.
     fn advance(&self, from: Phase, to: Phase) {
         self.0.send_if_modified(|phase| *phase == from && std::mem::replace(phase, to) != to);
     }
 }
 
 impl<T: Transport, S: LogStore> Client<T, S> {
-    /// Takes part in the group until told to stop, but for the time in which the node has left the mesh.
+    /// Participates in the group until `stop` is cancelled, pausing while the node is out of the mesh.
     pub(crate) async fn take_part(self: Arc<Self>, stop: CancellationToken) {
-        let attendance = &self.agent.attendance;
+        let presence = &self.agent.presence;
         while !stop.is_cancelled() {
             let end = stop.child_token();
-            let taking = self.clone().hold_place(end.clone());
+            let taking = self.clone().run_session_and_member(end.clone());
             tokio::pin!(taking);
             tokio::select! {
                 () = &mut taking => {}
-                () = attendance.until(|phase| phase != Phase::TakesPart) => {
+                () = presence.until(|phase| phase != Phase::TakesPart) => {
                     end.cancel();
                     taking.await;
                 }
@@ -89,16 +89,17 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                 return;
             }
             self.agent.forget(None);
-            attendance.advance(Phase::Leaving, Phase::Out);
+            presence.advance(Phase::Leaving, Phase::Out);
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = attendance.until(|phase| phase == Phase::TakesPart) => {}
+                () = presence.until(|phase| phase == Phase::TakesPart) => {}
             }
         }
     }
 
-    /// Keeps session and membership until told to stop. Sessions are closed before a member stops, or there would be nobody left to tell.
-    async fn hold_place(self: Arc<Self>, stop: CancellationToken) {
+    /// Runs the session and the membership until `stop` is cancelled. The session closes first, since that
+    /// may need the local member.
+    async fn run_session_and_member(self: Arc<Self>, stop: CancellationToken) {
         let mut tasks = JoinSet::new();
         let member_stop = CancellationToken::new();
         tasks.spawn(self.agent.clone().run(member_stop.clone()));
@@ -117,7 +118,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
 }
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// The node leaves the mesh. Returns when its place is given up, or is to be kept.
+    /// Leaves the group, unless this node is its only voter. Waits for the departure to finish.
     pub(crate) async fn leave_mesh(&self) {
         if !self.is_dispensable().await {
             tracing::warn!(
@@ -126,16 +127,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             );
             return;
         }
-        self.attendance.advance(Phase::TakesPart, Phase::Leaving);
-        let _ = tokio::time::timeout(LEFT_MAX, self.attendance.until(|phase| phase != Phase::Leaving)).await;
+        self.presence.advance(Phase::TakesPart, Phase::Leaving);
+        let _ =
+            tokio::time::timeout(LEAVE_TIMEOUT, self.presence.until(|phase| phase != Phase::Leaving)).await;
     }
 
-    /// The node is in a mesh again.
+    /// Resumes participation.
     pub(crate) fn return_to_mesh(&self) {
-        self.attendance.0.send_if_modified(|phase| std::mem::take(phase) != Phase::TakesPart);
+        self.presence.0.send_if_modified(|phase| std::mem::take(phase) != Phase::TakesPart);
     }
 
-    /// Whether others have what is in the group. The only voter has a learner vote first, if there is one.
+    /// Returns whether the group can continue without this node. A sole voter first tries to promote a
+    /// learner.
     async fn is_dispensable(&self) -> bool {
         let is_only_voter = |status: &GroupStatus| status.voters == [status.me].into();
         let Some(member) = self.member().filter(|member| is_only_voter(&member.group.status())) else {
@@ -143,26 +146,28 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         };
         let status = member.group.status();
         let is_gone = |learner: &&VoterId| self.env.peers.is_gone(&learner.node);
-        let Some(heir) = status.learners.iter().find(|learner| !is_gone(learner)) else { return false };
-        let add = Question::Manage(Manage::Add(heir.node));
+        let Some(successor) = status.learners.iter().find(|learner| !is_gone(learner)) else { return false };
+        let add = Question::Manage(Manage::Add(successor.node));
         let is_shared = |status: &GroupStatus| !status.is_changing && !is_only_voter(status);
-        self.ask(add, HEIR_MAX).await.is_ok() && member.group.wait_until(HEIR_MAX, is_shared).await.is_some()
+        self.ask(add, SUCCESSOR_TIMEOUT).await.is_ok()
+            && member.group.wait_until(SUCCESSOR_TIMEOUT, is_shared).await.is_some()
     }
 
-    /// Has the group go on without the vote of this node, which still runs: it may take that vote to give it up.
+    /// Asks the group to remove this node. The engine must still be running, since the change may need its
+    /// vote.
     pub(crate) async fn withdraw(&self) {
         let mut refused = String::new();
         let asking = async {
             loop {
-                match self.ask(Question::Withdraw(self.me()), WITHDRAWN_MAX).await {
-                    // Perhaps another change of the members is under way.
+                match self.ask(Question::Withdraw(self.me()), WITHDRAW_TIMEOUT).await {
+                    // Another membership change may be in progress.
                     Err(CoordinationError::Unwilling(why)) => refused = why,
                     told => return told.map(drop),
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
-        let why = match tokio::time::timeout(WITHDRAWN_MAX, asking).await {
+        let why = match tokio::time::timeout(WITHDRAW_TIMEOUT, asking).await {
             Ok(Ok(())) => return,
             Ok(Err(cause)) => cause.to_string(),
             Err(_) => refused,

@@ -1,29 +1,29 @@
-//! Nodes that leave the mesh, and come back.
+//! Nodes that leave the mesh and return.
 
 use super::*;
 
 impl Mesh {
-    /// As the facade does it: what a node has goes to others, and then it says goodbye.
+    /// Leaves as the facade does: hands everything over, then announces the departure.
     async fn leave(&self, at: usize) {
         self.node(at).leave_mesh().await;
-        let mut around = self.around.0.lock();
+        let mut membership = self.membership.roster.lock();
         let id = self.node(at).me();
-        around.1.insert(id);
-        around.2.insert(id);
+        membership.gone.insert(id);
+        membership.left.insert(id);
     }
 
     fn rejoin(&self, at: usize) {
         {
-            let mut around = self.around.0.lock();
+            let mut membership = self.membership.roster.lock();
             let id = self.node(at).me();
-            around.1.remove(&id);
-            around.2.remove(&id);
+            membership.gone.remove(&id);
+            membership.left.remove(&id);
         }
         self.node(at).return_to_mesh();
     }
 
     async fn until_three_vote(&self) {
-        self.until(|mesh| mesh.places.iter().all(|place| votes(place) && place.voters() == 3)).await;
+        self.until(|mesh| mesh.hosts.iter().all(|host| votes(host) && host.voters() == 3)).await;
     }
 
     async fn entries(&self, at: usize) -> usize {
@@ -32,7 +32,7 @@ impl Mesh {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_leaves_gives_up_locks_and_vote_at_once_and_has_both_again_when_it_is_back() {
+async fn leaving_releases_locks_and_vote_until_rejoin() {
     let mesh = Mesh::founded(80, 2).await;
     mesh.until_three_vote().await;
     mesh.log(0).append("before").await.unwrap();
@@ -40,14 +40,14 @@ async fn who_leaves_gives_up_locks_and_vote_at_once_and_has_both_again_when_it_i
         let leader = mesh.group_leader().unwrap();
         let at = if leads { leader } else { (leader + 1) % 3 };
         let other = (at + 1) % 3;
-        let guard = mesh.lock(at).acquire(PATIENCE).await.unwrap();
+        let guard = mesh.lock(at).acquire(TIMEOUT).await.unwrap();
         let begun = Instant::now();
         mesh.leave(at).await;
         assert!(!guard.is_held());
-        mesh.lock(other).acquire(PATIENCE).await.unwrap().release().await.unwrap();
+        mesh.lock(other).acquire(TIMEOUT).await.unwrap().release().await.unwrap();
         assert!(begun.elapsed() <= Duration::from_secs(1), "leads: {leads}: {:?}", begun.elapsed());
-        mesh.until(|mesh| mesh.places[other].voters() == 2).await;
-        assert!(mesh.node(at).has_left(&Realm::default()) && mesh.places[at].member().is_none());
+        mesh.until(|mesh| mesh.hosts[other].voters() == 2).await;
+        assert!(mesh.node(at).has_left(&Realm::default()) && mesh.hosts[at].member().is_none());
         let refused = mesh.log(at).append("from outside").await;
         assert!(matches!(refused, Err(CoordinationError::Left(_))), "{refused:?}");
         let refused = mesh.lock(at).try_lock(LockMode::Exclusive).await.err();
@@ -55,13 +55,13 @@ async fn who_leaves_gives_up_locks_and_vote_at_once_and_has_both_again_when_it_i
 
         mesh.rejoin(at);
         mesh.until_three_vote().await;
-        mesh.lock(at).acquire(PATIENCE).await.unwrap().release().await.unwrap();
+        mesh.lock(at).acquire(TIMEOUT).await.unwrap().release().await.unwrap();
     }
     assert_eq!(mesh.entries(1).await, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_voter_keeps_the_group_until_the_others_are_back() {
+async fn last_voter_keeps_the_group_until_the_others_return() {
     let mesh = Mesh::founded(81, 2).await;
     mesh.until_three_vote().await;
     let last = mesh.group_leader().unwrap();
@@ -78,11 +78,11 @@ async fn the_last_voter_keeps_the_group_until_the_others_are_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_voter_leaves_its_group_to_a_node_that_follows() {
+async fn sole_voter_hands_the_group_to_a_learner() {
     let mut mesh = Mesh::founded(82, 0).await;
     mesh.add(CoordinationConfig::default());
     mesh.log(0).append("alone").await.unwrap();
-    mesh.until(|mesh| mesh.places[0].member().is_some_and(|member| member.learners.len() == 1)).await;
+    mesh.until(|mesh| mesh.hosts[0].member().is_some_and(|member| member.learners.len() == 1)).await;
     mesh.leave(0).await;
     assert_eq!(mesh.entries(1).await, 1);
     mesh.log(1).append("by the other").await.unwrap();
@@ -91,48 +91,48 @@ async fn the_only_voter_leaves_its_group_to_a_node_that_follows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_takes_the_vote_of_who_leaves_and_keeps_it() {
+async fn client_permanently_replaces_a_departed_voter() {
     let mesh = Mesh::founded(83, 3).await;
-    mesh.until(|mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3).await;
+    mesh.until(|mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3).await;
     let leaving =
-        (mesh.group_leader().unwrap()..).map(|at| at % 4).skip(1).find(|at| votes(&mesh.places[*at]));
+        (mesh.group_leader().unwrap()..).map(|at| at % 4).skip(1).find(|at| votes(&mesh.hosts[*at]));
     let leaving = leaving.unwrap();
-    let client = (0..4).find(|at| !votes(&mesh.places[*at])).unwrap();
+    let client = (0..4).find(|at| !votes(&mesh.hosts[*at])).unwrap();
     mesh.log(leaving).append("before").await.unwrap();
     mesh.leave(leaving).await;
-    mesh.until(|mesh| votes(&mesh.places[client]) && mesh.places[client].voters() == 3).await;
+    mesh.until(|mesh| votes(&mesh.hosts[client]) && mesh.hosts[client].voters() == 3).await;
     mesh.rejoin(leaving);
     assert_eq!(mesh.entries(leaving).await, 1);
-    mesh.until(|mesh| mesh.places[leaving].member().is_none()).await;
-    assert!(votes(&mesh.places[client]));
+    mesh.until(|mesh| mesh.hosts[leaving].member().is_none()).await;
+    assert!(votes(&mesh.hosts[client]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_leaves_beside_a_dead_voter_keeps_its_vote_for_when_it_is_back() {
+async fn departing_voter_keeps_its_vote_if_another_is_dead() {
     let mut mesh = Mesh::founded(84, 2).await;
     mesh.until_three_vote().await;
     let leader = mesh.group_leader().unwrap();
     let dead = (leader + 1) % 3;
     let leaving = (leader + 2) % 3;
-    // Membership has not noticed yet.
+    // The failure detector has not noticed yet.
     mesh.kill(dead).await;
     mesh.leave(leaving).await;
     mesh.rejoin(leaving);
     mesh.log(leader).append("goes on").await.unwrap();
-    assert_eq!(mesh.places[leader].voters(), 3);
+    assert_eq!(mesh.hosts[leader].voters(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_leaves_beside_a_dead_voter_has_a_client_vote_first() {
+async fn client_is_promoted_first_if_another_voter_is_dead() {
     for (seed, leads) in [(85, false), (86, true)] {
         let mut mesh = Mesh::founded(seed, 4).await;
-        let three_vote = |mesh: &Mesh| mesh.places.iter().filter(|place| votes(place)).count() == 3;
+        let three_vote = |mesh: &Mesh| mesh.hosts.iter().filter(|host| votes(host)).count() == 3;
         mesh.until(three_vote).await;
         let leader = mesh.group_leader().unwrap();
         let (others, clients): (Vec<_>, Vec<_>) =
-            (0..5).filter(|at| *at != leader).partition(|at| votes(&mesh.places[*at]));
+            (0..5).filter(|at| *at != leader).partition(|at| votes(&mesh.hosts[*at]));
         mesh.log(leader).append("before").await.unwrap();
-        // Membership has not noticed yet.
+        // The failure detector has not noticed yet.
         mesh.kill(others[0]).await;
         mesh.leave(if leads { leader } else { others[1] }).await;
         mesh.log(clients[0]).append("goes on").await.unwrap();

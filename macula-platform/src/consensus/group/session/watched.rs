@@ -1,4 +1,4 @@
-//! What this node watches of a realm's group, and how that stands as far as it was told.
+//! The objects that this node watches, with their last known state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,31 +15,31 @@ use crate::consensus::objects::{
     SessionId,
 };
 
-/// So many names are watched before any is forgotten that nobody uses.
-const NAMES_KEPT: usize = 256;
+/// Minimum number of watched names before unused ones are swept.
+const SWEEP_THRESHOLD: usize = 256;
 
-/// An election, as this node sees it.
+/// The local state of an election.
 pub(crate) struct Observed {
     pub(crate) leader: watch::Sender<Option<Leader>>,
-    /// By which command it became so; older news do not count.
+    /// Log index of the last applied change. Older notifications are ignored.
     at: Mutex<LogIndex>,
     candidacy: Mutex<Candidacy>,
-    /// The number of its last campaign in the present session.
+    /// Id of the last campaign request in the current session.
     pub(crate) request: Mutex<RequestId>,
-    /// Where this node resigned last: what it was granted before counts no more, whenever it is heard of.
+    /// Log position of the last resignation. Earlier grants are void, even if they arrive late.
     pub(crate) resigned: Mutex<FencingToken>,
 }
 
-/// Whether this node stands for an election.
+/// This node's candidacy in an election.
 #[derive(Default)]
 struct Candidacy {
-    /// With which value.
+    /// The campaign value, or `None` if this node is not a candidate.
     value: Option<Bytes>,
-    /// How many times it did, and does no more.
+    /// Number of candidacies that have ended.
     ended: u32,
 }
 
-/// A request for a lock, as this node sees it.
+/// The local state of a lock request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hold {
     Waiting,
@@ -47,7 +47,7 @@ pub(crate) enum Hold {
     Over,
 }
 
-/// What this node stands for in a new session.
+/// A campaign to repeat in a new session.
 pub(crate) struct Campaign {
     pub(crate) election: ElectionName,
     pub(crate) observed: Arc<Observed>,
@@ -55,74 +55,74 @@ pub(crate) struct Campaign {
     pub(crate) value: Bytes,
 }
 
-/// A log's bounds: which log of its name, the first and the next offset.
+/// A log's id, first offset and next offset.
 pub(crate) type Bounds = Option<(LogId, LogOffset, LogOffset)>;
 
-/// Elections, logs, and requests for locks.
+/// The watched elections, logs and lock requests.
 #[derive(Default)]
 pub(crate) struct Watched {
-    /// The group that tells of changes, or did last.
+    /// The group that most recently supplied changes.
     group: Mutex<Option<GroupId>>,
     elections: Mutex<Elections>,
     logs: Mutex<Names<LogName, watch::Sender<Bounds>>>,
     holds: Mutex<BTreeMap<(SessionId, RequestId), watch::Sender<Hold>>>,
-    /// What is watched since [`all`](Self::all) or [`take_fresh`](Self::take_fresh).
+    /// Subscriptions added since the last call to [`all`](Self::all) or [`take_fresh`](Self::take_fresh).
     fresh: watch::Sender<Interest>,
 }
 
 #[derive(Default)]
 struct Elections {
     names: Names<ElectionName, Arc<Observed>>,
-    /// Where this node resigned last from any that is forgotten.
+    /// Latest resignation among the elections that were swept.
     resigned: FencingToken,
 }
 
-/// What is kept by name until nobody uses it.
+/// A map that periodically drops unused entries.
 struct Names<K, V> {
-    kept: BTreeMap<K, V>,
-    /// Half of so many may be unused.
+    entries: BTreeMap<K, V>,
+    /// Size that triggers the next sweep.
     sweep_at: usize,
 }
 
 impl<K, V> Default for Names<K, V> {
     fn default() -> Self {
-        Self { kept: BTreeMap::new(), sweep_at: NAMES_KEPT }
+        Self { entries: BTreeMap::new(), sweep_at: SWEEP_THRESHOLD }
     }
 }
 
 impl<K: Ord, V> Names<K, V> {
     fn insert(&mut self, name: K, value: V, is_used: impl Fn(&V) -> bool, mut forget: impl FnMut(&V)) {
-        if self.kept.len() >= self.sweep_at {
-            self.kept.retain(|_, value| {
+        if self.entries.len() >= self.sweep_at {
+            self.entries.retain(|_, value| {
                 let is_used = is_used(value);
                 if !is_used {
                     forget(value);
                 }
                 is_used
             });
-            self.sweep_at = (self.kept.len() * 2).max(NAMES_KEPT);
+            self.sweep_at = (self.entries.len() * 2).max(SWEEP_THRESHOLD);
         }
-        self.kept.insert(name, value);
+        self.entries.insert(name, value);
     }
 }
 
 impl Watched {
-    /// All that is watched, but for the session.
+    /// Returns all subscriptions except the session.
     pub(crate) fn all(&self) -> Interest {
         self.take_fresh();
         Interest {
             session: None,
-            elections: self.elections.lock().names.kept.keys().cloned().collect(),
-            logs: self.logs.lock().kept.keys().cloned().collect(),
+            elections: self.elections.lock().names.entries.keys().cloned().collect(),
+            logs: self.logs.lock().entries.keys().cloned().collect(),
         }
     }
 
-    /// Tells when there is more to watch.
+    /// Returns a receiver that is notified of new subscriptions.
     pub(crate) fn fresh(&self) -> watch::Receiver<Interest> {
         self.fresh.subscribe()
     }
 
-    /// What is watched since it was last asked for.
+    /// Takes the subscriptions added since the last call.
     pub(crate) fn take_fresh(&self) -> Interest {
         let mut fresh = Interest::default();
         self.fresh.send_if_modified(|since| {
@@ -132,12 +132,13 @@ impl Watched {
         fresh
     }
 
-    /// What this session has and waits for is watched from now on.
+    /// Subscribes to the lock requests of `session`.
     pub(crate) fn begin_session(&self, session: Option<SessionId>) {
         self.fresh.send_modify(|fresh| fresh.session = session);
     }
 
-    /// Changes of this group are told from now on. What was known of another does not make them old news.
+    /// Starts receiving changes from `group`. Resets positions from another group, so that its changes are
+    /// not mistaken for stale ones.
     pub(crate) fn begin(&self, group: GroupId) {
         let before = self.group.lock().replace(group);
         if before.is_none_or(|before| before == group) {
@@ -145,20 +146,20 @@ impl Watched {
         }
         let mut elections = self.elections.lock();
         elections.resigned = FencingToken::default();
-        for observed in elections.names.kept.values() {
+        for observed in elections.names.entries.values() {
             *observed.at.lock() = LogIndex::default();
             *observed.resigned.lock() = FencingToken::default();
         }
-        for bounds in self.logs.lock().kept.values() {
+        for bounds in self.logs.lock().entries.values() {
             bounds.send_replace(None);
         }
     }
 
-    /// Takes in a change that was told. Returns whether an election has another leader.
+    /// Applies a change. Returns whether an election's leader changed.
     pub(crate) fn on_change(&self, change: &Change) -> bool {
         match change {
             Change::Election { at, election, leader } => {
-                if let Some(observed) = self.elections.lock().names.kept.get(election) {
+                if let Some(observed) = self.elections.lock().names.entries.get(election) {
                     return observed.note(*at, leader.clone());
                 }
             }
@@ -171,29 +172,29 @@ impl Watched {
                 }
             }
             Change::Log { log, id, bounds, .. } => {
-                if let Some(watched) = self.logs.lock().kept.get(log) {
+                if let Some(watched) = self.logs.lock().entries.get(log) {
                     watched.send_replace(bounds.map(|(first, next)| (*id, first, next)));
                 }
             }
-            // The session's own keep-alives say so as well, and cannot be missed.
+            // Keep-alives already detect the end of the session reliably.
             Change::Session { .. } => {}
         }
         false
     }
 
-    /// An election, watched from now on for as long as somebody has what is returned, or this node campaigns.
+    /// Watches an election for as long as the result is referenced or this node is a candidate.
     pub(crate) fn election(&self, election: &ElectionName) -> Arc<Observed> {
         let observed = {
             let Elections { names, resigned } = &mut *self.elections.lock();
-            if let Some(observed) = names.kept.get(election) {
+            if let Some(observed) = names.entries.get(election) {
                 return observed.clone();
             }
-            let is_used = |kept: &Arc<Observed>| Arc::strong_count(kept) > 1 || kept.is_candidate();
+            let is_used = |entries: &Arc<Observed>| Arc::strong_count(entries) > 1 || entries.is_candidate();
             let observed = Arc::new(Observed::default());
             names.insert(election.clone(), observed.clone(), is_used, |forgotten| {
                 *resigned = (*resigned).max(*forgotten.resigned.lock());
             });
-            // It may be one of those, and old news of it still on their way.
+            // This election may have been swept earlier, with stale grants still in flight.
             *observed.resigned.lock() = *resigned;
             observed
         };
@@ -201,7 +202,7 @@ impl Watched {
         observed
     }
 
-    /// What this node stands for, each with its new number and its value.
+    /// Returns this node's candidacies, each with a new request id.
     pub(crate) fn campaigns(&self, next: impl Fn() -> RequestId) -> Vec<Campaign> {
         let campaign = |(election, observed): (&ElectionName, &Arc<Observed>)| {
             let value = observed.candidacy.lock().value.clone()?;
@@ -209,25 +210,25 @@ impl Watched {
             *observed.request.lock() = request;
             Some(Campaign { election: election.clone(), observed: observed.clone(), request, value })
         };
-        self.elections.lock().names.kept.iter().filter_map(campaign).collect()
+        self.elections.lock().names.entries.iter().filter_map(campaign).collect()
     }
 
-    /// A log, watched from now on for as long as somebody has what is returned.
+    /// Watches a log for as long as the returned receiver exists.
     pub(crate) fn log(&self, log: &LogName) -> watch::Receiver<Bounds> {
         let bounds = {
             let mut logs = self.logs.lock();
-            if let Some(bounds) = logs.kept.get(log) {
+            if let Some(bounds) = logs.entries.get(log) {
                 return bounds.subscribe();
             }
             let (told, bounds) = watch::channel(None);
-            logs.insert(log.clone(), told, |kept| kept.receiver_count() > 0, |_| {});
+            logs.insert(log.clone(), told, |entries| entries.receiver_count() > 0, |_| {});
             bounds
         };
         self.fresh.send_modify(|fresh| _ = fresh.logs.insert(log.clone()));
         bounds
     }
 
-    /// A request for a lock that is watched until [`release_hold`](Self::release_hold).
+    /// Watches a lock request until [`release_hold`](Self::release_hold) is called.
     pub(crate) fn hold(&self, session: SessionId, request: RequestId) -> watch::Receiver<Hold> {
         self.holds
             .lock()
@@ -240,7 +241,7 @@ impl Watched {
         self.holds.lock().remove(&(session, request));
     }
 
-    /// The session is lost, and with it all its locks.
+    /// Marks all lock requests of a lost session as ended.
     pub(crate) fn lose_holds(&self, session: SessionId) {
         self.holds.lock().retain(|(of, _), hold| {
             let lost = *of == session;
@@ -265,12 +266,12 @@ impl Default for Observed {
 }
 
 impl Observed {
-    /// This node stands for the election, or with another value than before.
+    /// Starts the candidacy or updates its value.
     pub(crate) fn stand(&self, value: Bytes) {
         self.candidacy.lock().value = Some(value);
     }
 
-    /// It does no more.
+    /// Ends the candidacy.
     pub(crate) fn stand_down(&self) {
         {
             let mut candidacy = self.candidacy.lock();
@@ -278,7 +279,7 @@ impl Observed {
                 candidacy.ended = candidacy.ended.wrapping_add(1);
             }
         }
-        // Who watches looks again.
+        // Wake the watchers.
         self.leader.send_modify(|_| {});
     }
 
@@ -286,7 +287,7 @@ impl Observed {
         self.candidacy.lock().value.is_some()
     }
 
-    /// Returns when this node does not stand for the election any more as it does at the call.
+    /// Completes when the current candidacy ends.
     pub(crate) fn stood_down(self: Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
         let mut told = self.leader.subscribe();
         let ended = self.candidacy.lock().ended;
@@ -299,7 +300,7 @@ impl Observed {
         }
     }
 
-    /// The leader, if that is this node by its session, and it has not resigned since.
+    /// Returns the leader if it is this node's session and the grant is newer than the last resignation.
     pub(crate) fn own(&self, me: NodeId, session: SessionId) -> Option<Leader> {
         let own = |leader: &&Leader| {
             let is_own = leader.session == session && leader.owner == me;
@@ -308,10 +309,10 @@ impl Observed {
         self.leader.borrow().as_ref().filter(own).cloned()
     }
 
-    /// Returns whether somebody else leads now.
+    /// Records a leader. Returns whether the leading node changed.
     fn note(&self, at: LogIndex, leader: Option<Leader>) -> bool {
         let mut last = self.at.lock();
-        // A new epoch begins at lower indices, and with other tokens.
+        // Indices can restart lower in a new epoch, so compare the tokens too.
         let is_older = at < *last
             && leader.as_ref().is_none_or(|leader| {
                 self.leader.borrow().as_ref().is_some_and(|known| known.token >= leader.token)

@@ -12,7 +12,7 @@ fn led(by: NodeId, election: ElectionName, at: u64, token: &str) -> Change {
 }
 
 #[test]
-fn names_that_nobody_uses_any_more_are_forgotten() {
+fn unused_names_are_swept() {
     let watched = Watched::default();
     let kept = watched.election(&name(0));
     watched.election(&name(1)).stand(Bytes::new());
@@ -22,12 +22,12 @@ fn names_that_nobody_uses_any_more_are_forgotten() {
     }
     let all = watched.all();
     assert!(all.elections.contains(&name(0)) && all.elections.contains(&name(1)));
-    assert!(all.elections.len() <= NAMES_KEPT + 1 && all.logs.len() <= NAMES_KEPT + 1);
+    assert!(all.elections.len() <= SWEEP_THRESHOLD + 1 && all.logs.len() <= SWEEP_THRESHOLD + 1);
     assert!(Arc::ptr_eq(&kept, &watched.election(&name(0))));
 }
 
 #[test]
-fn old_news_of_an_election_that_was_resigned_and_forgotten_make_nobody_lead() {
+fn stale_grant_is_ignored_after_a_sweep() {
     let watched = Watched::default();
     let me = NodeId::from_bytes([7; 32]);
     let session = "0.1".parse().unwrap();
@@ -38,7 +38,7 @@ fn old_news_of_an_election_that_was_resigned_and_forgotten_make_nobody_lead() {
     first.stand_down();
     *first.resigned.lock() = "0.8".parse().unwrap();
     drop(first);
-    for number in 1..=NAMES_KEPT {
+    for number in 1..=SWEEP_THRESHOLD {
         watched.election(&name(number));
     }
     assert!(!watched.all().elections.contains(&name(0)));
@@ -46,22 +46,22 @@ fn old_news_of_an_election_that_was_resigned_and_forgotten_make_nobody_lead() {
     let again = watched.election(&name(0));
     again.stand(Bytes::new());
     watched.on_change(&led(me, name(0), 5, "0.5"));
-    assert!(again.own(me, session).is_none(), "it was granted before this node resigned");
+    assert!(again.own(me, session).is_none(), "the grant predates the resignation");
     watched.on_change(&led(me, name(0), 9, "0.9"));
     assert!(again.own(me, session).is_some());
 }
 
 #[test]
-fn what_is_new_is_told_once() {
+fn new_subscriptions_are_reported_once() {
     let watched = Watched::default();
     let _first = watched.election(&name(0));
     assert_eq!(watched.all().elections.len(), 1);
-    assert!(watched.take_fresh().is_empty(), "it was told with all");
+    assert!(watched.take_fresh().is_empty(), "`all` consumes the new subscriptions");
     let mut fresh = watched.fresh();
     let _second = watched.election(&name(1));
     assert!(fresh.has_changed().unwrap());
     fresh.mark_unchanged();
     assert_eq!(watched.take_fresh().elections, [name(1)].into());
-    assert!(!fresh.has_changed().unwrap(), "who takes it is not told again");
+    assert!(!fresh.has_changed().unwrap(), "taking them must not notify again");
     assert!(watched.take_fresh().is_empty());
 }

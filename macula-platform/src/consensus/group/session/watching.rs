@@ -1,4 +1,4 @@
-//! Watching a group's objects: the side that is told, and the side that tells.
+//! The server and client sides of watch streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,33 +18,33 @@ use crate::consensus::objects::Change;
 use crate::consensus::raft::Group;
 use crate::consensus::{GroupId, LogStore};
 
-/// Between two tries to find somebody who tells.
+/// Delay between attempts to open a watch.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A member that knows nothing newer for so long leaves it to others to tell of changes.
+/// Time without contact to the leader or quorum after which a member stops serving watches.
 const OUT_OF_TOUCH: Duration = Duration::from_secs(1);
 
-/// How often one that is out of touch looks whether it still is.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// Interval at which an out-of-touch member checks whether it is in touch again.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Streams on which one node is told at a time, at most: it needs one, and has another for a moment when it begins anew.
+/// Maximum number of watch streams per node. A node needs one, or briefly two while it reconnects.
 const STREAMS_OF_NODE_MAX: usize = 4;
 
-/// What each node that is told of changes has, once for each of its streams.
+/// Watch streams per node, counted by the `Arc`'s references.
 pub(crate) type Watchers = Mutex<BTreeMap<NodeId, Arc<()>>>;
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Tells a node what it watches, as long as it does.
+    /// Serves a watch stream until it ends.
     pub(crate) async fn serve_watch(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
         let code = match self.admit_watcher(from) {
-            Some(_stream) => self.tell_changes(from, first, &mut tx, &mut rx).await,
+            Some(_stream) => self.stream_changes(from, first, &mut tx, &mut rx).await,
             None => ResetCode::OVERLOADED,
         };
         tx.reset(code);
         rx.stop(code);
     }
 
-    /// `None`: the node has as many streams as it may.
+    /// Reserves a stream for `node`. Returns `None` if it has reached its limit.
     fn admit_watcher(&self, node: NodeId) -> Option<Arc<()>> {
         let mut watchers = self.watchers.lock();
         watchers.retain(|_, streams| Arc::strong_count(streams) > 1);
@@ -52,9 +52,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         (Arc::strong_count(streams) <= STREAMS_OF_NODE_MAX).then(|| streams.clone())
     }
 
-    /// Until something else is to be done. Returns what the node is told then: if this one is no member, or others may know more,
-    /// [`ResetCode::UNKNOWN`]; if it lagged behind and has to begin anew, or policy has changed, [`ResetCode::OVERLOADED`].
-    async fn tell_changes(&self, from: NodeId, first: Frame, tx: &mut T::Tx, rx: &mut T::Rx) -> ResetCode {
+    /// Streams changes and returns the reset code: [`ResetCode::UNKNOWN`] if this node is not a member or is
+    /// out of touch, and [`ResetCode::OVERLOADED`] if the watcher must resubscribe after lagging or a policy
+    /// change.
+    async fn stream_changes(&self, from: NodeId, first: Frame, tx: &mut T::Tx, rx: &mut T::Rx) -> ResetCode {
         let Ok((_, asked, more)) = Interest::from_frame(&first) else { return ResetCode::PROTOCOL };
         let Some(group) = self.member().map(|member| member.group).filter(|group| group.id() == asked) else {
             return ResetCode::UNKNOWN;
@@ -81,7 +82,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 () = &mut out_of_touch => return ResetCode::UNKNOWN,
                 change = changes.recv() => match change {
                     Ok(change) if !interest.wants(&change) => {}
-                    // It may see more now, or less.
+                    // The policy changed, so the subscriptions must be checked again.
                     Ok(_) if gate.generation() != generation => return ResetCode::OVERLOADED,
                     Ok(change) => if let Err(code) = send(&change, tx).await { return code },
                     Err(RecvError::Lagged(_)) => return ResetCode::OVERLOADED,
@@ -92,7 +93,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     }
 }
 
-/// Returns when others may know more of the group than this member.
+/// Completes when this member's state may be stale.
 async fn until_out_of_touch<S: LogStore>(group: &Group<S>) {
     let mut roles = group.roles();
     loop {
@@ -100,7 +101,7 @@ async fn until_out_of_touch<S: LogStore>(group: &Group<S>) {
         if silence >= OUT_OF_TOUCH {
             return;
         }
-        // The only voter depends on nobody, and needs no timer.
+        // A sole voter is always up to date and needs no timer.
         let is_alone = silence.is_zero() && group.lead().voters.len() == 1;
         tokio::select! {
             changed = roles.changed() => if !changed { return },
@@ -109,11 +110,11 @@ async fn until_out_of_touch<S: LogStore>(group: &Group<S>) {
     }
 }
 
-/// Returns when a member that was out of touch is not any more, or is no member.
+/// Completes when the member is in touch again or has stopped.
 async fn until_in_touch<S: LogStore>(group: &Group<S>) {
     let looking = async {
         while group.out_of_touch() >= OUT_OF_TOUCH {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -122,7 +123,7 @@ async fn until_in_touch<S: LogStore>(group: &Group<S>) {
     }
 }
 
-/// Takes in what somebody wants to watch as well, and tells how it is now.
+/// Adds subscriptions and sends their current state.
 async fn add<S: LogStore>(
     interest: &mut Interest,
     more: Interest,
@@ -145,7 +146,7 @@ async fn send(change: &Change, tx: &mut impl StreamTx) -> Result<(), ResetCode> 
 }
 
 impl<T: Transport, S: LogStore> Client<T, S> {
-    /// Keeps this node told of what it watches, until told to stop.
+    /// Keeps the watched state up to date until `stop` is cancelled.
     pub(crate) async fn watch(self: Arc<Self>, stop: CancellationToken) {
         while !stop.is_cancelled() {
             let watching = async {
@@ -162,7 +163,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
-    /// Watches at one member until that ends.
+    /// Watches through one member until that stream ends.
     async fn watch_once(&self) {
         let Some(member) = self.agent.member() else { return self.watch_elsewhere().await };
         if member.group.out_of_touch() < OUT_OF_TOUCH {
@@ -174,7 +175,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
-    /// Watches at another member: at the leader, if it is known and can be reached.
+    /// Watches through a remote member, preferably the leader.
     async fn watch_elsewhere(&self) {
         let info = self.agent.info();
         let me = self.agent.me();
@@ -184,7 +185,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         let leader = leader.map(|leader| leader.node).filter(is_reached);
         let voters: Vec<NodeId> = voters.iter().map(|voter| voter.node).filter(is_open).collect();
         let reached: Vec<NodeId> = voters.iter().copied().filter(is_reached).collect();
-        // What is known of a cut may be out of date.
+        // Reachability information may be stale, so fall back to all voters.
         let others = if reached.is_empty() { &voters } else { &reached };
         let node = leader.filter(is_open).or_else(|| self.agent.sample(others, 1).pop());
         if let Some(node) = node {
@@ -192,7 +193,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
-    fn take_in(&self, change: &Change) {
+    fn apply_change(&self, change: &Change) {
         let has_other_leader = self.watched.on_change(change);
         if let Change::Election { election, leader, .. } = change
             && has_other_leader
@@ -204,7 +205,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
                 events,
                 Debug,
                 "election_led",
-                "an election has another leader",
+                "an election's leader changed",
                 realm = realm,
                 election = election,
                 leader = leader
@@ -212,12 +213,12 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         }
     }
 
-    /// All that this node watches.
+    /// Returns all of this node's subscriptions.
     fn interest(&self) -> Interest {
         Interest { session: self.session_now().session, ..self.watched.all() }
     }
 
-    /// This node is a member, and looks at its own objects.
+    /// Watches the local replica.
     async fn watch_here(&self, group: &Group<S>) {
         self.watched.begin(group.id());
         let out_of_touch = until_out_of_touch(group);
@@ -228,17 +229,17 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         loop {
             if !more.is_empty() {
                 for change in group.look(|objects| more.present(objects)) {
-                    self.take_in(&change);
+                    self.apply_change(&change);
                 }
                 more = Interest::default();
             }
             tokio::select! {
                 biased;
-                // This node gave up its part, or has another one.
+                // The replica was abandoned or replaced.
                 () = group.ended() => return,
                 () = &mut out_of_touch => return,
                 change = changes.recv() => match change {
-                    Ok(change) => self.take_in(&change),
+                    Ok(change) => self.apply_change(&change),
                     Err(RecvError::Lagged(_)) => more = self.interest(),
                     Err(RecvError::Closed) => return,
                 },
@@ -256,7 +257,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         let mut frames = frames.into_iter();
         let Some(first) = frames.next() else { return };
         let Ok((mut tx, mut rx)) = self.agent.env.transport.stream(node, first).await else {
-            self.agent.state.lock().place.forget_leader();
+            self.agent.state.lock().participation.forget_leader();
             return;
         };
         self.watched.begin(group);
@@ -281,11 +282,11 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         let listening = async {
             while let Ok(Some(frame)) = rx.recv().await {
                 match change_in(&frame) {
-                    Ok(change) => self.take_in(&change),
-                    Err(cause) => return tracing::debug!(peer = %node, %cause, "a change that is none"),
+                    Ok(change) => self.apply_change(&change),
+                    Err(cause) => return tracing::debug!(peer = %node, %cause, "received a malformed change"),
                 }
             }
-            self.agent.state.lock().place.forget_leader();
+            self.agent.state.lock().participation.forget_leader();
         };
         tokio::select! {
             () = telling => {}

@@ -1,41 +1,41 @@
-//! Answering questions about a realm's group.
+//! The server side of the group protocol.
 
 use macula_proto::NodeId;
 use macula_transport::Transport;
 use prost::Message as _;
 
 use crate::consensus::group::config::Founding;
-use crate::consensus::group::leader::duty::{Duty, ask_duty};
 use crate::consensus::group::leader::manage::ManageError;
+use crate::consensus::group::leader::task::{LeaderRequest, ask_leader_task};
 use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::member::replica::NO_STORAGE;
-use crate::consensus::group::plant::Plant;
+use crate::consensus::group::plant::CoordinationBug;
 use crate::consensus::group::wire::message::{Ask, GroupInfo, Manage, Outcome, Question, Reply};
-use crate::consensus::lease::Kept;
+use crate::consensus::lease::KeepAliveOutcome;
 use crate::consensus::objects::Objects;
 use crate::consensus::raft::GroupError;
 use crate::consensus::{LogStore, VoterId};
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Answers a question, this node's own or another's.
+    /// Handles a request from a peer or from this node.
     pub(crate) async fn answer(&self, from: NodeId, ask: Ask) -> Reply {
         if let Err(forbidden) = self.check(from, &ask.question) {
             if from != self.me() {
                 self.env.gate.refused(&forbidden);
             }
             let refused = self.refuse(Outcome::Forbidden, forbidden);
-            // Others in the realm may be told who the members are.
+            // Nodes that may enter the realm still get the membership.
             return if self.may_enter(from) { refused } else { Reply { info: None, ..refused } };
         }
         if ask.question == Question::Where {
             self.note_asked_by(from, ask.group);
             return self.answer_where();
         }
-        if let Question::Compare(asker) = &ask.question {
-            return Box::pin(self.answer_compare(from, ask.group, asker)).await;
+        if let Question::Compare(requester) = &ask.question {
+            return Box::pin(self.answer_compare(from, ask.group, requester)).await;
         }
         if from != self.me() && ask.question == Question::Manage(Manage::Add(self.me())) {
-            // The leader says so. The next one may not know.
+            // Remember the invitation, since the next leader may not know about it.
             self.state.lock().invited_by = Some(from);
         }
         let Some(member) = self.member() else {
@@ -50,23 +50,23 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                 let proposed = self.propose_request(from, &member, request).await;
                 self.outcome(proposed.map(|answer| answer.encode()))
             }
-            // Requests are many, and would carry what this needs with them.
+            // Boxed to keep the future small for the common case above.
             other => Box::pin(self.answer_member(from, &member, other)).await,
         }
     }
 
-    /// Answers, as a member, what is no request.
+    /// Handles the remaining requests, which need a running member.
     async fn answer_member(&self, from: NodeId, member: &Member<S>, question: Question) -> Reply {
         match question {
-            // These are answered before.
+            // Already handled by the caller.
             Question::Where | Question::Request(_) | Question::Compare(_) => self.reply(Outcome::Done),
-            Question::HandOn(handed) => self.hand_on(from, member, *handed).await,
-            Question::Look(look) => {
-                let barrier = match self.config.has(Plant::ReadWithoutRound) {
+            Question::Forwarded(forwarded) => self.forward(from, member, *forwarded).await,
+            Question::Query(look) => {
+                let barrier = match self.config.has(CoordinationBug::ReadWithoutRound) {
                     true => Ok(()),
                     false => member.group.read_barrier().await,
                 };
-                let seen = barrier.and_then(|()| self.look_for(from, &member.group, look));
+                let seen = barrier.and_then(|()| self.query_as(from, &member.group, look));
                 self.outcome(seen.map(|seen| seen.to_wire().encode_to_vec()))
             }
             Question::KeepAlive(keep_alive) => {
@@ -74,33 +74,36 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                     self.env.gate.refused(&forbidden);
                     return self.refuse(Outcome::Forbidden, forbidden);
                 }
-                match ask_duty(member, |answer| Duty::KeepAlive(keep_alive, answer)).await {
-                    Some(kept) if kept.outcome != Kept::NotLeader => self.reply_with(kept.encode()),
+                match ask_leader_task(member, |answer| LeaderRequest::KeepAlive(keep_alive, answer)).await {
+                    Some(kept) if kept.outcome != KeepAliveOutcome::NotLeader => {
+                        self.reply_with(kept.encode())
+                    }
                     _ => self.reply(Outcome::NotLeader),
                 }
             }
             Question::Offer(VoterId { node, .. }, _) | Question::Withdraw(node) if node != from => {
-                self.refuse(Outcome::BadQuestion, "an offer of somebody else")
+                self.refuse(Outcome::BadQuestion, "an offer must come from the node itself")
             }
-            // It would come to other results than the members.
+            // A node with an older version would diverge from the other members.
             Question::Offer(_, version) if version < member.group.look(Objects::version) => {
                 self.answer_offer(false)
             }
-            Question::Offer(voter, _) => match ask_duty(member, |answer| Duty::Offer(voter, answer)).await {
-                Some(Some(is_wanted)) => self.answer_offer(is_wanted),
-                _ => self.reply(Outcome::NotLeader),
-            },
+            Question::Offer(voter, _) => {
+                match ask_leader_task(member, |answer| LeaderRequest::Offer(voter, answer)).await {
+                    Some(Some(is_wanted)) => self.answer_offer(is_wanted),
+                    _ => self.reply(Outcome::NotLeader),
+                }
+            }
             Question::Withdraw(node) => {
-                self.answer_change(ask_duty(member, |answer| Duty::LetGo(node, answer)).await)
+                self.answer_change(ask_leader_task(member, |answer| LeaderRequest::LetGo(node, answer)).await)
             }
-            Question::Manage(manage) => {
-                self.answer_change(ask_duty(member, |answer| Duty::Manage(manage, answer)).await)
-            }
+            Question::Manage(manage) => self
+                .answer_change(ask_leader_task(member, |answer| LeaderRequest::Manage(manage, answer)).await),
             Question::Outgrow(epoch) => self.raise_epoch(member, epoch).await,
         }
     }
 
-    /// What came of a change of the members; `None`: this member's task does not run.
+    /// Builds the reply to a membership change. `None` means that the leader task is not running.
     fn answer_change(&self, change: Option<Result<(), ManageError>>) -> Reply {
         match change {
             Some(Ok(())) => self.reply(Outcome::Done),
@@ -110,7 +113,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Somebody looks for the group; or for others that might found one.
+    /// Replies to a discovery request, including whether this node could found a group.
     fn answer_where(&self) -> Reply {
         let reply = self.reply(Outcome::Done);
         let is_founder = self.config.founding != Founding::Others || self.config.founders_expected > 0;
@@ -124,7 +127,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Reply { info: reply.info.map(|info| GroupInfo { is_wanted, ..info }), ..reply }
     }
 
-    /// Nothing was done, as somebody else leads, if anybody.
+    /// Builds a redirect to `leader`.
     pub(crate) fn not_leader(&self, leader: Option<VoterId>) -> Reply {
         let reply = self.reply(Outcome::NotLeader);
         Reply { info: reply.info.map(|info| GroupInfo { leader, ..info }), ..reply }
@@ -133,13 +136,13 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) fn outcome(&self, done: Result<Vec<u8>, GroupError>) -> Reply {
         match done {
             Ok(answer) => self.reply_with(answer),
-            // Who leads instead is known here first, and then to whoever watches the group.
+            // Use the leader from the error, which is newer than the engine's metrics.
             Err(GroupError::NotLeader { leader }) => self.not_leader(leader),
             Err(GroupError::Unknown) => self.reply(Outcome::Unknown),
             Err(GroupError::NoQuorum) => self.reply(Outcome::NoQuorum),
             Err(GroupError::Stopped(_)) => self.reply(Outcome::NotLeader),
-            // Others can read it, and one of them leads soon.
-            Err(GroupError::Store(cause)) if cause.is_damage() && self.gives_way() => {
+            // The other voters can read the data, and one of them will soon lead.
+            Err(GroupError::Store(cause)) if cause.is_damage() && self.should_give_up_replica() => {
                 self.called.notify_one();
                 self.not_leader(None)
             }

@@ -1,4 +1,4 @@
-//! Asking the group: whoever leads it, wherever that is.
+//! The client side of the group protocol: finds the leader and retries requests.
 
 use std::time::Duration;
 
@@ -9,55 +9,55 @@ use tokio::time::Instant;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::{Agent, Member};
 use crate::consensus::group::metrics;
-use crate::consensus::group::session::seen::{Look, Seen};
+use crate::consensus::group::session::query::{Query, QueryResult};
 use crate::consensus::group::wire::message::{Outcome, Question, Reply};
 use crate::consensus::objects::{Answer, Request};
 use crate::consensus::{LogStore, StoreError, VoterId};
 
-/// How long one node may take to answer, before it is asked again. That it cannot be reached, or that another one leads, is noticed long
-/// before; and what is committed on disks that take a second to sync takes up to three.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(4);
+/// Timeout for one attempt. Unreachable nodes and leader changes are detected much sooner, and a commit on
+/// disks with one-second syncs takes up to three seconds.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long the leader may take to change the members, or to hand over.
-pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(5);
+/// Timeout for one attempt at a membership change or leadership transfer.
+pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who is no member waits so long for an answer before it asks others who leads.
-const DOUBT: Duration = Duration::from_millis(200);
+/// Time that a non-member waits for a reply before asking other voters who the leader is.
+const PROBE_DELAY: Duration = Duration::from_millis(200);
 
-/// And then, while they know of no other either, so long before it asks again, for that is when the next leader is elected.
-const DOUBT_AGAIN: Duration = Duration::from_millis(25);
+/// Interval between the first leader probes. It is short because an election is probably under way.
+const FAST_PROBE_INTERVAL: Duration = Duration::from_millis(25);
 
-/// So many times; afterwards it waits in full again.
-const DOUBTS_AGAIN: usize = 20;
+/// Number of fast probes before falling back to [`PROBE_DELAY`].
+const FAST_PROBES: usize = 20;
 
-/// Between the first two tries: about as long as nobody leads when a leader hands over. Each time twice as long.
+/// Initial retry delay, roughly the duration of a leadership transfer. Doubles on each retry.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// The longest one.
+/// Maximum retry delay.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Asks whoever leads, again and again until `patience` is over. Only for what may be asked twice.
-    pub(crate) async fn ask(&self, question: Question, patience: Duration) -> Result<Reply> {
+    /// Sends `question` to the leader, retrying until `timeout`. It must be safe to repeat.
+    pub(crate) async fn ask(&self, question: Question, timeout: Duration) -> Result<Reply> {
         self.need();
         let request = match &question {
             Question::Request(request) => Some((metrics::name(request), Instant::now())),
             _ => None,
         };
         let mut last = None;
-        let asking = tokio::time::timeout(patience, self.ask_again_and_again(question, &mut last)).await;
-        let answered = asking.unwrap_or_else(|_| Err(self.unanswered(patience, last)));
+        let asking = tokio::time::timeout(timeout, self.ask_with_retries(question, &mut last)).await;
+        let answered = asking.unwrap_or_else(|_| Err(self.unanswered(timeout, last)));
         if let Some((request, begun)) = request {
             self.metrics.asked(request, begun.elapsed(), answered.as_ref().err());
         }
         answered
     }
 
-    /// Until there is an answer that counts; `last` is why the last one did not.
-    async fn ask_again_and_again(&self, question: Question, last: &mut Option<String>) -> Result<Reply> {
+    /// Retries until there is a definitive reply. Stores the latest failure in `last`.
+    async fn ask_with_retries(&self, question: Question, last: &mut Option<String>) -> Result<Reply> {
         let mut pause = PAUSE;
         let mut asked = Vec::new();
-        // Why a change of the members may still be made, whatever is said afterwards.
+        // Set once a membership change has an unknown outcome, which later replies cannot rule out.
         let mut open: Option<String> = None;
         loop {
             self.may_ask()?;
@@ -65,7 +65,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             asked.retain(|node| Some(*node) != target);
             asked.extend(target);
             let why = match self.ask_once(target, question.clone()).await {
-                // The other one is asked at once.
+                // Retry with the new leader immediately.
                 Ok(None) => {
                     *last = Some("another leader was elected meanwhile".into());
                     continue;
@@ -74,7 +74,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                     Verdict::Answered(reply) => return Ok(reply),
                     Verdict::Refused(error) => return Err(self.refused(error, open)),
                     Verdict::Again(why) => why,
-                    // The one who was named is asked at once.
+                    // Follow the redirect immediately.
                     Verdict::Elsewhere => continue,
                 },
                 Err(CoordinationError::Unavailable { why, .. }) => {
@@ -94,7 +94,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Why nobody can answer: this node is the only voter, and its disk has no room for anything.
+    /// Returns the store error if this node is the only voter and its disk is full.
     fn full_alone(&self) -> Option<StoreError> {
         let cause = self.state.lock().trouble.clone().filter(StoreError::is_full)?;
         let voters = self.voters();
@@ -102,9 +102,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         is_alone.then_some(cause)
     }
 
-    /// An error if this node can ask for nothing: it has left the mesh, or the group goes on without it.
+    /// Fails if this node has left the mesh or its group was superseded.
     pub(crate) fn may_ask(&self) -> Result<()> {
-        if self.attendance.is_out() {
+        if self.presence.is_out() {
             return Err(CoordinationError::Left(self.realm.clone()));
         }
         match self.superseded() {
@@ -115,15 +115,15 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// A refusal may be due to an earlier try that is still `open`.
+    /// Qualifies a refusal that may have been caused by an earlier attempt with an unknown outcome.
     fn refused(&self, error: CoordinationError, open: Option<String>) -> CoordinationError {
         match open {
             None => error,
-            Some(open) => self.unanswered(CHANGE_MAX, Some(format!("{open} (asked again: {error})"))),
+            Some(open) => self.unanswered(CHANGE_TIMEOUT, Some(format!("{open} (asked again: {error})"))),
         }
     }
 
-    /// Why nobody answered: `last` is what the last one asked said.
+    /// Builds the timeout error. `last` is the latest failure.
     fn unanswered(&self, waited: Duration, last: Option<String>) -> CoordinationError {
         let realm = self.realm.clone();
         let trouble = self.state.lock().trouble.clone();
@@ -133,7 +133,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             why = format!("{} of its {} voters are silent; {why}", status.silent.len(), status.voters.len());
         }
         match (self.group_id(), trouble) {
-            // Perhaps it is this node that should have founded one.
+            // This node may be the one that should have founded the group.
             (None, Some(cause)) => CoordinationError::Store(cause),
             (None, None) => CoordinationError::NoGroup { realm, waited },
             (Some(_), None) => CoordinationError::Unavailable { realm, waited, why },
@@ -144,20 +144,20 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Asks one node; `None` if it turns out meanwhile that another one leads.
+    /// Makes one attempt. Returns `None` if another leader emerges first.
     async fn ask_once(&self, target: Option<NodeId>, question: Question) -> Result<Option<Reply>> {
-        // A change of the members may be why another one leads, and the one that was asked answers all the same.
+        // A membership change can itself replace the leader, which still replies, so keep waiting for it.
         let (waited, why) = match question {
             Question::Manage(_) => {
-                (CHANGE_MAX, "the node that was asked did not answer, and may still make the change")
+                (CHANGE_TIMEOUT, "the node that was asked did not answer, and may still make the change")
             }
-            _ => (ANSWER_MAX, "the node that was asked did not answer"),
+            _ => (REPLY_TIMEOUT, "the node that was asked did not answer"),
         };
         let is_change = matches!(question, Question::Manage(_));
         let asking = async {
             tokio::select! {
                 answered = self.ask_target(target, question) => answered.map(Some),
-                // Another leader is heard of long before it is sure that the one that was asked is dead.
+                // A new leader is known long before the old one is declared dead.
                 () = self.until_another_leads(target), if !is_change => Ok(None),
             }
         };
@@ -166,7 +166,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         });
         let leader = self.known().and_then(|known| known.leader).map(|leader| leader.node);
         if !matches!(answered, Ok(Some(_))) && leader == target {
-            self.state.lock().place.forget_leader();
+            self.state.lock().participation.forget_leader();
         }
         answered
     }
@@ -175,23 +175,23 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let me = self.me();
         match target {
             Some(node) if node != me => self.ask_leader(node, question).await,
-            // Most requests go to others, and would carry what this needs with them.
+            // Boxed to keep the future small for the common remote case.
             Some(_) => Ok(Box::pin(self.answer(me, self.question(question))).await),
             None => Err(CoordinationError::Unreachable("the members of the group are not known yet".into())),
         }
     }
 
-    /// Returns when somebody else than the one that was `asked` leads, as far as this node hears of it.
+    /// Completes when this node learns of a leader other than `asked`.
     pub(crate) async fn until_another_leads(&self, asked: Option<NodeId>) {
-        // Who has not been let in yet is told no more than who is no member.
+        // A member that has not been admitted yet gets no Raft traffic, so it polls like a client.
         let let_in = |member: &Member<S>| member.group.runs() && !member.group.lead().voters.is_empty();
         let Some(member) = self.member().filter(let_in) else {
-            tokio::time::sleep(DOUBT).await;
-            return Box::pin(self.until_told_of_another(asked)).await;
+            tokio::time::sleep(PROBE_DELAY).await;
+            return Box::pin(self.poll_for_new_leader(asked)).await;
         };
         let mut roles = member.group.roles();
         let other = || member.group.leader().map(|leader| leader.node).filter(|node| Some(*node) != asked);
-        // A leader that this member misses already is no news: others have told of the one that was asked.
+        // Ignore a leader that this member has already lost contact with. `asked` came from newer reports.
         let missed_in = other().filter(|node| self.misses_leader(node)).map(|_| member.group.lead().term);
         loop {
             if other().is_some() && missed_in != Some(member.group.lead().term) {
@@ -203,16 +203,17 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Asks the other voters now and then, as nobody tells who is no member: returns when one names another leader than this.
-    async fn until_told_of_another(&self, asked: Option<NodeId>) {
-        let pauses = std::iter::repeat_n(DOUBT_AGAIN, DOUBTS_AGAIN).chain(std::iter::repeat(DOUBT));
+    /// Polls the other voters until one names a different leader. Non-members are not notified of elections.
+    async fn poll_for_new_leader(&self, asked: Option<NodeId>) {
+        let pauses =
+            std::iter::repeat_n(FAST_PROBE_INTERVAL, FAST_PROBES).chain(std::iter::repeat(PROBE_DELAY));
         for pause in pauses {
             let voters = self.known().map(|known| known.voters).unwrap_or_default();
             let others: Vec<_> =
                 voters.iter().map(|voter| voter.node).filter(|node| Some(*node) != asked).collect();
             if let Some(other) = self.sample(&others, 1).pop() {
                 let question = self.question(Question::Where);
-                let reply = tokio::time::timeout(DOUBT, self.ask_node(other, &question)).await;
+                let reply = tokio::time::timeout(PROBE_DELAY, self.ask_node(other, &question)).await;
                 let leader = reply.ok().and_then(Result::ok).and_then(|reply| reply.leader());
                 if leader.is_some() && leader != asked {
                     return;
@@ -222,8 +223,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Whom to ask: the leader, if it is known, else any voter that was not `asked` yet, or not last. One that was may have led, and be
-    /// about to end.
+    /// Picks the next node to try: the leader if known, otherwise a voter not tried yet, or at least not
+    /// last. A voter that was already tried may be a leader that is shutting down.
     fn target(&self, asked: &[NodeId]) -> Option<NodeId> {
         let any = |nodes: &[NodeId]| {
             let without = |asked: &[NodeId]| {
@@ -234,12 +235,12 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             self.sample(choices.iter().find(|nodes| !nodes.is_empty())?, 1).pop()
         };
         if let Some(member) = self.member() {
-            if let Some(leader) = self.leader_told(&member) {
+            if let Some(leader) = self.best_known_leader(&member) {
                 return Some(leader.node);
             }
-            // A member without a leader knows no better than the others; one that was not let in yet knows nobody.
+            // Without a leader, try any voter. The list is empty until this member is admitted.
             let voters = member.group.lead().voters.into_iter().map(|voter| voter.node);
-            // One whose engine has failed cannot even say that.
+            // Skip this node if its engine has failed.
             let voters = voters.filter(|node| member.group.runs() || *node != self.me());
             if let Some(voter) = any(&voters.collect::<Vec<_>>()) {
                 return Some(voter);
@@ -250,19 +251,19 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         if !known.voters.is_empty() && known.voters.iter().all(|voter| voter.node == me) {
             return None;
         }
-        // Others may still count on a store that this node has lost.
+        // Peers may still list this node as a voter after it has lost its store.
         let gone = |node: &NodeId| *node == me || self.env.peers.is_gone(node);
         let leader = known.leader.map(|leader| leader.node).filter(|node| !gone(node));
         let living = known.voters.iter().map(|voter| voter.node).filter(|node| !gone(node));
         leader.or_else(|| any(&living.collect::<Vec<_>>())).or_else(|| {
-            // All that were told of are gone: whoever is around may know more.
+            // All known voters are gone, so restart discovery.
             self.forget_known();
             None
         })
     }
 
-    /// Who leads, as this member knows; or as it was told, while it hears nothing itself.
-    pub(crate) fn leader_told(&self, member: &Member<S>) -> Option<VoterId> {
+    /// Returns the engine's leader, or the one reported by peers if the engine has lost contact.
+    pub(crate) fn best_known_leader(&self, member: &Member<S>) -> Option<VoterId> {
         let leader = member.group.leader();
         if leader.is_some_and(|leader| !self.misses_leader(&leader.node)) {
             return leader;
@@ -296,11 +297,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         }
     }
 
-    /// Has something done.
-    pub(crate) async fn request(&self, request: Request, patience: Duration) -> Result<Answer> {
+    /// Sends a state-changing request and decodes the answer.
+    pub(crate) async fn request(&self, request: Request, timeout: Duration) -> Result<Answer> {
         request.check()?;
         self.may_request(&request)?;
-        let reply = self.ask(Question::Request(request), patience).await?;
+        let reply = self.ask(Question::Request(request), timeout).await?;
         let answer =
             Answer::decode(reply.answer).map_err(|cause| CoordinationError::Protocol(cause.to_string()))?;
         answer.granted().map_err(|refusal| {
@@ -309,21 +310,21 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         })
     }
 
-    /// Looks at the objects, as they are now.
-    pub(crate) async fn look(&self, look: Look, patience: Duration) -> Result<Seen> {
-        self.may_look(&look)?;
-        let reply = self.ask(Question::Look(look), patience).await?;
+    /// Runs a linearizable query.
+    pub(crate) async fn look(&self, look: Query, timeout: Duration) -> Result<QueryResult> {
+        self.may_query(&look)?;
+        let reply = self.ask(Question::Query(look), timeout).await?;
         reply.seen().map_err(|cause| CoordinationError::Protocol(cause.to_string()))
     }
 }
 
-/// What to do with an answer.
-#[allow(clippy::large_enum_variant, reason = "there is one at a time, and it is taken apart at once")]
+/// The next step after a reply.
+#[allow(clippy::large_enum_variant, reason = "only one exists at a time, and it is matched immediately")]
 enum Verdict {
     Answered(Reply),
     Refused(CoordinationError),
-    /// Ask again, after a pause.
+    /// Retry after a delay.
     Again(String),
-    /// Ask the one who was named.
+    /// Follow the redirect.
     Elsewhere,
 }

@@ -1,4 +1,4 @@
-//! Questions about a realm's group, and what is told in return, as frames.
+//! Requests and replies of the group protocol, and their encoding as frames.
 
 use bytes::Bytes;
 use macula_proto::{Frame, FrameKind, NodeId, ProtoError, Realm, RealmError, decode, wire};
@@ -6,17 +6,17 @@ use prost::Message as _;
 
 use crate::consensus::group::member::compare::VoterState;
 use crate::consensus::group::member::replica::{NO_STORAGE, names_in, names_out};
-use crate::consensus::group::session::seen::{Look, Seen};
+use crate::consensus::group::session::query::{Query, QueryResult};
 use crate::consensus::lease::KeepAlive;
 use crate::consensus::objects::codec::id_out;
 use crate::consensus::objects::{CodecError, Epoch, FencingToken, GroupVersion, Request};
 use crate::consensus::raft::codec::{self as raft, group_of, group_parts, voter_in, voter_out};
 use crate::consensus::{GroupId, VoterId};
 
-/// Voters that are told of, at most.
+/// Maximum number of voters in a reply.
 const VOTERS_MAX: usize = 16;
 
-/// Why a frame is no question, or no answer.
+/// An error from decoding a request or reply.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MessageError {
     #[error(transparent)]
@@ -33,99 +33,99 @@ pub(crate) enum MessageError {
     Wrong(&'static str),
 }
 
-/// What a node is asked.
+/// The body of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Question {
-    /// Which group, and who is in it?
+    /// Discovery: asks for the group and its voters.
     Where,
-    /// Do this.
+    /// Changes the replicated objects.
     Request(Request),
-    /// A session lives.
+    /// Renews a session.
     KeepAlive(KeepAlive),
-    /// What is there?
-    Look(Look),
-    /// The asker would be a member, and knows the rules up to this version.
+    /// Reads the replicated objects.
+    Query(Query),
+    /// The requester offers to join, and supports group versions up to this one.
     Offer(VoterId, GroupVersion),
-    /// The asker, this node, leaves the mesh: it is a member no more until it offers itself again.
+    /// The requester is leaving the mesh and asks to be removed until it offers to join again.
     Withdraw(NodeId),
-    /// An operator wants this.
+    /// An operator's membership change.
     Manage(Manage),
-    /// The asker gives up its part in another group of the realm, whose last epoch this is.
+    /// The requester is abandoning a rival group with this epoch, which this group must exceed.
     Outgrow(Epoch),
-    /// What does it have on its disk as a member of this group? The asker has this.
+    /// Exchanges durable state. Carries the requester's.
     Compare(VoterState),
-    /// The leader shall answer this, which the asker does not reach.
-    HandOn(Box<HandOn>),
+    /// A request for the leader, which the requester cannot reach directly.
+    Forwarded(Box<Forwarded>),
 }
 
-/// A question that gets to the leader by way of a voter.
+/// A request that reaches the leader through a voter.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct HandOn {
-    /// Who asks, as the voter says that hands the question on; `None` on the way to that voter.
-    pub(crate) asker: Option<NodeId>,
+pub(crate) struct Forwarded {
+    /// The original requester, filled in by the forwarder. `None` on the first hop.
+    pub(crate) requester: Option<NodeId>,
     pub(crate) question: Question,
 }
 
-/// A change of members that an operator asks for.
+/// A membership change requested by an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Manage {
-    /// This node shall follow, and have a vote once it has caught up.
+    /// Adds the node as a learner and promotes it once it has caught up.
     Add(NodeId),
-    /// This node shall be a member no more.
+    /// Removes the node from the group.
     Remove(NodeId),
-    /// This voter shall lead; `None`: any other than the one that does.
+    /// Transfers leadership to this voter, or to any other voter if `None`.
     Transfer(Option<NodeId>),
 }
 
-/// A question about a realm's group.
+/// A request addressed to a realm's group.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Ask {
     pub(crate) realm: Realm,
-    /// The group that is meant, `None` for whichever the node knows; of [`Question::Where`] the one that the asker knows.
+    /// The target group, or `None` for any. For [`Question::Where`], the group that the requester knows.
     pub(crate) group: Option<GroupId>,
     pub(crate) question: Question,
 }
 
-/// How a question was answered.
+/// The status code of a reply.
 pub(crate) type Outcome = wire::GroupOutcome;
 
-/// What a node knows of the group.
+/// A node's knowledge of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupInfo {
     pub(crate) group: GroupId,
     pub(crate) leader: Option<VoterId>,
-    /// In which it leads: what is told of a later one is newer.
+    /// The leader's term, used to order reports.
     pub(crate) term: u64,
     pub(crate) voters: Vec<VoterId>,
-    /// Which committed entry of the log made them the voters; 0: the node does not know.
+    /// Index of the committed entry that configured these voters, or 0 if unknown.
     pub(crate) voters_since: u64,
-    /// More voters are wanted; in the answer to an offer, this one.
+    /// Whether the group needs more voters. In the reply to an offer, whether it needs the requester.
     pub(crate) is_wanted: bool,
-    /// What the group was before recoveries, the last one first.
+    /// The groups that this one was recovered from, newest first.
     pub(crate) replaces: Vec<GroupId>,
-    /// Members that do not answer the leader.
+    /// Members that do not respond to the leader.
     pub(crate) silent: Vec<VoterId>,
 }
 
-/// What a node replies, whatever it was asked.
+/// The reply to any request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Reply {
     pub(crate) outcome: Outcome,
-    /// For people: why not.
+    /// Human-readable reason for a failure.
     pub(crate) text: String,
-    /// `None` if it knows no group.
+    /// `None` if the responder knows no group.
     pub(crate) info: Option<GroupInfo>,
-    /// Its empty store, where it may found a group.
+    /// The responder's storage id if it may found a group, otherwise [`NO_STORAGE`].
     pub(crate) storage: u64,
-    /// The last command that it has applied.
+    /// Position of the last command that the responder applied.
     pub(crate) applied: FencingToken,
-    /// The newest version of a group by whose rules it can apply commands.
+    /// Newest group version that the responder supports.
     pub(crate) version: GroupVersion,
-    /// The answer, as the question has it.
+    /// Encoded result, whose type depends on the request.
     pub(crate) answer: Bytes,
 }
 
-/// The first release says nothing.
+/// Decodes a version. The first release sends none.
 fn version_in(version: u32) -> GroupVersion {
     GroupVersion(version).max(GroupVersion::FIRST)
 }
@@ -136,19 +136,19 @@ const fn some_group(high: u64, low: u64) -> Option<GroupId> {
 }
 
 impl Question {
-    /// Its kind and its payload; of one that is handed on, those of what the leader is asked.
+    /// Returns the kind and payload. For a forwarded request, returns those of the inner one.
     fn to_wire(&self) -> (wire::GroupQuestion, Vec<u8>) {
         use wire::GroupQuestion as Kind;
         match self {
             Self::Where => (Kind::Where, Vec::new()),
             Self::Request(request) => (Kind::Request, request.encode()),
             Self::KeepAlive(keep_alive) => (Kind::KeepAlive, keep_alive.encode()),
-            Self::Look(look) => (Kind::Look, look.to_wire().encode_to_vec()),
+            Self::Query(look) => (Kind::Look, look.to_wire().encode_to_vec()),
             Self::Offer(voter, GroupVersion(version)) => {
                 let offer = wire::GroupOffer { voter: Some(voter_out(voter)), version: *version };
                 (Kind::Offer, offer.encode_to_vec())
             }
-            // An offer of no store: to leaders of the first release, this node has lost its own.
+            // Encoded as an offer without a store, which leaders of the first release treat as a lost store.
             Self::Withdraw(node) => {
                 let nobody = VoterId { node: *node, storage: NO_STORAGE };
                 (
@@ -159,7 +159,7 @@ impl Question {
             Self::Manage(manage) => (Kind::Manage, manage.to_wire().encode_to_vec()),
             Self::Outgrow(epoch) => (Kind::Outgrow, wire::EpochOutgrow { epoch: epoch.0 }.encode_to_vec()),
             Self::Compare(state) => (Kind::Compare, state.encode()),
-            Self::HandOn(handed) => handed.question.to_wire(),
+            Self::Forwarded(forwarded) => forwarded.question.to_wire(),
         }
     }
 
@@ -169,7 +169,7 @@ impl Question {
             Kind::Where => Self::Where,
             Kind::Request => Self::Request(Request::decode(payload)?),
             Kind::KeepAlive => Self::KeepAlive(KeepAlive::decode(payload)?),
-            Kind::Look => Self::Look(Look::from_wire(decode(payload)?)?),
+            Kind::Look => Self::Query(Query::from_wire(decode(payload)?)?),
             Kind::Offer => {
                 let wire::GroupOffer { voter, version } = decode(payload)?;
                 match voter_in(voter)? {
@@ -183,9 +183,9 @@ impl Question {
                 Self::Outgrow(Epoch(epoch))
             }
             Kind::Compare => Self::Compare(VoterState::decode(payload)?),
-            // What is handed on is not handed on again.
+            // Forwarded requests cannot be nested.
             Kind::HandOn | Kind::Unspecified => {
-                return Err(MessageError::Wrong("a question of an unknown kind"));
+                return Err(MessageError::Wrong("unknown kind of request"));
             }
         })
     }
@@ -198,10 +198,10 @@ impl Ask {
         let realm = self.realm.to_wire();
         let mut header =
             wire::GroupAsk { realm, group_high, group_low, question: kind.into(), ..Default::default() };
-        if let Question::HandOn(handed) = &self.question {
+        if let Question::Forwarded(forwarded) = &self.question {
             header.question = wire::GroupQuestion::HandOn.into();
             header.handed_on = kind.into();
-            header.asker = handed.asker.as_ref().map_or_else(Bytes::new, id_out);
+            header.asker = forwarded.requester.as_ref().map_or_else(Bytes::new, id_out);
         }
         Frame::new(FrameKind::GROUP_ASK, &header, payload.into())
     }
@@ -211,9 +211,9 @@ impl Ask {
         let payload = frame.payload().clone();
         let question = match header.question() {
             wire::GroupQuestion::HandOn => {
-                let asker = (!header.asker.is_empty()).then(|| node_in(&header.asker)).transpose()?;
+                let requester = (!header.asker.is_empty()).then(|| node_in(&header.asker)).transpose()?;
                 let question = Question::from_wire(header.handed_on(), payload)?;
-                Question::HandOn(Box::new(HandOn { asker, question }))
+                Question::Forwarded(Box::new(Forwarded { requester, question }))
             }
             kind => Question::from_wire(kind, payload)?,
         };
@@ -223,14 +223,14 @@ impl Ask {
 }
 
 impl Reply {
-    /// Who leads, as the node knows.
+    /// Returns the leader known to the responder.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.info.as_ref()?.leader.map(|leader| leader.node)
     }
 
-    /// What was seen, if that was asked.
-    pub(crate) fn seen(&self) -> Result<Seen, MessageError> {
-        Seen::from_wire(decode(self.answer.clone())?)
+    /// Decodes the result of a query.
+    pub(crate) fn seen(&self) -> Result<QueryResult, MessageError> {
+        QueryResult::from_wire(decode(self.answer.clone())?)
     }
 
     pub(crate) fn to_frame(&self) -> Result<Frame, ProtoError> {
@@ -255,7 +255,7 @@ impl Reply {
 
     pub(crate) fn from_frame(frame: &Frame) -> Result<Self, MessageError> {
         if frame.kind() != FrameKind::GROUP_TOLD {
-            return Err(MessageError::Wrong("an answer of another kind"));
+            return Err(MessageError::Wrong("not a group reply"));
         }
         let mut header: wire::GroupTold = frame.header()?;
         Ok(Self {
@@ -305,7 +305,7 @@ impl Manage {
 
     fn from_wire(manage: wire::GroupManage) -> Result<Self, MessageError> {
         use wire::group_manage::Change;
-        Ok(match manage.change.ok_or(MessageError::Wrong("no change of members"))? {
+        Ok(match manage.change.ok_or(MessageError::Wrong("missing membership change"))? {
             Change::Add(node) => Self::Add(node_in(&node)?),
             Change::Remove(node) => Self::Remove(node_in(&node)?),
             Change::Transfer(node) if node.is_empty() => Self::Transfer(None),
@@ -314,7 +314,7 @@ impl Manage {
     }
 }
 
-/// A node's id.
+/// Decodes a node id.
 pub(crate) fn node_in(bytes: &Bytes) -> Result<NodeId, MessageError> {
     Ok(NodeId::try_from(bytes.as_ref()).map_err(CodecError::from)?)
 }

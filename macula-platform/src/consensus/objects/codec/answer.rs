@@ -1,13 +1,13 @@
-//! Answers to messages and back.
+//! Wire encoding of answers.
 
 use std::time::Duration;
 
 use macula_proto::wire;
 use macula_proto::wire::object_answer::Kind;
 
-use super::super::answer::{Answer, Ended, Refusal, Standing};
+use super::super::answer::{Answer, Ended, GrantStatus, Refusal};
 use super::super::limits::Bounded;
-use super::super::place::{
+use super::super::position::{
     Epoch, FencingToken, LogId, LogIndex, LogOffset, RequestId, SessionId, WriterId, WriterSequence,
 };
 use super::super::version::GroupVersion;
@@ -21,7 +21,7 @@ impl Answer {
                 ttl_ms: millis(*ttl),
             }),
             Self::Ended(was) => Kind::Ended(wire::ObjectEnded { was: was.to_wire() }),
-            Self::Standing(standing) => Kind::Standing(standing.to_wire()),
+            Self::Standing(grant_status) => Kind::Standing(grant_status.to_wire()),
             Self::WriterOpened { log, writer } => Kind::LogWriterOpened(wire::LogWriterOpened {
                 log: Some(log.to_wire()),
                 writer: Some(writer.to_wire()),
@@ -42,7 +42,7 @@ impl Answer {
                 ttl: Duration::from_millis(opened.ttl_ms),
             },
             Kind::Ended(ended) => Self::Ended(Ended::from_wire(ended.was)?),
-            Kind::Standing(standing) => Self::Standing(Standing::from_wire(&standing)?),
+            Kind::Standing(grant_status) => Self::Standing(GrantStatus::from_wire(&grant_status)?),
             Kind::LogWriterOpened(opened) => Self::WriterOpened {
                 log: LogId::from_wire(opened.log),
                 writer: WriterId::from_wire(opened.writer),
@@ -73,7 +73,7 @@ impl Ended {
     }
 }
 
-impl Standing {
+impl GrantStatus {
     fn to_wire(self) -> wire::ObjectStanding {
         match self {
             Self::Granted(token) => {
@@ -84,12 +84,12 @@ impl Standing {
         }
     }
 
-    fn from_wire(standing: &wire::ObjectStanding) -> Result<Self, CodecError> {
-        match standing.kind {
-            1 => Ok(Self::Granted(FencingToken::from_wire(standing.token))),
-            2 => Ok(Self::Waiting { ahead: standing.ahead }),
+    fn from_wire(grant_status: &wire::ObjectStanding) -> Result<Self, CodecError> {
+        match grant_status.kind {
+            1 => Ok(Self::Granted(FencingToken::from_wire(grant_status.token))),
+            2 => Ok(Self::Waiting { ahead: grant_status.ahead }),
             3 => Ok(Self::Busy),
-            _ => Err(CodecError::Kind("a standing")),
+            _ => Err(CodecError::Kind("a grant status")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Commands to messages and back.
+//! Wire encoding of commands.
 
 use bytes::Bytes;
 use macula_proto::wire::object_command::Kind;
@@ -6,7 +6,7 @@ use macula_proto::{NodeId, UnixMillis, decode, wire};
 use prost::Message;
 
 use super::super::command::{Command, Request};
-use super::super::place::{Epoch, LogIndex, SessionId};
+use super::super::position::{Epoch, LogIndex, SessionId};
 use super::super::version::GroupVersion;
 use super::{CodecError, id_out, pack, unpack};
 

@@ -1,4 +1,4 @@
-//! Requests to messages and back, and the limits that can be told from a request alone.
+//! Wire encoding and stateless validation of requests.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use super::super::command::{LockMode, Request, Retention};
 use super::super::limits::{
     APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, Bounded, TTL_MAX, TTL_MIN, VALUE_BYTES_MAX,
 };
-use super::super::place::{FencingToken, Nonce, RequestId, SessionId, WriterId, WriterSequence};
+use super::super::position::{FencingToken, Nonce, RequestId, SessionId, WriterId, WriterSequence};
 use super::{CodecError, millis, split_one};
 
 impl Request {
-    /// Whether the request is within the limits that can be told from it alone.
+    /// Checks the limits that do not depend on the group's state.
     ///
     /// # Errors
     /// The [`Refusal`] that [`Objects`](crate::consensus::Objects) would answer with.
@@ -187,7 +187,7 @@ fn check_entries(entries: &[Bytes]) -> Result<(), Refusal> {
     check_size(Bounded::AppendBytes, entries.iter().map(Bytes::len).sum(), APPEND_BYTES_MAX)
 }
 
-/// Entries one after the other, each behind its length.
+/// Packs entries with a length prefix each.
 fn pack(entries: &[Bytes]) -> Bytes {
     let mut packed = BytesMut::with_capacity(entries.iter().map(|entry| entry.len() + 4).sum());
     for entry in entries {
@@ -197,7 +197,7 @@ fn pack(entries: &[Bytes]) -> Bytes {
     packed.freeze()
 }
 
-/// The entries share the memory of what they came in.
+/// Unpacks entries without copying them.
 fn unpack(mut packed: Bytes) -> Result<Vec<Bytes>, CodecError> {
     let mut entries = Vec::new();
     while !packed.is_empty() {

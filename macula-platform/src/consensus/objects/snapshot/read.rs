@@ -1,5 +1,5 @@
-//! Records to state. Every rule that the state obeys is checked, but for those of order: whoever reads a snapshot writes it once more, and
-//! compares.
+//! Decodes snapshot records and checks the state's invariants. Ordering is checked by the caller, which
+//! re-encodes the state and compares.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::super::lock::{Hold, Lock, Wait};
 use super::super::log::{Chunk, Log, Writer};
 use super::super::machine::Objects;
 use super::super::names::{ElectionName, LockName, LogName};
-use super::super::place::{
+use super::super::position::{
     FencingToken, LogId, LogOffset, Nonce, RequestId, SessionId, WriterId, WriterSequence,
 };
 use super::super::recovery::{self, RECOVERIES_MAX};
@@ -25,13 +25,13 @@ use super::super::version::GroupVersion;
 use super::super::window::RequestWindow;
 use super::SnapshotError;
 
-/// Reads records one by one. An object is added once all of it is there.
+/// Reads records one at a time, adding each object once it is complete.
 pub(super) struct Reader {
     objects: Objects,
     part: Part,
 }
 
-/// What the last record belongs to.
+/// The object that is being read.
 enum Part {
     Nothing,
     Election(ElectionName, FencingToken, VecDeque<Candidate>),
@@ -40,19 +40,19 @@ enum Part {
     End,
 }
 
-/// Why a record is refused.
-enum Wrong {
+/// The reason for rejecting a record.
+enum RecordError {
     Rule(&'static str),
     Cause(CodecError),
 }
 
-impl<E: Into<CodecError>> From<E> for Wrong {
+impl<E: Into<CodecError>> From<E> for RecordError {
     fn from(cause: E) -> Self {
         Self::Cause(cause.into())
     }
 }
 
-/// What was allowed when it came is not refused now.
+/// Limits are not enforced on restore, since the objects were valid when they were created.
 const NO_LIMITS: Limits = Limits {
     sessions: usize::MAX,
     sessions_of_node: usize::MAX,
@@ -75,7 +75,7 @@ impl Reader {
         Self { objects: Objects::with_limits(limits), part: Part::Nothing }
     }
 
-    /// Takes the record with this number.
+    /// Processes the record with index `record`.
     pub(super) fn read(&mut self, record: usize, kind: Kind) -> Result<(), SnapshotError> {
         if let Kind::Head(head) = &kind
             && !(GroupVersion::FIRST..=GroupVersion::NEWEST).contains(&GroupVersion(head.version))
@@ -83,8 +83,8 @@ impl Reader {
             return Err(SnapshotError::Version(head.version));
         }
         self.record(kind).map_err(|wrong| match wrong {
-            Wrong::Rule(rule) => SnapshotError::Rule { record, rule },
-            Wrong::Cause(cause) => SnapshotError::Record { record, cause },
+            RecordError::Rule(rule) => SnapshotError::Rule { record, rule },
+            RecordError::Cause(cause) => SnapshotError::Record { record, cause },
         })
     }
 
@@ -92,7 +92,7 @@ impl Reader {
         if matches!(self.part, Part::End) { Ok(self.objects) } else { Err(SnapshotError::CutShort) }
     }
 
-    fn record(&mut self, kind: Kind) -> Result<(), Wrong> {
+    fn record(&mut self, kind: Kind) -> Result<(), RecordError> {
         match (kind, &mut self.part) {
             (Kind::Candidate(candidate), Part::Election(_, _, candidates)) => {
                 candidates.push_back(read_candidate(&candidate)?);
@@ -108,7 +108,7 @@ impl Reader {
         Ok(())
     }
 
-    fn end_part(&mut self) -> Result<(), Wrong> {
+    fn end_part(&mut self) -> Result<(), RecordError> {
         match std::mem::replace(&mut self.part, Part::Nothing) {
             Part::Nothing | Part::End => Ok(()),
             Part::Election(name, token, candidates) => self.end_election(name, token, candidates),
@@ -117,7 +117,7 @@ impl Reader {
         }
     }
 
-    fn begin(&mut self, kind: Kind) -> Result<Part, Wrong> {
+    fn begin(&mut self, kind: Kind) -> Result<Part, RecordError> {
         Ok(match kind {
             Kind::Head(head) => self.head(&head).map(|()| Part::Nothing)?,
             Kind::Session(session) => self.session(&session).map(|()| Part::Nothing)?,
@@ -129,12 +129,12 @@ impl Reader {
             Kind::Log(log) => Part::Log(log.name.parse()?, Box::new(read_log(&log)?)),
             Kind::End(_) => Part::End,
             Kind::Candidate(_) | Kind::Hold(_) | Kind::Chunk(_) | Kind::Writer(_) => {
-                return Err(Wrong::Rule("a part follows the object that it belongs to"));
+                return Err(RecordError::Rule("a sub-record must follow its object"));
             }
         })
     }
 
-    fn head(&mut self, record: &wire::RecordHead) -> Result<(), Wrong> {
+    fn head(&mut self, record: &wire::RecordHead) -> Result<(), RecordError> {
         let objects = &mut self.objects;
         objects.last = FencingToken::from_wire(record.last);
         objects.version = GroupVersion(record.version);
@@ -143,21 +143,21 @@ impl Reader {
         objects.recovering = record.recovering;
         let dismissed = record.dismissed.chunks(size_of::<NodeId>()).map(NodeId::try_from);
         objects.dismissed = dismissed.collect::<Result<_, _>>()?;
-        rule(objects.dismissed.len() <= DISMISSED_MAX, "256 nodes are remembered as removed")
+        rule(objects.dismissed.len() <= DISMISSED_MAX, "at most 256 nodes may be listed as removed")
     }
 
-    fn session(&mut self, record: &wire::RecordSession) -> Result<(), Wrong> {
+    fn session(&mut self, record: &wire::RecordSession) -> Result<(), RecordError> {
         let id = SessionId::from_wire(record.session);
         let owner = NodeId::try_from(record.owner.as_ref())?;
         let nonce = Nonce(record.nonce);
         let ttl = Duration::from_millis(record.ttl_ms);
         let sessions = &mut self.objects.sessions;
         let last = SessionId::new(self.objects.last.epoch, self.objects.last.index);
-        rule(id <= last, "a session is not after the last command")?;
-        rule((TTL_MIN..=TTL_MAX).contains(&ttl), "a session's time to live is within the limits")?;
-        rule(sessions.opened(owner, nonce).is_none(), "a node uses a nonce for one session")?;
+        rule(id <= last, "a session must not be newer than the last command")?;
+        rule((TTL_MIN..=TTL_MAX).contains(&ttl), "a session's time to live must be within the limits")?;
+        rule(sessions.opened(owner, nonce).is_none(), "a node's session nonces must be unique")?;
         let window = RequestWindow::from_parts(record.from, record.late, &record.seen);
-        let window = window.ok_or(Wrong::Rule("a session's requests are in whole words"))?;
+        let window = window.ok_or(RecordError::Rule("a session's request window must be well-formed"))?;
         let (elections, locks) = Default::default();
         let session = Session { owner, nonce, ttl_ms: record.ttl_ms, window, elections, locks };
         Ok(sessions.open(id, session, &NO_LIMITS)?)
@@ -168,16 +168,16 @@ impl Reader {
         name: ElectionName,
         token: FencingToken,
         mut candidates: VecDeque<Candidate>,
-    ) -> Result<(), Wrong> {
-        rule(token <= self.objects.last, "a token is not after the last command")?;
+    ) -> Result<(), RecordError> {
+        rule(token <= self.objects.last, "a token must not be newer than the last command")?;
         for candidate in &candidates {
             let bytes = candidate.value.len();
-            self.take_place(candidate.session, bytes)?;
+            self.take_slot(candidate.session, bytes)?;
             let session = self.objects.sessions.open.get_mut(&candidate.session);
             let once = session.is_some_and(|session| session.elections.insert(name.clone()));
-            rule(once, "a session is in an election once")?;
+            rule(once, "a session may enter an election only once")?;
         }
-        let leader = candidates.pop_front().ok_or(Wrong::Rule("an election has a candidate"))?;
+        let leader = candidates.pop_front().ok_or(RecordError::Rule("an election must have a candidate"))?;
         let mut waiting = Vec::from(candidates);
         waiting.shrink_to_fit();
         let election = Election { token, leader, waiting };
@@ -185,62 +185,73 @@ impl Reader {
         Ok(())
     }
 
-    fn end_lock(&mut self, name: LockName, lock: Lock) -> Result<(), Wrong> {
-        rule(!lock.holders.is_empty(), "a lock has a holder")?;
-        rule(
-            lock.is_settled(),
-            "a lock has one holder or several that share, and who waits cannot join them",
-        )?;
+    fn end_lock(&mut self, name: LockName, lock: Lock) -> Result<(), RecordError> {
+        rule(!lock.holders.is_empty(), "a lock must have a holder")?;
+        rule(lock.is_settled(), "a lock's holders must be compatible, and its first waiter must be blocked")?;
         for hold in &lock.holders {
-            rule(hold.token <= self.objects.last, "a token is not after the last command")?;
+            rule(hold.token <= self.objects.last, "a token must not be newer than the last command")?;
         }
         for wait in lock.holders.iter().map(|hold| &hold.wait).chain(&lock.waiting) {
-            self.take_place(wait.session, 0)?;
+            self.take_slot(wait.session, 0)?;
             let session = self.objects.sessions.open.get_mut(&wait.session);
             let once = session.is_some_and(|session| session.locks.insert((name.clone(), wait.request)));
-            rule(once, "a request for a lock is there once")?;
+            rule(once, "lock requests must be unique")?;
         }
         self.objects.locks.by_name.insert(name, lock);
         Ok(())
     }
 
-    fn end_log(&mut self, name: LogName, log: Log) -> Result<(), Wrong> {
+    fn end_log(&mut self, name: LogName, log: Log) -> Result<(), RecordError> {
         let last = self.objects.last;
         let last = WriterId::new(last.epoch, last.index);
-        rule(WriterId::new(log.id.epoch, log.id.index) <= last, "a log is not after the last command")?;
+        rule(
+            WriterId::new(log.id.epoch, log.id.index) <= last,
+            "a log must not be newer than the last command",
+        )?;
         for (id, writer) in &log.writers {
-            rule(*id <= writer.used && writer.used <= last, "a writer is not after the last command")?;
-            rule(writer.first <= writer.next && writer.next <= log.next, "an append is within its log")?;
+            rule(
+                *id <= writer.used && writer.used <= last,
+                "a writer must not be newer than the last command",
+            )?;
+            rule(
+                writer.first <= writer.next && writer.next <= log.next,
+                "a writer's last append must be within its log",
+            )?;
         }
         let epochs = || log.recovered.iter().map(|recovery| recovery.epoch);
         let in_order = epochs().is_sorted_by(|a, b| a < b) && epochs().all(|epoch| epoch <= last.epoch);
-        rule(in_order && log.recovered.len() <= RECOVERIES_MAX, "recoveries are few, in order, and over")?;
+        rule(
+            in_order && log.recovered.len() <= RECOVERIES_MAX,
+            "recoveries must be bounded, ordered and in the past",
+        )?;
         let within = log.recovered.iter().all(|recovery| recovery.from <= log.next);
-        rule(within, "a recovery kept a part of its log")?;
+        rule(within, "a recovery's offset must be within its log")?;
         let newest = log.chunks.back().is_none_or(|chunk| chunk.newest <= self.objects.logs.clock.counted);
-        rule(newest, "entries are not after the last stamp")?;
+        rule(newest, "entries must not be newer than the age clock")?;
         self.objects.sessions.usage.take_log(log.creator, &NO_LIMITS)?;
         let all = self.objects.logs.retained_bytes() + u128::from(log.retention.bytes);
         let is_first = self.objects.version == GroupVersion::FIRST;
-        rule(u64::try_from(all).is_ok() || !is_first, "retentions add up")?;
-        rule(log.fence == FencingToken::default() || !is_first, "version 1 knows no entries with tokens")?;
+        rule(u64::try_from(all).is_ok() || !is_first, "the sum of the byte limits must not overflow")?;
+        rule(log.fence == FencingToken::default() || !is_first, "version 1 does not support fencing tokens")?;
         self.objects.logs.insert(name, log);
         Ok(())
     }
 
-    fn take_place(&mut self, session: SessionId, value_bytes: usize) -> Result<(), Wrong> {
+    fn take_slot(&mut self, session: SessionId, value_bytes: usize) -> Result<(), RecordError> {
         let sessions = &mut self.objects.sessions;
-        let owner = sessions.owner(session).ok_or(Wrong::Rule("who has a place has a session"))?;
-        Ok(sessions.usage.take_place(owner, value_bytes, &NO_LIMITS)?)
+        let owner = sessions
+            .owner(session)
+            .ok_or(RecordError::Rule("a candidacy or lock request must have a session"))?;
+        Ok(sessions.usage.take_slot(owner, value_bytes, &NO_LIMITS)?)
     }
 }
 
-fn rule(kept: bool, rule: &'static str) -> Result<(), Wrong> {
-    if kept { Ok(()) } else { Err(Wrong::Rule(rule)) }
+fn rule(kept: bool, rule: &'static str) -> Result<(), RecordError> {
+    if kept { Ok(()) } else { Err(RecordError::Rule(rule)) }
 }
 
-fn read_candidate(record: &wire::RecordCandidate) -> Result<Candidate, Wrong> {
-    rule(record.value.len() <= VALUE_BYTES_MAX, "a value is within its limit")?;
+fn read_candidate(record: &wire::RecordCandidate) -> Result<Candidate, RecordError> {
+    rule(record.value.len() <= VALUE_BYTES_MAX, "a candidate's value must be within the size limit")?;
     Ok(Candidate {
         session: SessionId::from_wire(record.session),
         request: RequestId(record.request),
@@ -260,7 +271,7 @@ fn add_hold(lock: &mut Lock, record: &wire::RecordHold) {
     }
 }
 
-fn read_log(record: &wire::RecordLog) -> Result<Log, Wrong> {
+fn read_log(record: &wire::RecordLog) -> Result<Log, RecordError> {
     let age = record.age_ms.map(Duration::from_millis);
     let retention = Retention { entries: record.entries, bytes: record.bytes, age };
     retention.check()?;
@@ -279,19 +290,21 @@ fn read_log(record: &wire::RecordLog) -> Result<Log, Wrong> {
     })
 }
 
-fn add_chunk(log: &mut Log, record: &wire::RecordChunk) -> Result<(), Wrong> {
+fn add_chunk(log: &mut Log, record: &wire::RecordChunk) -> Result<(), RecordError> {
     let oldest = UnixMillis(record.oldest_ms);
     let newest = UnixMillis(record.newest_ms);
     let after = log.chunks.back().is_none_or(|before| before.newest <= oldest);
-    rule(record.entries > 0 && oldest <= newest && after, "chunks hold entries, in order of their stamps")?;
-    let next = log.next.0.checked_add(record.entries).ok_or(Wrong::Rule("offsets add up"))?;
-    log.bytes = log.bytes.checked_add(record.bytes).ok_or(Wrong::Rule("bytes add up"))?;
+    rule(record.entries > 0 && oldest <= newest && after, "chunks must be non-empty and ordered by time")?;
+    let next =
+        log.next.0.checked_add(record.entries).ok_or(RecordError::Rule("offsets must not overflow"))?;
+    log.bytes =
+        log.bytes.checked_add(record.bytes).ok_or(RecordError::Rule("a log's size must not overflow"))?;
     log.next = LogOffset(next);
     log.chunks.push_back(Chunk { entries: record.entries, bytes: record.bytes, oldest, newest });
     Ok(())
 }
 
-fn add_writer(log: &mut Log, record: &wire::RecordWriter) -> Result<(), Wrong> {
+fn add_writer(log: &mut Log, record: &wire::RecordWriter) -> Result<(), RecordError> {
     let id = WriterId::from_wire(record.writer);
     let writer = Writer {
         owner: NodeId::try_from(record.owner.as_ref())?,

@@ -1,4 +1,4 @@
-//! State to records.
+//! Encodes the state as snapshot records.
 
 use bytes::Bytes;
 use macula_proto::wire;
@@ -12,7 +12,7 @@ use super::super::lock::{Lock, Wait};
 use super::super::log::{Log, Writer as LogWriter};
 use super::super::machine::Objects;
 use super::super::names::{ElectionName, LockName, LogName};
-use super::super::place::{FencingToken, SessionId, WriterId};
+use super::super::position::{FencingToken, SessionId, WriterId};
 use super::super::recovery;
 use super::super::session::Session;
 use super::super::version::GroupVersion;

@@ -1,4 +1,4 @@
-//! Places in the replicated log, and what is named by them.
+//! Positions in the replicated log, and the ids derived from them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,16 +9,18 @@ use macula_proto::wire;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct LogIndex(pub u64);
 
-/// From which recovery from a lost quorum on: 0 before the first. After a recovery, indices may start lower than before;
-/// places of the new epoch are larger than all before nevertheless. The number is the wall clock's at the recovery, in
-/// seconds since 1970, so that of two members that are recovered one after the other the later one has the larger.
+/// The generation of a group, which is 0 until the first quorum-loss recovery.
+///
+/// Indices may restart lower after a recovery, but positions in a later epoch always compare greater. The
+/// epoch is the Unix time of the recovery in seconds, so the later of two independent recoveries gets the
+/// larger one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Epoch(pub u64);
 
-/// Text that is not a place: a place is written as its epoch and its index, with a dot in between.
+/// An error from parsing a log position, which is written as `epoch.index`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not an epoch and an index with a dot between them, such as `0.17`")]
-pub struct PlaceError(String);
+pub struct ParsePositionError(String);
 
 macro_rules! place {
     ($(#[$doc:meta])* $name:ident) => {
@@ -32,17 +34,17 @@ macro_rules! place {
         }
 
         impl $name {
-            /// The place `index` of `epoch`.
+            /// Creates a value from its epoch and index.
             pub const fn new(epoch: Epoch, index: LogIndex) -> Self {
                 Self { epoch, index }
             }
 
-            #[allow(dead_code, reason = "not every place goes everywhere")]
+            #[allow(dead_code, reason = "not every id type is encoded")]
             pub(crate) const fn to_wire(self) -> wire::LogPlace {
                 wire::LogPlace { epoch: self.epoch.0, index: self.index.0 }
             }
 
-            #[allow(dead_code, reason = "not every place goes everywhere")]
+            #[allow(dead_code, reason = "not every id type is decoded")]
             pub(crate) fn from_wire(place: Option<wire::LogPlace>) -> Self {
                 let place = place.unwrap_or_default();
                 Self { epoch: Epoch(place.epoch), index: LogIndex(place.index) }
@@ -62,10 +64,10 @@ macro_rules! place {
         }
 
         impl FromStr for $name {
-            type Err = PlaceError;
+            type Err = ParsePositionError;
 
-            fn from_str(text: &str) -> Result<Self, PlaceError> {
-                let wrong = || PlaceError(text.chars().take(64).collect());
+            fn from_str(text: &str) -> Result<Self, ParsePositionError> {
+                let wrong = || ParsePositionError(text.chars().take(64).collect());
                 let (epoch, index) = text.split_once('.').ok_or_else(wrong)?;
                 let number = |digits: &str| digits.parse().map_err(|_| wrong());
                 Ok(Self { epoch: Epoch(number(epoch)?), index: LogIndex(number(index)?) })
@@ -75,50 +77,50 @@ macro_rules! place {
 }
 
 place! {
-    /// Goes with each grant of an election or a lock: where in the log it was granted. Of two grants of one name, the
-    /// later one has the larger token, for ever; so a resource that remembers the largest it saw can refuse those who
-    /// lost theirs without knowing it (see [`FencedStore`](crate::consensus::FencedStore)).
+    /// The log position at which an election or lock was granted.
     ///
-    /// Shared locks that are granted together have the same token.
+    /// A later grant of the same name always has a larger token, so a resource that remembers the largest
+    /// token can reject stale holders (see [`FencedStore`](crate::consensus::FencedStore)). Shared locks that
+    /// are granted together have the same token.
     ///
     /// ```
     /// use macula_platform::FencingToken;
     ///
     /// let (before, after): (FencingToken, FencingToken) = ("0.700".parse()?, "1.12".parse()?);
-    /// assert!(before < after, "the epoch counts first");
-    /// # Ok::<(), macula_platform::PlaceError>(())
+    /// assert!(before < after, "the epoch takes precedence");
+    /// # Ok::<(), macula_platform::ParsePositionError>(())
     /// ```
     FencingToken
 }
 
 place! {
-    /// A session, by the place of the command that opened it.
+    /// Identifies a session by the position of the command that opened it.
     SessionId
 }
 
 place! {
-    /// A log, by the place of the command that created it. A log that is dropped and created again has another one.
+    /// Identifies a log by the position of the command that created it. A re-created log has a new id.
     LogId
 }
 
 place! {
-    /// A writer of a log, by the place of the command that opened it.
+    /// Identifies a log writer by the position of the command that opened it.
     WriterId
 }
 
-/// A number that a node draws for something it wants once, so that asking again gives the same.
+/// A random value that makes opening a session or writer idempotent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Nonce(pub u64);
 
-/// The number of a request within its session. A session counts its requests upwards from 1.
+/// The id of a request within its session, counting up from 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct RequestId(pub u64);
 
-/// The number of an append of one writer: 1 for its first, each later one is one larger.
+/// The sequence number of a writer's append, counting up from 1 without gaps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct WriterSequence(pub u64);
 
-/// The place of an entry in a log: 0 for the first, without gaps.
+/// The position of an entry in a log, counting up from 0 without gaps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct LogOffset(pub u64);
 
@@ -139,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_ordered_by_epoch_and_then_by_index() {
+    fn positions_are_ordered_by_epoch_then_index() {
         let place = |text: &str| text.parse::<FencingToken>().unwrap();
         assert!(place("0.2") < place("0.10"));
         assert!(place("0.10") < place("1.1"));
@@ -147,9 +149,9 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_no_place_is_quoted() {
+    fn invalid_position_is_quoted_in_the_error() {
         for wrong in ["", "7", "7.", ".7", "1.2.3", "a.b", "-1.2"] {
-            assert_eq!(wrong.parse::<SessionId>(), Err(PlaceError(wrong.into())), "{wrong}");
+            assert_eq!(wrong.parse::<SessionId>(), Err(ParsePositionError(wrong.into())), "{wrong}");
         }
     }
 }

@@ -1,12 +1,13 @@
-//! How members notice another group of the same realm.
+//! Detects a second group in the same realm.
 //!
 //! ```text
-//!   who looks around ── where is the group? mine is A ──▶ a member of B
-//!                    ◀── mine is B ───────────────────── and where is yours?
+//! member of A ── which group? (I am in A) ──▶ member of B
+//!             ◀─ B ──────────────────────────
+//!             ◀─ which group? (I am in B) ───
 //! ```
 //!
-//! A node that needs no group does not look for one. So members ask each node once which it knows: then that one looks as well, and can take
-//! the place of a voter that dies.
+//! A node does not look for a group until it needs one. Members therefore query every node once, which starts
+//! its discovery and makes it available as a replacement voter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,56 +17,62 @@ use macula_transport::Transport;
 
 use crate::consensus::LogStore;
 use crate::consensus::group::member::agent::Agent;
-use crate::consensus::group::member::run::{ASKED_AT_ONCE, Running};
+use crate::consensus::group::member::run::{DISCOVERY_FANOUT, Running};
 use crate::consensus::raft::GroupStatus;
 
-/// Between two looks for another group of the same realm, while nothing hints at one.
-pub(crate) const FOREIGN_PAUSE: Duration = Duration::from_secs(10);
+/// Interval between scans while nothing suggests a rival group.
+pub(crate) const RIVAL_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a member saw when it last looked around.
-pub(crate) struct Lookout {
+/// State of the last scan.
+pub(crate) struct RivalScan {
     at: Timestamp,
-    /// Of the nodes that are there, those that it has asked.
+    /// Present nodes that have already been queried.
     asked: BTreeSet<NodeId>,
 }
 
-impl Lookout {
+impl RivalScan {
     pub(crate) const fn at(at: Timestamp) -> Self {
         Self { at, asked: BTreeSet::new() }
     }
 }
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Looks for other groups, if it is time.
-    pub(crate) async fn look_out(&self, running: &Running<S>, status: &GroupStatus, last: &mut Lookout) {
+    /// Scans for rival groups if a scan is due.
+    pub(crate) async fn scan_for_rivals(
+        &self,
+        running: &Running<S>,
+        status: &GroupStatus,
+        last: &mut RivalScan,
+    ) {
         let now = self.env.clock.now();
         let me = self.me();
         let others: BTreeSet<NodeId> = self.env.peers.others(&self.realm).into_iter().collect();
         last.asked.retain(|node| others.contains(node));
         let newcomers: Vec<NodeId> = others.difference(&last.asked).copied().collect();
-        let newcomers = self.sample(&newcomers, ASKED_AT_ONCE);
+        let newcomers = self.sample(&newcomers, DISCOVERY_FANOUT);
         last.asked.extend(&newcomers);
-        // While nobody leads, the group may be going on without this node.
+        // Without a leader, the group may have continued without this node.
         let is_alone = !running.is_in_touch(status);
         let stranger = self.state.lock().stranger.take();
         let foreign = self.foreign();
         let is_hinted = is_alone || stranger.is_some() || foreign.is_some() || !newcomers.is_empty();
-        if !is_hinted && !self.is_new(running) && now.since(last.at) < FOREIGN_PAUSE {
+        if !is_hinted && !self.is_new(running) && now.since(last.at) < RIVAL_SCAN_INTERVAL {
             return;
         }
         last.at = now;
-        // Anybody, the leader, and one of the other members, which may have been recovered without this one.
+        // Query a random node, the leader, and another member, which may have been recovered without this
+        // one.
         let mut asked = self.some_others(1);
         let members = status.voters.iter().chain(&status.learners).map(|member| member.node);
         asked.extend(self.sample(&members.filter(|node| *node != me).collect::<Vec<_>>(), 1));
         asked.extend(status.leader.map(|leader| leader.node));
         asked.extend(stranger.into_iter().chain(foreign.map(|foreign| foreign.node)).chain(newcomers));
         asked.remove(&me);
-        let replies = self.look_around(asked).await;
+        let replies = self.discover(asked).await;
         let Some(found) = self.foreign().filter(|_| foreign.is_none()) else { return };
-        // The others of that group ask back, and then know as well.
+        // Query the rival's voters too, so that they query back and notice the conflict.
         let infos = replies.into_iter().filter_map(|(_, reply)| reply.info);
         let voters = infos.filter(|info| info.group == found.group).flat_map(|info| info.voters);
-        self.look_around(voters.map(|voter| voter.node).filter(|node| *node != me).collect()).await;
+        self.discover(voters.map(|voter| voter.node).filter(|node| *node != me).collect()).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A [`Line`] to a node that answers each request with the same words, on the in-memory network under paused time.
+//! Tests of [`RequestPipeline`] against an echo server, on the in-memory network under paused time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 
-/// Counts its streams, and answers: but "silence" it keeps, and at "reset" it gives the stream up.
+/// Echoes requests and counts streams. Hangs on "silence" and resets the stream on "reset".
 #[derive(Clone, Default)]
 struct Echo(Arc<AtomicUsize>);
 
@@ -40,15 +40,15 @@ fn saying(kind: FrameKind, words: &[u8]) -> Frame {
     Frame::new(kind, &wire::GroupAsk::default(), words.to_vec().into()).unwrap()
 }
 
-struct Between {
-    line: Line,
+struct Fixture {
+    pipeline: RequestPipeline,
     here: MemoryTransport,
     there: NodeId,
     streams: Arc<AtomicUsize>,
     network: MemoryNetwork,
 }
 
-impl Between {
+impl Fixture {
     fn new() -> Self {
         let network = MemoryNetwork::new(1);
         network.set_faults(Faults::lan());
@@ -61,11 +61,11 @@ impl Between {
             let echo = echo.clone();
             tokio::spawn(async move { node.serve(echo, CancellationToken::new()).await });
         }
-        Self { line: Line::default(), here, there: there.local().id, streams: echo.0, network }
+        Self { pipeline: RequestPipeline::default(), here, there: there.local().id, streams: echo.0, network }
     }
 
     async fn ask(&self, words: &str) -> Result<String, String> {
-        let asked = self.line.ask(&self.here, self.there, saying(FrameKind::GROUP_ASK, words.as_bytes()));
+        let asked = self.pipeline.ask(&self.here, self.there, saying(FrameKind::GROUP_ASK, words.as_bytes()));
         Ok(String::from_utf8(asked.await?.payload().to_vec()).unwrap())
     }
 
@@ -75,49 +75,49 @@ impl Between {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_share_a_stream_and_each_gets_its_own_answer() {
-    let between = Between::new();
+async fn requests_share_a_stream_and_get_their_own_replies() {
+    let fixture = Fixture::new();
     let words: Vec<_> = (0..3 * UNANSWERED_MAX).map(|number| number.to_string()).collect();
-    let answers = join_all(words.iter().map(|words| between.ask(words))).await;
+    let answers = join_all(words.iter().map(|words| fixture.ask(words))).await;
     assert_eq!(answers.into_iter().collect::<Result<Vec<_>, _>>().unwrap(), words);
-    assert_eq!(between.streams(), 1);
+    assert_eq!(fixture.streams(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_nobody_needs_is_closed() {
-    let between = Between::new();
-    assert_eq!(between.ask("one").await.unwrap(), "one");
+async fn idle_stream_is_closed() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.ask("one").await.unwrap(), "one");
     // tidy: allow(sleep): paused time
     tokio::time::sleep(LINGER * 2).await;
-    assert!(between.line.open.lock().as_ref().is_some_and(|(_, requests)| requests.is_closed()));
-    assert_eq!(between.ask("two").await.unwrap(), "two");
-    assert_eq!(between.streams(), 2);
+    assert!(fixture.pipeline.open.lock().as_ref().is_some_and(|(_, requests)| requests.is_closed()));
+    assert_eq!(fixture.ask("two").await.unwrap(), "two");
+    assert_eq!(fixture.streams(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_waits_hears_of_a_stream_that_ended_and_the_next_one_has_another() {
-    let between = Between::new();
-    let answers = join_all(["one", "reset", "two", "three"].map(|words| between.ask(words))).await;
+async fn reset_fails_pending_requests_and_opens_a_new_stream() {
+    let fixture = Fixture::new();
+    let answers = join_all(["one", "reset", "two", "three"].map(|words| fixture.ask(words))).await;
     let outcomes: Vec<_> = answers.iter().map(Result::is_ok).collect();
     assert_eq!(outcomes[1..], [false; 3], "{answers:?}");
-    assert_eq!(between.ask("four").await.unwrap(), "four");
-    assert_eq!(between.streams(), 2);
+    assert_eq!(fixture.ask("four").await.unwrap(), "four");
+    assert_eq!(fixture.streams(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_is_given_up_holds_up_no_later_one() {
-    let between = Between::new();
-    let stuck = tokio::time::timeout(Duration::from_secs(1), between.ask("silence")).await;
+async fn cancelled_request_does_not_block_later_ones() {
+    let fixture = Fixture::new();
+    let stuck = tokio::time::timeout(Duration::from_secs(1), fixture.ask("silence")).await;
     assert!(stuck.is_err());
-    assert_eq!(between.ask("one").await.unwrap(), "one");
+    assert_eq!(fixture.ask("one").await.unwrap(), "one");
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_who_wait_hear_that_a_node_cannot_be_reached() {
-    let between = Between::new();
-    between.network.crash(between.there);
-    let answers = join_all(["one", "two", "three"].map(|words| between.ask(words))).await;
+async fn unreachable_node_fails_all_pending_requests() {
+    let fixture = Fixture::new();
+    fixture.network.crash(fixture.there);
+    let answers = join_all(["one", "two", "three"].map(|words| fixture.ask(words))).await;
     let causes: BTreeSet<_> = answers.into_iter().map(Result::unwrap_err).collect();
     assert_eq!(causes.len(), 1, "{causes:?}");
-    assert_ne!(causes.first().map(String::as_str), Some(OVER));
+    assert_ne!(causes.first().map(String::as_str), Some(STREAM_ENDED));
 }

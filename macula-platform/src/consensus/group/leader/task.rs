@@ -1,5 +1,7 @@
-//! What a member has to do beside replicating: the leader keeps sessions alive or ends them, looks after the members, has
-//! entries of logs removed that got too old, and ends the pause after a recovery.
+//! The task that runs beside the Raft engine on every member.
+//!
+//! On the leader it renews and expires sessions, manages the membership, trims old log entries, and ends the
+//! grant pause after a recovery.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,102 +16,105 @@ use tokio_util::sync::CancellationToken;
 
 use crate::consensus::group::leader::manage::{Answered, ManageError};
 use crate::consensus::group::leader::planner::{Planner, Presence, Step};
-use crate::consensus::group::leader::silence::{News, Silence};
+use crate::consensus::group::leader::silence::{ReachabilityChange, Silence};
 use crate::consensus::group::member::agent::{Agent, Member};
-use crate::consensus::group::plant::Plant;
+use crate::consensus::group::plant::CoordinationBug;
 use crate::consensus::group::wire::message::{Manage, Question};
-use crate::consensus::lease::{KeepAlive, Keeper, KeeperEffect, KeptAlive, RoundId, SteadyClock, Ticket};
+use crate::consensus::lease::{
+    KeepAlive, KeptAlive, LeaseTable, LeaseTableEffect, RoundId, SteadyClock, Ticket,
+};
 use crate::consensus::objects::{Change, Command, Objects, SessionChange, SessionId};
 use crate::consensus::raft::{Group, GroupError};
 use crate::consensus::{LogStore, VoterId};
 
-/// How often the leader looks after the members.
+/// Interval between membership planning passes.
 const PLAN_PERIOD: Duration = Duration::from_millis(250);
 
-/// Between two tries of a new leader to hear from a majority.
+/// Delay between a new leader's attempts to confirm its quorum.
 const BARRIER_PAUSE: Duration = Duration::from_millis(10);
 
-/// After a change of the members that failed, most likely for want of a majority, the next one waits for so long.
-const STEP_AGAIN: Duration = Duration::from_secs(2);
+/// Delay after a failed membership change, which usually means that there is no quorum.
+const STEP_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// After a member that knows no newer version was found, they are asked again no sooner than this.
-const UPGRADE_AGAIN: Duration = Duration::from_secs(2);
+/// Delay before retrying an upgrade that a member did not support.
+const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// So often a member looks for a way to others that it does not hear.
+/// Interval between attempts to reach silent members.
 const REACH_OUT_EACH: Duration = Duration::from_secs(1);
 
-/// Sessions with a time to live of fewer heartbeats cannot wait for the next one until their keep-alives are answered.
+/// If a session's TTL is shorter than this many heartbeats, keep-alives trigger an immediate quorum round.
 const BEATS_OF_TTL: u32 = 4;
 
-/// For so many heartbeats after a leader died nobody waits for the next one: leases that are about to end have waited for long.
+/// For this many heartbeats after a failover, keep-alives trigger an immediate quorum round, since leases are
+/// close to expiry.
 const BEATS_OF_CHANGE: u32 = 2;
 
-/// What a member's task is asked to do.
-pub(crate) enum Duty {
+/// A request to the [`LeaderTask`].
+pub(crate) enum LeaderRequest {
     KeepAlive(KeepAlive, oneshot::Sender<KeptAlive>),
-    /// A node would be a member. Answered with whether it is wanted; `None` if this member does not lead.
+    /// A node offers to join. The reply is whether it is needed, or `None` if this member is not the leader.
     Offer(VoterId, oneshot::Sender<Option<bool>>),
     Manage(Manage, Answered),
-    /// A node leaves the mesh.
+    /// Removes a node that is leaving the mesh.
     LetGo(NodeId, Answered),
-    /// Something needs the newest version of the group. Answered with whether it is there.
+    /// Upgrades the group to the newest version. The reply is whether that succeeded.
     Upgrade(oneshot::Sender<bool>),
 }
 
-/// What was done on the side.
+/// The result of a background job.
 pub(super) enum Done {
-    /// A round with a quorum, and whether it was one.
+    /// A quorum round finished, confirming leadership or not.
     Round(RoundId, bool),
-    /// This member leads in that term, and has applied all that was committed before.
+    /// Whether the read barrier of the given term succeeded, so that all earlier commits are applied.
     Ready(u64, bool),
-    /// A change of members is over.
+    /// A membership change finished.
     Step(Option<Answered>, Result<(), GroupError>),
-    /// A node that leaves cannot be spared yet.
+    /// A departing voter is still needed for the quorum.
     Missed(NodeId, Answered),
-    /// The objects were told something.
+    /// A proposal finished.
     Proposed(Result<(), GroupError>),
-    /// Whether the group is at the newest version.
+    /// An upgrade attempt finished, successfully or not.
     Upgraded(bool),
 }
 
-/// A member's task.
-pub(crate) struct Duties<T: Transport, S: LogStore> {
+/// State of a member's background task.
+pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
     pub(super) agent: Arc<Agent<T, S>>,
     pub(super) group: Group<S>,
-    keeper: Keeper,
-    /// What the keeper counts silence by.
+    lease_table: LeaseTable,
+    /// Time source of the lease table.
     steady: SteadyClock,
     begun: Instant,
     pub(super) planner: Planner,
     silence: Silence,
-    /// Who waits for the answer to a keep-alive, by ticket.
+    /// Reply channels of pending keep-alives.
     waiting: std::collections::BTreeMap<Ticket, oneshot::Sender<KeptAlive>>,
     tickets: u64,
     pub(super) work: JoinSet<Done>,
-    /// The term in which this member leads, once it asked for a barrier in it.
+    /// The term in which this member is the leader, set when its barrier starts.
     leading: Option<u64>,
-    /// When this member last looked for a way to those that it does not hear.
+    /// Time of the last attempt to reach silent members.
     reached_out: Instant,
-    /// A change of members is under way.
+    /// Whether a membership change is in progress.
     pub(super) stepping: bool,
-    /// When one failed.
+    /// Time of the last failed membership change.
     failed_at: Option<Instant>,
-    /// What is due by the clock is being proposed.
+    /// Whether a time-driven command (trim or resume) is being proposed.
     deciding: bool,
-    /// Who waits for the newest version.
+    /// Callers waiting for a version upgrade.
     upgrading: Vec<oneshot::Sender<bool>>,
-    /// When some member did not know it.
+    /// Time at which a member last turned out not to support the newest version.
     outdated_at: Option<Instant>,
 }
 
-impl<T: Transport, S: LogStore> Duties<T, S> {
+impl<T: Transport, S: LogStore> LeaderTask<T, S> {
     pub(crate) fn new(agent: Arc<Agent<T, S>>, group: Group<S>) -> Self {
         let config = &agent.config;
         let planner = Planner::new(config.voters, config.replace_after);
         Self {
             agent,
             group,
-            keeper: Keeper::default(),
+            lease_table: LeaseTable::default(),
             steady: SteadyClock::default(),
             begun: Instant::now(),
             planner,
@@ -127,15 +132,15 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         }
     }
 
-    /// Runs until told to stop, or until this member's part in the group ends.
-    pub(crate) async fn run(mut self, mut inbox: mpsc::Receiver<Duty>, stop: CancellationToken) {
+    /// Runs until `stop` is cancelled or the Raft engine stops.
+    pub(crate) async fn run(mut self, mut inbox: mpsc::Receiver<LeaderRequest>, stop: CancellationToken) {
         let mut changes = self.group.watch_sessions();
         let mut roles = self.group.roles();
         let mut period = tokio::time::interval(PLAN_PERIOD);
         period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        self.look_at_role();
+        self.check_role();
         loop {
-            // What comes one after the other would put the timer off again and again.
+            // Check first, since a steady stream of events would starve the timer branch.
             if self.is_due() {
                 self.on_timeout();
             }
@@ -149,49 +154,50 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
                     Err(RecvError::Closed) => return,
                 },
                 changed = roles.changed() => match changed {
-                    true => self.look_at_role(),
+                    true => self.check_role(),
                     false => return,
                 },
                 Some(done) = self.work.join_next() => match done {
                     Ok(done) => self.on_done(done),
                     Err(cause) => tracing::error!(%cause, "a task of the group's leader failed"),
                 },
-                duty = inbox.recv() => match duty {
-                    Some(duty) => self.on_duty(duty),
+                request = inbox.recv() => match request {
+                    Some(request) => self.on_request(request),
                     None => return,
                 },
                 () = timer => self.on_timeout(),
-                _ = period.tick() => self.look_after_members(),
+                _ = period.tick() => self.manage_members(),
             }
         }
     }
 
-    /// For the keeper. The clock of leases goes on while the machine sleeps, and might jump; the one of timers does neither.
+    /// Returns the lease table's time. The lease clock advances during suspend and might jump, while the
+    /// timer clock does neither.
     fn now(&mut self) -> Timestamp {
         self.steady.look([self.agent.env.clock.now(), Timestamp::from_start(self.begun.elapsed())])
     }
 
-    /// Whether a session may be over.
+    /// Returns whether the lease table's deadline has passed.
     fn is_due(&mut self) -> bool {
         let now = self.now();
-        self.keeper.deadline().is_some_and(|deadline| deadline <= now)
+        self.lease_table.deadline().is_some_and(|deadline| deadline <= now)
     }
 
-    /// Sleeps until that is so.
+    /// Sleeps until the lease table's deadline.
     fn until_deadline(&mut self) -> impl Future<Output = ()> + use<T, S> {
         let now = self.now();
-        let left = self.keeper.deadline().map(|deadline| deadline.since(now));
+        let left = self.lease_table.deadline().map(|deadline| deadline.since(now));
         async move {
             match left {
-                // A little late, rather than twice.
+                // Oversleep slightly to avoid a second wake-up.
                 Some(left) => tokio::time::sleep(left + Duration::from_millis(1)).await,
                 None => std::future::pending().await,
             }
         }
     }
 
-    /// Leads now, or no longer.
-    fn look_at_role(&mut self) {
+    /// Reacts to gaining or losing leadership.
+    fn check_role(&mut self) {
         let status = self.group.status();
         let leads = status.is_leader().then_some(status.term);
         if leads == self.leading {
@@ -199,7 +205,7 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         }
         self.leading = leads;
         self.silence = Silence::default();
-        self.stop_keeping();
+        self.stop_lease_table();
         if let Some(term) = leads {
             let events = &self.agent.events;
             report!(
@@ -214,21 +220,21 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         }
     }
 
-    fn stop_keeping(&mut self) {
+    fn stop_lease_table(&mut self) {
         {
             let mut state = self.agent.state.lock();
             state.serving_since = None;
             state.silent.clear();
         }
         let mut out = Vec::new();
-        self.keeper.stop(&mut out);
+        self.lease_table.stop(&mut out);
         self.carry_out(out);
     }
 
-    /// So much changed that it is not known what: every session gets its full time.
+    /// Rebuilds the lease table after missed session changes. Every session gets a full TTL.
     fn begin_to_lead_again(&mut self) {
         if let Some(term) = self.leading {
-            self.stop_keeping();
+            self.stop_lease_table();
             self.barrier(term, Duration::ZERO);
         }
     }
@@ -249,10 +255,10 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         match change {
             SessionChange::Opened { ttl } => {
                 let now = self.now();
-                self.keeper.on_opened(now, *session, *ttl);
+                self.lease_table.on_opened(now, *session, *ttl);
             }
             SessionChange::Closed | SessionChange::Expired | SessionChange::Lost => {
-                self.keeper.on_ended(*session);
+                self.lease_table.on_ended(*session);
             }
         }
     }
@@ -261,16 +267,16 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         match done {
             Done::Round(round, confirmed) => {
                 let mut out = Vec::new();
-                self.keeper.on_round(round, confirmed, &mut out);
+                self.lease_table.on_round(round, confirmed, &mut out);
                 self.carry_out(out);
             }
             Done::Ready(term, true) if self.leading == Some(term) => {
                 let sessions: Vec<_> = self.group.look(|objects| objects.times_to_live().collect());
                 self.agent.state.lock().serving_since = Some(Instant::now());
                 let now = self.now();
-                self.keeper.serve(now, sessions);
+                self.lease_table.serve(now, sessions);
             }
-            // Still the leader, as far as it knows, and without a majority: tried again until one of both is over.
+            // Still the leader but without a quorum. Retry until either changes.
             Done::Ready(term, false) if self.leading == Some(term) => self.barrier(term, BARRIER_PAUSE),
             Done::Ready(..) => {}
             Done::Step(asked, result) => {
@@ -288,15 +294,16 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
                 self.stepping = false;
                 self.outdated_at = (!is_newest).then(Instant::now);
                 if is_newest {
-                    // Some may be of nodes that do not know the version. Who does offers itself again.
+                    // Pending offers may come from nodes without support for the new version. The others will
+                    // offer again.
                     self.planner.forget_offers();
                 }
-                self.tell_upgraded(is_newest);
+                self.notify_upgraded(is_newest);
             }
             Done::Proposed(result) => {
                 self.deciding = false;
                 if let Err(cause) = result {
-                    tracing::debug!(%cause, "what the leader decided was not committed");
+                    tracing::debug!(%cause, "a command proposed by the leader was not committed");
                 }
             }
         }
@@ -305,31 +312,31 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
     fn on_timeout(&mut self) {
         let now = self.now();
         let mut out = Vec::new();
-        self.keeper.on_timeout(now, &mut out);
+        self.lease_table.on_timeout(now, &mut out);
         self.carry_out(out);
     }
 
-    fn carry_out(&mut self, effects: Vec<KeeperEffect>) {
+    fn carry_out(&mut self, effects: Vec<LeaseTableEffect>) {
         for effect in effects {
             match effect {
-                KeeperEffect::Round(round) => {
+                LeaseTableEffect::Round(round) => {
                     let group = self.group.clone();
                     let config = &self.agent.config;
-                    let skips = config.has(Plant::KeepWithoutRound);
+                    let skips = config.has(CoordinationBug::KeepWithoutRound);
                     let beat = config.timing.heartbeat;
                     let since = self.agent.state.lock().serving_since;
-                    let hurry = self.keeper.shortest() < beat * BEATS_OF_TTL
+                    let hurry = self.lease_table.shortest() < beat * BEATS_OF_TTL
                         || since.is_some_and(|since| since.elapsed() < beat * BEATS_OF_CHANGE);
                     self.work.spawn(async move {
                         Done::Round(round, skips || group.next_round(hurry).await.is_ok())
                     });
                 }
-                KeeperEffect::Answer { ticket, answer } => {
+                LeaseTableEffect::Answer { ticket, answer } => {
                     if let Some(waiting) = self.waiting.remove(&ticket) {
                         let _ = waiting.send(answer);
                     }
                 }
-                KeeperEffect::Expire(sessions) => self.expire(sessions),
+                LeaseTableEffect::Expire(sessions) => self.expire(sessions),
             }
         }
     }
@@ -339,7 +346,7 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
             self.agent.events,
             Debug,
             "sessions_expired",
-            "sessions were silent for too long",
+            "sessions expired without a keep-alive",
             realm = self.agent.realm,
             count = sessions.len()
         );
@@ -351,34 +358,34 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         self.work.spawn(async move { Done::Proposed(group.propose(&command).await.map(drop)) });
     }
 
-    fn on_duty(&mut self, duty: Duty) {
-        match duty {
-            Duty::KeepAlive(keep_alive, answer) => {
+    fn on_request(&mut self, request: LeaderRequest) {
+        match request {
+            LeaderRequest::KeepAlive(keep_alive, answer) => {
                 self.tickets += 1;
                 let ticket = Ticket(self.tickets);
                 self.waiting.insert(ticket, answer);
                 let now = self.now();
                 let mut out = Vec::new();
-                self.keeper.on_keep_alive(now, ticket, keep_alive, &mut out);
+                self.lease_table.on_keep_alive(now, ticket, keep_alive, &mut out);
                 self.carry_out(out);
             }
-            Duty::Offer(voter, answer) => {
+            LeaderRequest::Offer(voter, answer) => {
                 let status = self.group.status();
                 let now = self.agent.env.clock.now();
                 self.see_dismissed();
                 let is_wanted = status.is_leader().then(|| self.planner.on_offer(now, voter, &status));
                 let _ = answer.send(is_wanted);
             }
-            Duty::Manage(manage, answer) => self.manage(manage, answer),
-            Duty::LetGo(node, answer) => self.let_go(node, answer),
-            Duty::Upgrade(answer) => {
+            LeaderRequest::Manage(manage, answer) => self.manage(manage, answer),
+            LeaderRequest::LetGo(node, answer) => self.let_go(node, answer),
+            LeaderRequest::Upgrade(answer) => {
                 self.upgrading.push(answer);
                 self.upgrade();
             }
         }
     }
 
-    /// Looks for a way to members that live, as others say, and are not heard here.
+    /// Probes members that are silent here although the membership layer considers them alive.
     fn reach_out(&mut self) {
         if self.reached_out.elapsed() < REACH_OUT_EACH {
             return;
@@ -390,13 +397,13 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
             if !peers.is_gone(&member.node) {
                 peers.insist(&member.node);
                 let agent = self.agent.clone();
-                tokio::spawn(async move { agent.look_whether_reached(member.node).await });
+                tokio::spawn(async move { agent.probe(member.node).await });
             }
         }
     }
 
-    /// Plans the next change of members, and proposes what is due by the clock.
-    pub(super) fn look_after_members(&mut self) {
+    /// Plans the next membership change and proposes time-driven commands.
+    pub(super) fn manage_members(&mut self) {
         self.reach_out();
         if self.leading.is_none() {
             return;
@@ -405,13 +412,13 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         self.see_dismissed();
         let env = &self.agent.env;
         let status = self.group.status();
-        if !self.stepping && self.failed_at.is_none_or(|failed| failed.elapsed() >= STEP_AGAIN) {
+        if !self.stepping && self.failed_at.is_none_or(|failed| failed.elapsed() >= STEP_RETRY_DELAY) {
             let peers = env.peers.clone();
             let heard = self.group.heard();
             let answered = |member: &VoterId| heard.get(member).copied().flatten();
             let presence = |member: &VoterId| match self.agent.may_be_member(member.node) {
                 true => Presence::of(member, answered(member), &*peers),
-                // Others do not listen to it either.
+                // Peers reject a barred member too, so treat it as dead.
                 false => Presence::Dead,
             };
             if let Some(step) = self.planner.plan(env.clock.now(), &status, presence) {
@@ -425,12 +432,12 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         }
     }
 
-    /// Has the group go on to the newest version where something needs that. The members do not change meanwhile: one that comes
-    /// might not know it.
+    /// Upgrades the group if a feature needs the newest version. Membership changes are blocked meanwhile,
+    /// because a new member might not support it.
     fn upgrade(&mut self) {
-        let is_outdated = self.outdated_at.is_some_and(|at| at.elapsed() < UPGRADE_AGAIN);
+        let is_outdated = self.outdated_at.is_some_and(|at| at.elapsed() < UPGRADE_RETRY_DELAY);
         if self.leading.is_none() || is_outdated {
-            return self.tell_upgraded(false);
+            return self.notify_upgraded(false);
         }
         let is_wanted = !self.upgrading.is_empty() || self.group.look(Objects::wants_version);
         if is_wanted && !self.stepping {
@@ -441,21 +448,21 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         }
     }
 
-    fn tell_upgraded(&mut self, is_newest: bool) {
+    fn notify_upgraded(&mut self, is_newest: bool) {
         for waiting in self.upgrading.drain(..) {
             let _ = waiting.send(is_newest);
         }
     }
 
-    /// Says which members answer no more, and which do again.
+    /// Reports members that have become unreachable or reachable again.
     fn listen(&mut self) {
         let group = self.group.id();
         let now = self.agent.env.clock.now();
-        let news = self.silence.note(now, &self.group.heard());
+        let changes = self.silence.note(now, &self.group.heard());
         self.agent.state.lock().silent = self.silence.members(now);
-        for news in news {
-            match news {
-                News::Silent(member) => {
+        for change in changes {
+            match change {
+                ReachabilityChange::Silent(member) => {
                     report!(
                         self.agent.events,
                         Warn,
@@ -465,7 +472,7 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
                         node = member.node
                     );
                 }
-                News::Back(member) => {
+                ReachabilityChange::Back(member) => {
                     report!(
                         self.agent.events,
                         Info,
@@ -479,15 +486,15 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
         }
     }
 
-    /// What it is time for: old entries of logs go, and a group that was recovered grants again.
+    /// Returns the time-driven command that is due: resuming grants after a recovery, or trimming logs.
     fn due(&self) -> Option<Command> {
         let stamp = self.agent.env.clock.unix();
         let (is_trim_due, recovering) = self
             .group
             .look(|objects| (objects.is_trim_due(stamp), objects.is_recovering().then(|| objects.epoch())));
         if let Some(epoch) = recovering {
-            // Nobody of the old group was heard since, or it would not have been recovered; so all leases are over when the
-            // longest is. Who begins to lead meanwhile begins to wait.
+            // The old group has been down since the recovery, so its leases have all expired after the
+            // maximum TTL. A new leader restarts the wait.
             let is_over = self.agent.grants_in() == Some(Duration::ZERO);
             return is_over.then_some(Command::Resume { epoch });
         }
@@ -501,7 +508,7 @@ impl<T: Transport, S: LogStore> Duties<T, S> {
     fn step(&mut self, step: Step) {
         self.stepping = true;
         if let Step::AddLearner(learner) = &step {
-            // By itself it looks for a place only now and then.
+            // Wake the node, which otherwise checks its membership only occasionally.
             call(self.agent.clone(), learner.node, Question::Where);
         }
         let group = self.group.clone();
@@ -519,18 +526,18 @@ pub(super) async fn make<S: LogStore>(group: &Group<S>, step: Step) -> Result<()
     }
 }
 
-/// Tells a node something whose answer does not matter. By any question it sees what it is in the group: one that was never asked for
-/// anything offers itself, one that was removed leaves.
+/// Sends `question` to a node and ignores the reply. This prompts the node to check its membership: an idle
+/// node offers itself, and a removed one leaves.
 pub(super) fn call<T: Transport, S: LogStore>(agent: Arc<Agent<T, S>>, node: NodeId, question: Question) {
     tokio::spawn(async move { agent.ask_node(node, &agent.question(question)).await });
 }
 
-/// Hands a duty to the member's task; `None` if it does not run.
-pub(crate) async fn ask_duty<S: LogStore, A>(
+/// Sends a request to the member's task. Returns `None` if the task is not running.
+pub(crate) async fn ask_leader_task<S: LogStore, A>(
     member: &Member<S>,
-    duty: impl FnOnce(oneshot::Sender<A>) -> Duty,
+    request: impl FnOnce(oneshot::Sender<A>) -> LeaderRequest,
 ) -> Option<A> {
     let (answer, answered) = oneshot::channel();
-    member.duties.send(duty(answer)).await.ok()?;
+    member.duties.send(request(answer)).await.ok()?;
     answered.await.ok()
 }

@@ -1,4 +1,4 @@
-//! A look at a group's objects, and what was seen.
+//! Read-only queries of a group's objects, and their results.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use crate::consensus::objects::{
 };
 use crate::consensus::raft::{Group, GroupError, LogEntry};
 
-/// Elements on one page, at most.
+/// Maximum number of items on a page.
 pub(crate) const PAGE_MAX: usize = 256;
 
-/// Entries of a log on one page, in bytes.
+/// Maximum size of the log entries on a page, in bytes.
 const PAGE_BYTES: usize = 512 * 1024;
 
-/// What to look at: one object by its name, or the page of those that come after a name.
+/// A query for one object by name, or for the page that follows a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Look {
+pub(crate) enum Query {
     Election(ElectionName),
     Elections(Option<ElectionName>),
     Candidates(ElectionName),
@@ -35,9 +35,9 @@ pub(crate) enum Look {
     Sessions(Option<SessionId>),
 }
 
-/// What was seen: of what was asked for, the rest is empty.
+/// The result of a query. Fields that the query did not ask for are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct QueryResult {
     pub(crate) elections: Vec<ElectionInfo>,
     pub(crate) locks: Vec<LockInfo>,
     pub(crate) logs: Vec<LogInfo>,
@@ -47,36 +47,36 @@ pub(crate) struct Seen {
     pub(crate) entries: Vec<LogEntry>,
 }
 
-/// What is to be seen now.
-pub(crate) fn look_at<S: LogStore>(group: &Group<S>, look: &Look) -> Result<Seen, GroupError> {
-    if let Look::LogEntries { log, from } = look {
-        let Some(log) = group.look(|objects| objects.log(log)) else { return Ok(Seen::default()) };
+/// Runs a query against the local state.
+pub(crate) fn run_query<S: LogStore>(group: &Group<S>, look: &Query) -> Result<QueryResult, GroupError> {
+    if let Query::LogEntries { log, from } = look {
+        let Some(log) = group.look(|objects| objects.log(log)) else { return Ok(QueryResult::default()) };
         let from = (*from).max(log.first);
         let mut entries = group.log_entries(log.id, from, log.next, PAGE_BYTES)?;
         entries.truncate(PAGE_MAX);
-        return Ok(Seen { logs: vec![log], entries, ..Seen::default() });
+        return Ok(QueryResult { logs: vec![log], entries, ..QueryResult::default() });
     }
-    Ok(group.look(|objects| look_at_objects(objects, look)))
+    Ok(group.look(|objects| query_objects(objects, look)))
 }
 
-fn look_at_objects(objects: &Objects, look: &Look) -> Seen {
-    let mut seen = Seen::default();
+fn query_objects(objects: &Objects, look: &Query) -> QueryResult {
+    let mut seen = QueryResult::default();
     match look {
-        Look::Election(name) => seen.elections = objects.election(name).into_iter().collect(),
-        Look::Elections(after) => seen.elections = objects.elections(after.as_ref(), PAGE_MAX),
-        Look::Candidates(name) => seen.candidates = objects.candidates(name, 0, PAGE_MAX),
-        Look::Lock(name) => seen.locks = objects.lock(name).into_iter().collect(),
-        Look::Locks(after) => seen.locks = objects.locks(after.as_ref(), PAGE_MAX),
-        Look::LockRequests(name) => seen.requests = objects.lock_requests(name, 0, PAGE_MAX),
-        Look::Log(name) => seen.logs = objects.log(name).into_iter().collect(),
-        Look::Logs(after) => seen.logs = objects.logs(after.as_ref(), PAGE_MAX),
-        Look::LogEntries { .. } => {}
-        Look::Sessions(after) => seen.sessions = objects.sessions(*after, PAGE_MAX),
+        Query::Election(name) => seen.elections = objects.election(name).into_iter().collect(),
+        Query::Elections(after) => seen.elections = objects.elections(after.as_ref(), PAGE_MAX),
+        Query::Candidates(name) => seen.candidates = objects.candidates(name, 0, PAGE_MAX),
+        Query::Lock(name) => seen.locks = objects.lock(name).into_iter().collect(),
+        Query::Locks(after) => seen.locks = objects.locks(after.as_ref(), PAGE_MAX),
+        Query::LockRequests(name) => seen.requests = objects.lock_requests(name, 0, PAGE_MAX),
+        Query::Log(name) => seen.logs = objects.log(name).into_iter().collect(),
+        Query::Logs(after) => seen.logs = objects.logs(after.as_ref(), PAGE_MAX),
+        Query::LogEntries { .. } => {}
+        Query::Sessions(after) => seen.sessions = objects.sessions(*after, PAGE_MAX),
     }
     seen
 }
 
-impl Look {
+impl Query {
     pub(crate) fn to_wire(&self) -> wire::GroupLook {
         use wire::GroupObjects as Objects;
         let named = |name: &dyn ToString| Some(name.to_string());
@@ -112,15 +112,15 @@ impl Look {
             (Objects::LogEntries, _) => Self::LogEntries { log: parsed(&name)?, from: LogOffset(from) },
             (Objects::Sessions, _) => Self::Sessions(after.then(|| parsed(&name)).transpose()?),
             (Objects::Unspecified, _) => {
-                return Err(MessageError::Wrong("a look at objects of an unknown kind"));
+                return Err(MessageError::Wrong("unknown kind of query"));
             }
         })
     }
 }
 
-/// A name or a place from a message.
+/// Parses a name or log position from a message.
 pub(crate) fn parsed<T: std::str::FromStr>(text: &str) -> Result<T, MessageError> {
-    text.parse().map_err(|_| MessageError::Wrong("a name or place that breaks the rule of its kind"))
+    text.parse().map_err(|_| MessageError::Wrong("invalid name or log position"))
 }
 
 pub(crate) fn leader_out(leader: &Leader) -> wire::SeenLeader {
@@ -145,7 +145,7 @@ const fn mode_in(shared: bool) -> LockMode {
     if shared { LockMode::Shared } else { LockMode::Exclusive }
 }
 
-impl Seen {
+impl QueryResult {
     pub(crate) fn to_wire(&self) -> wire::GroupSeen {
         wire::GroupSeen {
             elections: self.elections.iter().map(election_out).collect(),

@@ -12,7 +12,8 @@ fn voter(number: u8) -> VoterId {
     VoterId { node: node(number), storage: 1 }
 }
 
-/// Group 1 was recovered as group 2, and that as group 3. All others were founded. Nodes 1 to 3 vote.
+/// Group 1 was recovered as group 2, and group 2 as group 3. Other groups are unrelated. Nodes 1 to 3 are the
+/// voters.
 fn info(group: u128, leader: Option<u8>, term: u64) -> GroupInfo {
     GroupInfo {
         group: GroupId(group),
@@ -30,38 +31,42 @@ fn replica(group: u128) -> Replica {
     Replica::new(GroupId(group), 1, info(group, None, 0).replaces)
 }
 
-fn is_fellow(id: &NodeId) -> bool {
+fn is_co_member(id: &NodeId) -> bool {
     [1, 2, 3].map(node).contains(id)
 }
 
-fn tell(place: &mut Place, from: u8, told: &GroupInfo) -> Vec<Effect> {
+fn tell(participation: &mut Participation, from: u8, told: &GroupInfo) -> Vec<Effect> {
     let mut out = Vec::new();
-    place.on_info(node(from), told, is_fellow, &mut out);
+    participation.on_info(node(from), told, is_co_member, &mut out);
     out
 }
 
 #[test]
-fn a_client_goes_where_the_group_went_if_a_voter_says_so() {
-    let mut place = Place::default();
-    assert_eq!(tell(&mut place, 2, &info(1, Some(1), 5)), [Effect::Changed]);
-    assert_eq!(tell(&mut place, 2, &info(1, Some(1), 5)), [], "that is known");
-    let foreign = Foreign { group: GroupId(2), node: node(9), kinship: Kinship::Newer };
-    assert_eq!(tell(&mut place, 9, &info(2, Some(9), 1)), [Effect::Warn(foreign)]);
-    assert_eq!((place.role(), place.group()), (Role::Client, Some(GroupId(1))));
-    assert_eq!(tell(&mut place, 3, &info(2, Some(3), 1)), [Effect::Changed]);
-    assert_eq!(place.group(), Some(GroupId(2)));
+fn client_follows_a_recovery_reported_by_a_voter() {
+    let mut participation = Participation::default();
+    assert_eq!(tell(&mut participation, 2, &info(1, Some(1), 5)), [Effect::Changed]);
+    assert_eq!(tell(&mut participation, 2, &info(1, Some(1), 5)), [], "a repeated report changes nothing");
+    let foreign = RivalGroup { group: GroupId(2), node: node(9), kinship: GroupLineage::Newer };
+    assert_eq!(tell(&mut participation, 9, &info(2, Some(9), 1)), [Effect::Warn(foreign)]);
+    assert_eq!((participation.role(), participation.group()), (Role::Client, Some(GroupId(1))));
+    assert_eq!(tell(&mut participation, 3, &info(2, Some(3), 1)), [Effect::Changed]);
+    assert_eq!(participation.group(), Some(GroupId(2)));
 }
 
 #[test]
-fn who_was_cut_off_is_not_believed_about_the_leader() {
-    let mut place = Place::default();
-    tell(&mut place, 2, &info(1, Some(2), 5));
+fn stale_leader_reports_are_ignored() {
+    let mut participation = Participation::default();
+    tell(&mut participation, 2, &info(1, Some(2), 5));
     for old in [info(1, Some(1), 4), info(1, None, 5)] {
-        assert_eq!(tell(&mut place, 1, &old), []);
+        assert_eq!(tell(&mut participation, 1, &old), []);
     }
-    assert_eq!(place.info().unwrap().leader, Some(voter(2)));
-    assert_eq!(tell(&mut place, 2, &info(1, None, 5)), [Effect::Changed], "it leads no more");
-    assert_eq!(tell(&mut place, 1, &info(1, Some(1), 6)), [Effect::Changed]);
+    assert_eq!(participation.info().unwrap().leader, Some(voter(2)));
+    assert_eq!(
+        tell(&mut participation, 2, &info(1, None, 5)),
+        [Effect::Changed],
+        "the leader itself reports stepping down"
+    );
+    assert_eq!(tell(&mut participation, 1, &info(1, Some(1), 6)), [Effect::Changed]);
 }
 
 #[derive(Clone, Debug)]
@@ -72,16 +77,16 @@ enum Op {
         leader: Option<u8>,
         term: u64,
     },
-    /// The node looks for its place, and reads its disk first.
+    /// Reads the replica from disk.
     Read,
     Trust,
     Rest,
-    /// With an engine on what is on the disk, on a replica of the group that is known, or of one that is founded.
+    /// Starts an engine on the stored replica, or after joining or founding a group.
     Run,
     GiveUp {
         is_for_other: bool,
     },
-    /// An operator makes another group of the replica.
+    /// An operator recovers a new group from the replica.
     Recover,
 }
 
@@ -99,17 +104,17 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// A place beside what must be so of it.
+/// The state machine and a reference model.
 #[derive(Default)]
 struct Pair {
-    place: Place,
+    participation: Participation,
     disk: Option<u128>,
-    /// The machine was told what the disk has.
+    /// Whether the state machine has seen the disk's contents.
     is_read: bool,
     is_trusted: bool,
     is_superseded: bool,
     given_up: Option<u128>,
-    /// How many groups this node founded.
+    /// Number of groups that this node has founded.
     founded: u128,
 }
 
@@ -119,60 +124,60 @@ impl Pair {
     }
 
     fn hear(&mut self, from: u8, told: &GroupInfo) {
-        let before = self.place.info().cloned();
-        let effects = tell(&mut self.place, from, told);
+        let before = self.participation.info().cloned();
+        let effects = tell(&mut self.participation, from, told);
         let is_recovered = self.disk.is_some_and(|ours| told.replaces.contains(&GroupId(ours)));
         let is_avoided = self.given_up.map(GroupId) == Some(told.group);
-        let is_news = self.has_replica() && is_recovered && is_fellow(&node(from)) && !is_avoided;
+        let is_news = self.has_replica() && is_recovered && is_co_member(&node(from)) && !is_avoided;
         assert_eq!(effects.contains(&Effect::Stop), is_news && !self.is_superseded);
         self.is_superseded |= is_news;
-        let after = self.place.info();
+        let after = self.participation.info();
         assert_eq!(effects.contains(&Effect::Changed), before.as_ref() != after);
         if let (Some(before), Some(after)) = (&before, after)
             && before.group == after.group
         {
-            assert!(before.term <= after.term, "an old leader is believed: {before:?}, {after:?}");
+            assert!(before.term <= after.term, "accepted a stale leader: {before:?}, {after:?}");
         }
     }
 
     fn step(&mut self, op: &Op) {
         match *op {
             Op::Told { from, group, leader, term } => self.hear(from, &info(group, leader, term)),
-            // Who was superseded does nothing by itself.
+            // A superseded node does nothing without an operator.
             Op::Read if !self.is_superseded => {
-                self.place.on_stored(self.disk.map(replica));
+                self.participation.on_stored(self.disk.map(replica));
                 (self.is_read, self.is_trusted) = (true, false);
             }
             Op::Trust => {
-                let trusted = self.place.trust();
+                let trusted = self.participation.trust();
                 self.is_trusted |= self.has_replica();
                 assert_eq!(trusted.is_some(), self.is_trusted && !self.is_superseded);
             }
             Op::Rest => {
-                self.place.rest();
+                self.participation.rest();
                 self.is_trusted = false;
             }
             Op::Run if self.is_read => {
-                let group = self.disk.or(self.place.group().map(|group| group.0));
+                let group = self.disk.or(self.participation.group().map(|group| group.0));
                 let group = group.unwrap_or_else(|| {
                     self.founded += 1;
                     100 + self.founded
                 });
-                let may_run = self.place.run(Arc::new(replica(group)));
+                let may_run = self.participation.run(Arc::new(replica(group)));
                 assert_eq!(may_run, self.disk.is_none() || (self.is_trusted && !self.is_superseded));
                 self.is_trusted |= self.disk.is_none();
                 self.disk = Some(group);
             }
             Op::GiveUp { is_for_other } if self.has_replica() => {
                 if is_for_other {
-                    self.place.avoid();
+                    self.participation.avoid();
                     self.given_up = self.disk;
                 }
-                self.place.give_up(None);
+                self.participation.give_up(None);
                 (self.disk, self.is_trusted, self.is_superseded) = (None, false, false);
             }
             Op::Recover if self.disk.is_some_and(|ours| ours < 3) => {
-                self.place.give_up(None);
+                self.participation.give_up(None);
                 self.disk = self.disk.map(|ours| ours + 1).filter(|new| Some(*new) != self.given_up);
                 (self.is_read, self.is_trusted, self.is_superseded) = (false, false, false);
             }
@@ -185,29 +190,29 @@ impl Pair {
             true if self.is_superseded => Role::Superseded,
             true if self.is_trusted => Role::Member,
             true => Role::Idle,
-            false if self.place.info().is_some() => Role::Client,
+            false if self.participation.info().is_some() => Role::Client,
             false => Role::Unknown,
         };
-        assert_eq!(self.place.role(), role);
+        assert_eq!(self.participation.role(), role);
         if self.has_replica() {
             assert_eq!(
-                self.place.group(),
+                self.participation.group(),
                 self.disk.map(GroupId),
                 "a member of one group belongs to another"
             );
         }
         let given_up = self.given_up.map(GroupId);
-        assert!(given_up.is_none() || self.place.group() != given_up, "it came back to {given_up:?}");
+        assert!(given_up.is_none() || self.participation.group() != given_up, "it came back to {given_up:?}");
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Never in two groups at once; nothing runs on a replica that is not trusted, or of a group that went on without this node; and what was
-    /// given up for another group stays given up.
+    /// A node is never in two groups, never runs an untrusted or superseded replica, and never returns to a
+    /// group that it abandoned.
     #[test]
-    fn the_place_of_a_node_keeps_its_laws(ops in vec(op(), 0..60)) {
+    fn participation_invariants_hold(ops in vec(op(), 0..60)) {
         let mut pair = Pair::default();
         for op in &ops {
             pair.step(op);

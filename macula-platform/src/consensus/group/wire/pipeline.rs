@@ -1,8 +1,8 @@
-//! Requests to the node that leads, many on one stream: each costs a frame there and a frame back.
+//! Pipelines requests to the leader over one stream, with one frame in each direction per request.
 //!
 //! ```text
-//!   who asks ──▶ all that wait ── GROUP_ASK ─ GROUP_ASK ─ GROUP_ASK ──▶ each is proposed as it comes
-//!            ◀──────────────── GROUP_TOLD ─ GROUP_TOLD ◀── answers, in the order of the questions
+//! client ── GROUP_ASK ── GROUP_ASK ── GROUP_ASK ──▶ each is proposed on arrival
+//!        ◀────────────── GROUP_TOLD ── GROUP_TOLD ── replies in request order
 //! ```
 
 use std::time::Duration;
@@ -18,56 +18,56 @@ use tokio::sync::{mpsc, oneshot};
 use crate::consensus::LogStore;
 use crate::consensus::group::error::{CoordinationError, Result};
 use crate::consensus::group::member::agent::Agent;
-use crate::consensus::group::wire::detour::Reach;
+use crate::consensus::group::wire::forwarding::Reach;
 use crate::consensus::group::wire::message::{Ask, Question, Reply};
 use crate::consensus::objects::GroupVersion;
 
-/// Requests of one stream that are not answered yet, at most. Who has more waits.
+/// Maximum number of unanswered requests on a stream. Further senders wait.
 const UNANSWERED_MAX: usize = 1_024;
 
-/// So many frames leave together, at most.
-const TOGETHER_MAX: usize = 64;
+/// Maximum number of frames sent in one batch.
+const BATCH_MAX: usize = 64;
 
-/// A stream is closed after so long without a request.
+/// Idle time after which a stream is closed.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// The stream over which this node has its requests done.
+/// The shared stream for this node's requests.
 #[derive(Default)]
-pub(crate) struct Line {
+pub(crate) struct RequestPipeline {
     open: Mutex<Option<(NodeId, Requests)>>,
-    /// Whether it gets there.
+    /// Direct reachability of the nodes that requests go to.
     pub(crate) reach: Reach,
 }
 
-type Requests = mpsc::Sender<Asked>;
+type Requests = mpsc::Sender<PendingRequest>;
 
-struct Asked {
+struct PendingRequest {
     frame: Frame,
-    told: Telling,
+    reply: ReplySender,
 }
 
-type Telling = oneshot::Sender<Result<Frame, String>>;
+type ReplySender = oneshot::Sender<Result<Frame, String>>;
 
-impl Line {
-    /// Sends a request to a node, and returns the answer, or why there is none.
+impl RequestPipeline {
+    /// Sends a request to `node` and returns the reply, or a description of the failure.
     pub(crate) async fn ask<T: Transport>(
         &self,
         transport: &T,
         node: NodeId,
         frame: Frame,
     ) -> Result<Frame, String> {
-        let (told, answer) = oneshot::channel();
-        let mut asked = Asked { frame, told };
+        let (reply, answer) = oneshot::channel();
+        let mut asked = PendingRequest { frame, reply };
         loop {
             let mut using =
-                Using { line: self, requests: self.requests(transport, node), is_answered: false };
+                InFlight { pipeline: self, requests: self.requests(transport, node), is_answered: false };
             match using.requests.send(asked).await {
                 Ok(()) => {
-                    let answer = answer.await.unwrap_or_else(|_| Err(OVER.into()));
+                    let answer = answer.await.unwrap_or_else(|_| Err(STREAM_ENDED.into()));
                     using.is_answered = answer.is_ok();
                     return answer;
                 }
-                // The stream was closed at this moment.
+                // The stream has just closed. Retry on a new one.
                 Err(mpsc::error::SendError(back)) => asked = back,
             }
         }
@@ -81,41 +81,42 @@ impl Line {
         {
             return requests.clone();
         }
-        let (requests, asked) = mpsc::channel(TOGETHER_MAX);
+        let (requests, asked) = mpsc::channel(BATCH_MAX);
         tokio::spawn(carry(transport.clone(), node, asked));
         *open = Some((node, requests.clone()));
         requests
     }
 }
 
-const OVER: &str = "the stream ended without an answer";
+const STREAM_ENDED: &str = "the stream ended without an answer";
 
-/// A request on its way. If it is given up, the next one goes over a new stream: perhaps this one is stuck.
-struct Using<'l> {
-    line: &'l Line,
+/// Guard for an outstanding request. If it is dropped unanswered, the stream may be stuck, so the next
+/// request opens a new one.
+struct InFlight<'l> {
+    pipeline: &'l RequestPipeline,
     requests: Requests,
     is_answered: bool,
 }
 
-impl Drop for Using<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         if !self.is_answered {
-            let mut open = self.line.open.lock();
+            let mut open = self.pipeline.open.lock();
             open.take_if(|(_, requests)| requests.same_channel(&self.requests));
         }
     }
 }
 
-/// Carries requests to a node and answers back, until nobody has any.
-async fn carry<T: Transport>(transport: T, node: NodeId, mut asked: mpsc::Receiver<Asked>) {
+/// Drives one stream until it is idle or fails.
+async fn carry<T: Transport>(transport: T, node: NodeId, mut asked: mpsc::Receiver<PendingRequest>) {
     let Some(first) = asked.recv().await else { return };
     let (tx, mut rx) = match transport.stream(node, first.frame).await {
         Ok(stream) => stream,
         Err(cause) => {
             asked.close();
-            let _ = first.told.send(Err(cause.to_string()));
+            let _ = first.reply.send(Err(cause.to_string()));
             while let Some(other) = asked.recv().await {
-                let _ = other.told.send(Err(cause.to_string()));
+                let _ = other.reply.send(Err(cause.to_string()));
             }
             return;
         }
@@ -123,38 +124,42 @@ async fn carry<T: Transport>(transport: T, node: NodeId, mut asked: mpsc::Receiv
     rx.expect_many();
     let (wait, mut waiting) = mpsc::channel(UNANSWERED_MAX);
     let asking = async {
-        if wait.send(first.told).await.is_ok() {
+        if wait.send(first.reply).await.is_ok() {
             send_all(tx, asked, wait).await;
         }
     };
     let answering = async {
-        while let Some(told) = waiting.recv().await {
+        while let Some(reply) = waiting.recv().await {
             let Ok(Some(frame)) = rx.recv().await else { return };
-            let _ = told.send(Ok(frame));
+            let _ = reply.send(Ok(frame));
         }
     };
     futures_util::pin_mut!(asking, answering);
     tokio::select! {
-        // There is none to come, or the stream has ended.
+        // All replies have arrived, or the stream has ended.
         () = &mut answering => {}
         () = &mut asking => answering.await,
     }
 }
 
-/// Sends what is asked until nothing was for a while, or the connection is to end.
-async fn send_all(mut tx: impl StreamTx, mut asked: mpsc::Receiver<Asked>, wait: mpsc::Sender<Telling>) {
+/// Sends requests until the stream has been idle for [`LINGER`] or the connection starts draining.
+async fn send_all(
+    mut tx: impl StreamTx,
+    mut asked: mpsc::Receiver<PendingRequest>,
+    wait: mpsc::Sender<ReplySender>,
+) {
     let draining = tx.draining();
     let mut together = Vec::new();
     loop {
         tokio::select! {
             biased;
-            count = asked.recv_many(&mut together, TOGETHER_MAX) => if count == 0 { break },
+            count = asked.recv_many(&mut together, BATCH_MAX) => if count == 0 { break },
             () = draining.cancelled() => asked.close(),
             () = tokio::time::sleep(LINGER) => asked.close(),
         }
         let mut batch = FrameBatch::default();
-        for Asked { frame, told } in together.drain(..) {
-            if wait.send(told).await.is_err() {
+        for PendingRequest { frame, reply } in together.drain(..) {
+            if wait.send(reply).await.is_err() {
                 return;
             }
             batch.push(frame);
@@ -166,9 +171,9 @@ async fn send_all(mut tx: impl StreamTx, mut asked: mpsc::Receiver<Asked>, wait:
     let _ = tx.finish();
 }
 
-/// At the node that asks.
+/// The client side.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Asks another node, once.
+    /// Sends one request to `node`, without retries.
     pub(crate) async fn ask_node(&self, node: NodeId, ask: &Ask) -> Result<Reply> {
         if let Question::Request(request) = &ask.question
             && request.version() > GroupVersion::FIRST
@@ -179,7 +184,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let broken = |cause: &dyn std::fmt::Display| CoordinationError::Protocol(cause.to_string());
         let frame = ask.to_frame().map_err(|cause| broken(&cause))?;
         let answer = match ask.question {
-            Question::Request(_) => self.line.ask(&self.env.transport, node, frame).await,
+            Question::Request(_) => self.pipeline.ask(&self.env.transport, node, frame).await,
             _ => self.ask_alone(node, frame).await,
         };
         let frame = answer.map_err(CoordinationError::Unreachable)?;
@@ -191,18 +196,18 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(reply)
     }
 
-    /// Asks over a stream of its own, so that the question waits for no other.
+    /// Sends a request on its own stream, avoiding head-of-line blocking.
     pub(crate) async fn ask_alone(&self, node: NodeId, frame: Frame) -> Result<Frame, String> {
         let stream = self.env.transport.stream(node, frame).await;
         let (mut tx, mut rx) = stream.map_err(|cause| cause.to_string())?;
         tx.finish().map_err(|cause| cause.to_string())?;
-        rx.recv().await.map_err(|cause| cause.to_string())?.ok_or_else(|| OVER.into())
+        rx.recv().await.map_err(|cause| cause.to_string())?.ok_or_else(|| STREAM_ENDED.into())
     }
 }
 
-/// At the node that is asked.
+/// The server side.
 impl<T: Transport, S: LogStore> Agent<T, S> {
-    /// Answers the questions of a stream: one, or many requests that follow each other.
+    /// Serves the requests on a stream and replies in order.
     pub(crate) async fn serve_asks(
         &self,
         from: NodeId,
@@ -227,11 +232,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
                     Ok(None) => is_over = true,
                     Err(_) => return,
                 },
-                Some(told) = answers.next() => {
+                Some(reply) = answers.next() => {
                     let mut batch = FrameBatch::default();
-                    let mut next = Some(told);
-                    while let Some(told) = next {
-                        let Some(frame) = framed(&told) else { return tx.reset(ResetCode::PROTOCOL) };
+                    let mut next = Some(reply);
+                    while let Some(reply) = next {
+                        let Some(frame) = framed(&reply) else { return tx.reset(ResetCode::PROTOCOL) };
                         batch.push(frame);
                         next = answers.next().now_or_never().flatten();
                     }
@@ -250,5 +255,5 @@ fn framed(reply: &Reply) -> Option<Frame> {
 }
 
 #[cfg(test)]
-#[path = "line_test.rs"]
+#[path = "pipeline_test.rs"]
 mod tests;

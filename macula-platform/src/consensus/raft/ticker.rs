@@ -1,7 +1,7 @@
-//! What a member does by the clock.
+//! Drives heartbeats and election timeouts.
 //!
-//! A leader beats from here, and who misses it stands for election from here, as openraft's own ticks would double what a group costs while
-//! nothing happens: 2.1 % of a core at the leader and 1.7 % at each follower, instead of 1.2 % and 0.8 % (`cargo xtask bench coordination --held 1`).
+//! This replaces openraft's ticks, which would double the idle cost of a group: 2.1% of a core on the leader
+//! and 1.7% on each follower, instead of 1.2% and 0.8% (`cargo xtask bench coordination --held 1`).
 
 use std::time::Duration;
 
@@ -11,27 +11,27 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use super::candidacy::{self, Heard};
+use super::candidacy::{self, ElectionState};
 use super::group::Timing;
 use super::state::{LogEntries, State};
 use super::types::Types;
 use crate::consensus::LogStore;
 
-/// A leader whose disk stalls keeps its place for so long after it can take nothing more.
+/// Time for which a leader keeps sending heartbeats while its stalled disk accepts no writes.
 const FULL_MAX: Duration = Duration::from_secs(2);
 
 pub(super) type Raft<S> = openraft::Raft<Types, State<S>>;
 
-/// What a member needs for it.
-pub(super) struct Pulse<S: LogStore> {
+/// The timer task of one member.
+pub(super) struct Ticker<S: LogStore> {
     pub(super) raft: Raft<S>,
-    pub(super) heard: Heard,
+    pub(super) heard: ElectionState,
     pub(super) log_entries: LogEntries<S>,
     pub(super) timing: Timing,
 }
 
-impl<S: LogStore> Pulse<S> {
-    /// Beats while this member leads others, and stands for election while it misses a leader, until it stops.
+impl<S: LogStore> Ticker<S> {
+    /// Runs the timer for the member's current role until the engine stops.
     pub(super) async fn keep(self) {
         let mut roles = self.raft.server_metrics();
         loop {
@@ -52,7 +52,7 @@ impl<S: LogStore> Pulse<S> {
         }
     }
 
-    /// Says all the while that the leader is there; but not while it can take nothing, as another one might.
+    /// Sends heartbeats. Pauses them while the disk is stalled, so that another voter can take over.
     async fn beat(&self) {
         let mut beats = interval(self.timing.heartbeat);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -70,11 +70,11 @@ impl<S: LogStore> Pulse<S> {
         }
     }
 
-    /// Stands for election whenever no leader is heard for as long as it is trusted, and a little longer.
+    /// Campaigns whenever the leader's lease and a random delay pass without a heartbeat.
     async fn follow(&self) {
         let timeout = self.timing.election_timeout;
         loop {
-            let drawn = timeout + timeout.mul_f64(lot());
+            let drawn = timeout + timeout.mul_f64(random_fraction());
             loop {
                 let due = self.heard.due(drawn);
                 if due <= Instant::now() {
@@ -89,31 +89,31 @@ impl<S: LogStore> Pulse<S> {
     }
 }
 
-/// From 0 to 1.
+/// Returns a random number in `0.0..1.0`.
 #[allow(
     clippy::disallowed_methods,
-    reason = "members of a group must not draw the same, and openraft draws so as well"
+    reason = "members need different election delays, and openraft uses the same source"
 )]
-fn lot() -> f64 {
+fn random_fraction() -> f64 {
     rand::random()
 }
 
-/// What a member has to do by the clock.
+/// The role that determines a member's timers.
 enum Part {
-    /// It leads others.
+    /// Leads at least one other member.
     Leader,
-    /// It has a vote, as others have.
+    /// One of several voters.
     Follower,
-    /// Nobody else has a vote, and it does not lead yet.
+    /// The only voter, not yet elected.
     OnlyVoter,
-    /// It leads nobody, has no vote, or is about to lead.
+    /// A leader without followers, a non-voter, or a sole candidate.
     Idle,
 }
 
 impl Part {
     fn of(role: &RaftServerMetrics<Types>) -> Self {
         let members = role.membership_config.membership();
-        // Who is about to lose its vote has it until that is committed.
+        // A demoted voter keeps its vote until the change commits.
         let all = [members, role.committed_membership_config.membership()];
         let votes = all.iter().any(|members| members.voter_ids().any(|voter| voter == role.id));
         let is_alone = members.voter_ids().eq([role.id]);

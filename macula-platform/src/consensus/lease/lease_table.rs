@@ -1,88 +1,89 @@
-//! At the group's leader: which sessions live, and which are over.
+//! The leader's side of session leases.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula_proto::{Timers, Timestamp};
 
-use super::message::{KeepAlive, Kept, KeptAlive};
+use super::message::{KeepAlive, KeepAliveOutcome, KeptAlive};
 use crate::consensus::objects::limits::EXPIRE_MAX;
 use crate::consensus::objects::{SessionId, Times};
 
-/// Most keep-alives that wait for a round; beyond, they are answered with [`Kept::Busy`] at once.
+/// Maximum number of keep-alives waiting for a quorum round. Further ones get [`KeepAliveOutcome::Busy`].
 pub const KEEP_ALIVES_MAX: usize = 65_536;
 
-/// How soon the end of a session is proposed again, if it was not committed.
-const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before an uncommitted expiry is proposed again.
+const EXPIRE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What is left of a silent session's time to live when the keeper begins to look at it closely: this part.
+/// Frequent clock checks begin when `1 / CLOSE_OF_TTL` of a silent session's TTL remains.
 const CLOSE_OF_TTL: u32 = 4;
 
-/// Then it looks so many times in a time to live.
-const LOOKS_OF_TTL: u32 = 25;
+/// Rate of those checks, per TTL.
+const CHECKS_PER_TTL: u32 = 25;
 
-/// If a look comes too late, this part of a time to live counts of the delay, at most.
+/// A late check counts at most `1 / LATE_OF_TTL` of the TTL from its delay.
 const LATE_OF_TTL: u32 = 20;
 
-/// A round with a quorum: the leader asks the voters whether it is still their leader.
+/// Identifies a quorum round, in which the leader confirms its leadership.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RoundId(pub u64);
 
-/// Where an answer goes: whoever brings a keep-alive chooses it.
+/// A caller-chosen id that matches a reply to its keep-alive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub u64);
 
-/// What the keeper wants done.
+/// An action requested by a [`LeaseTable`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum KeeperEffect {
-    /// Begin a round with a quorum *now*, and say what came of it with [`Keeper::on_round`]. A read index will do, if it
-    /// contacts the voters after this moment; a leader's own lease will not.
+pub enum LeaseTableEffect {
+    /// Start a quorum round *now* and report the result with [`LeaseTable::on_round`]. A read index is
+    /// sufficient if it contacts the voters after this point. A leader lease is not.
     Round(RoundId),
-    /// Answer a keep-alive.
+    /// Reply to a keep-alive.
     Answer {
-        /// Which one.
+        /// The ticket of the keep-alive.
         ticket: Ticket,
-        /// The answer.
+        /// The reply.
         answer: KeptAlive,
     },
-    /// Propose [`Command::Expire`](crate::consensus::Command::Expire) for these sessions, at most
-    /// [`EXPIRE_MAX`].
+    /// Propose [`Command::Expire`](crate::consensus::Command::Expire) for these sessions, of which there are
+    /// at most [`EXPIRE_MAX`].
     Expire(Vec<SessionId>),
 }
 
-/// Keeps the sessions of a group alive at its leader, and says when they are over.
+/// Tracks session deadlines on the leader and decides when sessions expire.
 ///
 /// ```text
 ///          serve (the first commit of the own term)
 ///  idle ─────────────────────────────────────────────▶ serving ──▶ keep-alives, rounds, expiry
 ///    ▲                                                    │
-///    └──────────────── stop (no longer the leader) ───────┘   everything is forgotten
+///    └──────────────── stop (no longer the leader) ───────┘   sessions are forgotten
 /// ```
 ///
-/// Call [`on_timeout`](Self::on_timeout) at [`deadline`](Self::deadline). Ten thousand sessions cost a map and an ordered
-/// set; a keep-alive costs one look-up, and a timer is moved only when it fires too early.
+/// Call [`on_timeout`](Self::on_timeout) at [`deadline`](Self::deadline). A keep-alive costs one map lookup.
+/// A session's timer is moved only when it fires early.
 ///
-/// Silence is counted only while the keeper could have heard somebody. If its process was paused, it finds that it looks at the clock too
-/// late, and counts next to nothing of the delay. So whoever was alive has a fifth of its time to live, at least, to be heard again.
+/// Time counts against a session only while the table could have received keep-alives. If the process was
+/// paused, the table notices the late timer and ignores almost all of the delay, so a live session has at
+/// least a fifth of its TTL left to renew.
 #[derive(Debug, Default)]
-pub struct Keeper {
+pub struct LeaseTable {
     serving: Option<Serving>,
-    /// Rounds are never numbered anew, so that a late result of an earlier term is known as such.
+    /// Never reset, so that a late result from an earlier term cannot match a current round.
     rounds: u64,
-    pace: Pace,
+    clock: PauseTolerantClock,
 }
 
-/// A clock that goes on while somebody looks at it in time.
+/// A clock that advances only while it is polled on time.
 #[derive(Debug, Default)]
-struct Pace {
-    /// What the real clock showed at the last look.
+struct PauseTolerantClock {
+    /// Real time of the last poll.
     looked: Timestamp,
-    /// What this one shows since.
+    /// This clock's time at the last poll.
     shows: Timestamp,
 }
 
-impl Pace {
-    /// `due`: what the last look was to be followed by another one for.
+impl PauseTolerantClock {
+    /// Advances the clock. `due` is the timer that this poll was scheduled for.
     fn look(&mut self, now: Timestamp, due: Option<Timestamp>, shortest: Duration) -> Timestamp {
         let meant = due.map(|due| self.pause(due, shortest)).unwrap_or_default();
         self.shows = self.shows + now.since(self.looked).min(meant + shortest / LATE_OF_TTL);
@@ -90,38 +91,40 @@ impl Pace {
         self.shows
     }
 
-    /// How long after the last look the next one is wanted, for something that is due on this clock.
+    /// Returns the delay from the last poll to the next, for a timer due at `due`.
     fn pause(&self, due: Timestamp, shortest: Duration) -> Duration {
         let left = due.since(self.shows);
-        let look = shortest / LOOKS_OF_TTL;
+        let look = shortest / CHECKS_PER_TTL;
         left.saturating_sub(shortest / CLOSE_OF_TTL).max(look).min(left)
     }
 }
 
 #[derive(Debug, Default)]
 struct Serving {
-    sessions: BTreeMap<SessionId, KeptSession>,
-    /// How many of them have each time to live.
+    sessions: BTreeMap<SessionId, SessionLease>,
+    /// The sessions' TTLs, for finding the shortest.
     times: Times,
     timers: Timers<SessionId>,
-    /// Came after the present round began.
+    /// Keep-alives that arrived after the current round started.
     arrived: Vec<(Ticket, KeepAlive)>,
-    /// The present round, and what waits for it.
+    /// The current round and the keep-alives waiting for it.
     round: Option<(RoundId, Vec<(Ticket, KeepAlive)>)>,
 }
 
 #[derive(Debug)]
-struct KeptSession {
+struct SessionLease {
     ttl: Duration,
-    /// When its end is to be proposed.
+    /// Time at which to propose expiry.
     deadline: Timestamp,
-    /// It has been; there is no way back.
+    /// Whether expiry has been proposed. This cannot be undone.
     expiring: bool,
 }
 
-impl Keeper {
-    /// The node leads, and the first command of its own term is committed and applied: every session gets its full time to
-    /// live. Not before: only then are all sessions known, and is it certain that no later leader is at work.
+impl LeaseTable {
+    /// Starts serving and gives every session a full TTL.
+    ///
+    /// Call this only after the first command of the leader's term has been applied. Only then are all
+    /// sessions known, and is it certain that no later leader exists.
     pub fn serve(&mut self, now: Timestamp, sessions: impl IntoIterator<Item = (SessionId, Duration)>) {
         let mut serving = Serving::default();
         let now = self.look(now);
@@ -131,21 +134,25 @@ impl Keeper {
         self.serving = Some(serving);
     }
 
-    /// The node leads no longer, or does not know. All who wait are told so, and all is forgotten.
-    pub fn stop(&mut self, out: &mut Vec<KeeperEffect>) {
+    /// Stops serving because leadership is lost or uncertain. Answers pending keep-alives and forgets all
+    /// sessions.
+    pub fn stop(&mut self, out: &mut Vec<LeaseTableEffect>) {
         let Some(serving) = self.serving.take() else { return };
         let in_round = serving.round.into_iter().flat_map(|(_, waiting)| waiting);
         for (ticket, to) in in_round.chain(serving.arrived) {
-            out.push(KeeperEffect::Answer { ticket, answer: KeptAlive { to, outcome: Kept::NotLeader } });
+            out.push(LeaseTableEffect::Answer {
+                ticket,
+                answer: KeptAlive { to, outcome: KeepAliveOutcome::NotLeader },
+            });
         }
     }
 
-    /// Whether it serves.
+    /// Returns whether the table is serving.
     pub const fn is_serving(&self) -> bool {
         self.serving.is_some()
     }
 
-    /// A command that opened the session was applied, or one that would have, had it not been open.
+    /// Adds or renews a session after its opening command, or a duplicate of it, was applied.
     pub fn on_opened(&mut self, now: Timestamp, session: SessionId, ttl: Duration) {
         let now = self.look(now);
         if let Some(serving) = &mut self.serving {
@@ -153,29 +160,29 @@ impl Keeper {
         }
     }
 
-    /// A command that ended the session was applied.
+    /// Removes a session after the command that ended it was applied.
     pub fn on_ended(&mut self, session: SessionId) {
         if let Some(serving) = &mut self.serving {
             serving.end(session);
         }
     }
 
-    /// A keep-alive arrived, just now.
+    /// Handles a keep-alive that arrived at `now`.
     pub fn on_keep_alive(
         &mut self,
         now: Timestamp,
         ticket: Ticket,
         to: KeepAlive,
-        out: &mut Vec<KeeperEffect>,
+        out: &mut Vec<LeaseTableEffect>,
     ) {
         let mut refuse =
-            |outcome| out.push(KeeperEffect::Answer { ticket, answer: KeptAlive { to, outcome } });
+            |outcome| out.push(LeaseTableEffect::Answer { ticket, answer: KeptAlive { to, outcome } });
         let now = self.look(now);
-        let Some(serving) = &mut self.serving else { return refuse(Kept::NotLeader) };
+        let Some(serving) = &mut self.serving else { return refuse(KeepAliveOutcome::NotLeader) };
         if serving.arrived.len() >= KEEP_ALIVES_MAX {
-            return refuse(Kept::Busy);
+            return refuse(KeepAliveOutcome::Busy);
         }
-        // Even if it never gets an answer, its node was heard: the session was not silent.
+        // Extend the deadline now. The session is alive even if the round later fails.
         if let Some(session) = serving.sessions.get_mut(&to.session).filter(|session| !session.expiring) {
             session.deadline = session.deadline.max(now + session.ttl);
         }
@@ -183,59 +190,60 @@ impl Keeper {
         self.begin_round(out);
     }
 
-    /// What came of a round: `confirmed` if a quorum said, after the round began, that this node is still its leader.
-    pub fn on_round(&mut self, id: RoundId, confirmed: bool, out: &mut Vec<KeeperEffect>) {
+    /// Handles the result of a round. `confirmed` means that a quorum acknowledged this leader after the
+    /// round started.
+    pub fn on_round(&mut self, id: RoundId, confirmed: bool, out: &mut Vec<LeaseTableEffect>) {
         let Some(serving) = &mut self.serving else { return };
         let Some((_, waiting)) = serving.round.take_if(|(present, _)| *present == id) else { return };
         for (ticket, to) in waiting {
             let alive = || serving.sessions.get(&to.session).is_some_and(|session| !session.expiring);
             let outcome = match confirmed {
-                true if alive() => Kept::Alive,
-                true => Kept::Ended,
-                false => Kept::NotLeader,
+                true if alive() => KeepAliveOutcome::Alive,
+                true => KeepAliveOutcome::Ended,
+                false => KeepAliveOutcome::NotLeader,
             };
-            out.push(KeeperEffect::Answer { ticket, answer: KeptAlive { to, outcome } });
+            out.push(LeaseTableEffect::Answer { ticket, answer: KeptAlive { to, outcome } });
         }
         self.begin_round(out);
     }
 
-    /// It is `now`: looks at the clock, and ends sessions that were silent for too long.
-    pub fn on_timeout(&mut self, now: Timestamp, out: &mut Vec<KeeperEffect>) {
+    /// Expires the sessions whose deadline has passed.
+    pub fn on_timeout(&mut self, now: Timestamp, out: &mut Vec<LeaseTableEffect>) {
         let now = self.look(now);
         let Some(serving) = &mut self.serving else { return };
         let mut over = Vec::new();
-        // Those that were heard meanwhile are put off before they are looked at closely.
+        // Postpone the timers of renewed sessions before they enter the phase of frequent checks.
         let soon = now + serving.shortest() / CLOSE_OF_TTL;
         let near: Vec<_> = std::iter::from_fn(|| serving.timers.pop(soon)).collect();
         for id in near {
             let Some(session) = serving.sessions.get_mut(&id) else { continue };
             if session.deadline <= now {
                 session.expiring = true;
-                session.deadline = now + PROPOSE_AGAIN;
+                session.deadline = now + EXPIRE_RETRY_DELAY;
                 over.push(id);
             }
             serving.timers.set(id, session.deadline);
         }
-        out.extend(over.chunks(EXPIRE_MAX).map(|sessions| KeeperEffect::Expire(sessions.to_vec())));
+        out.extend(over.chunks(EXPIRE_MAX).map(|sessions| LeaseTableEffect::Expire(sessions.to_vec())));
     }
 
-    /// When to call [`on_timeout`](Self::on_timeout).
+    /// Returns the time at which to call [`on_timeout`](Self::on_timeout).
     pub fn deadline(&self) -> Option<Timestamp> {
         let serving = self.serving.as_ref()?;
-        serving.timers.next().map(|due| self.pace.looked + self.pace.pause(due, serving.shortest()))
+        serving.timers.next().map(|due| self.clock.looked + self.clock.pause(due, serving.shortest()))
     }
 
-    /// The shortest time to live of its sessions; nothing without any.
+    /// Returns the shortest TTL, or zero if there are no sessions.
     pub fn shortest(&self) -> Duration {
         self.serving.as_ref().map(Serving::shortest).unwrap_or_default()
     }
 
     fn look(&mut self, now: Timestamp) -> Timestamp {
         let due = self.serving.as_ref().and_then(|serving| serving.timers.next());
-        self.pace.look(now, due, self.shortest())
+        self.clock.look(now, due, self.shortest())
     }
 
-    fn begin_round(&mut self, out: &mut Vec<KeeperEffect>) {
+    fn begin_round(&mut self, out: &mut Vec<LeaseTableEffect>) {
         let Some(serving) = &mut self.serving else { return };
         if serving.round.is_some() || serving.arrived.is_empty() {
             return;
@@ -243,7 +251,7 @@ impl Keeper {
         self.rounds += 1;
         let id = RoundId(self.rounds);
         serving.round = Some((id, std::mem::take(&mut serving.arrived)));
-        out.push(KeeperEffect::Round(id));
+        out.push(LeaseTableEffect::Round(id));
     }
 }
 
@@ -252,7 +260,7 @@ impl Serving {
         let deadline = now + ttl;
         let session = self.sessions.entry(id).or_insert_with(|| {
             self.times.add(ttl);
-            KeptSession { ttl, deadline, expiring: false }
+            SessionLease { ttl, deadline, expiring: false }
         });
         if !session.expiring {
             session.deadline = session.deadline.max(deadline);
@@ -272,5 +280,5 @@ impl Serving {
 }
 
 #[cfg(test)]
-#[path = "keeper_test.rs"]
+#[path = "lease_table_test.rs"]
 mod tests;
