@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use macula_proto::{Clock, Events, Frame, FrameKind, Gate, NodeId, Realm};
-use macula_transport::{ResetCode, StreamRx, StreamTx, Transport, Turns};
+use macula_transport::{FairLimiter, ResetCode, StreamRx, StreamTx, Transport};
 use tokio_util::sync::CancellationToken;
 
 use super::config::CoordinationConfig;
@@ -37,8 +37,8 @@ struct Inner<T: Transport, S: LogStore> {
     me: NodeId,
     /// Limits concurrent inbound streams. Snapshots have a separate limit, since each can take 256 MiB of
     /// memory.
-    streams: Turns,
-    images: Turns,
+    streams: FairLimiter,
+    images: FairLimiter,
     realms: BTreeMap<Realm, Arc<Client<T, S>>>,
     metrics: GroupMetrics,
     events: Events,
@@ -100,8 +100,8 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
             (realm, Client::new(agent))
         };
         let realms = realms.into_iter().enumerate().map(client).collect();
-        let streams = Turns::new(4_096, 256);
-        let images = Turns::new(2, 1);
+        let streams = FairLimiter::new(4_096, 256);
+        let images = FairLimiter::new(2, 1);
         Self { inner: Arc::new(Inner { me, streams, images, realms, metrics, events }) }
     }
 
@@ -311,8 +311,8 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// Serves an inbound stream whose first frame belongs to this layer.
     pub async fn on_stream(&self, from: NodeId, first: Frame, mut tx: T::Tx, mut rx: T::Rx) {
         let is_image = first.kind() == FrameKind::RAFT_SNAPSHOT;
-        let turns = if is_image { &self.inner.images } else { &self.inner.streams };
-        let Some(_turn) = turns.begin(from) else {
+        let limiter = if is_image { &self.inner.images } else { &self.inner.streams };
+        let Some(_permit) = limiter.begin(from) else {
             tx.reset(ResetCode::OVERLOADED);
             return rx.stop(ResetCode::OVERLOADED);
         };
