@@ -1,4 +1,4 @@
-//! Links `static.c` into a `macula_ctl` that has the GNU C Library built in.
+//! Links `static.c` into a `macula_ctl` that is statically linked against glibc.
 
 use std::env::var;
 
@@ -7,7 +7,7 @@ fn main() {
     let has = |name, word| var(name).is_ok_and(|words| words.split(',').any(|one| one == word));
     let is_glibc = has("CARGO_CFG_TARGET_OS", "linux") && has("CARGO_CFG_TARGET_ENV", "gnu");
     if is_glibc && has("CARGO_CFG_TARGET_FEATURE", "crt-static") {
-        // The linker is the C compiler, so it takes source code.
+        // The linker is the C compiler, so it accepts a source file.
         for argument in ["-fPIE", concat!(env!("CARGO_MANIFEST_DIR"), "/static.c")] {
             println!("cargo::rustc-link-arg-bin=macula_ctl={argument}");
         }

@@ -1,6 +1,5 @@
-// To look up a name, a static program would load the modules that /etc/nsswitch.conf lists, such as `myhostname` or
-// `systemd`. They crash it unless the system has the very C library that it was built with. So it keeps to those that
-// are built in.
+// For name lookups, glibc loads the NSS modules listed in /etc/nsswitch.conf, such as `myhostname` or `systemd`. They
+// crash a static program unless the system has the same glibc it was built with, so use only the built-in ones.
 
 #include <nss.h>
 

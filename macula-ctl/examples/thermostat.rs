@@ -1,4 +1,4 @@
-//! A program with a node of its own, which operators see as any other:
+//! An application with an embedded node that `macula_ctl` can control like any other:
 //!
 //! ```console
 //! $ cargo run -p macula-ctl --example thermostat
@@ -14,7 +14,7 @@ use macula_console::WithAdmin;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // `admin` opens the socket through which `macula_ctl` talks to the node.
+    // `admin` opens the socket that `macula_ctl` connects to.
     let node = Node::builder().name("thermostat").listen("127.0.0.1:0").admin().start().await?;
     let wanted = Arc::new(node.publisher("home.wanted")?);
     let set = move |call: Call| {

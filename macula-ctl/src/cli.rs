@@ -1,4 +1,4 @@
-//! The command line, as clap sees it.
+//! Command-line definition and parsing.
 
 mod access;
 mod authz;
@@ -11,15 +11,15 @@ mod groups;
 mod health;
 mod help;
 mod mesh;
-mod refusal;
+mod monitoring;
 #[cfg(test)]
 mod released_test;
 mod run;
 mod settings;
 mod state;
 mod trace;
+mod usage_error;
 mod values;
-mod watching;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,24 +32,24 @@ use clap::{ArgGroup, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub(crate) use clients::{Clients, ClientsCommand, UserCommand};
 pub(crate) use discovery::{Check, Join, SeedsCommand};
-pub(crate) use groups::{Chosen, ElectionCommand, LockCommand, LockRun, LogCommand, Named, RaftCommand};
+pub(crate) use groups::{ElectionCommand, LockCommand, LockRun, LogCommand, MemberArgs, Named, RaftCommand};
 pub(crate) use health::{Health, Metrics};
-use help::{AFTER_HELP, no_node};
+use help::no_node;
 use macula_console::api;
-pub(crate) use mesh::{CertCommand, Invite, InviteCommand, MeshCommand, PassphraseSource, Stopped};
-use refusal::refuse;
+pub(crate) use mesh::{CertCommand, Invite, InviteCommand, MeshCommand, PassphraseSource, StoppedNodeArgs};
+pub(crate) use monitoring::{DebugCommand, Events, Top};
 pub(crate) use run::{Dev, Start, Stop};
 pub(crate) use settings::{ConfigCommand, ContextCommand, TagsCommand};
-pub(crate) use state::{Copies, Elements, Place, StateCommand};
+pub(crate) use state::{Elements, Replication, StateCommand, StatePath};
 pub(crate) use trace::{TraceCall, TraceCommand, TracePublish};
+use usage_error::refuse;
 use values::{duration, lifetime, one_of, pair, path, text};
-pub(crate) use watching::{DebugCommand, Events, Top};
 
 use crate::output;
 
-/// Runs a Macula node and talks to running ones.
+/// Run Macula nodes and control running ones
 #[derive(Debug, Parser)]
-#[command(name = "macula_ctl", version, after_help = AFTER_HELP, propagate_version = true)]
+#[command(name = "macula_ctl", version, propagate_version = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,
@@ -58,53 +58,60 @@ pub(crate) struct Cli {
 }
 
 impl Cli {
-    /// Reads the command line, or says what is wrong with it and ends the program.
+    /// Parses the command line. Prints help or a usage error and exits if there is no command to run.
     pub(crate) fn read() -> Self {
         let mut command = Self::definition();
-        let arguments = values::guarded(std::env::args_os());
+        let arguments = values::escape_dashes(std::env::args_os());
         let matches = command.try_get_matches_from_mut(arguments).unwrap_or_else(|error| refuse(error));
         let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| refuse(error));
-        // The environment may well pick a node for other commands.
-        let is_picked = matches.value_source("node") == Some(ValueSource::CommandLine);
-        if let Some(why) = cli.command.needs_no_node().filter(|_| is_picked) {
-            let why = format!("`--node` has no meaning here: {why}");
+        // `MACULA_NODE` may be set for other commands, so only an explicit `--node` can conflict.
+        let is_explicit_node = matches.value_source("node") == Some(ValueSource::CommandLine);
+        if let Some(why) = cli.command.node_option_conflict().filter(|_| is_explicit_node) {
+            let why = format!("`--node` does not apply here: {why}");
             refuse(command.error(ErrorKind::ArgumentConflict, why));
         }
-        // As in a configuration, an empty variable counts as not set.
-        _ = cli.global.node.take_if(|node| !is_picked && node.trim_matches([' ', '"', '\'']).is_empty());
-        cli.global.is_picked = is_picked;
+        // An empty variable counts as unset, as it does in the configuration.
+        _ = cli
+            .global
+            .node
+            .take_if(|node| !is_explicit_node && node.trim_matches([' ', '"', '\'']).is_empty());
+        cli.global.is_explicit_node = is_explicit_node;
         if let Some(name) = cli.command.repeated() {
-            output::say(&format!("note: `{name}` is given twice, and the last value counts"));
+            output::say(&format!("note: `{name}` is given twice; using the last value"));
         }
         cli
     }
 }
 
 impl Command {
-    /// Why `--node` means nothing to this command, if that is so.
-    fn needs_no_node(&self) -> Option<&'static str> {
+    /// Returns the reason why this command does not accept `--node`, if it does not.
+    fn node_option_conflict(&self) -> Option<&'static str> {
         Some(match self {
-            Self::Start(_) => "it picks a running node, and `start --name NAME` names the new one",
+            Self::Start(_) => "it selects a running node; use `start --name NAME` to name a new one",
             Self::Dev(_) => "`dev` starts nodes of its own, dev1, dev2 and so on",
-            Self::Nodes => "`nodes` lists all nodes on this machine; `--node NAME status` shows one",
-            Self::Context(_) => "`context set NAME` saves the node that commands talk to",
+            Self::Nodes => "`nodes` lists all nodes on this machine; use `--node NAME status` to show one",
+            Self::Context(_) => "use `context set NAME` to save the default node",
             Self::Config(ConfigCommand::Check { .. }) | Self::Authz(AuthzCommand::Check { .. }) => {
-                "a file is checked, not a node"
+                "this command checks a file, not a node"
             }
             Self::Authz(AuthzCommand::Explain(Explain { policy: Some(_), .. })) => {
-                "`--policy` asks a file, not a node"
+                "`--policy` evaluates a file, not a node"
             }
-            Self::Stop(Stop { nodes, all }) if *all || !nodes.is_empty() => "`stop` names its nodes itself",
-            Self::User(command) if command.file().is_some() => "`--file` changes a file, and asks no node",
-            Self::Completions { .. } | Self::Man { .. } => "nothing is asked of a node",
-            Self::Bench(bench) if bench.place().is_elsewhere() => {
-                "`--join` and `--alone` say where to measure"
+            Self::Stop(Stop { nodes, all }) if *all || !nodes.is_empty() => {
+                "the arguments of `stop` already select the nodes"
+            }
+            Self::User(command) if command.file().is_some() => {
+                "`--file` edits a file without contacting a node"
+            }
+            Self::Completions { .. } | Self::Man { .. } => "this command does not contact a node",
+            Self::Bench(bench) if bench.target().is_elsewhere() => {
+                "`--join` and `--alone` already select the mesh"
             }
             _ => return None,
         })
     }
 
-    /// A header or tag that is given more than once.
+    /// Returns the first header or tag name that is given more than once.
     fn repeated(&self) -> Option<&str> {
         let pairs = match self {
             Self::Publish(Publish { header, .. }) | Self::Call(Call { header, .. }) => header,
@@ -119,19 +126,20 @@ impl Command {
     }
 }
 
-/// Options of every command.
+/// Options shared by all commands.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
-    /// The node to talk to: its name, its address, or the path of its admin socket
+    /// Node to control: its name, address or admin socket path
     #[arg(long, short, global = true, env = "MACULA_NODE", value_name = "NAME|ADDR")]
     pub(crate) node: Option<String>,
-    /// Whether `--node` was given, and is not what the environment says.
+    /// Whether the node was selected on the command line rather than through the environment.
     #[arg(skip)]
-    pub(crate) is_picked: bool,
-    /// Ask the node at this address, without a node on this machine; for `members` and `providers`
+    pub(crate) is_explicit_node: bool,
+    /// Query the remote node at this address without running a local one (`members` and `providers` only)
     ///
-    /// Nothing joins that mesh. Realms and certificate come from the environment (MACULA_NODE_REALMS, MACULA_QUIC_CERT_FILE, …), as for `start`.
-    /// In a mesh with certificates, use one that no running node has. Only members are told who leads groups and elections.
+    /// The command does not join the mesh. It reads realms and certificate from the environment
+    /// (MACULA_NODE_REALMS, MACULA_QUIC_CERT_FILE, …), like `start`. If the mesh requires certificates, use
+    /// one that no running node uses. The leaders of groups and elections are only visible to members.
     #[arg(long, global = true, value_name = "HOST:PORT")]
     pub(crate) at: Option<String>,
     /// Output format
@@ -139,10 +147,10 @@ pub(crate) struct Global {
     pub(crate) output: Format,
 }
 
-/// How data is printed.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people
+    /// Human-readable tables
     Table,
     /// One JSON document
     Json,
@@ -152,55 +160,57 @@ pub(crate) enum Format {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a node in the foreground, until Ctrl-C or `stop`
+    /// Run a node in the foreground until Ctrl-C or `stop`
     Start(Start),
-    /// Run several nodes in one process, to try things out
+    /// Run a local test mesh in one process and print its web console address
     Dev(Dev),
-    /// Stop one node, several, or all
+    /// Stop one, several or all nodes
     Stop(Stop),
     /// Show the node's health, addresses and tasks
     Status,
-    /// Show all that the node's health depends on, for people, scripts and container health checks
+    /// Run the node's health checks, including liveness and readiness
     Health(Health),
-    /// Look for what keeps a node from its mesh, and say what to do about it
+    /// Diagnose connectivity problems and suggest fixes
     Check(Check),
-    /// Follow a message or a call through the mesh, and say why it does not arrive
+    /// Trace a message or call to find out why it does not arrive
     #[command(subcommand)]
     Trace(TraceCommand),
-    /// List the members of the mesh, or watch them come and go
+    /// List the members of the mesh, or watch for changes
     Members(Members),
     /// List the node's open connections
     Peers,
-    /// Show the routing table of the directory (Kademlia)
+    /// Show the directory's (Kademlia) routing table
     RoutingTable,
     /// Look up a key in the directory
     Lookup(Lookup),
     /// List the node's subscriptions
     Subscriptions,
-    /// List the fan-out trees that the node is in, with its neighbours
+    /// List the node's fan-out trees and its neighbours in each
     Trees,
-    /// List the procedures that the node offers
+    /// List the procedures that the node provides
     Registrations,
-    /// List the nodes of the mesh that offer a procedure
+    /// List the nodes that provide a procedure
     Providers(Providers),
-    /// List what this node and up to 64 others subscribe to and offer
-    Survey(InRealm),
-    /// List the nodes that run on this machine
+    /// List the subscriptions and procedures of this node and up to 64 others
+    Survey(RealmArg),
+    /// List the nodes running on this machine
     #[command(arg(no_node()))]
     Nodes,
-    /// Make a mesh that lets in only nodes that you invite
+    /// Create and manage an invitation-only mesh
     #[command(subcommand)]
     Mesh(MeshCommand),
-    /// Print a ticket, with which another node gets into the mesh
+    /// Create a ticket that admits another node to the mesh
     Invite(Invite),
-    /// Show or renew the node's certificate, or replace the authority
+    /// Manage the node's certificate and the certificate authority
     #[command(subcommand)]
     Cert(CertCommand),
-    /// Have the node join a mesh through one of its members
+    /// Join a mesh through one of its members
     Join(Join),
-    /// Have the node leave its mesh. It keeps running alone, without elections, locks and logs, until it joins again
+    /// Leave the mesh and keep running alone
+    ///
+    /// Elections, locks and logs are unavailable until the node joins again.
     Leave,
-    /// Print the messages on matching topics, until Ctrl-C
+    /// Print messages on matching topics until Ctrl-C
     Subscribe(Subscribe),
     /// Publish a message
     Publish(Publish),
@@ -208,71 +218,75 @@ pub(crate) enum Command {
     Retained(Retained),
     /// Call a procedure and print its result
     Call(Call),
-    /// Offer a procedure: each call runs a program, with the arguments on stdin and the result on stdout
+    /// Provide a procedure by running a program for each call
+    ///
+    /// The program reads the arguments from stdin and writes the result to stdout.
     Serve(Serve),
-    /// Measure messages, calls, look-ups, logs and locks, with nodes of its own. Ctrl-C ends it early and prints the figures until then
+    /// Benchmark messages, calls, lookups, logs and locks
+    ///
+    /// The benchmark starts its own nodes. Ctrl-C stops it early and prints the results so far.
     #[command(subcommand)]
     Bench(bench::Bench),
-    /// Show or change the node's configuration, or check a file
+    /// Show or change the node's configuration, or validate a file
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Show who may do what, or check a policy file
+    /// Inspect the access policy, or validate a policy file
     #[command(subcommand)]
     Authz(AuthzCommand),
-    /// Open the web console of the node, signed in
+    /// Open the node's web console and sign in
     Console(Console),
-    /// Manage the tokens that let users and programs in over HTTP
+    /// Manage access tokens for the HTTP API
     #[command(subcommand)]
     Token(TokenCommand),
-    /// List the clients that are no nodes: by MQTT, HTTP and WebSocket
+    /// List or disconnect MQTT, HTTP and WebSocket clients
     Clients(Clients),
     /// List the links to other meshes
     Links,
-    /// Manage the users of these clients, and their passwords
+    /// Manage gateway users and their passwords
     #[command(subcommand)]
     User(UserCommand),
-    /// Show or change the seeds, through which the node joins a mesh
+    /// Show or change the seed addresses used to join a mesh
     #[command(subcommand)]
     Seeds(SeedsCommand),
-    /// Show or change the node's tags, which every member sees
+    /// Show or change the node's tags, which all members can see
     #[command(subcommand)]
     Tags(TagsCommand),
-    /// Change the node's log level, or use replicated logs
+    /// Use replicated logs, or change the node's log level
     Log(LogArgs),
-    /// Manage the Raft group that keeps a realm's elections, locks and logs
+    /// Manage the Raft group behind a realm's elections, locks and logs
     #[command(subcommand)]
     Raft(RaftCommand),
-    /// List or observe elections, or be a candidate
+    /// List, observe or campaign in leader elections
     #[command(subcommand)]
     Election(ElectionCommand),
     /// List locks, or run a program while holding one
     #[command(subcommand)]
     Lock(LockCommand),
-    /// Share values that every node may change at any time, with or without the others
+    /// Read and write shared state (CRDTs)
     #[command(subcommand)]
     State(StateCommand),
-    /// Watch the node: its members, connections, messages and calls, once a second
+    /// Show a live view of members, connections, messages and calls
     Top(Top),
-    /// Print what happened to the node: connections, members, subscriptions, tasks that failed
+    /// Print the node's recent events, or follow new ones
     Events(Events),
-    /// Help to find faults
+    /// Collect diagnostic information for a bug report
     #[command(subcommand)]
     Debug(DebugCommand),
-    /// Print the node's metrics in the OpenMetrics text format, which Prometheus reads
+    /// Print the node's metrics in OpenMetrics or Prometheus format
     Metrics(Metrics),
-    /// Save or show which node commands talk to
+    /// Save or show the default node for commands
     #[command(subcommand, arg(no_node()))]
     Context(ContextCommand),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     #[command(arg(no_node()))]
     Completions {
-        /// The shell
+        /// Shell to generate the script for
         shell: Shell,
     },
-    /// Write the man pages into a directory
+    /// Write the man pages to a directory
     #[command(arg(no_node()))]
     Man {
-        /// The directory; created if it is missing
+        /// Output directory; created if missing
         #[arg(value_parser = path)]
         directory: PathBuf,
     },
@@ -280,10 +294,10 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct Members {
-    /// Also list dead members and those that left, until they are forgotten
+    /// Include dead and departed members that have not expired yet
     #[arg(long)]
     pub(crate) all: bool,
-    /// Then print a line for each change, until Ctrl-C: joined, suspected, refuted, confirmed dead, left, updated
+    /// Keep running and print each change: joined, suspected, refuted, confirmed dead, left, updated
     #[arg(long, conflicts_with = "all")]
     pub(crate) watch: bool,
 }
@@ -291,177 +305,180 @@ pub(crate) struct Members {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("what").required(true).args(["key", "topic", "procedure"])))]
 pub(crate) struct Lookup {
-    /// The key: 52 base32 characters, as `lookup --topic` and `--procedure` print it
+    /// Key as 52 base32 characters, as printed by `lookup --topic` and `lookup --procedure`
     pub(crate) key: Option<String>,
-    /// Look up where this topic is announced
+    /// Look up the announcements for this topic
     #[arg(long)]
     pub(crate) topic: Option<String>,
-    /// Look up where this procedure is announced
+    /// Look up the announcements for this procedure
     #[arg(long)]
     pub(crate) procedure: Option<String>,
-    /// Show each request: its round, the node, the answer and how long it took
+    /// Show the round, target node, response and duration of each request
     #[arg(long)]
     pub(crate) trace: bool,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct InRealm {
-    /// Realm; by default the node's first one
+pub(crate) struct RealmArg {
+    /// Realm [default: the node's first realm]
     #[arg(long)]
     pub(crate) realm: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Subscribe {
-    /// Topic, or pattern: `*` matches one segment, `#` zero or more
+    /// Topic or pattern; `*` matches one segment, `#` matches zero or more
     pub(crate) pattern: String,
-    /// Print only messages that match, as in 'header.kind == "order" && json.amount > 10'
+    /// Print only messages that match this filter, e.g. 'header.kind == "order" && json.amount > 10'
     #[arg(long, value_name = "FILTER")]
     pub(crate) filter: Option<String>,
-    /// What to do when the queue is full
+    /// Behaviour when the queue is full
     #[arg(long, ignore_case = true, default_value = "drop-oldest", value_parser = one_of::<String>(&[
         ("drop-oldest", "Drop the oldest messages"),
-        ("wait", "Hold up publishers, for as long as their `--wait` allows"),
+        ("wait", "Block publishers for up to their `--wait` time"),
     ]))]
     pub(crate) lag: String,
-    /// Maximum number of messages that wait in the node's queue
+    /// Maximum number of messages queued on the node
     #[arg(long, value_name = "N", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) queue: u32,
-    /// Queue group to be in: each message goes to one of its members
+    /// Join this queue group; each message is delivered to one member of the group
     #[arg(long, value_name = "NAME", conflicts_with = "retained")]
     pub(crate) group: Option<String>,
-    /// Print the retained values first, which were published with `--retain`
+    /// First print the values that were published with `--retain`
     #[arg(long)]
     pub(crate) retained: bool,
     #[command(flatten)]
-    pub(crate) place: InRealm,
-    /// Stop after this many messages
+    pub(crate) scope: RealmArg,
+    /// Exit after receiving N messages
     #[arg(long, value_name = "N")]
     pub(crate) count: Option<u64>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Publish {
-    /// Topic
+    /// Topic to publish to
     pub(crate) topic: String,
-    /// Message: JSON, or any text; `-` reads it from stdin
+    /// Message as JSON or plain text; `-` reads it from stdin
     #[arg(value_parser = text)]
     pub(crate) message: String,
     #[command(flatten)]
-    pub(crate) place: InRealm,
-    /// Header; may be repeated
+    pub(crate) scope: RealmArg,
+    /// Add a header; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub(crate) header: Vec<(String, String)>,
-    /// Id of the message: subscribers get it once, however often and at which node it is published
+    /// Message id for deduplication; subscribers receive it once, even if it is republished on another node
     #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) id: Option<String>,
-    /// How long the message may wait for room in full queues, as in 500ms; by default it is dropped there
+    /// Maximum time to wait for space in full queues, e.g. 500ms [default: drop the message]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) wait: Option<Duration>,
-    /// Wait until every subscriber has taken the message. Exit code 10 if one has not in time, 0 if nobody subscribes
+    /// Wait until all subscribers acknowledge the message. Exits with 10 on timeout, and with 0 if there are
+    /// no subscribers
     #[arg(long)]
     pub(crate) ack: bool,
-    /// Keep the message as the topic's last value, for those who `subscribe --retained` later
+    /// Retain the message as the topic's last value, for later `subscribe --retained`
     #[arg(long, conflicts_with = "ack")]
     pub(crate) retain: bool,
-    /// How long `--retain` keeps it, as in 10m or 7d; by default until it is replaced or cleared
+    /// Lifetime of the retained value, e.g. 10m or 7d [default: until replaced or cleared]
     #[arg(long = "for", value_parser = lifetime, value_name = "TIME", requires = "retain")]
     pub(crate) lifetime: Option<Duration>,
-    /// How long `--ack` waits, as in 500ms or 1m
+    /// Timeout for `--ack`, e.g. 500ms or 1m
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "10s", requires = "ack")]
     pub(crate) timeout: Duration,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Retained {
-    /// Topic, or pattern: `*` matches one segment, `#` zero or more
+    /// Topic or pattern; `*` matches one segment, `#` matches zero or more
     pub(crate) pattern: String,
-    /// Clear the topic's value instead, whoever published it
+    /// Clear the topic's retained value, regardless of its publisher
     #[arg(long)]
     pub(crate) clear: bool,
     #[command(flatten)]
-    pub(crate) place: InRealm,
+    pub(crate) scope: RealmArg,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Call {
-    /// Procedure
+    /// Procedure to call
     pub(crate) procedure: String,
-    /// Arguments: JSON, or any text; `-` reads them from stdin
+    /// Arguments as JSON or plain text; `-` reads them from stdin
     #[arg(default_value = "null", value_parser = text)]
     pub(crate) arguments: String,
     #[command(flatten)]
-    pub(crate) place: InRealm,
-    /// How long to wait, as in 500ms or 1m
+    pub(crate) scope: RealmArg,
+    /// Call timeout, e.g. 500ms or 1m
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) timeout: Option<Duration>,
-    /// Retry at another provider even if the handler may have run already
+    /// Retry on another provider even if the handler may already have run
     #[arg(long)]
     pub(crate) idempotent: bool,
-    /// Write the result to stdout byte for byte, with nothing added
+    /// Write the result to stdout as raw bytes
     #[arg(long)]
     pub(crate) raw: bool,
-    /// Call this node only: its id, a unique prefix of it, or its name
+    /// Call a specific node, given by id, unique id prefix or name
     #[arg(long, value_name = "ID")]
     pub(crate) to: Option<String>,
     /// Call the leader of this election
     #[arg(long, value_name = "ELECTION", conflicts_with_all = ["to", "strategy", "stream", "parts"])]
     pub(crate) leader_of: Option<String>,
-    /// How to choose among providers; by default as the node's `rpc.routing_strategy` says
+    /// Provider selection strategy [default: the node's `rpc.routing_strategy`]
     #[arg(long, ignore_case = true, value_name = "STRATEGY", value_parser = one_of::<api::Strategy>(&[
-        ("local-first", "This node if it offers the procedure, else any"),
-        ("round-robin", "Each in turn"),
-        ("random", "Any"),
-        ("nearest", "The one with the smallest round-trip time"),
-        ("least-loaded", "The one with the fewest calls under way"),
+        ("local-first", "This node if it provides the procedure, otherwise any provider"),
+        ("round-robin", "Each provider in turn"),
+        ("random", "A random provider"),
+        ("nearest", "The provider with the lowest round-trip time"),
+        ("least-loaded", "The provider with the fewest calls in flight"),
     ]))]
     pub(crate) strategy: Option<api::Strategy>,
-    /// Ask a provider even if the node has a cached answer
+    /// Bypass the node's response cache
     #[arg(long)]
     pub(crate) fresh: bool,
-    /// Header; may be repeated
+    /// Add a header; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub(crate) header: Vec<(String, String)>,
-    /// Print the parts of a streamed result as they come, one per line
+    /// Print the parts of a streaming response as they arrive, one per line
     #[arg(long, conflicts_with = "raw")]
     pub(crate) stream: bool,
-    /// Stream the request: each line of stdin is a part of it. The result is printed as with --stream
+    /// Send each line of stdin as one part of a streaming request. The response is printed as with --stream
     #[arg(long, conflicts_with = "raw")]
     pub(crate) parts: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Providers {
-    /// Procedure
+    /// Procedure name
     pub(crate) procedure: String,
     #[command(flatten)]
-    pub(crate) place: InRealm,
+    pub(crate) scope: RealmArg,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
-    /// Procedure
+    /// Procedure name
     pub(crate) procedure: String,
-    /// Program to run for each call: a path such as ./add.sh, or a name that is looked for in PATH
+    /// Program to run for each call: a path such as ./add.sh, or a name to look up in PATH
     #[arg(long, value_name = "PROGRAM", value_parser = path)]
     pub(crate) exec: PathBuf,
-    /// Arguments of the program
+    /// Arguments passed to the program
     #[arg(last = true)]
     pub(crate) args: Vec<String>,
     #[command(flatten)]
-    pub(crate) place: InRealm,
-    /// Maximum number of programs that run at once; further calls are refused
+    pub(crate) scope: RealmArg,
+    /// Maximum number of concurrent program runs; further calls are rejected
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) concurrency: u32,
-    /// Let callers cache an answer for this time, as in 10s or 5m
+    /// Allow callers to cache responses for this long, e.g. 10s or 5m
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) cache: Option<Duration>,
-    /// Send each line of output at once to callers that use `call --stream`; others get all of it at the end
+    /// Send each output line immediately to callers that use `call --stream`; other callers receive all
+    /// output at the end
     ///
-    /// If the caller uses `call --parts`, the program reads the arguments on its first line, and then each part on a line of its own.
+    /// With `call --parts`, the program's stdin has the arguments on the first line, followed by one part per
+    /// line.
     #[arg(long)]
     pub(crate) stream: bool,
-    /// What the procedure does, for `macula_ctl providers`; at most 256 bytes
+    /// Description shown by `macula_ctl providers`; at most 256 bytes
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub(crate) description: String,
 }
@@ -485,10 +502,10 @@ mod tests {
     }
 
     #[test]
-    fn a_number_below_zero_is_a_message_and_no_option() {
+    fn negative_number_is_parsed_as_a_message() {
         for line in ["publish t -3.5 --ack", "publish t --ack -3.5", "publish --ack t -3.5 -o json"] {
             let words = ["macula_ctl"].into_iter().chain(line.split(' ')).map(Into::into);
-            let cli = Cli::try_parse_from(values::guarded(words)).unwrap();
+            let cli = Cli::try_parse_from(values::escape_dashes(words)).unwrap();
             assert!(
                 matches!(cli.command, Command::Publish(Publish { message, ack: true, .. }) if message == "-3.5")
             );
@@ -500,7 +517,7 @@ mod tests {
     fn a_message_may_be_retained_for_months() {
         let words = ["macula_ctl", "publish", "t", "1", "--retain", "--for", "90d"];
         let Command::Publish(Publish { lifetime, .. }) = Cli::try_parse_from(words).unwrap().command else {
-            panic!("it is a message");
+            panic!("expected the publish command");
         };
         assert_eq!(lifetime, Some(Duration::from_secs(90 * 86_400)));
     }

@@ -1,4 +1,4 @@
-//! The client of the admin API: HTTP/1.1 over the node's Unix socket.
+//! Admin API client, which speaks HTTP/1.1 over the node's Unix socket.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,27 +19,27 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
 use crate::error::{CliError, Kind};
-use crate::found;
-use crate::process::Silence;
-use crate::{output, waiting};
+use crate::process::HangCause;
+use crate::socket_discovery;
+use crate::{group_wait, output};
 
-/// Longest answer, or line of a streamed answer, that is accepted.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum size of a response body, or of one line of a streaming response.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// After this time without an answer, and again and again, the node is asked whether it still runs.
-const DOUBT: Duration = Duration::from_secs(2);
+/// Interval between liveness probes while a response is outstanding.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a running node may take to say so, whatever else it is busy with.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(3);
+/// Time within which a running node must answer a liveness probe, even under load.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A page that costs the node nothing.
-const CHEAP: &str = "/v1/config/node.name";
+/// Route used for liveness probes, chosen because it is cheap to serve.
+const PROBE_ROUTE: &str = "/v1/config/node.name";
 
-/// The trace that a command belongs to, as programs hand it to those that they start, and the headers that say the same.
+/// Environment variables that carry the parent process's trace context, with the matching HTTP headers.
 pub(crate) const TRACE_VARIABLES: [(&str, &str); 2] =
     [("TRACEPARENT", "traceparent"), ("TRACESTATE", "tracestate")];
 
-/// A node's admin API.
+/// Client for the admin API of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     socket: PathBuf,
@@ -54,69 +54,70 @@ impl Client {
         &self.socket
     }
 
-    /// Reads a document.
+    /// Sends a GET request and parses the JSON response.
     pub(crate) async fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A, CliError> {
         read(&collect(self.request(Method::GET, path, Bytes::new()).await?).await?)
     }
 
-    /// Sends a document and reads the answer.
+    /// Sends a JSON request and parses the JSON response.
     pub(crate) async fn send<A: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         body: &impl Serialize,
     ) -> Result<A, CliError> {
-        read(&collect(self.request(method, path, written(body)?).await?).await?)
+        read(&collect(self.request(method, path, encode(body)?).await?).await?)
     }
 
-    /// Reads a plain text document.
+    /// Sends a GET request and returns the response as text.
     pub(crate) async fn text(&self, path: &str) -> Result<String, CliError> {
         let body = collect(self.request(Method::GET, path, Bytes::new()).await?).await?;
         String::from_utf8(body.to_vec()).map_err(CliError::broken)
     }
 
-    /// Reads documents line by line, for as long as the node sends them.
+    /// Sends a GET request and returns the streaming NDJSON response.
     pub(crate) async fn lines(&self, path: &str) -> Result<Lines, CliError> {
         Ok(Lines::of(self.request(Method::GET, path, Bytes::new()).await?))
     }
 
-    /// Sends a document, and reads those that answer it line by line.
+    /// Sends a JSON POST request and returns the streaming NDJSON response.
     pub(crate) async fn lines_of(&self, path: &str, body: &impl Serialize) -> Result<Lines, CliError> {
-        Ok(Lines::of(self.request(Method::POST, path, written(body)?).await?))
+        Ok(Lines::of(self.request(Method::POST, path, encode(body)?).await?))
     }
 
-    /// Sends a request and waits for the head of the answer: for as long as it takes, as long as the node lives.
+    /// Sends a request and waits for the response head. There is no timeout while the node answers liveness
+    /// probes.
     async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>, CliError> {
         let may_change = method != Method::GET;
-        let mut may_wonder = waiting::is_on_group(path);
-        let mut answer = pin!(self.exchange(method, path, body));
+        let mut should_explain_wait = group_wait::is_on_group(path);
+        let mut response = pin!(self.exchange(method, path, body));
         loop {
             tokio::select! {
-                answer = &mut answer => return answer,
-                () = tokio::time::sleep(DOUBT) => {}
+                response = &mut response => return response,
+                () = tokio::time::sleep(PROBE_INTERVAL) => {}
             }
-            let sign = self.exchange(Method::GET, CHEAP, Bytes::new());
+            let probe = self.exchange(Method::GET, PROBE_ROUTE, Bytes::new());
             tokio::select! {
-                answer = &mut answer => return answer,
-                sign = tokio::time::timeout(SIGN_OF_LIFE, sign) => match sign {
-                    Ok(sign) => drop(sign?),
-                    Err(_) => return Err(self.silent(may_change).await),
+                response = &mut response => return response,
+                probe = tokio::time::timeout(PROBE_TIMEOUT, probe) => match probe {
+                    Ok(probe) => drop(probe?),
+                    Err(_) => return Err(self.unresponsive(may_change).await),
                 },
             }
-            if std::mem::take(&mut may_wonder) {
+            if std::mem::take(&mut should_explain_wait) {
                 tokio::select! {
-                    answer = &mut answer => return answer,
-                    trouble = self.group_trouble() => trouble.as_deref().into_iter().for_each(output::say),
+                    response = &mut response => return response,
+                    outage = self.group_outage() => outage.as_deref().into_iter().for_each(output::say),
                 }
             }
         }
     }
 
-    /// Why a group of the node does nothing at the moment, if that is so.
-    pub(crate) async fn group_trouble(&self) -> Option<String> {
+    /// Returns the reason why one of the node's Raft groups is unavailable, if any is.
+    pub(crate) async fn group_outage(&self) -> Option<String> {
         let response = self.exchange(Method::GET, "/v1/groups", Bytes::new()).await.ok()?;
         let groups: Vec<Group> = serde_json::from_slice(&collect(response).await.ok()?).ok()?;
-        groups.iter().find_map(waiting::trouble)
+        groups.iter().find_map(group_wait::outage)
     }
 
     async fn exchange(
@@ -145,7 +146,7 @@ impl Client {
         }
         let request = request.body(Full::new(body)).map_err(|error| {
             let message = format!("an argument is too long, or has characters that are not allowed: {error}");
-            CliError::usage(message, "names have at most 255 bytes, and values 1,024")
+            CliError::usage(message, "names are limited to 255 bytes and values to 1,024")
         })?;
         let response = sender.send_request(request).await.map_err(broken)?;
         let status = response.status();
@@ -159,22 +160,25 @@ impl Client {
         })
     }
 
-    /// The request is in the node's socket: the node carries it out when its process continues.
-    async fn silent(&self, may_change: bool) -> CliError {
+    /// Builds the error for an unresponsive node. The request stays in the socket buffer, so the node may
+    /// still execute it when it resumes.
+    async fn unresponsive(&self, may_change: bool) -> CliError {
         let later = if may_change { "; it may still carry out the request when it continues" } else { "" };
         let pid = self.listener().await;
         let shown = pid.map_or_else(|| "PID".into(), |pid| pid.to_string());
-        let (why, hint) = match pid.map_or(Silence::Unknown, Silence::of) {
-            Silence::Stopped => ("is stopped".into(), format!("`kill -CONT {shown}` continues it")),
-            Silence::OpenFiles(limit) => (
+        let (why, hint) = match pid.map_or(HangCause::Unknown, HangCause::of) {
+            HangCause::Stopped => ("is stopped".into(), format!("`kill -CONT {shown}` resumes it")),
+            HangCause::OpenFiles(limit) => (
                 format!("has reached its limit of {limit} open files"),
-                "end some of its clients, such as `subscribe` and `serve`, or start it with a higher limit: `ulimit -n`, or \
-                 `LimitNOFILE=` in a systemd unit"
+                "stop some of its clients, such as `subscribe` and `serve`, or restart it with a higher \
+                 limit: `ulimit -n`, or `LimitNOFILE=` in a systemd unit"
                     .into(),
             ),
-            Silence::Unknown => (
+            HangCause::Unknown => (
                 "hangs or is stopped".into(),
-                format!("`kill -CONT {shown}` continues a stopped process, `kill -KILL {shown}` ends one that hangs"),
+                format!(
+                    "`kill -CONT {shown}` resumes a stopped process, `kill -KILL {shown}` terminates a hung one"
+                ),
             ),
         };
         let socket = self.socket.display();
@@ -183,7 +187,7 @@ impl Client {
         CliError::no_node(message, hint)
     }
 
-    /// The process that listens at the socket, whether or not it answers; `None` if there is none.
+    /// Returns the id of the process listening on the socket, even if it is unresponsive.
     pub(crate) async fn listener(&self) -> Option<u32> {
         let stream = UnixStream::connect(&self.socket).await.ok()?;
         u32::try_from(stream.peer_cred().ok()?.pid()?).ok()
@@ -191,14 +195,14 @@ impl Client {
 
     fn no_node(&self, error: &io::Error) -> CliError {
         let socket = self.socket.display();
-        let start =
-            "`macula_ctl start` starts a node, `macula_ctl nodes` lists the running ones, --node picks one";
+        let start = "start a node with `macula_ctl start`, list running nodes with `macula_ctl nodes`, or select \
+             one with --node";
         let (message, hint) = match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
                 (format!("no node is running behind {socket}"), start.into())
             }
             io::ErrorKind::PermissionDenied => {
-                let owner = found::owner(&self.socket);
+                let owner = socket_discovery::owner(&self.socket);
                 let user = owner.map_or_else(|| "another user".into(), |user| format!("user {user}"));
                 let run = owner.map_or_else(|| "USER".into(), |user| user.to_string());
                 (
@@ -208,7 +212,7 @@ impl Client {
             }
             io::ErrorKind::InvalidInput => (
                 format!("the socket path {socket} is longer than {SOCKET_PATH_BYTES_MAX} bytes"),
-                "no node can have it: `macula_ctl nodes` lists the running ones".into(),
+                "no node can listen on this path; `macula_ctl nodes` lists the running nodes".into(),
             ),
             _ => (format!("{socket}: {error}"), start.into()),
         };
@@ -216,21 +220,21 @@ impl Client {
     }
 }
 
-fn written(body: &impl Serialize) -> Result<Bytes, CliError> {
+fn encode(body: &impl Serialize) -> Result<Bytes, CliError> {
     serde_json::to_vec(body).map(Bytes::from).map_err(CliError::broken)
 }
 
 fn read<A: DeserializeOwned>(document: &[u8]) -> Result<A, CliError> {
     serde_json::from_slice(document)
-        .map_err(|error| CliError::broken(format!("its answer is not understood: {error}")))
+        .map_err(|error| CliError::broken(format!("cannot parse the response: {error}")))
 }
 
 async fn collect(response: Response<Incoming>) -> Result<Bytes, CliError> {
-    let body = http_body_util::Limited::new(response.into_body(), ANSWER_BYTES_MAX);
+    let body = http_body_util::Limited::new(response.into_body(), RESPONSE_BYTES_MAX);
     body.collect().await.map(http_body_util::Collected::to_bytes).map_err(CliError::broken)
 }
 
-/// A streamed answer.
+/// A streaming NDJSON response.
 #[derive(Debug)]
 pub(crate) struct Lines {
     body: Incoming,
@@ -242,7 +246,8 @@ impl Lines {
         Self { body: response.into_body(), rest: BytesMut::new() }
     }
 
-    /// The next document; `None` when the node ended the stream, or the error with which it did.
+    /// Returns the next document, or `None` at the end of the stream. An error line from the node becomes an
+    /// `Err`.
     pub(crate) async fn next<A: DeserializeOwned>(&mut self) -> Result<Option<A>, CliError> {
         loop {
             if let Some(end) = self.rest.iter().position(|byte| *byte == b'\n') {
@@ -252,12 +257,12 @@ impl Lines {
                 }
                 return read(&line).map(Some);
             }
-            if self.rest.len() > ANSWER_BYTES_MAX {
-                return Err(CliError::broken("a line without end"));
+            if self.rest.len() > RESPONSE_BYTES_MAX {
+                return Err(CliError::broken("a response line is too long"));
             }
             match self.body.frame().await {
                 None => return Ok(None),
-                // A Unix socket does not fail by itself: the node is gone.
+                // A read error on a Unix socket means that the node has exited.
                 Some(Err(_)) => return Err(CliError::stopped()),
                 Some(Ok(frame)) => {
                     frame.data_ref().into_iter().for_each(|data| self.rest.extend_from_slice(data));

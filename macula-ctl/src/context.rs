@@ -1,4 +1,4 @@
-//! Which node a command talks to: `--node`, else the saved one, else `node`.
+//! Selects the node for a command: `--node`, then the saved default, then the name `node`.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -14,18 +14,15 @@ use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::error::{CliError, Kind};
-use crate::found::{self, NodeSocket};
+use crate::socket_discovery::{self, NodeSocket};
 
-/// The name of a node that was started without `--name`.
+/// Name of a node that was started without `--name`.
 pub(crate) const DEFAULT_NAME: &str = "node";
 
-/// A node that takes longer to say how it is does not answer.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Timeout for a status request, after which a node is listed as not answering.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A client of the node that is meant.
-///
-/// A choice with a slash is a socket's path; one with a colon is the address at which a node of this machine listens;
-/// anything else is a name.
+/// Returns a client for `choice`, or for the default node. See [`NodeSelector::read`] for the syntax.
 pub(crate) async fn client(choice: Option<&str>) -> Result<Client, CliError> {
     let saved = match choice {
         Some(_) => None,
@@ -33,51 +30,51 @@ pub(crate) async fn client(choice: Option<&str>) -> Result<Client, CliError> {
     };
     let found = find(choice.or(saved.as_deref()).unwrap_or(DEFAULT_NAME)).await;
     match (found, saved) {
-        (Err(CliError::Here { kind: Kind::NoNode, message, hint }), Some(saved)) => Err(CliError::no_node(
+        (Err(CliError::Local { kind: Kind::NoNode, message, hint }), Some(saved)) => Err(CliError::no_node(
             format!("{message} (`{saved}` was saved with `macula_ctl context set`)"),
-            format!("{}; `macula_ctl context clear` forgets the saved one", hint.unwrap_or_default()),
+            format!("{}; `macula_ctl context clear` removes the saved default", hint.unwrap_or_default()),
         )),
         (found, _) => found.map(Client::new),
     }
 }
 
 async fn find(choice: &str) -> Result<PathBuf, CliError> {
-    match Choice::read(choice)? {
-        Choice::Socket(path) => match fs::metadata(&path) {
+    match NodeSelector::read(choice)? {
+        NodeSelector::Socket(path) => match fs::metadata(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Err(CliError::no_node(
                 format!("no node is running behind {}", path.display()),
                 others().await,
             )),
             _ => Ok(path),
         },
-        Choice::Address(address) => by_address(&address).await,
-        Choice::Name(name) => match found::by_name(&name).await {
+        NodeSelector::Address(address) => by_address(&address).await,
+        NodeSelector::Name(name) => match socket_discovery::by_name(&name).await {
             Some(socket) => Ok(socket),
             None => {
-                let message = format!("no node `{name}` is running{}", found::elsewhere(&name));
+                let message = format!("no node `{name}` is running{}", socket_discovery::elsewhere(&name));
                 Err(CliError::no_node(message, others().await))
             }
         },
     }
 }
 
-/// What `--node` and `context set` take.
+/// A parsed argument of `--node` or `context set`.
 #[derive(Debug, PartialEq, Eq)]
-enum Choice {
+enum NodeSelector {
     Socket(PathBuf),
     Address(String),
     Name(String),
 }
 
-impl Choice {
-    /// Whatever has a slash is a path, whatever else has a colon is an address. Quotes and blanks around it are those of a file
-    /// that sets `MACULA_NODE`.
+impl NodeSelector {
+    /// Parses a socket path (contains a slash), an address (contains a colon) or a name. Surrounding quotes
+    /// and whitespace are ignored, since environment files often leave them in `MACULA_NODE`.
     fn read(text: &str) -> Result<Self, CliError> {
         let text = text.trim().trim_matches(['"', '\'']);
         let wrong = |what: String| {
             CliError::usage(
-                format!("`{text}` picks no node: {what}"),
-                "a node is picked by its name (edge-7), its address (127.0.0.1:4000) or its socket's path",
+                format!("`{text}` is not a valid node: {what}"),
+                "select a node by name (edge-7), address (127.0.0.1:4000) or socket path",
             )
         };
         if text.contains('/') {
@@ -98,34 +95,35 @@ impl Choice {
     }
 }
 
-/// A node of this machine and user.
+/// A node running on this machine.
 pub(crate) struct Running {
-    /// What `--node` finds it by: its name, with a number or as the path of its socket where several nodes have it.
+    /// Value that selects this node with `--node`: its name, or its socket path if another node has the same
+    /// name.
     pub(crate) name: String,
     pub(crate) client: Client,
-    /// The process that listens at its socket.
+    /// Id of the process listening on the socket.
     pub(crate) pid: u32,
-    /// How it is; `None` if it does not answer.
+    /// `None` if the node does not answer.
     pub(crate) status: Option<Status>,
 }
 
-/// The nodes that run on this machine under this user, and how they are. All are asked at once.
+/// Finds this user's running nodes and queries their status concurrently.
 pub(crate) async fn running() -> Result<Vec<Running>, CliError> {
     let mut asked = JoinSet::new();
-    for (place, NodeSocket { name, path, .. }) in found::sockets()?.into_iter().enumerate() {
+    for (index, NodeSocket { name, path, .. }) in socket_discovery::sockets()?.into_iter().enumerate() {
         asked.spawn(async move {
             let client = Client::new(path);
-            // A socket at which nobody listens belonged to a process that died.
+            // A socket without a listener was left behind by a dead process.
             let pid = client.listener().await?;
-            let status = tokio::time::timeout(ANSWER_MAX, client.get::<Status>("/v1/status")).await;
-            Some((place, Running { name, client, pid, status: status.ok().and_then(Result::ok) }))
+            let status = tokio::time::timeout(STATUS_TIMEOUT, client.get::<Status>("/v1/status")).await;
+            Some((index, Running { name, client, pid, status: status.ok().and_then(Result::ok) }))
         });
     }
     let mut nodes: Vec<_> = asked.join_all().await.into_iter().flatten().collect();
-    nodes.sort_by(|(place, one), (behind, other)| (&one.name, place).cmp(&(&other.name, behind)));
+    nodes.sort_by(|(index, one), (other_index, other)| (&one.name, index).cmp(&(&other.name, other_index)));
     let mut first = None;
     let found_by = |(_, mut node): (usize, Running)| {
-        // The name finds the first one that has it.
+        // A duplicate name selects only the first node, so list the others by socket path.
         if first.as_ref() == Some(&node.name) {
             node.name = node.client.socket().display().to_string();
         } else {
@@ -136,16 +134,16 @@ pub(crate) async fn running() -> Result<Vec<Running>, CliError> {
     Ok(nodes.into_iter().map(found_by).collect())
 }
 
-/// The node that was saved with `context set`.
+/// Returns the node saved with `context set`.
 pub(crate) fn saved() -> Result<Option<String>, CliError> {
-    // A user without a home has saved nothing.
+    // Without a home directory there is no saved context.
     let Ok(file) = file() else { return Ok(None) };
     match fs::read(&file) {
         Ok(bytes) => {
             let node = decoded(&bytes).map_err(|error| {
                 CliError::usage(
                     format!("{}: {error}", file.display()),
-                    "`macula_ctl context clear` forgets what it holds",
+                    "`macula_ctl context clear` removes the file",
                 )
             })?;
             Ok(Some(node.trim().to_owned()).filter(|node| !node.is_empty()))
@@ -155,13 +153,13 @@ pub(crate) fn saved() -> Result<Option<String>, CliError> {
     }
 }
 
-/// Saves a choice that can be one. Whether the node runs now does not matter, except behind a path: nothing but a
-/// running node makes it a socket.
+/// Validates and saves the default node. The node does not have to be running, unless it is given as a socket
+/// path.
 pub(crate) fn save(node: &str) -> Result<(), CliError> {
-    let saved = match Choice::read(node)? {
-        Choice::Socket(path) => socket_path(&path)?,
-        Choice::Address(address) => address,
-        Choice::Name(name) => name,
+    let saved = match NodeSelector::read(node)? {
+        NodeSelector::Socket(path) => socket_path(&path)?,
+        NodeSelector::Address(address) => address,
+        NodeSelector::Name(name) => name,
     };
     let file = file()?;
     let failed = |error| CliError::io(file.display().to_string())(error);
@@ -169,12 +167,12 @@ pub(crate) fn save(node: &str) -> Result<(), CliError> {
     macula::file::replace(&file, format!("{saved}\n").as_bytes()).map_err(failed)
 }
 
-/// The path of a socket, as it is understood from any directory.
+/// Checks that `path` is a socket and returns its canonical form.
 fn socket_path(path: &Path) -> Result<String, CliError> {
     let wrong = |what: String| {
         CliError::usage(
             format!("{}: {what}", path.display()),
-            "the path of a node's admin socket is wanted: `macula_ctl nodes` lists them",
+            "pass the path of a node's admin socket, as listed by `macula_ctl nodes`",
         )
     };
     let whole = path.canonicalize().map_err(|error| wrong(error.to_string()))?;
@@ -199,7 +197,7 @@ async fn by_address(address: &str) -> Result<PathBuf, CliError> {
     let port = address.rsplit(':').next().unwrap_or_default();
     for Running { client, status, .. } in running().await? {
         let Some(status) = status else { continue };
-        // `[::]:4000` listens on every address: there the port decides.
+        // For a wildcard address such as `[::]:4000`, only the port has to match.
         let listens = status.listen.iter().chain(&status.advertise).any(|at| {
             at == address
                 || (at.starts_with("[::]:") || at.starts_with("0.0.0.0:"))
@@ -218,7 +216,10 @@ async fn others() -> String {
     if names.is_empty() {
         "`macula_ctl start` starts a node".into()
     } else {
-        format!("--node picks one of: {}; `macula_ctl context set NAME` saves the choice", names.join(", "))
+        format!(
+            "select one of these with --node: {}; `macula_ctl context set NAME` saves the choice",
+            names.join(", ")
+        )
     }
 }
 
@@ -226,13 +227,13 @@ fn file() -> Result<PathBuf, CliError> {
     let home =
         |variable: &str| std::env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from);
     home("XDG_CONFIG_HOME")
-        // Without HOME, as service managers start things, the system knows it.
+        // Service managers may not set HOME, in which case the user database is used.
         .or_else(|| std::env::home_dir().map(|home| home.join(".config")))
         .map(|config| config.join("macula/context"))
         .ok_or_else(|| {
             CliError::usage(
                 "neither XDG_CONFIG_HOME nor HOME is set",
-                "set one of them, or pick the node with --node",
+                "set one of them, or select the node with --node",
             )
         })
 }
@@ -243,17 +244,20 @@ mod tests {
 
     #[test]
     fn names_addresses_and_paths_are_told_apart_and_checked() {
-        assert_eq!(Choice::read("edge-7").unwrap(), Choice::Name("edge-7".into()));
-        assert_eq!(Choice::read("127.0.0.1:4000").unwrap(), Choice::Address("127.0.0.1:4000".into()));
-        assert_eq!(Choice::read("./n.sock").unwrap(), Choice::Socket("./n.sock".into()));
-        assert_eq!(Choice::read("\"edge-7\" \r").unwrap(), Choice::Name("edge-7".into()));
+        assert_eq!(NodeSelector::read("edge-7").unwrap(), NodeSelector::Name("edge-7".into()));
+        assert_eq!(
+            NodeSelector::read("127.0.0.1:4000").unwrap(),
+            NodeSelector::Address("127.0.0.1:4000".into())
+        );
+        assert_eq!(NodeSelector::read("./n.sock").unwrap(), NodeSelector::Socket("./n.sock".into()));
+        assert_eq!(NodeSelector::read("\"edge-7\" \r").unwrap(), NodeSelector::Name("edge-7".into()));
         for wrong in ["", "..", "two words", "host:port", "a\u{1b}b"] {
-            assert_eq!(Choice::read(wrong).unwrap_err().exit_code(), 2, "{wrong:?}");
+            assert_eq!(NodeSelector::read(wrong).unwrap_err().exit_code(), 2, "{wrong:?}");
         }
     }
 
     #[test]
-    fn only_a_socket_is_a_path_to_save() {
+    fn saved_path_must_be_a_socket() {
         for path in ["../../etc", "/"] {
             assert_eq!(socket_path(Path::new(path)).unwrap_err().exit_code(), 2, "{path}");
         }

@@ -1,4 +1,4 @@
-//! Nodes with their admin sockets and gateways, until told to stop.
+//! Serves the admin sockets and gateways of running nodes until shutdown.
 
 use std::io::ErrorKind;
 
@@ -9,21 +9,22 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::CliError;
 use crate::logging::LogHandle;
-use crate::signals::{told_again, told_to_stop};
-use crate::{logged, output, process, stderr};
+use crate::signals::{second_stop_signal, stop_requested};
+use crate::{log_buffer, output, process, stderr};
 
-/// Runs until a signal or `stop`, then shuts every node down in order. A second Ctrl-C or SIGTERM ends the process at once.
+/// Runs until a signal or `stop`, then shuts all nodes down gracefully. A second Ctrl-C or SIGTERM skips the
+/// rest of the shutdown. `ready` is called once the admin sockets accept requests.
 pub(crate) async fn run(
     nodes: Vec<Node>,
     log: LogHandle,
-    ready: impl FnOnce() -> Result<(), CliError>,
+    ready: impl AsyncFnOnce() -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     process::raise_open_files();
     let stop = CancellationToken::new();
     let mut admins = Vec::new();
     for node in &nodes {
         let log = log.clone();
-        let control = Control::new(stop.clone(), move |level| log.set(level)).with_log(logged::last);
+        let control = Control::new(stop.clone(), move |level| log.set(level)).with_log(log_buffer::last);
         let socket = node.admin_socket().to_owned();
         admins.push(Admin::bind(&socket, node.clone(), control).map_err(|error| failed(&error))?);
         macula_gateway::open(node).map_err(|error| {
@@ -31,13 +32,15 @@ pub(crate) async fn run(
         })?;
     }
     let sockets: Vec<_> = admins.into_iter().map(|admin| tokio::spawn(admin.serve())).collect();
-    // The log of the start comes before the word that the nodes are ready.
-    stderr::flush();
-    // They may be stopped as soon as they are ready.
-    let told = told_to_stop();
-    ready()?;
+    // Programs that wait for the ready document expect the startup log to be complete.
+    if !output::is_human_readable() {
+        stderr::flush();
+    }
+    // Install the signal handlers first, since a signal may follow the announcement immediately.
+    let signal = stop_requested();
+    ready().await?;
     tokio::select! {
-        outcome = told => outcome?,
+        outcome = signal => outcome?,
         () = stop.cancelled() => {}
     }
     if let several @ 2.. = nodes.len() {
@@ -52,13 +55,13 @@ pub(crate) async fn run(
     };
     tokio::select! {
         () = shutdown => {}
-        outcome = told_again() => {
+        outcome = second_stop_signal() => {
             outcome?;
-            output::say("stopped at once, without leaving the mesh in order");
+            output::say("stopped immediately, without leaving the mesh gracefully");
         }
     }
     for socket in sockets {
-        // A socket task that panicked has nothing left to close.
+        // A task that panicked has nothing left to clean up.
         let _ = socket.await;
     }
     Ok(())
@@ -77,14 +80,15 @@ fn failed(error: &AdminError) -> CliError {
         format!("the admin socket could not be opened: {error}"),
         Some(match error {
             AdminError::InUse(_) => {
-                "another node runs under this name: `macula_ctl nodes` lists the running ones, --name chooses another"
+                "another node runs under this name: `macula_ctl nodes` lists the running nodes, --name \
+                 sets another name"
                     .into()
             }
             AdminError::Io { cause, .. } => format!(
-                "{}; the socket is in $XDG_RUNTIME_DIR/macula, or where `admin.socket` says",
+                "{}; the socket is in $XDG_RUNTIME_DIR/macula unless `admin.socket` is set",
                 output::advice(cause)
             ),
-            _ => "the configuration key `admin.socket` moves it".into(),
+            _ => "set another path with the configuration key `admin.socket`".into(),
         }),
         matches!(error, AdminError::InUse(_)),
     )

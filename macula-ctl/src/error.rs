@@ -1,4 +1,4 @@
-//! Failures as the shell sees them: a message, what to try, an exit code.
+//! Command errors, with their hints and exit codes.
 
 use std::fmt::Display;
 use std::io;
@@ -8,56 +8,56 @@ use std::process::ExitStatus;
 use macula_console::api::{ErrorCode, ErrorInfo};
 use serde_json::{Value, json};
 
-/// Why a command failed.
+/// The error type of all commands.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CliError {
-    /// The node refused, and says why.
+    /// An error returned by the node.
     #[error("{}", .0.message)]
     Node(ErrorInfo),
-    /// It failed on this side.
+    /// An error detected by this program.
     #[error("{message}")]
-    Here { kind: Kind, message: String, hint: Option<String> },
+    Local { kind: Kind, message: String, hint: Option<String> },
 }
 
-/// What failed on this side.
+/// Category of a locally detected error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The command line or its input is wrong.
+    /// The command line or its input is invalid.
     Usage,
-    /// There is no node to talk to.
+    /// No matching node is running.
     NoNode,
-    /// The connection to the node broke.
+    /// The connection to the node failed.
     Broken,
-    /// The node was there when the command began, and gone before it was done.
+    /// The node exited while the command was running.
     NodeLost,
-    /// A lock was lost, and the program that ran under it was killed.
+    /// A lock was lost, and the program running under it was killed.
     LockLost,
-    /// Not everybody took a message that was to be acknowledged.
-    Missed,
-    /// A policy forbids it.
+    /// A recipient or peer could not be reached.
+    Unreachable,
+    /// A policy denies the action.
     Forbidden,
-    /// Something that was checked does not work.
-    Unsound,
-    /// Nobody is there that it takes.
-    Absent,
+    /// A check failed.
+    CheckFailed,
+    /// The required subscriber, provider or object does not exist.
+    NotFound,
     NotStarted,
-    /// The node could not start, as another process has its directory or port.
+    /// The node could not start because another process uses its directory or port.
     InUse,
-    /// Somebody ended it early.
+    /// The user interrupted the command.
     Interrupted {
         exit_code: u8,
     },
-    /// The program that ran under a lock failed: its exit code is ours.
+    /// The program running under a lock failed. Its exit code is passed on.
     Program {
         exit_code: u8,
     },
-    /// The system refused something.
+    /// Any other error, usually from the operating system.
     Other,
 }
 
 impl Kind {
-    /// What programs call it, the exit code that `--help` documents, and what to try if nothing better is known.
-    const fn seen(self) -> (&'static str, u8, Option<&'static str>) {
+    /// Returns the JSON error code, the exit code and the default hint.
+    const fn properties(self) -> (&'static str, u8, Option<&'static str>) {
         let members = Some("`macula_ctl members` lists the members of the mesh");
         match self {
             Self::Usage => ("invalid", 2, None),
@@ -68,15 +68,15 @@ impl Kind {
             Self::NodeLost => (
                 "node_lost",
                 12,
-                Some("`macula_ctl nodes` lists the running nodes; the node's log says why it ended"),
+                Some("`macula_ctl nodes` lists the running nodes; see the node's log for why it exited"),
             ),
             Self::LockLost => {
                 ("lock_lost", 11, Some("`macula_ctl raft status` shows the group that grants locks"))
             }
-            Self::Missed => ("unreachable", 10, members),
+            Self::Unreachable => ("unreachable", 10, members),
             Self::Forbidden => ("forbidden", 6, None),
-            Self::Unsound => ("check_failed", 1, None),
-            Self::Absent => ("not_found", 4, members),
+            Self::CheckFailed => ("check_failed", 1, None),
+            Self::NotFound => ("not_found", 4, members),
             Self::NotStarted => ("not_started", 1, None),
             Self::InUse => ("conflict", 9, None),
             Self::Interrupted { exit_code } => ("interrupted", exit_code, None),
@@ -88,20 +88,20 @@ impl Kind {
 
 impl CliError {
     pub(crate) fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self::Here { kind, message: message.into(), hint: None }
+        Self::Local { kind, message: message.into(), hint: None }
     }
 
     pub(crate) fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self::Here { kind: Kind::Usage, message: message.into(), hint: Some(hint.into()) }
+        Self::Local { kind: Kind::Usage, message: message.into(), hint: Some(hint.into()) }
     }
 
     pub(crate) fn no_node(message: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self::Here { kind: Kind::NoNode, message: message.into(), hint: Some(hint.into()) }
+        Self::Local { kind: Kind::NoNode, message: message.into(), hint: Some(hint.into()) }
     }
 
-    /// The node ended a stream that goes on for as long as it runs.
+    /// Returns the error for a stream that ended because the node stopped.
     pub(crate) fn stopped() -> Self {
-        let hint = "`macula_ctl nodes` lists the running nodes; start the node, then this command, again";
+        let hint = "`macula_ctl nodes` lists the running nodes; restart the node, then rerun this command";
         Self::no_node("the node has stopped", hint)
     }
 
@@ -113,35 +113,35 @@ impl CliError {
         move |cause| Self::new(Kind::Other, format!("{what}: {cause}"))
     }
 
-    /// A node could not start, maybe because something that it needs `is_in_use`.
+    /// Returns a startup error. `is_in_use` selects the exit code for a conflict.
     pub(crate) fn start(message: String, hint: Option<String>, is_in_use: bool) -> Self {
-        Self::Here { kind: if is_in_use { Kind::InUse } else { Kind::NotStarted }, message, hint }
+        Self::Local { kind: if is_in_use { Kind::InUse } else { Kind::NotStarted }, message, hint }
     }
 
     pub(crate) fn interrupted(done: String, signal: i32) -> Self {
         Self::new(Kind::Interrupted { exit_code: ended_by(signal) }, done)
     }
 
-    /// As shells have it, the exit code is that of the program, or 128 and the number of the signal that ended it.
+    /// Returns an error with the program's exit code, or 128 plus the signal number, as in a shell.
     pub(crate) fn program(name: &str, status: ExitStatus) -> Self {
         let code = status.code().and_then(|code| u8::try_from(code).ok());
         let exit_code = code.unwrap_or_else(|| status.signal().map_or(1, ended_by));
         Self::new(Kind::Program { exit_code }, format!("{name}: {status}"))
     }
 
-    /// What to try.
+    /// Returns the suggested fix.
     pub(crate) fn hint(&self) -> Option<&str> {
         match self {
             Self::Node(info) => info.hint.as_deref(),
-            Self::Here { kind, hint, .. } => hint.as_deref().or(kind.seen().2),
+            Self::Local { kind, hint, .. } => hint.as_deref().or(kind.properties().2),
         }
     }
 
-    /// The failure as a document: that of the admin API, with the exit code.
+    /// Returns the error in the admin API's JSON format, with the exit code added.
     pub(crate) fn document(&self) -> Value {
         let mut error = match self {
             Self::Node(info) => json!(info),
-            Self::Here { kind, message, .. } => json!({ "code": kind.seen().0, "message": message }),
+            Self::Local { kind, message, .. } => json!({ "code": kind.properties().0, "message": message }),
         };
         error["exit_code"] = self.exit_code().into();
         if let Some(hint) = self.hint() {
@@ -150,10 +150,10 @@ impl CliError {
         json!({ "error": error })
     }
 
-    /// The exit code that `--help` documents.
+    /// Returns the exit code, as documented in `macula_ctl help exit-codes`.
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
-            Self::Here { kind, .. } => kind.seen().1,
+            Self::Local { kind, .. } => kind.properties().1,
             Self::Node(info) => match info.code {
                 ErrorCode::Invalid => 2,
                 ErrorCode::Closed => 3,

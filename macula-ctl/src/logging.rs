@@ -1,4 +1,4 @@
-//! The daemon's log: on stderr, as text or JSON, its level changeable while it runs.
+//! Logging for running nodes: text or JSON on stderr, with a level that can change at run time.
 
 #[cfg(feature = "otel")]
 pub(crate) mod traces;
@@ -14,23 +14,24 @@ use tracing_subscriber::{Layer, Registry, fmt, reload};
 use crate::error::CliError;
 use crate::stderr;
 
-/// What libraries say is for their developers: openraft has a warning for each heartbeat that a dead member does not answer, many
-/// a second, and an error for each group that stops in order. The node says itself, once, what is worth knowing of that.
+/// Silences openraft, which warns about every missed heartbeat of a dead member and logs an error on every
+/// clean shutdown. The node logs the relevant conditions once itself.
 const QUIET: &str = "openraft=off";
 
-/// Changes the level of the running log.
+/// Handle for changing the log level.
 #[derive(Clone)]
 pub(crate) struct LogHandle(reload::Handle<EnvFilter, Registry>);
 
 impl LogHandle {
-    /// Takes `debug` and the like, or a filter such as `info,macula_dht=debug`.
+    /// Sets a level such as `debug`, or a filter such as `info,macula_dht=debug`.
     pub(crate) fn set(&self, level: &str) -> Result<(), String> {
         let filter = with_traces(level).map_err(|error| error.to_string())?;
         self.0.reload(filter).map_err(|error| error.to_string())
     }
 }
 
-/// Starts logging, and sending spans to this collector, under this name of a service. Call it once.
+/// Installs the global subscriber. `_traces` is the collector endpoint and service name for span export. Must
+/// be called only once.
 pub(crate) fn init(
     level: &str,
     format: LogFormat,
@@ -42,7 +43,7 @@ pub(crate) fn init(
             "use error, warn, info, debug, trace, or a filter such as info,macula_dht=debug",
         )
     })?;
-    stderr::start().map_err(CliError::io("a thread for the log"))?;
+    stderr::start().map_err(CliError::io("log thread"))?;
     let (filter, handle) = reload::Layer::new(filter);
     let lines: Box<dyn Layer<_> + Send + Sync> = match format {
         LogFormat::Json => fmt::layer().json().flatten_event(true).with_writer(|| stderr::Log).boxed(),
@@ -58,7 +59,7 @@ pub(crate) fn init(
     Ok(LogHandle(handle))
 }
 
-/// What is logged, and the spans for a collector: these go on whatever the log's level is.
+/// Builds the log filter, with exported spans enabled at every level.
 fn with_traces(level: &str) -> Result<EnvFilter, ParseError> {
     let filter = filter(level)?;
     #[cfg(feature = "otel")]
@@ -66,17 +67,17 @@ fn with_traces(level: &str) -> Result<EnvFilter, ParseError> {
     Ok(filter)
 }
 
-/// Libraries are quiet unless `level` names them: a later directive for the same target replaces an earlier one.
+/// Builds a filter that silences libraries unless `level` names them. Later directives override earlier ones.
 fn filter(level: &str) -> Result<EnvFilter, ParseError> {
     let mut levels = level.split(',').filter_map(|part| part.trim().parse::<LevelFilter>().ok());
-    // Who wants less than errors is not given more.
+    // Leave a general level of `error` or `off` as it is.
     match levels.next_back() {
         Some(general) if general > LevelFilter::ERROR => EnvFilter::try_new(format!("{QUIET},{level}")),
         _ => EnvFilter::try_new(level),
     }
 }
 
-/// Colours only for people who want them (<https://no-color.org>).
+/// Returns whether to use colours (<https://no-color.org>).
 fn colours() -> bool {
     std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()) && std::io::stderr().is_terminal()
 }
@@ -85,7 +86,7 @@ fn colours() -> bool {
 mod tests {
     use super::*;
 
-    /// The directives that are in force, in no order.
+    /// Returns the filter's directives, sorted.
     fn directives(level: &str) -> Vec<String> {
         let mut directives: Vec<_> =
             filter(level).unwrap().to_string().split(',').map(ToOwned::to_owned).collect();
@@ -99,7 +100,7 @@ mod tests {
         assert_eq!(directives("debug,macula_dht=trace"), ["debug", "macula_dht=trace", "openraft=off"]);
         assert_eq!(directives("info,openraft=debug"), ["info", "openraft=debug"]);
         assert_eq!(directives("openraft=warn,info"), ["info", "openraft=warn"]);
-        assert_eq!(directives("off"), ["off"], "nothing is nothing");
+        assert_eq!(directives("off"), ["off"], "`off` gets no extra directives");
         assert!(filter("info,macula=loud").is_err());
     }
 
@@ -108,7 +109,7 @@ mod tests {
     fn no_level_turns_traces_off() {
         use std::sync::atomic::{AtomicUsize, Ordering};
 
-        /// Counts spans.
+        /// A layer that counts new spans.
         struct Spans(std::sync::Arc<AtomicUsize>);
 
         impl<S: tracing::Subscriber> Layer<S> for Spans {

@@ -1,18 +1,10 @@
-//! `macula_ctl`: runs a Macula node and talks to running ones.
+//! `macula_ctl`: runs Macula nodes and controls running ones.
 //!
-//! ```text
-//!   cli      what can be typed              commands  one module a group of commands
-//!   context  which node a command talks to  client    HTTP over the node's Unix socket
-//!   output   tables and JSON on stdout      error     messages, hints, exit codes
-//!   passphrase  typed without being shown
-//!   logging  the daemon's log               daemon    nodes with their admin sockets, until told to stop
-//!   signals  what ends a command in order   found     the sockets of this machine's nodes
-//!   process  why a process does not answer  waiting   why a group does not answer
-//!   stderr   written by its own thread while a node runs
-//!   logged   the last lines of the log      terminal  a screen to draw on
-//! ```
+//! [`cli`] parses the command line, and [`commands`] implements each command. `start` and `dev` run nodes
+//! through [`daemon`]. Most other commands select a node with [`context`], call its admin API through
+//! [`client`], and print the result with [`output`].
 //!
-//! Daemon and client share one API: that of `macula-console`. This crate must not know protocol internals.
+//! Both sides use the admin API of `macula-console`. This crate must not depend on protocol internals.
 
 mod cli;
 mod client;
@@ -20,16 +12,16 @@ mod commands;
 mod context;
 mod daemon;
 mod error;
-mod found;
-mod logged;
+mod group_wait;
+mod log_buffer;
 mod logging;
 mod output;
 mod passphrase;
 mod process;
 mod signals;
+mod socket_discovery;
 mod stderr;
 mod terminal;
-mod waiting;
 
 use std::process::ExitCode;
 
@@ -38,8 +30,8 @@ use macula_console::api;
 use crate::cli::{Cli, Command, ConfigCommand, LogArgs};
 use crate::commands::access;
 use crate::commands::{
-    authz, bench, calls, check, checkup, clients, dev, generate, groups, health, inspect, logs, manage,
-    members, mesh, messages, outside, retained, serve, start, state, stop, survey,
+    authz, bench, calls, check, clients, dev, generate, groups, health, inspect, logs, manage, members, mesh,
+    messages, remote, retained, serve, start, state, stop, survey, validate,
 };
 use crate::error::CliError;
 
@@ -48,7 +40,7 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            output::say(&format!("error: the system gives no event loop: {error}"));
+            output::say(&format!("error: cannot start the async runtime: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -58,15 +50,15 @@ fn main() -> ExitCode {
         output::set_format(cli.global.output);
         tokio::select! {
             outcome = run(cli) => outcome,
-            // As a shell reports a process that SIGTERM has ended.
+            // 128 + SIGTERM, as a shell would report it.
             () = terminated => std::process::exit(143),
         }
     });
-    // A reader of stdin or a program of `serve` that still hangs must not keep the process.
+    // Do not wait for a blocked stdin reader or a hung `serve` program.
     runtime.shutdown_background();
     #[cfg(feature = "otel")]
     logging::traces::end();
-    // Makes room for what follows.
+    // Drain the queue, so that the error message is not dropped.
     stderr::flush();
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -86,7 +78,7 @@ fn main() -> ExitCode {
 async fn run(cli: Cli) -> Result<(), CliError> {
     let global = &cli.global;
     if let Some(at) = &global.at {
-        return outside::run(at, cli.command).await;
+        return remote::run(at, cli.command).await;
     }
     let node = async || context::client(global.node.as_deref()).await;
     match cli.command {
@@ -95,7 +87,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Stop(args) => stop::stop(&args, global).await,
         Command::Status => inspect::status(&node().await?).await,
         Command::Health(args) => health::health(&args, global).await,
-        Command::Check(args) => checkup::checkup(&args, global).await,
+        Command::Check(args) => check::check(&args, global).await,
         Command::Trace(command) => commands::trace::trace(&node().await?, command).await,
         Command::Members(args) => members::members(&node().await?, &args).await,
         Command::Peers => inspect::list::<api::Peer>(&node().await?, "/v1/peers").await,
@@ -109,7 +101,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
             inspect::list::<api::Registration>(&node().await?, "/v1/registrations").await
         }
         Command::Providers(args) => calls::providers(&node().await?, &args).await,
-        Command::Survey(place) => survey::survey(&node().await?, &place).await,
+        Command::Survey(scope) => survey::survey(&node().await?, &scope).await,
         Command::Nodes => inspect::nodes().await,
         Command::Mesh(command) => mesh::mesh(global, command).await,
         Command::Invite(args) => mesh::invite(&node().await?, args).await,
@@ -122,7 +114,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Call(args) => calls::call(&node().await?, &args).await,
         Command::Serve(args) => serve::serve(&node().await?, args).await,
         Command::Bench(command) => bench::bench(command, global).await,
-        Command::Config(ConfigCommand::Check { file }) => check::check(file.as_deref()),
+        Command::Config(ConfigCommand::Check { file }) => validate::check(file.as_deref()),
         Command::Config(command) => manage::config(&node().await?, &command).await,
         Command::Authz(command) => authz::authz(command, global).await,
         Command::Console(args) => access::console(&node().await?, &args).await,

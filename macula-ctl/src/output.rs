@@ -1,4 +1,4 @@
-//! Data on stdout: tables for people, JSON for programs.
+//! Output formatting: tables and JSON on stdout, status messages on stderr.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -12,6 +12,7 @@ use macula::descriptors;
 use macula::mesh::Ticket;
 use rustix::termios::tcgetwinsize;
 use serde::Serialize;
+use time::UtcDateTime;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
@@ -19,10 +20,10 @@ use crate::cli::Format;
 use crate::error::CliError;
 use crate::stderr;
 
-/// How data is printed; as tables until the command line has been read.
+/// The output format. Unset means tables.
 static FORMAT: OnceLock<Format> = OnceLock::new();
 
-/// Says how all data is to be printed.
+/// Sets the output format. Only the first call has an effect.
 pub(crate) fn set_format(format: Format) {
     FORMAT.get_or_init(|| format);
 }
@@ -31,21 +32,21 @@ pub(crate) fn format() -> Format {
     FORMAT.get().copied().unwrap_or(Format::Table)
 }
 
-/// Whether people read the output, and no program.
-pub(crate) fn is_for_people() -> bool {
+/// Returns whether the output format is for humans rather than programs.
+pub(crate) fn is_human_readable() -> bool {
     format() == Format::Table
 }
 
-/// A column's heading, and what stands below it.
+/// A table cell: its column heading and its text.
 pub(crate) type Cell = (&'static str, String);
 
-/// Something that can stand in a table.
+/// A value that can be printed as a table row or as JSON.
 pub(crate) trait Row: Serialize {
-    /// One cell a column.
+    /// Returns one cell per column.
     fn cells(&self) -> Vec<Cell>;
 }
 
-/// Prints rows: a table, an array, or a document a line.
+/// Prints rows as a table, a JSON array or NDJSON.
 pub(crate) fn rows<R: Row>(rows: &[R]) -> Result<(), CliError> {
     match format() {
         Format::Table if rows.is_empty() => {
@@ -58,11 +59,11 @@ pub(crate) fn rows<R: Row>(rows: &[R]) -> Result<(), CliError> {
     }
 }
 
-/// Prints rows that may be long: in a terminal, each ends where its line does.
+/// Prints like [`rows`], but truncates table lines to the terminal width.
 pub(crate) fn fitted<R: Row>(all: &[R]) -> Result<(), CliError> {
     let width =
         tcgetwinsize(io::stdout()).ok().map(|size| usize::from(size.ws_col)).filter(|width| *width > 1);
-    match width.filter(|_| is_for_people() && !all.is_empty()) {
+    match width.filter(|_| is_human_readable() && !all.is_empty()) {
         Some(width) => print(&cut(&table(all), width)),
         None => rows(all),
     }
@@ -76,7 +77,7 @@ fn cut(text: &str, width: usize) -> String {
     text.lines().map(cut).collect::<Vec<_>>().join("\n")
 }
 
-/// Rows that come in pages, printed as if they had come at once.
+/// Prints successive pages of rows as a single table or array.
 #[derive(Default)]
 pub(crate) struct Pages {
     has_rows: bool,
@@ -104,7 +105,7 @@ impl Pages {
         }
     }
 
-    /// Prints what stands behind the last page.
+    /// Finishes the output after the last page.
     pub(crate) fn end(self) -> Result<(), CliError> {
         match (format(), self.has_rows) {
             (Format::Json, true) => print("\n]"),
@@ -118,53 +119,53 @@ impl Pages {
     }
 }
 
-/// Prints one thing: `text` for people, or a document.
+/// Prints a single result, as `text` or as JSON.
 pub(crate) fn one(value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), CliError> {
     match format() {
-        Format::Table => print(&harmless(&text())),
+        Format::Table => print(&escape_controls(&text())),
         Format::Json => print(&pretty(value)),
         Format::Ndjson => line(value),
     }
 }
 
-/// Prints one of many things, as they come: `text` for people, or a document, on a line of its own.
+/// Prints one item of a stream on one line, as `text` or as JSON.
 pub(crate) fn next(value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), CliError> {
-    if is_for_people() { print(&one_line(&text())) } else { line(value) }
+    if is_human_readable() { print(&one_line(&text())) } else { line(value) }
 }
 
-/// Says that something was done: to people on stderr, to programs as a document.
+/// Reports a completed action, as `text` on stderr or as JSON on stdout.
 pub(crate) fn done(value: &impl Serialize, text: &str) -> Result<(), CliError> {
-    if is_for_people() {
+    if is_human_readable() {
         say(text);
         return Ok(());
     }
     one(value, String::new)
 }
 
-/// Whether there is anything on stdout, or somebody else writes to it.
+/// Whether stdout has been written to, or handed to a child process.
 static IS_BEGUN: AtomicBool = AtomicBool::new(false);
 
-/// Leaves stdout to a program that this one runs.
+/// Marks stdout as used by a child process.
 pub(crate) fn leave_stdout() {
     IS_BEGUN.store(true, Relaxed);
 }
 
-/// Prints a failure as a document, unless what was asked for has begun: a second document would make both unreadable.
+/// Prints an error as JSON, unless other output has started, since mixing the two would make both unparsable.
 pub(crate) fn failed(error: &CliError) {
-    if !is_for_people() && !IS_BEGUN.load(Relaxed) {
+    if !is_human_readable() && !IS_BEGUN.load(Relaxed) {
         let document = error.document();
         let text = if format() == Format::Json { pretty(&document) } else { document.to_string() };
-        // Stderr says it all the same, and so does the exit code, whether or not anybody reads this.
+        // A write error is ignored, since stderr and the exit code also report the failure.
         let _ = writeln!(io::stdout(), "{}", Ticket::redact(&text));
     }
 }
 
-/// Prints a document on a line of its own.
+/// Prints a JSON document on one line.
 pub(crate) fn line(value: &impl Serialize) -> Result<(), CliError> {
     print(&serde_json::to_string(value).map_err(CliError::broken)?)
 }
 
-/// Prints text and a line end. A reader that went away (`| head`) ends the program quietly.
+/// Prints a line. Exits successfully if the reader has closed the pipe, as with `| head`.
 pub(crate) fn print(text: &str) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
     IS_BEGUN.store(true, Relaxed);
@@ -174,8 +175,8 @@ pub(crate) fn print(text: &str) -> Result<(), CliError> {
     }
 }
 
-/// Waits until whoever read stdout has closed it. What is no pipe is never closed.
-pub(crate) async fn unread() {
+/// Waits until the reader closes stdout. Never completes if stdout is not a pipe.
+pub(crate) async fn stdout_closed() {
     let stdout = io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked);
     if let Ok(stdout) = stdout {
         while let Ok(ready) = stdout.ready(Interest::ERROR).await {
@@ -187,7 +188,7 @@ pub(crate) async fn unread() {
     std::future::pending::<()>().await;
 }
 
-/// Writes bytes as they are, with nothing added.
+/// Writes raw bytes to stdout.
 pub(crate) fn write(bytes: &[u8]) -> Result<(), CliError> {
     let mut out = io::stdout().lock();
     IS_BEGUN.store(true, Relaxed);
@@ -197,20 +198,29 @@ pub(crate) fn write(bytes: &[u8]) -> Result<(), CliError> {
     }
 }
 
-/// Says something to the person at the terminal.
+/// Prints a status message on stderr, with tickets redacted and control characters escaped.
 pub(crate) fn say(text: &str) {
-    stderr::write(format!("{}\n", harmless(&Ticket::redact(text))).as_bytes());
+    stderr::write(status_line(text).as_bytes());
 }
 
-/// Text without effect on a terminal: what others wrote may hold escape sequences, or characters that turn the direction
-/// of what follows. Both are shown as Rust escapes them; line ends and tabs stay.
-pub(crate) fn harmless(text: &str) -> Cow<'_, str> {
-    if !text.chars().any(is_harmful) {
+/// Prints like [`say`], but ahead of any output delayed by [`stderr::hold`].
+pub(crate) fn say_first(text: &str) {
+    stderr::write_first(status_line(text).as_bytes());
+}
+
+fn status_line(text: &str) -> String {
+    format!("{}\n", escape_controls(&Ticket::redact(text)))
+}
+
+/// Escapes control characters and bidirectional overrides, so that untrusted text cannot manipulate the
+/// terminal. Newlines and tabs are preserved.
+pub(crate) fn escape_controls(text: &str) -> Cow<'_, str> {
+    if !text.chars().any(needs_escape) {
         return text.into();
     }
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
-        if is_harmful(c) {
+        if needs_escape(c) {
             shown.extend(c.escape_default());
         } else {
             shown.push(c);
@@ -219,37 +229,37 @@ pub(crate) fn harmless(text: &str) -> Cow<'_, str> {
     shown.into()
 }
 
-/// The same, on one line.
+/// Escapes like [`escape_controls`], including newlines.
 pub(crate) fn one_line(text: &str) -> String {
-    harmless(text).replace('\n', "\\n")
+    escape_controls(text).replace('\n', "\\n")
 }
 
-fn is_harmful(c: char) -> bool {
+fn needs_escape(c: char) -> bool {
     matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
         || (c.is_control() && !matches!(c, '\n' | '\t'))
 }
 
-/// What to do about a failure of the system.
+/// Returns a suggested fix for an I/O error.
 pub(crate) fn advice(cause: &io::Error) -> &'static str {
     match cause.kind() {
         _ if descriptors::is_shortage(cause) => {
-            "let it open more files: `ulimit -n`, or `LimitNOFILE=` in a systemd unit"
+            "raise the open file limit: `ulimit -n`, or `LimitNOFILE=` in a systemd unit"
         }
         io::ErrorKind::PermissionDenied => {
-            "this user may not write there: choose another place, or change its owner"
+            "this user may not write there: choose another location, or change its owner"
         }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             "free some space on that disk, or choose another"
         }
-        io::ErrorKind::ReadOnlyFilesystem => "choose a place that can be written to",
+        io::ErrorKind::ReadOnlyFilesystem => "choose a writable location",
         io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => {
-            "a file is where the directory should be: choose another place, or move the file away"
+            "a file is where the directory should be: choose another location, or move the file"
         }
-        _ => "choose another place",
+        _ => "choose another location",
     }
 }
 
-/// Two columns: names and values.
+/// Formats name-value pairs as two aligned columns.
 pub(crate) fn facts(facts: &[(&str, String)]) -> String {
     let width = facts.iter().map(|(what, _)| what.len()).max().unwrap_or(0);
     facts.iter().map(|(what, value)| format!("{what:width$}  {value}")).collect::<Vec<_>>().join("\n")
@@ -262,16 +272,16 @@ fn table<R: Row>(rows: &[R]) -> String {
         if table.header().is_none() {
             table.set_header(cells.iter().map(|(heading, _)| heading.to_uppercase()));
         }
-        table.add_row(cells.iter().map(|(_, text)| harmless(text)));
+        table.add_row(cells.iter().map(|(_, text)| escape_controls(text)));
     }
     table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
 }
 
 fn pretty(value: &impl Serialize) -> String {
-    serde_json::to_string_pretty(value).expect("our documents have string keys only")
+    serde_json::to_string_pretty(value).expect("all documents have string keys")
 }
 
-/// `1 node`, `2 nodes`; `1 copy`, `2 copies`.
+/// Formats a count with a singular or plural noun: `1 node`, `2 nodes`, `2 copies`.
 pub(crate) fn count(number: impl TryInto<u64>, what: &str) -> String {
     match number.try_into().unwrap_or(u64::MAX) {
         1 => format!("1 {what}"),
@@ -282,7 +292,7 @@ pub(crate) fn count(number: impl TryInto<u64>, what: &str) -> String {
     }
 }
 
-/// A number of bytes, with the unit that suits.
+/// Formats a size in bytes, KiB or MiB.
 pub(crate) fn size(bytes: usize) -> String {
     match bytes {
         0..10_000 => count(bytes, "byte"),
@@ -291,7 +301,7 @@ pub(crate) fn size(bytes: usize) -> String {
     }
 }
 
-/// A span of time, to the two largest units.
+/// Formats a duration using its two largest units.
 pub(crate) fn span(seconds: u64) -> String {
     let d = seconds / 86_400;
     let h = seconds / 3_600 % 24;
@@ -305,33 +315,30 @@ pub(crate) fn span(seconds: u64) -> String {
     }
 }
 
-/// Seconds since a moment, given in milliseconds since 1970.
+/// Returns the seconds elapsed since a Unix timestamp in milliseconds.
 pub(crate) fn seconds_since(unix_ms: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     u64::try_from(now).unwrap_or(u64::MAX).saturating_sub(unix_ms) / 1_000
 }
 
-/// The time of day in UTC, as the log has it, to the second.
+/// Formats the UTC time of day, e.g. `22:13:20Z`.
 pub(crate) fn time_of_day(unix_ms: u64) -> String {
-    let seconds = unix_ms / 1_000;
-    format!("{:02}:{:02}:{:02}Z", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
+    let (hour, minute, second) = utc(unix_ms).as_hms();
+    format!("{hour:02}:{minute:02}:{second:02}Z")
 }
 
-/// The day in UTC.
+/// Formats the UTC date, e.g. `2023-11-14`.
 pub(crate) fn date(unix_ms: u64) -> String {
-    // Years begin with March, so that a leap day is the last one: <https://howardhinnant.github.io/date_algorithms.html>.
-    let days = unix_ms / 86_400_000 + 719_468;
-    let era = days / 146_097;
-    let day = days % 146_097;
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (year, month) = if month < 10 { (year, month + 3) } else { (year + 1, month - 9) };
-    format!("{:04}-{month:02}-{day:02}", era * 400 + year)
+    let (year, month, day) = utc(unix_ms).to_calendar_date();
+    format!("{year:04}-{:02}-{day:02}", u8::from(month))
 }
 
-/// Microseconds, with the unit that suits.
+/// Converts a Unix timestamp in milliseconds, saturating at the latest representable time.
+fn utc(unix_ms: u64) -> UtcDateTime {
+    UtcDateTime::from_unix_timestamp((unix_ms / 1_000).cast_signed()).unwrap_or(UtcDateTime::MAX)
+}
+
+/// Formats microseconds as µs, ms or s.
 pub(crate) fn micros(us: u64) -> String {
     match us {
         0..1_000 => format!("{us} µs"),
@@ -363,20 +370,20 @@ mod tests {
     }
 
     #[test]
-    fn what_others_wrote_does_nothing_to_a_terminal() {
-        assert_eq!(harmless("a\tb\nc é 🏠"), "a\tb\nc é 🏠");
-        assert_eq!(harmless("\u{1b}[2J\r\u{7}\u{9b}"), "\\u{1b}[2J\\r\\u{7}\\u{9b}");
-        assert_eq!(harmless("\u{202e}txt.exe"), "\\u{202e}txt.exe");
+    fn control_characters_are_escaped() {
+        assert_eq!(escape_controls("a\tb\nc é 🏠"), "a\tb\nc é 🏠");
+        assert_eq!(escape_controls("\u{1b}[2J\r\u{7}\u{9b}"), "\\u{1b}[2J\\r\\u{7}\\u{9b}");
+        assert_eq!(escape_controls("\u{202e}txt.exe"), "\\u{202e}txt.exe");
         assert_eq!(one_line("a\nb"), "a\\nb");
     }
 
     #[test]
-    fn long_lines_end_with_the_terminal() {
+    fn long_lines_are_truncated() {
         assert_eq!(cut("é1234\n12345\n123456", 5), "é1234\n12345\n1234…");
     }
 
     #[test]
-    fn advice_is_about_the_cause() {
+    fn advice_matches_the_error() {
         assert!(advice(&io::Error::from_raw_os_error(24)).contains("ulimit -n"), "EMFILE");
         assert!(advice(&io::Error::from_raw_os_error(28)).contains("free some space"), "ENOSPC");
     }

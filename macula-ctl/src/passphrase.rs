@@ -1,4 +1,4 @@
-//! Passphrases: from a file, or typed at the terminal, which does not show them.
+//! Reads passphrases and passwords from a file, or from the terminal without echo.
 
 use std::fs::File;
 use std::io::{IsTerminal as _, Read as _, Write as _};
@@ -9,29 +9,29 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tc
 
 use crate::error::{CliError, Kind};
 
-/// Longest passphrase, in bytes.
+/// Maximum length of a typed passphrase.
 const BYTES_MAX: usize = 1_024;
 
-/// The terminal with all that it usually does for a line switched off. When this is dropped, the terminal is as before.
-struct Quiet {
+/// The terminal with echo, line editing and signal keys disabled. The settings are restored on drop.
+struct RawTerminal {
     terminal: File,
     before: Termios,
 }
 
-impl Quiet {
+impl RawTerminal {
     fn open() -> std::io::Result<Self> {
         let terminal = File::options().read(true).write(true).open("/dev/tty")?;
         let before = tcgetattr(&terminal)?;
         let mut quiet = before.clone();
         quiet.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
-        // Each byte at once.
+        // Deliver each byte immediately.
         quiet.special_codes[SpecialCodeIndex::VMIN] = 1;
         quiet.special_codes[SpecialCodeIndex::VTIME] = 0;
         tcsetattr(&terminal, OptionalActions::Flush, &quiet)?;
         Ok(Self { terminal, before })
     }
 
-    /// Reads one line; `None` if it was ended early.
+    /// Prompts for one line. Returns `None` on an interrupt or end of input.
     fn line(&mut self, question: &str) -> std::io::Result<Option<String>> {
         write!(self.terminal, "{question}: ")?;
         let mut typed = Vec::new();
@@ -49,24 +49,24 @@ impl Quiet {
     }
 }
 
-impl Drop for Quiet {
+impl Drop for RawTerminal {
     fn drop(&mut self) {
-        // There is nobody left to tell.
+        // There is no way to recover from a failure here.
         let _ = tcsetattr(&self.terminal, OptionalActions::Flush, &self.before);
     }
 }
 
-/// Ctrl-C, Ctrl-D or Ctrl-\.
+/// Returns whether `byte` is Ctrl-C, Ctrl-D or Ctrl-\.
 const fn is_interrupt(byte: u8) -> bool {
     matches!(byte, 0x03 | 0x04 | 0x1c)
 }
 
-/// Takes one byte that was typed. Returns whether more may follow.
+/// Applies one input byte to the line. Returns `false` when the line is finished.
 fn edit(typed: &mut Vec<u8>, byte: u8) -> bool {
     match byte {
         b'\r' | b'\n' => return false,
         _ if is_interrupt(byte) => return false,
-        // Backspace takes a whole character, and Ctrl-U all.
+        // Backspace removes a whole UTF-8 character, and Ctrl-U clears the line.
         0x08 | 0x7f => while typed.pop().is_some_and(|removed| removed & 0xc0 == 0x80) {},
         0x15 => typed.clear(),
         _ if typed.len() < BYTES_MAX => typed.push(byte),
@@ -75,19 +75,20 @@ fn edit(typed: &mut Vec<u8>, byte: u8) -> bool {
     true
 }
 
-/// The passphrase in a file's first line (`-` is stdin), or the one that somebody types. A new one is typed twice.
+/// Reads a passphrase from the first line of `file` (`-` for stdin), or prompts for it. A new one must be
+/// typed twice.
 pub(crate) fn ask(file: Option<&Path>, question: &str, is_new: bool) -> Result<String, CliError> {
     let passphrase = match file {
         Some(file) => in_file(file)?,
         None => typed(question, is_new)?,
     };
     if passphrase.is_empty() {
-        return Err(CliError::usage("the passphrase is empty", "it has at least one character"));
+        return Err(CliError::usage("the passphrase is empty", "use at least one character"));
     }
     Ok(passphrase)
 }
 
-/// A new password: the first line of stdin, or typed twice if that is a terminal.
+/// Reads a new password from the first line of stdin, or prompts twice if stdin is a terminal.
 pub(crate) fn new_password(question: &str) -> Result<String, CliError> {
     if std::io::stdin().is_terminal() { typed(question, true) } else { in_file(Path::new("-")) }
 }
@@ -107,19 +108,19 @@ fn in_file(file: &Path) -> Result<String, CliError> {
 fn typed(question: &str, is_new: bool) -> Result<String, CliError> {
     let no_terminal = |error: std::io::Error| {
         CliError::usage(
-            format!("there is no terminal to type a passphrase at: {error}"),
+            format!("no terminal is available to prompt for a passphrase: {error}"),
             "--passphrase-file FILE reads it from a file, or from stdin if FILE is `-`",
         )
     };
-    let mut terminal = Quiet::open().map_err(no_terminal)?;
-    let interrupted = || CliError::Here {
+    let mut terminal = RawTerminal::open().map_err(no_terminal)?;
+    let interrupted = || CliError::Local {
         kind: Kind::Interrupted { exit_code: 130 },
         message: "interrupted: nothing has changed".into(),
         hint: None,
     };
     let first = terminal.line(question).map_err(no_terminal)?.ok_or_else(interrupted)?;
-    if is_new && terminal.line("The same again").map_err(no_terminal)?.ok_or_else(interrupted)? != first {
-        return Err(CliError::usage("the two differ", "type the same twice"));
+    if is_new && terminal.line("Repeat to confirm").map_err(no_terminal)?.ok_or_else(interrupted)? != first {
+        return Err(CliError::usage("the two entries differ", "enter the same text twice"));
     }
     Ok(first)
 }

@@ -1,4 +1,4 @@
-//! The signals that end this process in order.
+//! Signal handling for graceful shutdown.
 
 use std::future::poll_fn;
 use std::sync::LazyLock;
@@ -10,19 +10,18 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::error::{CliError, Kind};
 use crate::output;
 
-/// Signals that ask this process to end. A second one says not to wait any longer.
+/// Signals that request a shutdown. A second one makes it immediate.
 const STOP: [SignalKind; 3] = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::quit()];
 
-/// The signals that were ignored when this process started, a bit for each. A handler of ours would undo that, so they are looked up
-/// before there is one.
+/// Bit mask of the signals that were ignored at startup. It must be read before any handler is installed.
 static IGNORED: LazyLock<u64> =
     LazyLock::new(|| ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default()));
 
-/// SIGTERM for the first process of a container, until a command takes it over.
+/// SIGTERM listener for PID 1, held until a command takes it over.
 static EARLY: Mutex<Option<Signal>> = Mutex::new(None);
 
-/// Waits for a SIGTERM that no command handles yet. The system ends any other process then, but drops the signal if it is for the
-/// first one of a container.
+/// Waits for a SIGTERM that no command handles yet. This is needed for PID 1 in a container, where the kernel
+/// discards the signal instead of terminating the process.
 pub(crate) fn terminated_early() -> impl Future<Output = ()> {
     if std::process::id() == 1 {
         *EARLY.lock() = signal(SignalKind::terminate()).ok();
@@ -35,59 +34,58 @@ fn listen(kind: SignalKind) -> std::io::Result<Signal> {
     early.map_or_else(|| signal(kind), Ok)
 }
 
-/// Signals as they come.
+/// A merged stream of several signals.
 pub(crate) struct Signals(Vec<(SignalKind, Signal)>);
 
 impl Signals {
-    /// Handles these signals from here on, but for those that this process goes on ignoring. `nohup` has it ignore SIGHUP, to outlive its
-    /// terminal; a script that starts it in the background, SIGINT and SIGQUIT, which are for what runs in the foreground. SIGTERM is always
-    /// meant for this process.
+    /// Installs handlers for `kinds`, except for signals that were ignored at startup. `nohup` ignores
+    /// SIGHUP, and shells ignore SIGINT and SIGQUIT for background jobs in scripts. SIGTERM is always
+    /// handled.
     pub(crate) fn of(kinds: impl IntoIterator<Item = SignalKind>) -> Result<Self, CliError> {
-        let is_heeded = |kind: &SignalKind| *kind == SignalKind::terminate() || !has(*IGNORED, *kind);
-        let heeded = kinds.into_iter().filter(is_heeded);
+        let is_handled = |kind: &SignalKind| *kind == SignalKind::terminate() || !has(*IGNORED, *kind);
+        let handled = kinds.into_iter().filter(is_handled);
         let listeners: Result<Vec<_>, std::io::Error> =
-            heeded.map(|kind| listen(kind).map(|signal| (kind, signal))).collect();
-        let failed =
-            |error| CliError::new(Kind::Other, format!("signals cannot be handled on this system: {error}"));
+            handled.map(|kind| listen(kind).map(|signal| (kind, signal))).collect();
+        let failed = |error| CliError::new(Kind::Other, format!("cannot install signal handlers: {error}"));
         listeners.map(Self).map_err(failed)
     }
 
     pub(crate) async fn next(&mut self) -> SignalKind {
         poll_fn(|context| {
-            let mut told = self.0.iter_mut();
-            let came = told.find_map(|(kind, signal)| signal.poll_recv(context).is_ready().then_some(*kind));
-            came.map_or(Poll::Pending, Poll::Ready)
+            let mut pending = self.0.iter_mut();
+            let received =
+                pending.find_map(|(kind, signal)| signal.poll_recv(context).is_ready().then_some(*kind));
+            received.map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
 }
 
-/// Waits for Ctrl-C, SIGTERM, SIGQUIT, or SIGHUP, which comes when the terminal goes away, and says which one came.
+/// Waits for SIGINT, SIGTERM, SIGQUIT or SIGHUP, and returns the signal.
 pub(crate) fn stop_signal() -> impl Future<Output = Result<SignalKind, CliError>> {
     let signals = Signals::of(STOP.into_iter().chain([SignalKind::hangup()]));
     async { Ok(signals?.next().await) }
 }
 
-pub(crate) fn told_to_stop() -> impl Future<Output = Result<(), CliError>> {
-    let told = stop_signal();
-    async { told.await.map(drop) }
+pub(crate) fn stop_requested() -> impl Future<Output = Result<(), CliError>> {
+    let pending = stop_signal();
+    async { pending.await.map(drop) }
 }
 
-/// Waits until nobody wants more of what a command prints: it is told to stop, or its stdout was closed, as `head` does once it has
-/// enough.
-pub(crate) fn unwanted() -> impl Future<Output = Result<(), CliError>> {
-    let told = told_to_stop();
+/// Waits for a stop signal, or for the reader of stdout to close the pipe, as `head` does.
+pub(crate) fn stop_or_stdout_closed() -> impl Future<Output = Result<(), CliError>> {
+    let pending = stop_requested();
     async {
         tokio::select! {
-            outcome = told => outcome,
-            () = output::unread() => Ok(()),
+            outcome = pending => outcome,
+            () = output::stdout_closed() => Ok(()),
         }
     }
 }
 
-/// Waits until somebody who told this process to stop does not want to wait any longer. SIGHUP does not count: a closing
-/// terminal sends it more than once, and service managers send it after SIGTERM.
-pub(crate) fn told_again() -> impl Future<Output = Result<(), CliError>> {
+/// Waits for a second stop signal. SIGHUP does not count, because a closing terminal sends it repeatedly and
+/// service managers send it after SIGTERM.
+pub(crate) fn second_stop_signal() -> impl Future<Output = Result<(), CliError>> {
     let signals = Signals::of(STOP);
     async {
         signals?.next().await;
@@ -95,7 +93,7 @@ pub(crate) fn told_again() -> impl Future<Output = Result<(), CliError>> {
     }
 }
 
-/// Reads them from a process's `/proc/PID/status`: a hexadecimal number with a bit for each.
+/// Parses the hexadecimal mask of ignored signals from `/proc/PID/status`.
 fn ignored(status: &str) -> u64 {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)

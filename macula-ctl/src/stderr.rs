@@ -1,5 +1,5 @@
-//! What is said on stderr. While a node runs, a thread of its own writes it: a terminal that is stopped (Ctrl-S), or a pipe that nobody
-//! reads, holds up nothing else.
+//! Non-blocking stderr. While a node runs, a dedicated thread does the writing, so that a paused terminal
+//! (Ctrl-S) or a full pipe cannot block the node.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
@@ -12,29 +12,33 @@ use macula::mesh::Ticket;
 use parking_lot::{Condvar, Mutex};
 use tracing::Level;
 
-use crate::{logged, output, terminal};
+use crate::{log_buffer, output, terminal};
 
-/// Maximum size of the text that waits to be written; what comes then is dropped.
+/// Capacity of the queue. Further text is dropped and counted.
 const BYTES_MAX: usize = 256 * 1024;
 
-/// How long the end of the process may wait for a reader.
+/// Maximum time that a flush waits for the reader.
 const FLUSH_MAX: Duration = Duration::from_millis(500);
 
-/// Set once a thread writes.
+/// Maximum time for which [`hold`] delays output, so that a slow startup still shows its log.
+const HOLD_MAX: Duration = Duration::from_secs(2);
+
+/// The writer thread's queue, once it has been started.
 static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 
-/// Has a thread write to stderr from here on.
+/// Starts the writer thread and routes all further output through it.
 pub(crate) fn start() -> io::Result<()> {
     let queue = Arc::new(Queue::default());
     let served = queue.clone();
-    let body = move || served.write_to(io::stderr(), tell);
+    let body = move || served.write_to(io::stderr(), report_dropped);
     thread::Builder::new().name("macula-stderr".into()).spawn(body)?;
-    // If there is one already, this one has nothing to write.
+    // If a queue already exists, the new thread stays idle.
     let _ = QUEUE.set(queue);
     Ok(())
 }
 
-/// Has panics say what they are to whoever runs this program: in the log, if there is one.
+/// Installs a panic hook that restores the terminal and asks for a bug report, through the log if it is
+/// enabled.
 pub(crate) fn explain_panics() {
     panic::set_hook(Box::new(|panic| {
         terminal::restore();
@@ -55,27 +59,42 @@ pub(crate) fn explain_panics() {
     }));
 }
 
-/// Writes text, or has it written soon.
+/// Queues `text`, or writes it directly if there is no writer thread.
 pub(crate) fn write(text: &[u8]) {
     match QUEUE.get() {
         Some(queue) => queue.push(text),
-        // Nothing useful can be done when stderr is gone.
+        // A failure to write to stderr cannot be reported.
         None => _ = io::stderr().write_all(text),
     }
 }
 
-/// Waits until all is written, for half a second at most.
+/// Delays output until [`write_first`] or [`flush`] is called, the queue is half full, or [`HOLD_MAX`] has passed.
+pub(crate) fn hold() {
+    if let Some(queue) = QUEUE.get() {
+        queue.state.lock().is_held = true;
+    }
+}
+
+/// Writes `text` ahead of all queued output, and ends a [`hold`].
+pub(crate) fn write_first(text: &[u8]) {
+    match QUEUE.get() {
+        Some(queue) => queue.push_front(text),
+        None => write(text),
+    }
+}
+
+/// Waits up to [`FLUSH_MAX`] for the queue to drain.
 pub(crate) fn flush() {
     if let Some(queue) = QUEUE.get() {
         queue.flush(FLUSH_MAX);
     }
 }
 
-fn tell(dropped: usize) {
-    tracing::error!(dropped, "dropped log lines, as nobody read them in time");
+fn report_dropped(dropped: usize) {
+    tracing::error!(dropped, "dropped log lines because stderr was not read in time");
 }
 
-/// Where the log goes: each write is a line.
+/// Writer for the log. Each write must be one complete line.
 pub(crate) struct Log;
 
 impl Write for Log {
@@ -83,7 +102,7 @@ impl Write for Log {
         let text = String::from_utf8_lossy(line);
         let redacted = Ticket::redact(&text);
         write(redacted.as_bytes());
-        logged::keep(redacted.as_bytes());
+        log_buffer::keep(redacted.as_bytes());
         Ok(line.len())
     }
 
@@ -101,9 +120,10 @@ struct Queue {
 #[derive(Default)]
 struct State {
     waiting: Vec<u8>,
-    /// Texts that found no room since it was last said how many did not.
+    /// Number of writes dropped since the last report.
     dropped: usize,
     is_writing: bool,
+    is_held: bool,
 }
 
 impl Queue {
@@ -117,29 +137,42 @@ impl Queue {
         }
     }
 
-    fn flush(&self, max: Duration) {
-        let is_busy = |state: &mut State| state.is_writing || !state.waiting.is_empty();
-        self.changed.wait_while_for(&mut self.state.lock(), is_busy, max);
+    fn push_front(&self, text: &[u8]) {
+        let mut state = self.state.lock();
+        state.waiting.splice(..0, text.iter().copied());
+        state.is_held = false;
+        self.changed.notify_all();
     }
 
-    /// Writes what comes, for as long as the process runs.
-    fn write_to(&self, mut to: impl Write, tell: impl Fn(usize)) {
+    fn flush(&self, max: Duration) {
+        let mut state = self.state.lock();
+        state.is_held = false;
+        self.changed.notify_all();
+        let is_busy = |state: &mut State| state.is_writing || !state.waiting.is_empty();
+        self.changed.wait_while_for(&mut state, is_busy, max);
+    }
+
+    /// Writes queued text forever, and calls `report_dropped` with the number of dropped writes.
+    fn write_to(&self, mut to: impl Write, report_dropped: impl Fn(usize)) {
         loop {
             let mut state = self.state.lock();
             state.is_writing = false;
             self.changed.notify_all();
             self.changed.wait_while(&mut state, |state| state.waiting.is_empty());
+            let is_held = |state: &mut State| state.is_held && state.waiting.len() < BYTES_MAX / 2;
+            self.changed.wait_while_for(&mut state, is_held, HOLD_MAX);
+            state.is_held = false;
             state.is_writing = true;
             let text = take(&mut state.waiting);
             let dropped = take(&mut state.dropped);
             drop(state);
             if dropped > 0 {
-                // There is room for it, and it comes behind the last line that was taken.
-                tell(dropped);
+                // The queue was just emptied, so the report fits and directly follows `text`.
+                report_dropped(dropped);
             }
-            // Line by line, as other processes may write there too.
+            // Write line by line, since other processes may share stderr.
             for line in text.split_inclusive(|byte| *byte == b'\n') {
-                // Nothing useful can be done when stderr is gone.
+                // A failure to write to stderr cannot be reported.
                 let _ = to.write_all(line);
             }
         }
@@ -154,13 +187,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_reads_holds_up_nobody_and_is_dropped_and_counted() {
+    fn announcement_overtakes_held_output() {
+        let (mut pipe, writer) = io::pipe().unwrap();
+        let queue = Arc::new(Queue::default());
+        queue.state.lock().is_held = true;
+        queue.push(b"log\n");
+        let served = queue.clone();
+        thread::spawn(move || served.write_to(writer, drop));
+        queue.push_front(b"ready\n");
+        let mut text = [0; 10];
+        pipe.read_exact(&mut text).unwrap();
+        assert_eq!(&text, b"ready\nlog\n");
+    }
+
+    #[test]
+    fn overflow_is_dropped_and_counted_without_blocking() {
         const LINES: usize = 2_000;
         let (mut pipe, unread) = io::pipe().unwrap();
         let queue = Arc::new(Queue::default());
-        let (tell, told) = mpsc::sync_channel(LINES);
+        let (report_dropped, reports) = mpsc::sync_channel(LINES);
         let served = queue.clone();
-        thread::spawn(move || served.write_to(unread, |dropped| tell.send(dropped).unwrap()));
+        thread::spawn(move || served.write_to(unread, |dropped| report_dropped.send(dropped).unwrap()));
         let mut line = [b'x'; 1_024];
         line[1_023] = b'\n';
         (0..LINES).for_each(|_| queue.push(&line));
@@ -170,7 +217,7 @@ mod tests {
         while read + dropped < LINES {
             pipe.read_exact(&mut line).unwrap();
             read += 1;
-            dropped += told.try_iter().sum::<usize>();
+            dropped += reports.try_iter().sum::<usize>();
         }
         assert!(dropped > 0 && read >= BYTES_MAX / line.len(), "{read} read, {dropped} dropped");
         queue.push(b"last");

@@ -1,5 +1,4 @@
-//! The terminal as a screen that a command draws on. However the command ends, the terminal is as it was before; only a killed process cannot
-//! see to that (`reset` can).
+//! Full-screen terminal output. The terminal is restored on every exit path, unless the process is killed.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -7,22 +6,22 @@ use parking_lot::Mutex;
 use rustix::process::{Signal, getpid, kill_process};
 use rustix::termios::{InputModes, LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 
-/// Another screen than the one with the shell's lines, no cursor, and lines that end at the edge.
+/// Switches to the alternate screen, hides the cursor, disables line wrapping and clears the screen.
 const ENTER: &str = "\u{1b}[?1049h\u{1b}[?25l\u{1b}[?7l\u{1b}[2J";
 
-/// The opposite.
+/// Undoes [`ENTER`].
 const LEAVE: &str = "\u{1b}[?7h\u{1b}[?25h\u{1b}[?1049l";
 
-/// The terminal's settings from before, while there is a screen.
+/// The original terminal settings, saved while the screen is active.
 static BEFORE: Mutex<Option<Termios>> = Mutex::new(None);
 
-/// Whether there is somebody at a terminal who sees a screen and can type.
+/// Returns whether stdin and stdout are a terminal that supports full-screen output.
 pub(crate) fn has_screen() -> bool {
     let kind = std::env::var("TERM").unwrap_or_default();
     io::stdin().is_terminal() && io::stdout().is_terminal() && !matches!(&*kind, "" | "dumb")
 }
 
-/// The terminal's size: its columns and its lines. One that does not say has the size of old ones.
+/// Returns the terminal's columns and rows, or 80 × 24 if they are unknown.
 pub(crate) fn size() -> (usize, usize) {
     match tcgetwinsize(io::stdout()) {
         Ok(size) if size.ws_col > 0 && size.ws_row > 0 => (size.ws_col.into(), size.ws_row.into()),
@@ -30,10 +29,10 @@ pub(crate) fn size() -> (usize, usize) {
     }
 }
 
-/// A screen, until this is dropped.
+/// Guard for full-screen mode, which restores the terminal when dropped.
 pub(crate) struct Screen(());
 
-/// One of its lines.
+/// A line on the screen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Line {
     pub(crate) text: String,
@@ -47,11 +46,11 @@ impl Screen {
         Ok(screen)
     }
 
-    /// Takes the terminal, also once more after the process was stopped: its shell has changed the settings then.
+    /// Enters full-screen mode. Must be called again after a suspend, because the shell resets the terminal.
     pub(crate) fn enter(&self) -> io::Result<()> {
         let mut settings = tcgetattr(io::stdin())?;
         BEFORE.lock().get_or_insert_with(|| settings.clone());
-        // Keys come as they are typed, Ctrl-C and Ctrl-Z too.
+        // Deliver keys immediately, including Ctrl-C and Ctrl-Z.
         settings
             .local_modes
             .remove(LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG | LocalModes::IEXTEN);
@@ -69,10 +68,11 @@ impl Screen {
         write(&format!("\u{1b}[H{}\u{1b}[J", lines.join("\r\n")))
     }
 
-    /// Gives the terminal back and stops the process, as Ctrl-Z does with others. When it goes on, [`enter`](Self::enter) has to be called.
+    /// Restores the terminal and suspends the process, like Ctrl-Z. Call [`enter`](Self::enter) after
+    /// resuming.
     pub(crate) fn suspend(&self) {
         restore();
-        // Where nobody could continue it, the system ignores this.
+        // The kernel ignores SIGTSTP in an orphaned process group, which could never be resumed.
         let _ = kill_process(getpid(), Signal::TSTP);
     }
 }
@@ -83,10 +83,10 @@ impl Drop for Screen {
     }
 }
 
-/// Gives the terminal back, if there is a screen.
+/// Restores the terminal if full-screen mode is active.
 pub(crate) fn restore() {
     if let Some(before) = BEFORE.lock().take() {
-        // Nothing useful can be done for a terminal that is gone.
+        // Errors are ignored, since the terminal may be gone.
         let _ = write(LEAVE);
         let _ = tcsetattr(io::stdin(), OptionalActions::Now, &before);
     }

@@ -1,4 +1,4 @@
-//! The commands for browsers and tokens, as clap sees them.
+//! Arguments of `console` and `token`.
 
 use std::time::Duration;
 
@@ -9,35 +9,35 @@ use super::values::{lifetime, one_of};
 
 #[derive(Debug, Args)]
 pub(crate) struct Console {
-    /// Print the console's address, and open no browser. It signs in whoever opens it first, within a minute
+    /// Print a sign-in link instead of opening a browser. The link works once and expires after a minute
     #[arg(long)]
     pub(crate) print: bool,
-    /// Sign out all browsers, and close the port if it is open for this command alone
+    /// Sign out all browsers, and close the port if `console` opened it
     #[arg(long, conflicts_with = "print")]
     pub(crate) close: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token, which lets a user or a program in over HTTP
+    /// Create a token for the HTTP API
     Create {
-        /// Whose it is, as in anna or prometheus: a policy knows them as `user:NAME`
+        /// Token owner, e.g. anna or prometheus; policies refer to it as `user:NAME`
         name: String,
-        /// What it lets them do; a policy may allow less
+        /// Role granted by the token; a policy may restrict it further
         #[arg(long, ignore_case = true, default_value = "viewer", value_parser = one_of::<Role>(&[
-            ("viewer", "See everything and change nothing"),
-            ("operator", "See and change everything"),
+            ("viewer", "Read-only access"),
+            ("operator", "Read and write access"),
         ]))]
         role: Role,
-        /// How long it is good, as in 12h or 90d; by default until it is revoked
+        /// Lifetime of the token, e.g. 12h or 90d [default: until revoked]
         #[arg(long, value_parser = lifetime, value_name = "TIME")]
         expires: Option<Duration>,
     },
-    /// List the tokens of the node
+    /// List the node's tokens
     List,
-    /// Revoke the tokens of a name, or a single one. Whoever is signed in with it is out at once
+    /// Revoke one token, or all tokens of an owner. Sessions that use them end immediately
     Revoke {
-        /// The name, or the id that `token list` shows
+        /// Owner name, or a token id from `token list`
         #[arg(value_name = "NAME|ID")]
         token: String,
     },

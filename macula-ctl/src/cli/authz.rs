@@ -1,39 +1,39 @@
-//! The commands for policies, as clap sees them.
+//! Arguments of `authz`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::InRealm;
+use super::RealmArg;
 use super::values::path;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthzCommand {
-    /// Check a policy file, without a node. Exit code 2 if anything is wrong
+    /// Validate a policy file without a running node. Exits with 2 if it is invalid
     Check {
-        /// The file (TOML); `-` is stdin
+        /// Policy file (TOML); `-` reads stdin
         #[arg(value_name = "FILE", value_parser = path)]
         file: PathBuf,
     },
-    /// Say whether somebody may do something, and which rule decides. Exit code 6 if not
+    /// Show whether an action is allowed and which rule decides. Exits with 6 if it is denied
     Explain(Explain),
-    /// Show which policy is in force
+    /// Show the active policy
     Show,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// A node by its id, a unique prefix of it or its name; or user:NAME, or role:NAME
+    /// Principal: a node (id, unique id prefix or name), user:NAME or role:NAME
     pub(crate) who: String,
-    /// What it wants: publish, subscribe, call, register, elect, lock, log, state or admin
+    /// Requested right: publish, subscribe, call, register, elect, lock, log, state or admin
     #[arg(value_name = "RIGHT")]
     pub(crate) right: String,
-    /// To what: a name, or a pattern for all that it matches; for `admin`, viewer or operator
+    /// Name or pattern that the right applies to; for `admin`, viewer or operator
     #[arg(value_name = "OBJECT")]
     pub(crate) object: String,
-    /// Ask this policy file, and no node; `-` is stdin
+    /// Evaluate this policy file instead of querying a node; `-` reads stdin
     #[arg(long, value_name = "FILE", value_parser = path)]
     pub(crate) policy: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) place: InRealm,
+    pub(crate) scope: RealmArg,
 }

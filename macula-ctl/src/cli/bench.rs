@@ -1,4 +1,4 @@
-//! What `bench` takes.
+//! Arguments of `bench`.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
@@ -9,34 +9,34 @@ use super::values::{size_within, wait};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bench {
-    /// Publish and subscribe: rates, losses and latency
+    /// Measure pub/sub throughput, loss and latency
     Pubsub(Pubsub),
-    /// Call a procedure: rates and latency
+    /// Measure call throughput and latency
     Rpc(Rpc),
-    /// Look up keys in the directory: rates, requests and latency
+    /// Measure directory lookup throughput, request count and latency
     Lookup(Lookup),
-    /// Append to a log: rates, and latency until an entry is on the disks of a majority. With --alone the group has no disk
+    /// Measure log append throughput and commit latency. With --alone, nothing is written to disk
     Log(Log),
-    /// Acquire and release locks: rates and latency
+    /// Measure lock throughput and acquisition latency
     Lock(Lock),
 }
 
-/// Where to measure.
+/// Options that select the mesh to benchmark.
 #[derive(Debug, Args)]
-pub(crate) struct Where {
-    /// Node to join through, as host:port; by default the node that `--node` picks
+pub(crate) struct BenchTarget {
+    /// Seed to join through, as host:port [default: the node selected by `--node`]
     #[arg(long, value_name = "ADDR")]
     pub(crate) join: Vec<String>,
-    /// Join no mesh: measure among nodes of its own
+    /// Run on a private mesh instead of joining an existing one
     #[arg(long, conflicts_with = "join")]
     pub(crate) alone: bool,
-    /// Realm
+    /// Realm to run in
     #[arg(long)]
     pub(crate) realm: Option<String>,
 }
 
-impl Where {
-    /// Whether no running node is asked.
+impl BenchTarget {
+    /// Returns whether the mesh is selected without contacting a local node.
     pub(crate) const fn is_elsewhere(&self) -> bool {
         self.alone || !self.join.is_empty()
     }
@@ -45,29 +45,30 @@ impl Where {
 #[derive(Debug, Args)]
 pub(crate) struct Pubsub {
     #[command(flatten)]
-    pub(crate) place: Where,
-    /// Number of nodes that publish, each on a thread of its own
+    pub(crate) target: BenchTarget,
+    /// Number of publisher nodes, each on its own thread
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=64))]
     pub(crate) publishers: u32,
-    /// Number of nodes that subscribe. 0 publishes to those that subscribe already, and counts only what the publishers drop
+    /// Number of subscriber nodes. With 0, publishes to existing subscribers and counts only drops at the
+    /// publishers
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=64))]
     pub(crate) subscribers: u32,
-    /// Number of messages, shared among the publishers
+    /// Total number of messages across all publishers
     #[arg(long, default_value = "100000", value_name = "N")]
     pub(crate) messages: NonZeroU64,
-    /// Size of a message
+    /// Message size
     #[arg(long, default_value_t = 256, value_name = "BYTES", value_parser = |text: &str| size_within(16, 1_048_576, text))]
     pub(crate) size: u32,
-    /// Topic; by default one that nobody else uses
+    /// Topic [default: a topic unique to this run]
     #[arg(long)]
     pub(crate) topic: Option<String>,
-    /// How long a message may wait for room in a full queue; 0 drops it instead
+    /// Maximum time to wait for space in a full queue; 0 drops the message instead
     #[arg(long, value_parser = wait, value_name = "TIME", default_value = "5s")]
     pub(crate) wait: Duration,
-    /// Messages per second of each publisher; by default as many as possible
+    /// Messages per second for each publisher [default: unlimited]
     #[arg(long, value_name = "N")]
     pub(crate) rate: Option<NonZeroU32>,
-    /// Number of messages that are published as a batch; small ones then share frames
+    /// Batch size; small messages in a batch share frames
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000), conflicts_with = "rate")]
     pub(crate) together: u32,
 }
@@ -75,23 +76,23 @@ pub(crate) struct Pubsub {
 #[derive(Debug, Args)]
 pub(crate) struct Rpc {
     #[command(flatten)]
-    pub(crate) place: Where,
-    /// Number of nodes that call, each on a thread of its own
+    pub(crate) target: BenchTarget,
+    /// Number of caller nodes, each on its own thread
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) callers: u32,
-    /// Number of nodes that answer, by sending the request back
+    /// Number of provider nodes, which echo the request
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) providers: u32,
-    /// Call this procedure of other providers instead
+    /// Call this existing procedure instead of starting providers
     #[arg(long, value_name = "NAME", conflicts_with = "providers")]
     pub(crate) procedure: Option<String>,
-    /// Number of calls, shared among the callers
+    /// Total number of calls across all callers
     #[arg(long, default_value = "20000", value_name = "N")]
     pub(crate) calls: NonZeroU64,
-    /// Number of concurrent calls of each caller
+    /// Number of concurrent calls per caller
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) in_flight: u32,
-    /// Size of a request
+    /// Request size
     #[arg(long, default_value_t = 64, value_name = "BYTES", value_parser = |text: &str| size_within(0, 1_048_576, text))]
     pub(crate) size: u32,
 }
@@ -99,11 +100,11 @@ pub(crate) struct Rpc {
 #[derive(Debug, Args)]
 pub(crate) struct Lookup {
     #[command(flatten)]
-    pub(crate) place: Where,
-    /// Number of look-ups, each for another key
+    pub(crate) target: BenchTarget,
+    /// Number of lookups, each for a different key
     #[arg(long, default_value = "1000", value_name = "N")]
     pub(crate) lookups: NonZeroU64,
-    /// Number of concurrent look-ups
+    /// Number of concurrent lookups
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) in_flight: u32,
 }
@@ -111,14 +112,14 @@ pub(crate) struct Lookup {
 #[derive(Debug, Args)]
 pub(crate) struct Log {
     #[command(flatten)]
-    pub(crate) place: Where,
-    /// Number of writers, each of which appends its next entry once the last one is safe
+    pub(crate) target: BenchTarget,
+    /// Number of writers; each waits for its entry to commit before appending the next
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) writers: u32,
-    /// Number of entries, shared among the writers
+    /// Total number of entries across all writers
     #[arg(long, default_value = "1000", value_name = "N")]
     pub(crate) entries: NonZeroU64,
-    /// Size of an entry
+    /// Entry size
     #[arg(long, default_value_t = 256, value_name = "BYTES", value_parser = |text: &str| size_within(0, 65_536, text))]
     pub(crate) size: u32,
 }
@@ -126,26 +127,26 @@ pub(crate) struct Log {
 #[derive(Debug, Args)]
 pub(crate) struct Lock {
     #[command(flatten)]
-    pub(crate) place: Where,
-    /// Number of clients, each of which acquires and releases its lock again and again
+    pub(crate) target: BenchTarget,
+    /// Number of clients, each repeatedly acquiring and releasing a lock
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) clients: u32,
-    /// Number of locks that the clients share; with fewer locks than clients, some wait for others
+    /// Number of locks; use fewer locks than clients to measure contention
     #[arg(long, default_value_t = 256, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) locks: u32,
-    /// Number of times that a lock is acquired, by all clients together
+    /// Total number of acquisitions across all clients
     #[arg(long, default_value = "1000", value_name = "N")]
     pub(crate) times: NonZeroU64,
 }
 
 impl Bench {
-    pub(crate) const fn place(&self) -> &Where {
+    pub(crate) const fn target(&self) -> &BenchTarget {
         match self {
-            Self::Pubsub(args) => &args.place,
-            Self::Rpc(args) => &args.place,
-            Self::Lookup(args) => &args.place,
-            Self::Log(args) => &args.place,
-            Self::Lock(args) => &args.place,
+            Self::Pubsub(args) => &args.target,
+            Self::Rpc(args) => &args.target,
+            Self::Lookup(args) => &args.target,
+            Self::Log(args) => &args.target,
+            Self::Lock(args) => &args.target,
         }
     }
 }

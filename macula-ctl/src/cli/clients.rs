@@ -1,4 +1,4 @@
-//! The commands for clients that are no nodes, as clap sees them.
+//! Arguments of `clients` and `user`.
 
 use std::path::{Path, PathBuf};
 
@@ -14,14 +14,14 @@ pub(crate) struct Clients {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClientsCommand {
-    /// Disconnect the clients of a user. They may come back: `user remove` keeps them out
+    /// Disconnect a user's clients. They can reconnect unless the user is removed with `user remove`
     Disconnect {
-        /// The user
+        /// User name
         user: String,
-        /// Only the client that calls itself this
+        /// Disconnect only the client with this id
         #[arg(long, value_name = "ID")]
         client: Option<String>,
-        /// Also drop their subscriptions, and the messages that wait for them
+        /// Also delete their subscriptions and queued messages
         #[arg(long)]
         forget: bool,
     },
@@ -29,38 +29,38 @@ pub(crate) enum ClientsCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
-    /// Add a user, or give one another password. It is asked for, or read from stdin
+    /// Add a user or change a password. The password is prompted for, or read from stdin
     Add {
-        /// The name: a policy knows it as `user:NAME`
+        /// User name; policies refer to it as `user:NAME`
         name: String,
         #[command(flatten)]
-        place: UsersPlace,
+        users: UsersFileArg,
     },
-    /// Remove a user, whose clients are disconnected
+    /// Remove a user and disconnect their clients
     Remove {
-        /// The name
+        /// User name
         name: String,
         #[command(flatten)]
-        place: UsersPlace,
+        users: UsersFileArg,
     },
     /// List the users
     List {
         #[command(flatten)]
-        place: UsersPlace,
+        users: UsersFileArg,
     },
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct UsersPlace {
-    /// Change this file, without a node; by default that of the node
+pub(crate) struct UsersFileArg {
+    /// Use this users file directly [default: the running node's file]
     #[arg(long, value_parser = path)]
     file: Option<PathBuf>,
 }
 
 impl UserCommand {
-    /// The file that is changed without a node.
+    /// Returns the path given with `--file`.
     pub(crate) fn file(&self) -> Option<&Path> {
-        let (Self::Add { place, .. } | Self::Remove { place, .. } | Self::List { place }) = self;
-        place.file.as_deref()
+        let (Self::Add { users, .. } | Self::Remove { users, .. } | Self::List { users }) = self;
+        users.file.as_deref()
     }
 }

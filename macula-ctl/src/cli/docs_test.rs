@@ -1,4 +1,4 @@
-//! What README.md and the pages in `docs/` say of the command line is so.
+//! Checks README.md and the pages in `docs/` against the command-line definition.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,19 +7,20 @@ use std::path::Path;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 
-use super::{AFTER_HELP, Cli};
+use super::Cli;
+use super::help::{EXIT_CODES, Topic};
 
 fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
-/// The words of a text that stand as code.
+/// Returns the inline code spans of a Markdown text.
 fn code(text: &str) -> Vec<&str> {
     text.split('`').skip(1).step_by(2).collect()
 }
 
 #[test]
-fn commands_in_running_text_are_understood() {
+fn inline_commands_in_docs_parse() {
     let folders = ["docs", "docs/guide"].map(|folder| fs::read_dir(root().join(folder)).unwrap());
     let docs = folders.into_iter().flatten().map(|file| file.unwrap().path());
     let pages = docs.chain([root().join("README.md")]).filter(|page| page.extension() == Some("md".as_ref()));
@@ -27,8 +28,12 @@ fn commands_in_running_text_are_understood() {
         let text = fs::read_to_string(&page).unwrap();
         let commands = text.lines().flat_map(code).filter(|code| code.starts_with("macula_ctl "));
         for command in commands {
-            // What is behind such a sign is the shell's.
+            // Stop at shell redirections and pipes.
             let words = command.split_whitespace().take_while(|word| !matches!(*word, ">" | "<" | "|"));
+            let words: Vec<String> = words.map(str::to_owned).collect();
+            if Topic::requested_in(&words).is_some() {
+                continue;
+            }
             let Err(error) = Cli::try_parse_from(words) else { continue };
             let is_part = matches!(
                 error.kind(),
@@ -54,19 +59,19 @@ fn the_page_lists_all_commands_and_exit_codes() {
         }
         for part in parts {
             let whole = format!("{name} {part}");
-            // As in `log list`, `append`, `read`.
+            // A row may abbreviate subcommands: `log list`, `append`, `read`.
             let is_listed = |row: &Vec<&str>| row[0].starts_with(&format!("{name} ")) && row.contains(&part);
             let is_there = rows.iter().any(|row| row.contains(&whole.as_str()) || is_listed(row));
             assert!(is_there, "no row of docs/COMMANDS.md has `{whole}`");
         }
     }
-    let codes = AFTER_HELP.lines().skip(1).take_while(|line| !line.is_empty());
+    let codes = EXIT_CODES.lines().skip(1).take_while(|line| !line.is_empty());
     for code in codes.filter_map(|line| line.split_whitespace().next()?.parse::<u8>().ok()) {
         assert!(page.contains(&format!("\n| {code} | ")), "docs/COMMANDS.md lacks exit code {code}");
     }
 }
 
-/// The names of all events that are reported below a directory.
+/// Collects the names of all events emitted by the source files under `directory`.
 fn reported(directory: &Path, names: &mut BTreeSet<String>) {
     for entry in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
         if entry.is_dir() {

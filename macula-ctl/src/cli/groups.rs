@@ -1,71 +1,72 @@
-//! The commands for groups, elections, locks and logs, as clap sees them.
+//! Arguments of `log`, `raft`, `election` and `lock`.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::InRealm;
+use super::RealmArg;
 use super::values::{age, duration, size, text};
 
-/// An election or a log.
+/// Name and realm of an election or log.
 #[derive(Debug, Args)]
 pub(crate) struct Named {
-    /// Name
+    /// Name of the log or election
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) place: InRealm,
+    pub(crate) scope: RealmArg,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
     /// List the logs
-    List(InRealm),
-    /// Append entries, all or none. Without any, the lines of stdin are appended as they come
+    List(RealmArg),
+    /// Append entries atomically. Without arguments, appends lines from stdin as they arrive
     ///
-    /// `-` in place of the entries reads stdin as well, and accepts that there is no line.
+    /// Passing `-` also reads stdin, but accepts empty input.
     Append {
         #[command(flatten)]
         named: Named,
-        /// Fencing token of an election or a lock: refuse the entries if the log has one with a newer token. `lock run` sets
-        /// $MACULA_LOCK_TOKEN to it
+        /// Fencing token from an election or lock; the append is rejected if the log has seen a newer token.
+        /// `lock run` provides it in $MACULA_LOCK_TOKEN
         #[arg(long, value_name = "TOKEN")]
         token: Option<String>,
-        /// The entries
+        /// Entries to append
         #[arg(value_parser = text)]
         entries: Vec<String>,
     },
-    /// Print the entries
+    /// Print the entries of a log
     Read {
         #[command(flatten)]
         named: Named,
-        /// First offset to print; by default that of the oldest entry
+        /// First offset to print; 0 starts at the oldest entry
         #[arg(long, value_name = "OFFSET", default_value_t = 0)]
         from: u64,
-        /// Maximum number of entries; if there are more, stderr says where to continue
+        /// Maximum number of entries; if more remain, the next offset is printed on stderr
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         count: Option<u64>,
     },
-    /// Show or change how much of a log is kept
+    /// Show or change a log's retention limits
     ///
-    /// Limits that are not given stay as they are. Entries beyond a limit are deleted for all nodes: by size and age up to a sixteenth of the
-    /// log at a time, so as much more may stay. In a terminal, the command asks first if 100 entries or more would be deleted.
+    /// Omitted limits are left unchanged. Entries beyond a limit are deleted on all nodes. Size and age
+    /// limits delete up to a sixteenth of the log at a time, so the log may exceed them by that much. In a
+    /// terminal, the command asks for confirmation before deleting 100 or more entries.
     Retain {
         #[command(flatten)]
         named: Named,
-        /// Keep this many of the newest entries; 0 lifts the limit
+        /// Maximum number of entries; 0 removes the limit
         #[arg(long, value_name = "COUNT")]
         entries: Option<u64>,
-        /// Keep this many bytes of the newest entries, as in 64KiB or 8MB; 0 lifts the limit
+        /// Maximum total size, e.g. 64KiB or 8MB; 0 removes the limit
         #[arg(long, value_name = "SIZE", value_parser = size)]
         bytes: Option<u64>,
-        /// Keep entries that are younger, as in 12h or 30d; 0 lifts the limit
+        /// Maximum age of entries, e.g. 12h or 30d; 0 removes the limit
         #[arg(long, value_name = "TIME", value_parser = age)]
         age: Option<Duration>,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Delete a log with all its entries, for all nodes
+    /// Delete a log and its entries on all nodes
     Delete {
         #[command(flatten)]
         named: Named,
@@ -73,85 +74,86 @@ pub(crate) enum LogCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Print the entries, and new ones as they come, until Ctrl-C
+    /// Print the entries of a log and follow new ones until Ctrl-C
     Tail {
         #[command(flatten)]
         named: Named,
-        /// First offset to print; by default that of the oldest entry
+        /// First offset to print; 0 starts at the oldest entry
         #[arg(long, value_name = "OFFSET", default_value_t = 0)]
         from: u64,
     },
 }
 
-/// A member of a group.
+/// Arguments that select a member of a Raft group.
 #[derive(Debug, Args)]
-pub(crate) struct Chosen {
-    /// The node: its id, a unique prefix of it, or its name
+pub(crate) struct MemberArgs {
+    /// Node id, unique id prefix or name
     pub(crate) id: String,
     #[command(flatten)]
-    pub(crate) place: InRealm,
+    pub(crate) scope: RealmArg,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RaftCommand {
-    /// Show the group of each realm: its leader, its voters, and the node's role
+    /// Show the leader, the voters and this node's role for each realm
     Status,
     /// List the members of a group
-    Members(InRealm),
-    /// Make a node a voter, once it has caught up
-    Add(Chosen),
-    /// Remove a node from the group; another one takes its place if there is one. `add` takes it back
-    Remove(Chosen),
-    /// Transfer the leadership to another voter
+    Members(RealmArg),
+    /// Make a node a voter once it has caught up
+    Add(MemberArgs),
+    /// Remove a node from the group. Another node replaces it if one is available; `add` undoes the removal
+    Remove(MemberArgs),
+    /// Transfer leadership to another voter
     Transfer {
-        /// The new leader: its id, a unique prefix of it, or its name; by default any other voter
+        /// New leader, by id, unique id prefix or name [default: any other voter]
         id: Option<String>,
         #[command(flatten)]
-        place: InRealm,
+        scope: RealmArg,
     },
-    /// Recover a group whose majority is lost for good: it continues with what this node has
+    /// Recover a group that has permanently lost its majority, using this node's data
     ///
-    /// What had reached only the lost voters is lost. Choose the member that has applied most, as `raft status` shows, and make sure that the
-    /// others are down. Logs accept entries at once; elections and locks are granted again a minute later.
+    /// Changes that reached only the lost voters are lost. Run this on the member with the highest applied
+    /// index in `raft status`, and make sure the others are down. Logs accept entries immediately; elections
+    /// and locks resume after a minute.
     Recover {
-        /// Do nothing if this is not the node's group, as `raft status` shows it
+        /// Proceed only if the node's group has this id, as shown by `raft status`
         #[arg(long, value_name = "ID")]
         group: Option<String>,
         #[command(flatten)]
-        place: InRealm,
+        scope: RealmArg,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Recover even a group that seems healthy
+        /// Recover even if the group appears healthy
         #[arg(long)]
         force: bool,
     },
-    /// Give up this node's part in a group and delete its data, where two groups were founded in one realm
+    /// Leave a group and delete this node's copy of it. Use this when a realm has two groups
     Abandon {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Give up even a vote in a healthy group
+        /// Proceed even if this node is a voter in a healthy group
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        place: InRealm,
+        scope: RealmArg,
     },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ElectionCommand {
     /// List the elections that have a leader
-    List(InRealm),
-    /// Print the leader, and each change, until Ctrl-C
+    List(RealmArg),
+    /// Print the current leader and each change until Ctrl-C
     Observe(Named),
-    /// Be a candidate until Ctrl-C, and print who leads
+    /// Campaign for leadership until Ctrl-C, and print each leader change
     ///
-    /// A node that loses the leadership becomes a candidate again. Exit code 3 if the node stops.
+    /// A node that loses leadership becomes a candidate again. Exits with 3 if the node stops.
     Campaign {
         #[command(flatten)]
         named: Named,
-        /// Value that observers see beside the leader, such as an address; `-` reads it from stdin
+        /// Value shown to observers while this node leads, such as an address; `-` reads it from stdin
         #[arg(long, default_value = "", value_parser = text)]
         value: String,
     },
@@ -161,31 +163,32 @@ pub(crate) enum ElectionCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockCommand {
-    /// List the locks that are held
-    List(InRealm),
+    /// List the locks that are currently held
+    List(RealmArg),
     /// Run a program while holding a lock
     ///
-    /// The program finds the fencing token in $MACULA_LOCK_TOKEN, and is killed if the lock is lost: with its process group, unless it runs in a
-    /// terminal. The exit code is the program's; 11 if the lock was lost, 12 if the node stopped or died.
+    /// The fencing token is passed in $MACULA_LOCK_TOKEN. If the lock is lost, the program is killed, along
+    /// with its process group unless it runs in a terminal. Exits with the program's exit code, with 11 if
+    /// the lock was lost, or with 12 if the node stopped or crashed.
     Run(LockRun),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct LockRun {
-    /// Name
+    /// Lock name
     pub(crate) name: String,
-    /// Share the lock with others that use --shared
+    /// Acquire the lock in shared mode
     #[arg(long)]
     pub(crate) shared: bool,
-    /// Do not wait for the lock
+    /// Fail immediately if the lock is not available
     #[arg(long = "try", conflicts_with = "wait")]
     pub(crate) at_once: bool,
-    /// How long to wait for the lock, as in 500ms or 10s; by default an hour
+    /// Maximum time to wait for the lock, e.g. 500ms or 10s [default: 1h]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) wait: Option<Duration>,
     #[command(flatten)]
-    pub(crate) place: InRealm,
-    /// The program and its arguments
+    pub(crate) scope: RealmArg,
+    /// Program to run, and its arguments
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! The commands that watch over a node, as clap sees them.
+//! Arguments of `health` and `metrics`.
 
 use std::time::Duration;
 
@@ -8,18 +8,18 @@ use super::values::duration;
 
 #[derive(Debug, Args)]
 pub(crate) struct Health {
-    /// Ask only whether the node's process is all right: if not, start it anew
+    /// Check liveness only; a node that fails this check should be restarted
     ///
-    /// Exit code 1 if a task of the node stays down, or something blocks it.
+    /// Exits with 1 if one of the node's tasks stays down or the node is blocked.
     #[arg(long)]
     pub(crate) live: bool,
-    /// Ask only whether the node can be given work
+    /// Check readiness only
     ///
-    /// Exit code 1 until it has joined its mesh, after it has left, and while messages and calls cannot work. Elections, locks and logs may still
-    /// wait for a majority.
+    /// Exits with 1 before the node has joined its mesh, after it has left, and while messages and calls
+    /// cannot work. Elections, locks and logs may still be waiting for a majority on a ready node.
     #[arg(long, conflicts_with = "live")]
     pub(crate) ready: bool,
-    /// Ask again until all is well, or the node is live or ready, for at most this time, as in 30s
+    /// Retry until the check passes, for at most this long, e.g. 30s
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) wait: Option<Duration>,
 }
@@ -31,17 +31,17 @@ pub(crate) struct Metrics {
     pub(crate) format: MetricsFormat,
 }
 
-/// How metrics are written.
+/// Exposition format for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum MetricsFormat {
     /// OpenMetrics 1.0.0
     Openmetrics,
-    /// The older format of Prometheus, 0.0.4, which more tools read
+    /// Prometheus text format 0.0.4, which is older and more widely supported
     Prometheus,
 }
 
 impl MetricsFormat {
-    /// What the admin API calls it.
+    /// Returns the format's name in the admin API.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Openmetrics => "openmetrics",

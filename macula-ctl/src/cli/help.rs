@@ -1,70 +1,197 @@
-//! What `--help` shows at its end, and which options it leaves out.
+//! Layout of `--help`: command groups, help topics and hidden options.
 
+use clap::builder::Styles;
 use clap::{Arg, Command, CommandFactory as _};
 
 use super::Cli;
 
-/// What stands at the end of `--help`.
-pub(super) const AFTER_HELP: &str = "\
+/// Headings and commands of the main help, in display order. The descriptions come from clap.
+const GROUPS: [(&str, &[&str]); 9] = [
+    (
+        "Everyday commands",
+        &["start", "dev", "stop", "status", "members", "console", "publish", "subscribe", "call", "serve"],
+    ),
+    ("Topics and procedures", &["retained", "subscriptions", "registrations", "providers", "survey"]),
+    ("Shared state and coordination", &["state", "lock", "election", "log", "raft"]),
+    ("Nodes and membership", &["nodes", "join", "leave", "seeds", "tags", "config"]),
+    ("Security", &["mesh", "invite", "cert", "authz", "token"]),
+    ("Gateway", &["clients", "user", "links"]),
+    ("Monitoring", &["top", "health", "events", "metrics", "bench"]),
+    ("Troubleshooting", &["check", "trace", "peers", "routing-table", "lookup", "trees", "debug"]),
+    ("Shell integration", &["context", "completions", "man"]),
+];
+
+/// Width of the name column in the lists of commands and topics.
+const NAME_WIDTH: usize = 13;
+
+/// A page that is printed by `macula_ctl help NAME`.
+pub(super) struct Topic {
+    name: &'static str,
+    summary: &'static str,
+    pub(super) text: &'static str,
+}
+
+static TOPICS: [Topic; 4] = [
+    Topic { name: "exit-codes", summary: "Meaning of each exit code", text: EXIT_CODES },
+    Topic { name: "signals", summary: "How commands react to Ctrl-C and other signals", text: SIGNALS },
+    Topic { name: "output", summary: "Output formats for people and scripts", text: OUTPUT },
+    Topic { name: "durations", summary: "Syntax of timeouts and other durations", text: DURATIONS },
+];
+
+pub(super) const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
-  1  any other failure
-  2  a command line, value or configuration is wrong
-  3  no node answers, or it stopped while a command such as `subscribe` was running
-  4  there is no such procedure, key, log or the like
-  5  the deadline passed
-  6  a policy forbids it
-  7  the procedure's handler failed
-  8  overload: there is no capacity now
-  9  it exists already, or is in use
- 10  another node could not be reached, or was lost on the way
- 11  the lock was lost, and `lock run` killed its program
- 12  the node went away before it answered, or while `lock run` held a lock: then its program was killed
+   0  success
+   1  any other failure
+   2  invalid command line, value or configuration
+   3  no node answers, or the node stopped during a command such as `subscribe`
+   4  procedure, key, log or other object not found
+   5  timeout
+   6  denied by a policy
+   7  the procedure's handler failed
+   8  overloaded
+   9  already exists or is in use
+  10  another node was unreachable, or the connection to it was lost
+  11  the lock was lost, and `lock run` killed its program
+  12  the node exited before it answered, or while `lock run` held a lock (the program is killed)
 
-`lock run` otherwise ends with the exit code of its program. If a signal ends that program, or `log append`, the code is
-128 plus the signal's number.
+Otherwise, `lock run` exits with its program's exit code. If a signal terminates that program or
+`log append`, the exit code is 128 plus the signal number.";
 
-Signals: SIGINT (Ctrl-C), SIGTERM, SIGQUIT and SIGHUP (the terminal went away) end every command in order:
-  start              transfers its leaderships, leaves the mesh and stops; a second signal other than SIGHUP ends it at once
-  serve              kills the running programs, with all that they started
-  election campaign  resigns, and the next candidate leads
-  lock run           passes the signal on, kills its program if that runs on for 10 s, and releases the lock
-SIGHUP reloads nothing: `config set` changes a running node, and changed certificates are read by themselves. A command
-that was started with signals ignored, as under `nohup` or in the background of a script, ignores all but SIGTERM.
+const SIGNALS: &str = "\
+SIGINT (Ctrl-C), SIGTERM, SIGQUIT and SIGHUP stop every command gracefully:
+  start              transfers leadership, leaves the mesh and exits; a second signal other than
+                     SIGHUP makes it exit immediately
+  serve              kills the running programs and their child processes
+  election campaign  resigns, so that the next candidate becomes leader
+  lock run           forwards the signal, kills its program after 10 s, and releases the lock
 
-Times are written as in 500ms, 10s, 1m30s or 30d; a bare number is seconds, but milliseconds for `config set`.
+SIGHUP does not reload the configuration. Use `config set` to change a running node. Changed
+certificate files are reloaded automatically.
 
-Data goes to stdout, everything else to stderr. With -o json or -o ndjson, a failure is printed as {\"error\": …} as well,
-unless the document has begun. Commands that go on, such as `subscribe`, print one document per line with either.
-`completions` and `metrics` print text only, and `lock run` leaves stdout to its program.
+Signals that were ignored when the command started, as under `nohup` or in the background of a
+script, remain ignored. SIGTERM is always handled.";
 
-Tables and plain text show control characters escaped. JSON carries every text whole, and `call --raw` writes a result
-byte for byte. NO_COLOR is honoured.";
+const OUTPUT: &str = "\
+Data goes to stdout, and everything else to stderr.
 
-/// Takes the place of [`Global::node`](super::Global::node) where it has no meaning, so that help does not offer it.
+`-o json` prints one JSON document, and `-o ndjson` prints one per line. Streaming commands such as
+`subscribe` print one per line in both formats. An error is also printed as {\"error\": …}, unless
+other output has already started.
+
+`completions` and `metrics` only print text, and `lock run` leaves stdout to its program.
+
+Tables and plain text escape control characters. JSON contains the text unchanged, and `call --raw`
+writes the result as raw bytes. Set NO_COLOR to disable colours.";
+
+const DURATIONS: &str = "\
+Write durations with a unit, e.g. 500ms, 10s, 1m30s or 30d. A bare number means seconds in options,
+but milliseconds in `config set` and in configuration files.";
+
+impl Topic {
+    /// Returns the topic that a command line requests with `help NAME`.
+    pub(super) fn requested_in(arguments: &[String]) -> Option<&'static Self> {
+        let [.., help, name] = arguments else { return None };
+        TOPICS.iter().find(|topic| help == "help" && topic.name == name)
+    }
+}
+
+/// Returns a hidden replacement for the global `--node` option, for commands that do not accept it.
 pub(super) fn no_node() -> Arg {
     Arg::new("node").long("node").short('n').hide(true)
 }
 
 impl Cli {
-    /// The command line. Only the help of commands that take `--at` shows it; others say so if they are given it.
+    /// Returns the command-line definition with its help layout.
     pub(crate) fn definition() -> Command {
+        // All commands parse `--at`, so that those without support for it can explain the error.
         let hidden = || Arg::new("at").long("at").value_name("HOST:PORT").global(true).hide(true);
-        Self::command().mut_subcommands(|command| match command.get_name() {
+        let command = Self::command().mut_subcommands(|command| match command.get_name() {
             "members" | "providers" => command,
             _ => command.arg(hidden()),
-        })
+        });
+        let template = main_help_template(&command);
+        command.help_template(template)
     }
+
+    /// Returns the definition for man pages, in which the main page includes all help topics.
+    pub(crate) fn manual() -> Command {
+        let topics: Vec<_> = TOPICS.iter().map(|topic| topic.text).collect();
+        Self::definition().after_help(topics.join("\n\n"))
+    }
+}
+
+/// Builds the template of the main help, since clap can only list subcommands under a single heading.
+fn main_help_template(command: &Command) -> String {
+    let styles = command.get_styles();
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    for (title, names) in GROUPS {
+        template += &heading(styles, title);
+        for subcommand in names.iter().filter_map(|name| command.find_subcommand(name)) {
+            let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
+            template += &entry(styles, subcommand.get_name(), &about);
+        }
+    }
+    template += &heading(styles, "Options");
+    template += "{options}\n";
+    template += &heading(styles, "Help topics");
+    for topic in &TOPICS {
+        template += &entry(styles, topic.name, topic.summary);
+    }
+    template + "\nRun `macula_ctl help COMMAND` or `macula_ctl help TOPIC` for details."
+}
+
+fn heading(styles: &Styles, title: &str) -> String {
+    let style = styles.get_header();
+    format!("\n{style}{title}:{style:#}\n")
+}
+
+fn entry(styles: &Styles, name: &str, description: &str) -> String {
+    let style = styles.get_literal();
+    format!("  {style}{name:NAME_WIDTH$}{style:#}  {description}\n")
 }
 
 #[cfg(test)]
 mod tests {
     use clap::FromArgMatches as _;
+    use clap::error::ErrorKind;
 
     use super::*;
 
     #[test]
-    fn a_look_from_outside_is_offered_where_there_is_one_and_read_everywhere() {
+    fn every_command_is_in_exactly_one_group() {
+        let command = Cli::command();
+        let mut defined: Vec<_> = command.get_subcommands().map(Command::get_name).collect();
+        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        defined.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, defined);
+    }
+
+    #[test]
+    fn main_help_lists_commands_options_and_topics() {
+        let help = Cli::definition().render_help().to_string();
+        let first_words: Vec<_> = help.lines().filter_map(|line| line.split_whitespace().next()).collect();
+        let commands = GROUPS.iter().flat_map(|(_, names)| names.iter().copied());
+        for name in commands.chain(TOPICS.iter().map(|topic| topic.name)) {
+            assert!(first_words.contains(&name), "`{name}` is missing:\n{help}");
+        }
+        assert!(help.contains("Everyday commands:\n  start          Run a node"), "{help}");
+        assert!(help.contains("--output") && !help.contains("SIGHUP"), "{help}");
+    }
+
+    #[test]
+    fn topics_are_found_and_do_not_clash_with_commands() {
+        for topic in &TOPICS {
+            let arguments = ["macula_ctl", "help", topic.name].map(String::from);
+            let error = Cli::definition().try_get_matches_from(&arguments).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::InvalidSubcommand, "{}", topic.name);
+            assert_eq!(Topic::requested_in(&arguments).unwrap().text, topic.text);
+        }
+        assert!(Topic::requested_in(&["macula_ctl", "signals"].map(String::from)).is_none());
+    }
+
+    #[test]
+    fn at_option_parses_everywhere_but_is_shown_only_where_supported() {
         for line in ["--at h:1 members", "members --at h:1", "status --at h:1", "log list --at h:1"] {
             let words = ["macula_ctl"].into_iter().chain(line.split(' '));
             let matches = Cli::definition().try_get_matches_from(words).unwrap();

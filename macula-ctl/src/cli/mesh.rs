@@ -1,4 +1,4 @@
-//! The commands for closed meshes, as clap sees them.
+//! Arguments of `mesh`, `invite` and `cert`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,68 +9,71 @@ use super::values::{lifetime, path};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MeshCommand {
-    /// Make an authority, with the node as the first member of its mesh
+    /// Create a certificate authority, with this node as the first member
     ///
-    /// If the node is alone, the mesh is closed at once: only nodes with a ticket of `invite` get in. Otherwise the other members are taken in
-    /// one by one with `mesh join`, and `mesh close` then shuts out all others. If no node runs, the mesh is made for the one that `start`
-    /// would start.
+    /// If the node is alone, the mesh is closed immediately, and other nodes need a ticket from `invite`.
+    /// Otherwise, enrol each existing member with `mesh join`, then run `mesh close`. If no node is running,
+    /// the mesh is created for the node that `start` would run.
     Create {
-        /// Name of the mesh: 1 to 63 letters, digits, `_`, `-` and dots
+        /// Mesh name: 1 to 63 letters, digits, `_`, `-` and dots
         name: String,
-        /// Realm of the node; may be repeated. By default those that the node is in
+        /// Realm of the node; may be repeated [default: the node's current realms]
         #[arg(long, value_name = "REALM")]
         realm: Vec<String>,
         #[command(flatten)]
-        place: Stopped,
+        stopped: StoppedNodeArgs,
     },
-    /// Show the mesh's name and authority, whether it is closed, and who has no certificate
+    /// Show the mesh's name, authority and access mode, and the members without a certificate
     Show,
-    /// Get the running node a certificate with a ticket, without a restart
+    /// Obtain a certificate for the running node with a ticket, without a restart
     Join {
-        /// What `invite` printed
+        /// Ticket printed by `invite`
         ticket: String,
     },
-    /// Let in only nodes that have a certificate. No message between them is lost
+    /// Admit only nodes with a certificate. No messages between them are lost
     Close {
-        /// Do so although there are members without a certificate, which are shut out
+        /// Close the mesh even if this disconnects members without a certificate
         #[arg(long)]
         force: bool,
     },
-    /// Let in every node again
+    /// Admit all nodes again
     Open,
-    /// Replace the keys with which members of a realm seal what they leave with nodes of other realms
+    /// Rotate the realm keys, which encrypt data stored on nodes of other realms
     ///
-    /// A node that was revoked knows the old ones. All members get the new ones within a minute or so, and use them ten minutes later.
+    /// Revoked nodes still know the old keys. Members receive the new keys within about a minute and start
+    /// using them ten minutes later.
     Rekey,
-    /// Have the node hold the authority's key and certify others, from a file that `cert export --key` wrote
+    /// Import the authority's key from `cert export --key`, so that this node can issue certificates
     ///
-    /// If no node runs, the one that `start` would start becomes a member.
+    /// If no node is running, the key is imported for the node that `start` would run, which becomes a
+    /// member.
     Import {
-        /// The file
+        /// File to import
         #[arg(value_parser = path)]
         file: PathBuf,
         #[command(flatten)]
         passphrase: PassphraseSource,
         #[command(flatten)]
-        place: Stopped,
+        stopped: StoppedNodeArgs,
     },
 }
 
-/// Where the passphrase of an authority's key comes from.
+/// Source of the passphrase for an authority key.
 #[derive(Debug, Args)]
 pub(crate) struct PassphraseSource {
-    /// Read the passphrase from the first line of this file, or from stdin if it is `-`. Without this, it is asked for where it is needed
+    /// Read the passphrase from the first line of this file, or from stdin for `-` [default: prompt if
+    /// needed]
     #[arg(long, value_name = "FILE", value_parser = path)]
     pub(crate) passphrase_file: Option<PathBuf>,
 }
 
-/// A node that does not run.
+/// Options that select a node that is not running.
 #[derive(Debug, Args)]
-pub(crate) struct Stopped {
-    /// The data directory of a node that does not run
+pub(crate) struct StoppedNodeArgs {
+    /// Data directory of a stopped node
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The configuration file of a node that does not run
+    /// Configuration file of a stopped node
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }
@@ -80,88 +83,89 @@ pub(crate) struct Stopped {
 pub(crate) struct Invite {
     #[command(subcommand)]
     pub(crate) command: Option<InviteCommand>,
-    /// Role that the new nodes get, for policies; may be repeated
+    /// Policy role for the invited nodes; may be repeated
     #[arg(long, value_name = "ROLE")]
     pub(crate) role: Vec<String>,
-    /// Realm that they get into; may be repeated. By default those of the node that makes the ticket
+    /// Realm for the invited nodes; may be repeated [default: this node's realms]
     #[arg(long, value_name = "REALM")]
     pub(crate) realm: Vec<String>,
-    /// How long the ticket is good, as in 30m or 7d
+    /// Lifetime of the ticket, e.g. 30m or 7d
     #[arg(long, value_name = "TIME", value_parser = lifetime, default_value = "1h")]
     pub(crate) expires: Duration,
-    /// The number of nodes that it lets in
+    /// Number of nodes that can use the ticket
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) count: u32,
-    /// Give them the authority's key as well, so that they can certify others
+    /// Also give the invited nodes the authority's key, so that they can issue certificates
     #[arg(long)]
     pub(crate) authority: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum InviteCommand {
-    /// List the tickets that the node has made, and who has used them
+    /// List the tickets issued by this node and the nodes that used them
     List,
-    /// Withdraw a ticket. Nodes that it has let in stay
+    /// Withdraw a ticket. Nodes that already used it remain members
     Withdraw {
-        /// The ticket, or the beginning of its id
+        /// Ticket, or a prefix of its id
         ticket: String,
     },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertCommand {
-    /// Show the node's certificate: its authority, realms, roles and end
+    /// Show the issuer, realms, roles and expiry of the node's certificate
     Show,
-    /// Renew the node's certificate now. It renews itself when two thirds of its time are over
+    /// Renew the node's certificate now. It is renewed automatically after two thirds of its lifetime
     Renew,
-    /// Replace the authority by a new one, while the mesh runs
+    /// Replace the certificate authority while the mesh is running
     ///
-    /// All nodes renew their certificates by themselves. The former authority is believed for 30 more days.
+    /// All nodes renew their certificates automatically. The old authority remains trusted for 30 days.
     Rotate {
-        /// Somebody else may have the former authority's key: have nothing count that is newly signed with it, and stop believing it after a minute
-        /// at most. No other node gets the new key, unless you invite it with `--authority`
+        /// Treat the old key as compromised: reject anything newly signed with it, and stop trusting it
+        /// within a minute. Other nodes receive the new key only through `invite --authority`
         #[arg(long)]
         at_once: bool,
     },
-    /// Shut a node out of the mesh, everywhere and within seconds
+    /// Revoke a node's certificate across the mesh, within seconds
     ///
-    /// Its certificate counts no more, its connections close, and what it announced goes. A ticket of `invite` that is made later lets it in
-    /// again. Only a node that holds the authority's key can do this.
+    /// The node's connections are closed and its announcements are removed. A ticket created afterwards
+    /// admits it again. This command must run on a node that holds the authority's key.
     Revoke {
-        /// The node: its id, any unique prefix of it, or its name
-        // Not `node`: clap would take it for the option of that name.
+        /// Node id, unique id prefix or name
+        // Not named `node`, which would clash with the global option.
         #[arg(value_name = "NODE")]
         member: String,
-        /// Let a revoked node back in: its certificate counts again
+        /// Undo the revocation, making the certificate valid again
         #[arg(long)]
         undo: bool,
     },
-    /// Write the authority's certificate, and its key as a backup
+    /// Export the authority's certificate, and optionally its key as a backup
     Export {
-        /// The file, which only its owner may read; by default the text is printed
+        /// Output file, readable only by its owner [default: stdout]
         #[arg(value_parser = path)]
         file: Option<PathBuf>,
-        /// Add the key. Whoever has it can certify nodes
+        /// Include the private key. Anyone who has it can issue certificates
         #[arg(long)]
         key: bool,
-        /// Put the key under a passphrase, which is asked for
+        /// Encrypt the key, prompting for a passphrase
         #[arg(long, requires = "key")]
         passphrase: bool,
-        /// Put it under the passphrase in the first line of this file, or of stdin if it is `-`
+        /// Encrypt the key with the passphrase in the first line of this file, or of stdin for `-`
         #[arg(long, value_name = "FILE", value_parser = path, requires = "key")]
         passphrase_file: Option<PathBuf>,
     },
-    /// Keep the authority's key on the node's disk under a passphrase, or under another one
+    /// Set or change the passphrase that encrypts the authority's key on disk
     ///
-    /// Once the node is restarted it certifies nobody until `cert unlock`, unless `security.passphrase_file` is configured.
+    /// After a restart, the node cannot issue certificates until `cert unlock`, unless
+    /// `security.passphrase_file` is set.
     Passphrase {
         #[command(flatten)]
         from: PassphraseSource,
-        /// Keep it without a passphrase again
+        /// Store the key unencrypted again
         #[arg(long, conflicts_with = "passphrase_file")]
         remove: bool,
     },
-    /// Have the node certify others again after a restart, if the authority's key is under a passphrase
+    /// Unlock the authority's key after a restart, so that the node can issue certificates
     Unlock {
         #[command(flatten)]
         from: PassphraseSource,

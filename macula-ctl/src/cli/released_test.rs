@@ -1,12 +1,12 @@
-//! What a released command line may say is still understood.
+//! Checks that the command lines of earlier releases still parse.
 //!
-//! `tests/released/commands-COMMIT.txt` lists all commands of a release, with their options and positional arguments:
+//! `tests/released/commands-COMMIT.txt` lists a release's commands, options and positional arguments:
 //!
 //! ```text
 //! log retain                     a command
-//! log retain --entries=VALUE     an option that takes a value; without `=`, none
-//! log retain -o=json             a value that it takes
-//! log retain 1                   a place; with `?`, it may stay empty; with `...`, it takes several values
+//! log retain --entries=VALUE     an option with a value; flags have no `=`
+//! log retain -o=json             an accepted value
+//! log retain 1                   a positional argument; `?` marks it optional, `...` repeatable
 //! ```
 
 use std::collections::BTreeSet;
@@ -20,8 +20,8 @@ const RELEASES: [&str; 2] = [
     include_str!("../../tests/released/commands-09837065.txt"),
 ];
 
-/// All that a command understands, in every spelling.
-fn understood(path: &str, command: &Command, lines: &mut BTreeSet<String>) {
+/// Collects every spelling of the arguments and subcommands that `command` accepts.
+fn collect_syntax(path: &str, command: &Command, lines: &mut BTreeSet<String>) {
     lines.insert(path.to_owned());
     for option in command.get_arguments().filter(|arg| !arg.is_positional()) {
         for name in spellings(option) {
@@ -36,20 +36,20 @@ fn understood(path: &str, command: &Command, lines: &mut BTreeSet<String>) {
             }
         }
     }
-    for (at, place) in command.get_positionals().enumerate() {
+    for (at, positional) in command.get_positionals().enumerate() {
         let line = format!("{path} {}", at + 1);
-        let several = place.get_num_args().is_some_and(|count| count.max_values() > 1);
+        let several = positional.get_num_args().is_some_and(|count| count.max_values() > 1);
         lines.insert(line.clone());
-        if !place.is_required_set() {
+        if !positional.is_required_set() {
             lines.insert(format!("{line}?"));
         }
-        if several || matches!(place.get_action(), ArgAction::Append) {
+        if several || matches!(positional.get_action(), ArgAction::Append) {
             lines.insert(format!("{line}..."));
         }
     }
     for sub in command.get_subcommands() {
         for name in std::iter::once(sub.get_name()).chain(sub.get_all_aliases()) {
-            understood(format!("{path} {name}").trim(), sub, lines);
+            collect_syntax(format!("{path} {name}").trim(), sub, lines);
         }
     }
 }
@@ -70,20 +70,20 @@ fn present() -> BTreeSet<String> {
     let mut command = Cli::definition();
     command.build();
     let mut lines = BTreeSet::new();
-    understood("", &command, &mut lines);
+    collect_syntax("", &command, &mut lines);
     lines.iter().map(|line| line.trim_start().to_owned()).collect()
 }
 
 #[test]
-fn every_released_command_option_and_place_is_understood() {
+fn released_syntax_is_still_accepted() {
     let present = present();
     let missing: Vec<_> =
         RELEASES.into_iter().flat_map(str::lines).filter(|line| !present.contains(*line)).collect();
-    assert!(missing.is_empty(), "scripts that say this would fail:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "released syntax is no longer accepted:\n{}", missing.join("\n"));
 }
 
 #[test]
-fn a_released_command_asks_for_nothing_more_than_it_did() {
+fn released_commands_have_no_new_required_arguments() {
     let mut command = Cli::definition();
     command.build();
     let mut asked = Vec::new();
@@ -95,15 +95,15 @@ fn a_released_command_asks_for_nothing_more_than_it_did() {
                 && (!released.contains(what.as_str()) || released.contains(format!("{what}?").as_str()))
         };
         let new: Vec<_> = asked.iter().filter(is_new).map(|(_, what)| what.as_str()).collect();
-        assert!(new.is_empty(), "scripts that leave this out would fail:\n{}", new.join("\n"));
+        assert!(new.is_empty(), "arguments became required since the release:\n{}", new.join("\n"));
     }
 }
 
-/// What each command cannot do without.
+/// Collects the required arguments of `command` and its subcommands.
 fn required(path: &str, command: &Command, asked: &mut Vec<(String, String)>) {
-    let places = command.get_positionals().enumerate();
-    let places = places.filter(|(_, place)| place.is_required_set());
-    asked.extend(places.map(|(at, _)| (path.to_owned(), format!("{path} {}", at + 1))));
+    let positionals = command.get_positionals().enumerate();
+    let positionals = positionals.filter(|(_, positional)| positional.is_required_set());
+    asked.extend(positionals.map(|(at, _)| (path.to_owned(), format!("{path} {}", at + 1))));
     let options = command.get_opts().filter(|option| option.is_required_set());
     let named = |option: &Arg| option.get_long().map(|name| format!("{path} --{name}=VALUE"));
     asked.extend(options.filter_map(named).map(|what| (path.to_owned(), what)));

@@ -1,4 +1,4 @@
-//! Commands that change how a node, or this command line, is set up.
+//! Arguments of `config`, `tags` and `context`.
 
 use std::path::PathBuf;
 
@@ -8,27 +8,30 @@ use super::values::{pair, text};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// List every key, its value and where it was set
+    /// List all keys with their values and sources
     List,
     /// Print one value
     Get {
-        /// Key, as in membership.protocol_period
+        /// Key, e.g. membership.protocol_period
         key: String,
     },
-    /// Change one value while the node runs, or several in one step
+    /// Change one or more values on the running node
     Set {
-        /// Key, as in membership.protocol_period
+        /// Key, e.g. membership.protocol_period
         key: String,
-        /// New value, as in the configuration file; `-` reads it from stdin. Write a time with its unit, as in 10s: a bare number is milliseconds
+        /// New value in configuration file syntax; `-` reads it from stdin. Give durations a unit, e.g. 10s,
+        /// since a bare number means milliseconds
         #[arg(value_parser = text)]
         value: String,
-        /// More keys, each followed by its value. All keys change or none, as a certificate and its private key need
+        /// Further key-value pairs. All changes apply atomically, so a certificate and its key can be
+        /// replaced together
         #[arg(value_parser = text, value_name = "KEY VALUE")]
         more: Vec<String>,
     },
-    /// Check a configuration file, the files that it names and the environment, without starting a node. Exit code 2 if anything is wrong
+    /// Validate a configuration file, the files it refers to and the environment, without starting a node.
+    /// Exits with 2 on errors
     Check {
-        /// The file (TOML); `-` is stdin. Without it, only the environment is checked
+        /// Configuration file (TOML); `-` reads stdin. If omitted, only the environment is checked
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
     },
@@ -38,17 +41,17 @@ pub(crate) enum ConfigCommand {
 pub(crate) enum TagsCommand {
     /// List the node's tags
     List,
-    /// Set tags until the node stops; others stay as they are
+    /// Add or update tags until the node stops
     ///
-    /// To keep a tag across restarts, use `start --tag`, or `node.tags` in the configuration.
+    /// To keep a tag across restarts, use `start --tag` or the `node.tags` configuration key.
     Set {
-        /// As in zone=eu-west
+        /// Tags to set, e.g. zone=eu-west
         #[arg(required = true, value_name = "NAME=VALUE", value_parser = pair)]
         tags: Vec<(String, String)>,
     },
     /// Remove tags until the node stops
     Remove {
-        /// Their names
+        /// Names of the tags to remove
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
@@ -56,15 +59,15 @@ pub(crate) enum TagsCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
-    /// Show the saved node
+    /// Show the saved default node
     Show,
-    /// Save the node that commands talk to
+    /// Save the default node for commands
     Set {
         /// Name, address or socket path
-        // Not `node`: clap would take it for the option of that name.
+        // Not named `node`, which would clash with the global option.
         #[arg(value_name = "NODE")]
         choice: String,
     },
-    /// Forget the saved node
+    /// Clear the saved default node
     Clear,
 }

@@ -1,115 +1,115 @@
-//! The commands for shared state, as clap sees them.
+//! Arguments of `state`.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::InRealm;
+use super::RealmArg;
 use super::values::{lifetime, text, whole};
 
-/// An object, or what is in a field of a map.
+/// Path to a state object or to a field of a map.
 #[derive(Debug, Args)]
-pub(crate) struct Place {
-    /// Name of the object
+pub(crate) struct StatePath {
+    /// Object name
     pub(crate) name: String,
-    /// Field of a map; repeat it for a map within a map
+    /// Map field; repeat for nested maps
     #[arg(long, value_name = "FIELD", value_parser = text)]
     pub(crate) field: Vec<String>,
     #[command(flatten)]
-    pub(crate) place: InRealm,
+    pub(crate) scope: RealmArg,
 }
 
-/// Where a change has to be before the command is done.
+/// Replication required before a write is reported as done.
 #[derive(Debug, Args)]
-pub(crate) struct Copies {
-    /// Wait until this many other nodes, 1 to 4, have the change on their disks. Exit code 10 if they do not in time
+pub(crate) struct Replication {
+    /// Wait until N other nodes (1 to 4) have persisted the change. Exits with 10 on timeout
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=4))]
     pub(crate) keepers: Option<u8>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StateCommand {
-    /// Print what is in an object
+    /// Print an object's value
     Get {
         #[command(flatten)]
-        place: Place,
-        /// Which one, where objects of several kinds have the name
+        place: StatePath,
+        /// Object kind, if several objects share the name
         #[arg(long, ignore_case = true, value_parser = KINDS)]
         kind: Option<String>,
-        /// Write a value to stdout byte for byte, with nothing added
+        /// Write the value to stdout as raw bytes
         #[arg(long)]
         raw: bool,
     },
-    /// Write a value, in the place of the one before
+    /// Set a value, replacing the previous one
     Set {
         #[command(flatten)]
-        place: Place,
-        /// Value: any text; `-` reads it from stdin, which may be any bytes
+        place: StatePath,
+        /// Value as text; `-` reads arbitrary bytes from stdin
         #[arg(value_parser = text)]
         value: String,
-        /// `mv` keeps all values that were written at the same time; by default, the last one wins everywhere
+        /// Conflict handling: `lww` (the default) keeps the last write, `mv` keeps all concurrent writes
         #[arg(long, ignore_case = true, value_parser = ["lww", "mv"])]
         kind: Option<String>,
-        /// Have the value expire after this time, as in 90s or 12h
+        /// Expire the value after this time, e.g. 90s or 12h
         #[arg(long = "for", value_name = "TIME", value_parser = lifetime, conflicts_with = "field")]
         lifetime: Option<Duration>,
         #[command(flatten)]
-        copies: Copies,
+        replication: Replication,
     },
     /// Add elements to a set
     Add(Elements),
     /// Remove elements from a set
     Remove(Elements),
-    /// Count a counter up, and print its value
+    /// Increment a counter and print its value
     Incr {
         #[command(flatten)]
-        place: Place,
-        /// By how much; a number below zero counts down
+        place: StatePath,
+        /// Amount to add; may be negative
         #[arg(long, value_name = "N", default_value = "1", value_parser = whole, allow_negative_numbers = true)]
         by: i64,
         #[command(flatten)]
-        copies: Copies,
+        replication: Replication,
     },
-    /// List the objects, with what is in them
+    /// List objects and their values
     List {
-        /// Only those whose names begin so
+        /// List only objects whose name starts with this prefix
         #[arg(default_value = "")]
         prefix: String,
         #[command(flatten)]
-        place: InRealm,
+        scope: RealmArg,
     },
-    /// Print what is in an object, and each change, until Ctrl-C
+    /// Print an object's value and each change until Ctrl-C
     ///
-    /// There need not be such an object yet. Changes that follow each other quickly may be shown as one.
+    /// The object does not have to exist yet. Changes in quick succession may be merged.
     Watch {
         #[command(flatten)]
-        place: Place,
-        /// Which one, where objects of several kinds have the name; by default all
+        place: StatePath,
+        /// Object kind, if several objects share the name [default: all kinds]
         #[arg(long, ignore_case = true, value_parser = KINDS)]
         kind: Option<String>,
     },
-    /// Delete an object, or a field of a map, for all nodes
+    /// Delete an object or a map field on all nodes
     Delete {
         #[command(flatten)]
-        place: Place,
-        /// Which one, where objects of several kinds have the name
+        place: StatePath,
+        /// Object kind, if several objects share the name
         #[arg(long, ignore_case = true, value_parser = KINDS, conflicts_with = "field")]
         kind: Option<String>,
         #[command(flatten)]
-        copies: Copies,
+        replication: Replication,
     },
 }
 
 const KINDS: [&str; 5] = ["lww", "mv", "counter", "set", "map"];
 
-/// Elements of a set.
+/// Arguments of `state add` and `state remove`.
 #[derive(Debug, Args)]
 pub(crate) struct Elements {
     #[command(flatten)]
-    pub(crate) place: Place,
-    /// The elements; `-` reads them from stdin, one a line
+    pub(crate) place: StatePath,
+    /// Set elements; `-` reads one per line from stdin
     #[arg(required = true, value_name = "ELEMENT", value_parser = text)]
     pub(crate) elements: Vec<String>,
     #[command(flatten)]
-    pub(crate) copies: Copies,
+    pub(crate) replication: Replication,
 }

@@ -1,59 +1,60 @@
-//! The commands that say why something does not arrive, as clap sees them.
+//! Arguments of `trace`.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::InRealm;
+use super::RealmArg;
 use super::values::{duration, pair, text};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TraceCommand {
-    /// Publish a message and say who got it, who did not, and why. Exit code 4 if nobody subscribes
+    /// Publish a message and report which subscribers received it, and why others did not. Exits with 4 if
+    /// there are no subscribers
     Publish(TracePublish),
-    /// Make a call and say who answered it, or why nobody did
+    /// Make a call and report which provider answered, or why none did
     Call(TraceCall),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct TracePublish {
-    /// Topic
+    /// Topic to publish to
     pub(crate) topic: String,
-    /// Message: JSON, or any text; `-` reads it from stdin
+    /// Message as JSON or plain text; `-` reads it from stdin
     #[arg(default_value = "", value_parser = text)]
     pub(crate) message: String,
     #[command(flatten)]
-    pub(crate) place: InRealm,
-    /// Header; may be repeated
+    pub(crate) scope: RealmArg,
+    /// Add a header; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub(crate) header: Vec<(String, String)>,
-    /// Ask only who would get it, and send nothing
+    /// Report who would receive the message without publishing it
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// How long subscribers may take to receive it, as in 500ms or 1m
+    /// Maximum time to wait for delivery, e.g. 500ms or 1m
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "2s")]
     pub(crate) timeout: Duration,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct TraceCall {
-    /// Procedure
+    /// Procedure to call
     pub(crate) procedure: String,
-    /// Arguments: JSON, or any text; `-` reads them from stdin
+    /// Arguments as JSON or plain text; `-` reads them from stdin
     #[arg(default_value = "null", value_parser = text)]
     pub(crate) arguments: String,
     #[command(flatten)]
-    pub(crate) place: InRealm,
-    /// Header; may be repeated
+    pub(crate) scope: RealmArg,
+    /// Add a header; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub(crate) header: Vec<(String, String)>,
-    /// Ask only who would answer, and call nobody
+    /// Report which provider would answer without making the call
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// How long to wait for the answer, as in 500ms or 1m
+    /// Call timeout, e.g. 500ms or 1m
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) timeout: Option<Duration>,
-    /// Call this node only: its id, a unique prefix of it, or its name
+    /// Call a specific node, given by id, unique id prefix or name
     #[arg(long, value_name = "ID")]
     pub(crate) to: Option<String>,
 }

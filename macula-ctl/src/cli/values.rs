@@ -1,4 +1,4 @@
-//! Values on a command line: texts that may begin with a dash, words, times, sizes and paths.
+//! Parsers for argument values: free text, keywords, durations, sizes and paths.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -10,22 +10,22 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use macula::config::{Kind, Raw, Value, expanded};
 use serde::de::DeserializeOwned;
 
-/// A time that something may take.
+/// Valid range of a timeout.
 const TIME: Kind = Kind::Duration { min: Duration::from_millis(1), max: Duration::from_secs(24 * 60 * 60) };
 
-/// The same, or none.
+/// Valid range of a timeout that may be zero.
 const WAIT: Kind = Kind::Duration { min: Duration::ZERO, max: Duration::from_secs(24 * 60 * 60) };
 
-/// The age of an entry.
+/// Valid range of a log's age limit.
 const AGE: Kind = Kind::Duration { min: Duration::ZERO, max: Duration::from_secs(3_650 * 24 * 60 * 60) };
 
-/// How long a value may last.
+/// Valid range of the lifetime of a value, token or ticket.
 const LIFETIME: Kind =
     Kind::Duration { min: Duration::from_millis(1), max: Duration::from_secs(3_650 * 24 * 60 * 60) };
 
-/// Puts a blank before each argument that begins with a dash and cannot be an option, such as `-3.5` or `- milk`: without it
-/// they would be taken for options of one letter. [`text`] takes it off again. What follows `--` stays as it is.
-pub(super) fn guarded(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+/// Prefixes a space to arguments such as `-3.5` or `- milk`, which clap would otherwise parse as short
+/// options. [`text`] removes the space again. Arguments after `--` are left unchanged.
+pub(super) fn escape_dashes(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut are_values = false;
     let guard = |argument: OsString| {
         are_values |= argument == "--";
@@ -37,40 +37,40 @@ pub(super) fn guarded(arguments: impl Iterator<Item = OsString>) -> Vec<OsString
     arguments.map(guard).collect()
 }
 
-/// Whether a text begins with a dash, maybe behind blanks, that cannot begin an option.
+/// Returns whether `text`, ignoring leading spaces, starts with a dash that cannot introduce an option.
 fn begins_with_dash(text: &str) -> bool {
     let behind = text.trim_start_matches(' ').strip_prefix('-').and_then(|behind| behind.chars().next());
     behind.is_some_and(|c| c != '-' && !c.is_ascii_alphabetic())
 }
 
-/// A text as it was typed.
+/// Parses free text, undoing [`escape_dashes`].
 pub(super) fn text(typed: &str) -> Result<String, Infallible> {
     Ok(typed.strip_prefix(' ').filter(|text| begins_with_dash(text)).unwrap_or(typed).into())
 }
 
-/// A header or a tag. The node knows their rules.
+/// Parses a `NAME=VALUE` header or tag. The node validates the contents.
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("write a name and its value with `=` between them")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.into(), value.into()))
 }
 
-/// One of a few words, each with its help, as the admin API has them.
+/// Returns a parser for a fixed set of `(keyword, help)` pairs that deserializes into an admin API type.
 pub(super) fn one_of<T: DeserializeOwned + Clone + Send + Sync + 'static>(
     words: &'static [(&'static str, &'static str)],
 ) -> impl TypedValueParser<Value = T> {
     let words = words.iter().map(|(word, help)| PossibleValue::new(*word).help(*help));
     let read = |word: String| {
-        serde_json::from_value(word.to_lowercase().into()).expect("a word that the admin API knows")
+        serde_json::from_value(word.to_lowercase().into()).expect("keywords match the admin API type")
     };
     PossibleValuesParser::new(words).map(read)
 }
 
-/// A path, at which `~/` is the home directory: shells replace it only at the beginning of a word.
+/// Parses a path and expands `~/`, which shells only do at the start of a word.
 pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     expanded(text)
 }
 
-/// Reads `500ms`, `1.5s`, `2m` as the configuration does; a bare number is seconds.
+/// Parses a duration such as `500ms`, `1.5s` or `2m`. Unlike in the configuration, a bare number is seconds.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     time(TIME, text)
 }
@@ -87,7 +87,7 @@ pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
     time(LIFETIME, text)
 }
 
-/// A whole number. One below zero has a blank before it: see [`guarded`].
+/// Parses an integer, skipping the space that [`escape_dashes`] puts before a negative one.
 pub(super) fn whole(text: &str) -> Result<i64, ParseIntError> {
     text.trim().parse()
 }
@@ -97,11 +97,11 @@ fn time(kind: Kind, text: &str) -> Result<Duration, String> {
     let with_unit = if is_number { format!("{text}s") } else { text.to_owned() };
     match kind.read(&Raw::Text(with_unit))? {
         Value::Duration(duration) => Ok(duration),
-        other => Err(format!("{other} is not a time")),
+        other => Err(format!("{other} is not a duration")),
     }
 }
 
-/// Reads a number of bytes as the configuration does: `65536`, `64KiB`, `8MB`.
+/// Parses a size such as `65536`, `64KiB` or `8MB`.
 pub(super) fn size(text: &str) -> Result<u64, String> {
     match (Kind::Size { min: 0, max: u64::MAX }).read(&Raw::Text(text.into()))? {
         Value::Count(bytes) => Ok(bytes),
@@ -150,17 +150,17 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_an_option_is_a_text() {
+    fn dash_arguments_round_trip_as_text() {
         let words = |line: &[&str]| {
-            let guarded = guarded(line.iter().map(OsString::from));
-            guarded.into_iter().map(|word| word.into_string().unwrap()).collect::<Vec<_>>()
+            let escape_dashes = escape_dashes(line.iter().map(OsString::from));
+            escape_dashes.into_iter().map(|word| word.into_string().unwrap()).collect::<Vec<_>>()
         };
         let typed = ["publish", "t", "-1e-5", "- milk", " -3", "-o", "json", "--ack", "-", "--", "-5"];
-        let guarded = words(&typed);
-        assert_eq!(guarded[2..6], [" -1e-5", " - milk", "  -3", "-o"]);
-        assert_eq!(guarded[6..], typed[6..]);
-        for (guarded, typed) in guarded.iter().zip(typed) {
-            assert_eq!(text(guarded).unwrap(), typed);
+        let escape_dashes = words(&typed);
+        assert_eq!(escape_dashes[2..6], [" -1e-5", " - milk", "  -3", "-o"]);
+        assert_eq!(escape_dashes[6..], typed[6..]);
+        for (escape_dashes, typed) in escape_dashes.iter().zip(typed) {
+            assert_eq!(text(escape_dashes).unwrap(), typed);
         }
     }
 }

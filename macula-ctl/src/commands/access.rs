@@ -1,4 +1,4 @@
-//! `console` and `token`: the web console, and who gets in over HTTP.
+//! `console` and `token`: access to the web console and the HTTP API.
 
 use std::env;
 use std::ffi::OsString;
@@ -16,52 +16,55 @@ use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count, seconds_since, span};
 
-/// A program that has not failed by then has opened the browser, or is it.
-const OPENING: Duration = Duration::from_secs(2);
+/// If the browser command has not failed within this time, it is assumed to have succeeded.
+const BROWSER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn console(client: &Client, args: &Console) -> Result<(), CliError> {
     if args.close {
         let closed: Value = client.send(Method::DELETE, "/v1/console", &Value::Null).await?;
         return output::done(&closed, "all browsers are signed out");
     }
-    let opens = !args.print && output::is_for_people();
-    let mut link = ask_for_link(client, opens).await?;
+    let opens = !args.print && output::is_human_readable();
+    let mut link = request_link(client, opens).await?;
     if opens && open(&link.url).await {
         output::say("the web console is open in your browser");
     } else {
         if opens {
-            // Perhaps somebody else opens it, by way of a tunnel.
-            link = ask_for_link(client, false).await?;
+            // Request a link that is not tied to this user, since it may be opened through a tunnel.
+            link = request_link(client, false).await?;
         }
         output::one(&link, || link.url.clone())?;
-        output::say("open this address in a browser on this machine: it signs you in once, within a minute");
+        output::say("open this link in a browser on this machine; it works once and expires after a minute");
         if let Some(elsewhere) = &link.elsewhere {
             output::say(&format!("on another machine: {elsewhere}"));
-        } else if let Some((host, port)) = place(&link.url) {
+        } else if let Some((host, port)) = host_and_port(&link.url) {
             output::say(&format!(
-                "on another machine, after `ssh -L {port}:{host}:{port} HOST`, it is the same one"
+                "on another machine, run `ssh -L {port}:{host}:{port} HOST` and open the same link"
             ));
         }
     }
     if link.temporary {
         output::say(
-            "note: its port is open until `macula_ctl console --close`; `macula_ctl config set admin.http 8080` chooses one, and the configuration keeps it",
+            "note: the port stays open until `macula_ctl console --close`; for a fixed port, use \
+             `macula_ctl config set admin.http 8080` or set it in the configuration file",
         );
     }
     Ok(())
 }
 
-/// If it `opens` a browser, the address is among the arguments of a program, and works for this user alone.
-async fn ask_for_link(client: &Client, opens: bool) -> Result<ConsoleLink, CliError> {
+/// Requests a sign-in link. With `opens`, the link only works for this user, because other users can read it
+/// from the browser's command line.
+pub(super) async fn request_link(client: &Client, opens: bool) -> Result<ConsoleLink, CliError> {
     client.send(Method::POST, &format!("/v1/console?opens={opens}"), &Value::Null).await
 }
 
-/// Host and port of `http://127.0.0.1:8080/#…`.
-fn place(url: &str) -> Option<(&str, &str)> {
+/// Extracts the host and port from a link such as `http://127.0.0.1:8080/#…`.
+fn host_and_port(url: &str) -> Option<(&str, &str)> {
     url.strip_prefix("http://")?.split_once("/#")?.0.rsplit_once(':')
 }
 
-/// Has the user's browser open an address. Without a screen there is none, and what opens files would take the terminal.
+/// Opens `url` in the user's browser and returns whether that worked. `xdg-open` is not tried without a
+/// display, because it would take over the terminal.
 async fn open(url: &str) -> bool {
     let is_set = |variable| env::var_os(variable).is_some_and(|value| !value.is_empty());
     let has_screen = cfg!(target_os = "macos") || is_set("DISPLAY") || is_set("WAYLAND_DISPLAY");
@@ -72,19 +75,19 @@ async fn open(url: &str) -> bool {
     let mut command = Command::new(program);
     command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let Ok(mut opened) = command.spawn() else { return false };
-    !matches!(timeout(OPENING, opened.wait()).await, Ok(Ok(status)) if !status.success())
+    !matches!(timeout(BROWSER_TIMEOUT, opened.wait()).await, Ok(Ok(status)) if !status.success())
 }
 
 pub(crate) async fn token(client: &Client, command: TokenCommand) -> Result<(), CliError> {
     match command {
         TokenCommand::Create { name, role, expires } => {
             let expires_ms = expires.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
-            let asked = CreateToken { name, role, expires_ms };
-            let made: NewToken = client.send(Method::POST, "/v1/tokens", &asked).await?;
+            let request = CreateToken { name, role, expires_ms };
+            let made: NewToken = client.send(Method::POST, "/v1/tokens", &request).await?;
             output::one(&made, || made.token.clone())?;
-            output::say("it is shown only now. Programs send it as `Authorization: Bearer TOKEN`");
+            output::say("the token is shown only once. Send it as `Authorization: Bearer TOKEN`");
             if !made.kept {
-                output::say("note: this node has no data directory, and forgets the token when it stops");
+                output::say("note: this node has no data directory, so the token is lost when it stops");
             }
             Ok(())
         }
@@ -135,8 +138,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_tells_where_its_tunnel_leads() {
-        assert_eq!(place("http://127.0.0.1:8080/#code=macula_a:b"), Some(("127.0.0.1", "8080")));
-        assert_eq!(place("http://[::1]:8080/#code=x"), Some(("[::1]", "8080")));
+    fn host_and_port_are_extracted_from_a_link() {
+        assert_eq!(host_and_port("http://127.0.0.1:8080/#code=macula_a:b"), Some(("127.0.0.1", "8080")));
+        assert_eq!(host_and_port("http://[::1]:8080/#code=x"), Some(("[::1]", "8080")));
     }
 }

@@ -1,4 +1,4 @@
-//! Entries for a log, from the command line or from stdin as they come.
+//! `log append`: appends entries from the command line or from stdin.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::client::Client;
 use crate::error::CliError;
 use crate::{output, signals};
 
-/// Maximum number of entries that are appended together.
+/// Maximum number of entries per request.
 const BATCH_ENTRIES: usize = 1_000;
 
-/// Maximum number of their bytes, unless a single one is longer.
+/// Maximum total size of the entries in a request. A single entry may exceed it.
 const BATCH_BYTES: usize = 900_000;
 
-/// How long the last answer is waited for once the command was told to stop.
-const LAST_ANSWER: Duration = Duration::from_secs(2);
+/// Time to wait for the outstanding response after a stop signal.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(
     client: &Client,
@@ -36,70 +36,70 @@ pub(super) async fn run(
     let is_from_stdin = entries.is_empty() || is_piped;
     if !is_from_stdin && entries.iter().any(|entry| entry == "-") {
         return Err(CliError::usage(
-            "`-` reads the entries from stdin, so no other may be given",
+            "`-` reads the entries from stdin and cannot be combined with other entries",
             "append the others with a separate command",
         ));
     }
-    warn_of_other_group(client, &named.place).await?;
-    let mut appending = Appending { client, named, token, appended: None, uncertain: 0 };
+    warn_of_other_group(client, &named.scope).await?;
+    let mut appender = Appender { client, named, token, appended: None, uncertain: 0 };
     let stop = CancellationToken::new();
     let signal = {
         let given = (!is_from_stdin).then_some(entries);
-        let mut work = pin!(appending.append_all(given, &stop));
+        let mut work = pin!(appender.append_all(given, &stop));
         tokio::select! {
             outcome = &mut work => outcome.map(|()| None)?,
             signal = signals::stop_signal() => {
                 stop.cancel();
-                // An answer that comes too late leaves open what became of the last entries.
-                timeout(LAST_ANSWER, work).await.unwrap_or(Ok(()))?;
+                // On timeout, the outcome of the last batch remains unknown.
+                timeout(STOP_TIMEOUT, work).await.unwrap_or(Ok(()))?;
                 Some(signal?)
             }
         }
     };
-    match (&appending.appended, signal) {
+    match (&appender.appended, signal) {
         (Some(appended), None) => {
             let printed = output::one(appended, || match appended.count {
                 1 => format!("appended at offset {}", appended.first),
                 count => format!("appended {count} entries from offset {} on", appended.first),
             });
-            printed.inspect_err(|_| appending.tell())
+            printed.inspect_err(|_| appender.report_progress())
         }
-        // As behind `grep`, which may find nothing.
+        // Empty input is normal in a pipeline, for example after `grep`.
         (None, None) if is_piped => {
             let none = json!({ "first": null, "count": 0 });
             output::done(&none, "stdin is empty: nothing was appended")
         }
         (None, None) => Err(CliError::usage(
             "no entry was given, and stdin is empty",
-            "give entries after the log's name, or `-` if stdin may be empty",
+            "pass entries after the log name, or `-` to allow empty input",
         )),
         (appended, Some(signal)) => {
             if let Some(appended) = appended
-                && !output::is_for_people()
+                && !output::is_human_readable()
             {
                 output::one(appended, String::new)?;
             }
             Err(CliError::interrupted(
-                format!("stopped early: {}", appending.progress()),
+                format!("stopped early: {}", appender.progress()),
                 signal.as_raw_value(),
             ))
         }
     }
 }
 
-/// What goes to a log.
-struct Appending<'c> {
+/// State of a running `log append`.
+struct Appender<'c> {
     client: &'c Client,
     named: cli::Named,
     token: Option<String>,
-    /// So far.
+    /// Entries confirmed so far.
     appended: Option<Appended>,
-    /// Entries that were sent, and may or may not be in the log.
+    /// Number of entries sent but not confirmed, which may or may not be in the log.
     uncertain: usize,
 }
 
-impl Appending<'_> {
-    /// Those that were given, or else the lines of stdin until it ends or this is told to stop.
+impl Appender<'_> {
+    /// Appends the `given` entries, or else the lines of stdin until end of input or `stop`.
     async fn append_all(
         &mut self,
         given: Option<Vec<String>>,
@@ -111,7 +111,7 @@ impl Appending<'_> {
         let mut lines = Lines::of_text("stdin", tokio::io::stdin(), BATCH_BYTES);
         let mut is_noted = false;
         while let Some(entries) = stop.run_until_cancelled(lines.next()).await {
-            let entries = entries.inspect_err(|_| self.tell())?;
+            let entries = entries.inspect_err(|_| self.report_progress())?;
             if entries.is_empty() {
                 break;
             }
@@ -128,22 +128,22 @@ impl Appending<'_> {
 
     async fn append(&mut self, entries: &[Vec<u8>]) -> Result<(), CliError> {
         if let Some(entry) = entries.iter().find(|entry| entry.len() > APPEND_BYTES_MAX) {
-            self.tell();
+            self.report_progress();
             return Err(CliError::usage(
                 format!("an entry of {} bytes or more: the maximum is {APPEND_BYTES_MAX}", entry.len()),
-                "keep large content elsewhere, and its name in the log",
+                "store large content elsewhere and append a reference to it",
             ));
         }
         for entries in batches(entries, BATCH_BYTES) {
-            self.append_together(entries).await?;
+            self.append_batch(entries).await?;
         }
         Ok(())
     }
 
-    async fn append_together(&mut self, entries: &[Vec<u8>]) -> Result<(), CliError> {
+    async fn append_batch(&mut self, entries: &[Vec<u8>]) -> Result<(), CliError> {
         let shown = entries.iter().map(|entry| Payload::show(entry, "")).collect();
         let body =
-            Append { log: self.named.name.clone(), realm: self.named.place.realm.clone(), entries: shown };
+            Append { log: self.named.name.clone(), realm: self.named.scope.realm.clone(), entries: shown };
         self.uncertain = entries.len();
         let next: Result<Appended, _> = match &self.token {
             Some(token) => {
@@ -163,21 +163,21 @@ impl Appending<'_> {
                             | ErrorCode::Overloaded,
                         ..
                     }) => true,
-                    // There is no group, and none took anything before.
+                    // No group was reachable, and no earlier batch was accepted.
                     CliError::Node(info) => info.code == ErrorCode::Unreachable && self.appended.is_none(),
                     _ => false,
                 };
                 if is_refused {
                     self.uncertain = 0;
                 }
-                self.tell();
+                self.report_progress();
             })?;
         self.uncertain = 0;
         self.appended.get_or_insert(Appended { first: next.first, count: 0 }).count += next.count;
         Ok(())
     }
 
-    /// How far it came.
+    /// Describes how many entries have been appended.
     fn progress(&self) -> String {
         let more = match self.uncertain {
             0 => String::new(),
@@ -188,14 +188,14 @@ impl Appending<'_> {
                 format!("appended {} from offset {first} on{more}", output::count(count, "entry"))
             }
             None if self.uncertain > 0 => {
-                "the entries may be in the log, now or soon: `log read` shows it".into()
+                "the entries may be in the log, now or soon: check with `log read`".into()
             }
             None => "nothing was appended".into(),
         }
     }
 
-    /// Says how far it came, before an error does.
-    fn tell(&self) {
+    /// Prints the progress so far, ahead of an error message.
+    fn report_progress(&self) {
         if self.appended.is_some() {
             output::say(&format!("{}; then:", self.progress()));
         } else if self.uncertain > 0 {
@@ -204,7 +204,7 @@ impl Appending<'_> {
     }
 }
 
-/// As many entries at a time as a request may hold, with at most so many bytes.
+/// Splits `entries` into batches of at most [`BATCH_ENTRIES`] entries and `bytes_max` bytes.
 pub(super) fn batches(mut entries: &[Vec<u8>], bytes_max: usize) -> impl Iterator<Item = &[Vec<u8>]> {
     std::iter::from_fn(move || {
         let mut room = bytes_max;
@@ -214,7 +214,7 @@ pub(super) fn batches(mut entries: &[Vec<u8>], bytes_max: usize) -> impl Iterato
             fits
         };
         let count = entries.iter().take(BATCH_ENTRIES).take_while(fits).count();
-        // A single one may be longer.
+        // An oversized entry forms a batch of its own.
         let (batch, rest) = entries.split_at(count.max(1).min(entries.len()));
         entries = rest;
         (!batch.is_empty()).then_some(batch)

@@ -1,4 +1,4 @@
-//! `authz`: who may do what, as a node or a file says.
+//! `authz`: inspects the access policy of a node or a file.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use macula::{ConfigErrors, Realm};
 use macula_console::api;
 
 use super::messages::{query, text_of_stdin};
-use super::{check, ids};
+use super::{ids, validate};
 use crate::cli::{AuthzCommand, Explain, Global};
 use crate::client::Client;
 use crate::context;
@@ -24,14 +24,14 @@ pub(crate) async fn authz(command: AuthzCommand, global: &Global) -> Result<(), 
                 Ok(policy) => (Vec::new(), policy.warnings().to_vec()),
                 Err(ConfigErrors(errors)) => (errors, Vec::new()),
             };
-            check::report(&errors, warnings, Some(file.as_path()), "policy", MANUAL)
+            validate::report(&errors, warnings, Some(file.as_path()), "policy", MANUAL)
         }
         AuthzCommand::Explain(args) => {
             let explained = match &args.policy {
                 Some(file) => by_file(&args, file)?,
                 None => by_node(&args, &node().await?).await?,
             };
-            tell(&explained)
+            print_result(&explained)
         }
         AuthzCommand::Show => {
             let status: api::PolicyStatus = node().await?.get("/v1/authz").await?;
@@ -47,28 +47,28 @@ fn read(file: &Path) -> Result<Result<Policy, ConfigErrors>, CliError> {
     Ok(Policy::read(file))
 }
 
-/// What a file alone says: nobody has roles by a certificate.
+/// Evaluates the request against a policy file, without any roles from certificates.
 fn by_file(args: &Explain, file: &Path) -> Result<api::Explanation, CliError> {
     let wrong = |error: String| CliError::usage(error, MANUAL);
     let policy = read(file)?.map_err(|errors| wrong(errors.to_string()))?;
     let wanted = Permission::new(&args.right, &args.object).map_err(|error| wrong(error.to_string()))?;
-    let realm = args.place.realm.as_deref().map(str::parse::<Realm>).transpose();
+    let realm = args.scope.realm.as_deref().map(str::parse::<Realm>).transpose();
     let realm = realm.map_err(|error| wrong(error.to_string()))?.unwrap_or_default();
     let who = named_in(&policy, &args.who)?;
     Ok(policy.explain(&who, &[], &realm, &wanted).into())
 }
 
-/// A principal, or the only node in a policy whose id begins so.
+/// Parses a principal, resolving a unique node id prefix against the nodes in the policy.
 fn named_in(policy: &Policy, who: &str) -> Result<Principal, CliError> {
-    let beginning = format!("node:{}", who.trim_start_matches("node:"));
-    let mut begin = policy.principals().filter(|one| one.to_string().starts_with(&beginning));
+    let node_prefix = format!("node:{}", who.trim_start_matches("node:"));
+    let mut begin = policy.principals().filter(|one| one.to_string().starts_with(&node_prefix));
     match (begin.next(), begin.next()) {
         (Some(one), None) => Ok(one.clone()),
-        _ => who.parse().or_else(|_| beginning.parse()).map_err(
+        _ => who.parse().or_else(|_| node_prefix.parse()).map_err(
             |error: macula::authorization::PrincipalError| {
                 CliError::usage(
                     error.to_string(),
-                    "without `--policy`, a running node also knows names and other ids",
+                    "omit `--policy` to let a running node resolve names and other ids",
                 )
             },
         ),
@@ -78,17 +78,17 @@ fn named_in(policy: &Policy, who: &str) -> Result<Principal, CliError> {
 async fn by_node(args: &Explain, client: &Client) -> Result<api::Explanation, CliError> {
     let who = match args.who.split_once(':') {
         Some(("user" | "role", _)) => args.who.clone(),
-        _ => format!("node:{}", ids::whole(client, args.who.trim_start_matches("node:")).await?),
+        _ => format!("node:{}", ids::resolve(client, args.who.trim_start_matches("node:")).await?),
     };
     let asked = format!("who={}&right={}&object={}", query(&who), query(&args.right), query(&args.object));
-    client.get(&format!("/v1/authz/explain?{asked}{}", args.place.query())).await
+    client.get(&format!("/v1/authz/explain?{asked}{}", args.scope.query())).await
 }
 
-fn tell(explained: &api::Explanation) -> Result<(), CliError> {
+fn print_result(explained: &api::Explanation) -> Result<(), CliError> {
     if explained.allowed {
         return output::one(explained, || format!("allowed: {}", explained.reason));
     }
-    if !output::is_for_people() {
+    if !output::is_human_readable() {
         output::one(explained, String::new)?;
     }
     Err(CliError::new(Kind::Forbidden, format!("forbidden: {}", explained.reason)))
@@ -108,7 +108,10 @@ fn shown(status: &api::PolicyStatus) -> String {
         facts.push(("warnings", format!("`macula_ctl authz check {file}` shows {warnings}")));
     }
     facts.extend(
-        status.trouble.as_ref().map(|trouble| ("not in force", format!("the file as it is now: {trouble}"))),
+        status
+            .trouble
+            .as_ref()
+            .map(|trouble| ("not in force", format!("the current file is invalid: {trouble}"))),
     );
     output::facts(&facts)
 }

@@ -1,7 +1,7 @@
-//! `bench`: how fast a mesh carries messages, calls and look-ups, and how fast its groups answer.
+//! `bench`: measures messages, calls, lookups, logs and locks.
 //!
-//! The measuring nodes are nodes like any other, in this process, and use the API that every program uses. They join the mesh
-//! through the node that is meant, and leave it in the end. Told to stop, they show what they have measured until then.
+//! The benchmark runs ordinary nodes in this process through the public API. They join the selected mesh and
+//! leave it afterwards. On a stop signal, the results so far are printed.
 
 mod calls;
 mod groups;
@@ -23,33 +23,33 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::Global;
-use crate::cli::bench::{Bench, Where};
+use crate::cli::bench::{Bench, BenchTarget};
 use crate::error::{CliError, Kind};
 use crate::{context, output, process, signals};
 
-/// How long the nodes of a measurement may take to find each other, and what they measure.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// After this time, the user is told what takes long.
-const QUIET_MAX: Duration = Duration::from_secs(1);
-/// Pause between two looks for what is not there yet.
+/// Time allowed for the benchmark nodes to join and to find subscribers, providers or the Raft group.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Delay before a slow join is reported to the user.
+const NOTICE_DELAY: Duration = Duration::from_secs(1);
+/// Delay between attempts during setup.
 const RETRY: Duration = Duration::from_millis(50);
-/// How often the progress bar moves.
+/// Refresh interval of the progress bar.
 const TICK: Duration = Duration::from_millis(100);
 
 pub(crate) async fn bench(command: Bench, global: &Global) -> Result<(), CliError> {
     process::raise_open_files();
-    let mut mesh = Mesh::find(command.place(), global).await?;
+    let mut mesh = Mesh::find(command.target(), global).await?;
     let stop = mesh.stop.clone();
     let outcome = {
         let mut measured = std::pin::pin!(measure(&command, &mut mesh));
         tokio::select! {
             outcome = &mut measured => outcome,
-            told = signals::told_to_stop() => {
+            signal = signals::stop_requested() => {
                 stop.cancel();
-                // The second time there is no waiting for the last messages.
+                // A second signal skips the wait for messages in flight.
                 tokio::select! {
-                    outcome = &mut measured => told.and(outcome),
-                    told = signals::told_again() => told.and(Err(stopped())),
+                    outcome = &mut measured => signal.and(outcome),
+                    signal = signals::second_stop_signal() => signal.and(Err(stopped())),
                 }
             }
         }
@@ -68,21 +68,21 @@ async fn measure(command: &Bench, mesh: &mut Mesh) -> Result<(), CliError> {
     }
 }
 
-/// The nodes that measure.
+/// The nodes started by the benchmark.
 struct Mesh {
     seeds: Vec<String>,
     realm: Realm,
     nodes: Vec<Node>,
-    /// Cancelled when the measurement is to end, whatever is left to do.
+    /// Cancelled to end the benchmark early.
     stop: CancellationToken,
 }
 
 impl Mesh {
-    /// The mesh that is meant.
-    async fn find(place: &Where, global: &Global) -> Result<Self, CliError> {
-        let mut realm = place.realm.clone();
-        let mut seeds = place.join.clone();
-        if !place.is_elsewhere() {
+    /// Determines the seeds and realm of the mesh to benchmark.
+    async fn find(target: &BenchTarget, global: &Global) -> Result<Self, CliError> {
+        let mut realm = target.realm.clone();
+        let mut seeds = target.join.clone();
+        if !target.is_elsewhere() {
             let client = context::client(global.node.as_deref()).await?;
             let status: Status = client.get("/v1/status").await?;
             realm = realm.or_else(|| status.realms.first().cloned());
@@ -95,9 +95,9 @@ impl Mesh {
         Ok(Self { seeds, realm, nodes: Vec::new(), stop: CancellationToken::new() })
     }
 
-    /// One more node, which has joined.
+    /// Starts another node and waits until it has joined.
     async fn node(&mut self) -> Result<Node, CliError> {
-        // Where there is a mesh to join, its nodes reach this one at any address of the machine.
+        // Members of a remote mesh must be able to reach this node, so listen on all interfaces.
         let listen =
             if self.seeds.iter().all(|seed| seed.starts_with("127.")) { "127.0.0.1:0" } else { "[::]:0" };
         let seeds: Vec<String> = match self.nodes.first() {
@@ -107,20 +107,16 @@ impl Mesh {
         let builder = Node::builder().listen(listen).realm(self.realm.as_str());
         let builder = seeds.iter().fold(builder, |builder, seed| builder.seed(seed));
         let node = builder.start().await.map_err(|error| {
-            CliError::start(
-                format!("a node to measure with could not start: {error}"),
-                None,
-                error.is_in_use(),
-            )
+            CliError::start(format!("a benchmark node could not start: {error}"), None, error.is_in_use())
         })?;
         self.nodes.push(node.clone());
         if !seeds.is_empty() {
             let mut joining = std::pin::pin!(node.joined());
-            let joined = match timeout(QUIET_MAX, &mut joining).await {
+            let joined = match timeout(NOTICE_DELAY, &mut joining).await {
                 Ok(joined) => joined,
                 Err(_slow) => {
                     output::say(&format!("joining the mesh at {}", seeds.join(", ")));
-                    let joined = timeout(PATIENCE - QUIET_MAX, joining).await;
+                    let joined = timeout(SETUP_TIMEOUT - NOTICE_DELAY, joining).await;
                     joined.map_err(|_| unreachable(&seeds, node.join_failure()))?
                 }
             };
@@ -129,7 +125,7 @@ impl Mesh {
         Ok(node)
     }
 
-    /// Leaves the mesh in order, so that nobody is taken for dead.
+    /// Shuts the nodes down gracefully, so that the mesh does not declare them dead.
     async fn leave(self) {
         let mut ends: JoinSet<()> = JoinSet::new();
         for node in self.nodes {
@@ -143,7 +139,7 @@ fn stopped() -> CliError {
     CliError::new(Kind::Interrupted { exit_code: 1 }, "stopped before anything was measured")
 }
 
-/// Does what has to be done before anything can be measured.
+/// Runs a setup step, and fails if the benchmark is stopped first.
 async fn prepared<T>(
     stop: &CancellationToken,
     work: impl Future<Output = Result<T, CliError>>,
@@ -151,12 +147,12 @@ async fn prepared<T>(
     stop.run_until_cancelled(work).await.unwrap_or_else(|| Err(stopped()))
 }
 
-/// The figures, as documents have them.
+/// JSON output of a benchmark.
 #[derive(Serialize)]
 struct Figures<'a, R> {
     #[serde(flatten)]
     report: &'a R,
-    /// The measurement was stopped: these are the figures until then.
+    /// Whether the benchmark was stopped early, making the results partial.
     stopped: bool,
 }
 
@@ -167,12 +163,12 @@ fn show<R: Serialize>(
 ) -> Result<(), CliError> {
     let stopped = stop.is_cancelled();
     if stopped {
-        output::say("stopped early: these are the figures until then");
+        output::say("stopped early: these are partial results");
     }
     output::one(&Figures { report, stopped }, table)
 }
 
-/// How a node that listens everywhere is reached from this machine.
+/// Returns the address at which a listener is reachable from this machine.
 fn loopback(addr: &std::net::SocketAddr) -> String {
     if addr.ip().is_unspecified() { format!("127.0.0.1:{}", addr.port()) } else { addr.to_string() }
 }
@@ -181,7 +177,7 @@ fn unreachable(seeds: &[String], cause: Option<JoinError>) -> CliError {
     let nobody = || format!("no node answers at {}", seeds.join(", "));
     CliError::no_node(
         cause.map_or_else(nobody, |cause| cause.to_string()),
-        "--join takes the address of a running node, --alone measures without one",
+        "pass the address of a running node to --join, or use --alone",
     )
 }
 
@@ -189,19 +185,19 @@ fn failed(error: macula::Error) -> CliError {
     CliError::Node(error.into())
 }
 
-/// Runs work on a thread of its own, as a program would have one, so that measuring nodes do not share theirs.
+/// Runs `work` on a dedicated thread and runtime, so that benchmark nodes do not compete for one thread.
 async fn on_thread<T: Send + 'static, W: Future<Output = Result<T, CliError>>>(
     work: impl FnOnce() -> W + Send + 'static,
 ) -> Result<T, CliError> {
     let body = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(CliError::io("a thread to measure on"))?.block_on(work())
+        runtime.map_err(CliError::io("benchmark thread"))?.block_on(work())
     };
     let ended = tokio::task::spawn_blocking(body).await;
-    ended.unwrap_or_else(|error| Err(CliError::broken(format!("a measuring thread died: {error}"))))
+    ended.unwrap_or_else(|error| Err(CliError::broken(format!("a benchmark thread panicked: {error}"))))
 }
 
-/// What is done so far, as a bar on stderr. Draws nothing where stderr is no terminal.
+/// Progress counter, drawn as a bar if stderr is a terminal.
 #[derive(Clone)]
 struct Progress {
     done: Arc<AtomicU64>,
@@ -216,7 +212,7 @@ impl Progress {
         Self { done: Arc::default(), bar: ProgressBar::new(total).with_style(style), stop: stop.clone() }
     }
 
-    /// Works until all is done, or the measurement is stopped: what is under way then is given up.
+    /// Runs `work` to completion, or drops it and returns `None` if the benchmark is stopped.
     async fn work<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         self.stop.run_until_cancelled(work).await
     }
@@ -225,7 +221,7 @@ impl Progress {
         self.done.fetch_add(count, Relaxed);
     }
 
-    /// Moves the bar until the work is done.
+    /// Updates the progress bar until `work` completes.
     async fn during<T>(&self, work: impl Future<Output = T>) -> T {
         let mut tick = tokio::time::interval(TICK);
         let mut work = std::pin::pin!(work);
@@ -241,7 +237,7 @@ impl Progress {
     }
 }
 
-/// Waits for all tasks, or for the first that fails.
+/// Waits for all tasks, and returns early on the first error.
 async fn all<T: 'static>(tasks: &mut JoinSet<Result<T, CliError>>) -> Result<Vec<T>, CliError> {
     let mut done = Vec::new();
     while let Some(task) = tasks.join_next().await {
@@ -250,13 +246,13 @@ async fn all<T: 'static>(tasks: &mut JoinSet<Result<T, CliError>>) -> Result<Vec
     Ok(done)
 }
 
-/// `total` in parts that are as equal as possible.
+/// Splits `total` as evenly as possible into `parts` shares.
 fn shares(total: u64, parts: u32) -> impl Iterator<Item = u64> {
     let parts = u64::from(parts);
     (0..parts).map(move |part| total / parts + u64::from(part < total % parts))
 }
 
-/// Thousands and millions, as people read them.
+/// Formats a number with a `k` or `M` suffix.
 fn count(number: f64) -> String {
     match number {
         n if n >= 1e6 => format!("{:.2} M", n / 1e6),

@@ -1,4 +1,4 @@
-//! Calls, and who can be called.
+//! `call` and `providers`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::client::Client;
 use crate::error::CliError;
 use crate::{output, signals};
 
-/// Most bytes of stdin that go into one request with parts.
+/// Maximum number of bytes read from stdin for one batch of request parts.
 const PARTS_BYTES: usize = 64 * 1024;
 
 pub(crate) async fn call(client: &Client, args: &cli::Call) -> Result<(), CliError> {
@@ -27,7 +27,7 @@ pub(crate) async fn call(client: &Client, args: &cli::Call) -> Result<(), CliErr
     if args.parts && args.arguments == "-" {
         return Err(CliError::usage(
             "stdin cannot be both the arguments and the parts",
-            "give the arguments on the command line, or leave out --parts",
+            "pass the arguments on the command line, or omit --parts",
         ));
     }
     if args.stream || args.parts {
@@ -45,12 +45,12 @@ pub(crate) async fn call(client: &Client, args: &cli::Call) -> Result<(), CliErr
 
 async fn body(client: &Client, args: &cli::Call) -> Result<Call, CliError> {
     let to = match &args.to {
-        Some(to) => Some(ids::whole(client, to).await?),
+        Some(to) => Some(ids::resolve(client, to).await?),
         None => None,
     };
     Ok(Call {
         procedure: args.procedure.clone(),
-        realm: args.place.realm.clone(),
+        realm: args.scope.realm.clone(),
         payload: input(&args.arguments)?,
         timeout_ms: args.timeout.map(millis),
         idempotent: args.idempotent,
@@ -64,10 +64,10 @@ async fn body(client: &Client, args: &cli::Call) -> Result<Call, CliError> {
     })
 }
 
-/// Prints the parts as they come. As a table each is a line, and so is an end that says something.
+/// Prints the parts of a streaming response as they arrive. Table output omits an empty final result.
 async fn stream(client: &Client, body: &Call) -> Result<(), CliError> {
     let mut events = client.lines_of("/v1/call-stream", body).await?;
-    let mut told_to_stop = pin!(signals::told_to_stop());
+    let mut stop_requested = pin!(signals::stop_requested());
     let mut sending = JoinSet::new();
     let sent = Arc::new(AtomicU64::new(0));
     loop {
@@ -77,10 +77,10 @@ async fn stream(client: &Client, body: &Call) -> Result<(), CliError> {
                 ended?;
                 continue;
             }
-            outcome = &mut told_to_stop => {
+            outcome = &mut stop_requested => {
                 if body.parts {
                     let sent = output::count(sent.load(Relaxed), "part");
-                    output::say(&format!("stopped after {sent}; the handler is told to stop too"));
+                    output::say(&format!("stopped after {sent}; the handler is cancelled too"));
                 }
                 return outcome;
             }
@@ -96,10 +96,10 @@ async fn stream(client: &Client, body: &Call) -> Result<(), CliError> {
                     CallEvent::Result(result) => (&result.payload, true),
                     CallEvent::Part(payload) => (payload, false),
                     CallEvent::Failed(_) | CallEvent::Started { .. } => {
-                        unreachable!("they are handled above")
+                        unreachable!("handled above")
                     }
                 };
-                if !(is_last && output::is_for_people() && shown(payload).is_empty()) {
+                if !(is_last && output::is_human_readable() && shown(payload).is_empty()) {
                     output::next(&event, || shown(payload))?;
                 }
                 if is_last {
@@ -110,7 +110,7 @@ async fn stream(client: &Client, body: &Call) -> Result<(), CliError> {
     }
 }
 
-/// Sends each line of stdin as a part, those that are there together, and counts what the call took.
+/// Sends each line of stdin as a request part, in batches, and counts the accepted parts in `sent`.
 async fn send_lines(client: Client, id: u64, sent: Arc<AtomicU64>) -> Result<(), CliError> {
     let path = format!("/v1/call-stream/{id}");
     let mut lines = Lines::of_text("stdin", tokio::io::stdin(), PARTS_BYTES);
@@ -124,13 +124,13 @@ async fn send_lines(client: Client, id: u64, sent: Arc<AtomicU64>) -> Result<(),
             Err(CliError::Node(info)) if info.code != ErrorCode::NotFound => {
                 return Err(CliError::Node(info));
             }
-            // The call takes no more, or the node is gone: the results say why.
+            // The call has ended or the node is gone. The response stream reports the cause.
             Err(_) => return Ok(()),
         }
     }
 }
 
 pub(crate) async fn providers(client: &Client, args: &cli::Providers) -> Result<(), CliError> {
-    let path = format!("/v1/providers?procedure={}{}", query(&args.procedure), args.place.query());
+    let path = format!("/v1/providers?procedure={}{}", query(&args.procedure), args.scope.query());
     super::inspect::list::<Provider>(client, &path).await
 }

@@ -1,64 +1,115 @@
-//! What is wrong with a configuration or a policy, without starting a node.
+//! `check`: connectivity diagnostics and the production checklist.
 
-use std::path::Path;
+use std::time::{Duration, Instant};
 
-use macula::ConfigError;
 use macula::config::RawConfig;
-use serde::Serialize;
+use macula_console::api::{Check, CheckResult, ErrorCode};
+use tokio::time::sleep;
 
-use super::start::read;
-use crate::error::CliError;
-use crate::output;
+use super::messages::query;
+use super::remote;
+use crate::cli::{self, Global};
+use crate::context;
+use crate::error::{CliError, Kind};
+use crate::output::{self, Cell, Row, count};
 
-/// What was found.
-#[derive(Debug, Serialize)]
-struct Report {
-    /// Whether a node would start with it, and a configuration would get it into its mesh.
-    valid: bool,
-    errors: Vec<String>,
-    warnings: Vec<String>,
-}
+/// Delay between attempts with `--wait`.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) fn check(file: Option<&Path>) -> Result<(), CliError> {
-    let mut sources = RawConfig::new().env();
-    if let Some(file) = file {
-        sources = read(sources, file)?;
-    }
-    let findings = sources.check();
-    let manual = "docs/CONFIGURATION.md lists every key, docs/CERTIFICATES.md shows how to make certificates";
-    report(&findings.errors, findings.warnings, file, "configuration", manual)
-}
-
-/// Prints what is wrong with a file, or with the environment. Any error is a failure, and the `manual` helps.
-pub(super) fn report(
-    errors: &[ConfigError],
-    warnings: Vec<String>,
-    file: Option<&Path>,
-    what: &str,
-    manual: &str,
-) -> Result<(), CliError> {
-    let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
-    let report = Report { valid: errors.is_empty(), errors, warnings };
-    output::one(&report, || shown(&report, file))?;
-    if report.valid {
-        return Ok(());
-    }
-    Err(CliError::usage(format!("the {what} has {}", output::count(report.errors.len(), "error")), manual))
-}
-
-/// Errors and warnings, a line each, and the verdict if there are no errors.
-fn shown(report: &Report, file: Option<&Path>) -> String {
-    let errors = report.errors.iter().map(|error| format!("error: {error}"));
-    let warnings = report.warnings.iter().map(|warning| format!("warning: {warning}"));
-    let what = match file {
-        None => "the environment".into(),
-        Some(file) if file == Path::new("-") => "stdin".into(),
-        Some(file) => file.display().to_string(),
+/// Checks the running node. Given an address and no `--node`, probes that address from this machine instead.
+pub(crate) async fn check(args: &cli::Check, global: &Global) -> Result<(), CliError> {
+    let begun = Instant::now();
+    let progress = super::progress("checking");
+    let checks = loop {
+        let checks = match &args.addr {
+            _ if args.production => for_production(global.node.as_deref()).await,
+            Some(addr) if !global.is_explicit_node => from_outside(addr).await,
+            addr => of_node(global.node.as_deref(), addr.as_deref()).await,
+        };
+        let has_failed = match &checks {
+            Ok(checks) => checks.iter().any(is_failure),
+            // The node may still be starting.
+            Err(error) => matches!(error, CliError::Local { kind: Kind::NoNode, .. }),
+        };
+        let has_time = args.wait.is_some_and(|wait| begun.elapsed() + RETRY_INTERVAL < wait);
+        if !(has_failed && has_time) {
+            break checks?;
+        }
+        sleep(RETRY_INTERVAL).await;
     };
-    let but = match report.warnings.len() {
-        0 => String::new(),
-        warnings => format!(", with {}", output::count(warnings, "warning")),
-    };
-    let verdict = report.valid.then(|| format!("{what} is valid{but}"));
-    errors.chain(warnings).chain(verdict).collect::<Vec<_>>().join("\n")
+    progress.finish_and_clear();
+    output::rows(&checks)?;
+    let failed: Vec<_> = checks.iter().filter(|check| is_failure(check)).collect();
+    let kind =
+        if failed.iter().any(|check| check.check == "udp") { Kind::Unreachable } else { Kind::CheckFailed };
+    match failed.len() {
+        0 => Ok(()),
+        failed => Err(CliError::Local {
+            kind,
+            message: format!("{failed} of {} failed", count(checks.len(), "check")),
+            hint: Some(
+                "the suggestion below each failure; `--wait 30s` retries until all checks pass".into(),
+            ),
+        }),
+    }
+}
+
+async fn of_node(node: Option<&str>, addr: Option<&str>) -> Result<Vec<Check>, CliError> {
+    let client = context::client(node).await.map_err(|error| match error {
+        CliError::Local { kind: Kind::NoNode, message, .. } => {
+            CliError::no_node(message, "`macula_ctl check HOST:PORT` checks a mesh before a node joins it")
+        }
+        other => other,
+    })?;
+    let asked = addr.map(|addr| format!("?addr={}", query(addr))).unwrap_or_default();
+    client.get(&format!("/v1/check{asked}")).await
+}
+
+async fn for_production(node: Option<&str>) -> Result<Vec<Check>, CliError> {
+    context::client(node).await?.get("/v1/check/production").await.map_err(|error| match error {
+        CliError::Node(info) if info.code == ErrorCode::NotFound => CliError::Local {
+            kind: Kind::CheckFailed,
+            message: "the node runs an earlier release, which has no production checklist".into(),
+            hint: Some(
+                "restart it with this `macula_ctl`, or rebuild its program against this release".into(),
+            ),
+        },
+        other => other,
+    })
+}
+
+/// Probes `addr` with the configuration that `start` would read from the environment.
+async fn from_outside(addr: &str) -> Result<Vec<Check>, CliError> {
+    let wrong = RawConfig::new().env().check().errors;
+    if !wrong.is_empty() {
+        let mend =
+            "docs/CONFIGURATION.md lists every key, docs/CERTIFICATES.md shows how to make certificates";
+        let check = |error: &macula::ConfigError| Check {
+            check: "configuration".into(),
+            result: CheckResult::Failure,
+            found: error.to_string(),
+            mend: Some(mend.into()),
+        };
+        return Ok(wrong.iter().map(check).collect());
+    }
+    let visitor = remote::visitor(None)?;
+    let checks = visitor.check(addr).await;
+    visitor.leave().await;
+    Ok(checks.into_iter().map(Check::from).collect())
+}
+
+fn is_failure(check: &Check) -> bool {
+    check.result == CheckResult::Failure
+}
+
+impl Row for Check {
+    fn cells(&self) -> Vec<Cell> {
+        let result = match self.result {
+            CheckResult::Ok => "ok",
+            CheckResult::Warning => "warning",
+            CheckResult::Failure => "failure",
+        };
+        let mend = self.mend.as_ref().map(|mend| format!("\n  try: {mend}")).unwrap_or_default();
+        vec![("check", self.check.clone()), ("result", result.into()), ("found", self.found.clone() + &mend)]
+    }
 }

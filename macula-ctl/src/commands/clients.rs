@@ -1,4 +1,4 @@
-//! `clients` and `user`: clients that are no nodes, and who may be one.
+//! `clients`, `links` and `user`: gateway clients, mesh links and user accounts.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::error::{CliError, Kind};
 use crate::output::{self, Cell, Row, count, seconds_since, size, span};
 use crate::{context, passphrase};
 
-/// How long a node may take to reread its users file.
+/// Timeout for a node to reload its users file.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn clients(client: &Client, args: Clients) -> Result<(), CliError> {
@@ -47,15 +47,16 @@ pub(crate) async fn user(global: &Global, command: UserCommand) -> Result<(), Cl
             let password = passphrase::new_password(&format!("Password of {name}"))?;
             let asked = SetUser { name, password };
             let changed: UserChanged = client.send(Method::PUT, "/v1/users", &asked).await?;
-            told(&changed, false)
+            print_change(&changed, false)
         }
         UserCommand::Remove { name, .. } => {
             let changed = client.send(Method::DELETE, "/v1/users", &User { name }).await?;
-            told(&changed, true)?;
+            print_change(&changed, true)?;
             let authorities = client.get::<ConfigEntry>("/v1/config/gateway.client_ca_file").await;
             if authorities.is_ok_and(|entry| !entry.value.is_null()) {
                 output::say(
-                    "note: a client certificate with this name still signs in; the policy can take its rights away",
+                    "note: a client certificate with this name still signs in; use the policy to remove \
+                     its rights",
                 );
             }
             Ok(())
@@ -78,7 +79,7 @@ async fn reload_users(global: &Global) {
     }
 }
 
-/// The same without a node.
+/// Runs a `user` command directly on a users file.
 fn in_file(file: &UsersFile, command: &UserCommand) -> Result<(), CliError> {
     let failed = |error: UsersError| match error {
         UsersError::File { .. } => CliError::new(Kind::Other, error.to_string()),
@@ -88,15 +89,15 @@ fn in_file(file: &UsersFile, command: &UserCommand) -> Result<(), CliError> {
         UserCommand::Add { name, .. } => {
             let password = passphrase::new_password(&format!("Password of {name}"))?;
             let is_new = file.set(name, &password).map_err(failed)?;
-            told(&UserChanged { name: name.clone(), was_there: !is_new }, false)
+            print_change(&UserChanged { name: name.clone(), was_there: !is_new }, false)
         }
         UserCommand::Remove { name, .. } if file.remove(name).map_err(failed)? => {
-            told(&UserChanged { name: name.clone(), was_there: true }, true)
+            print_change(&UserChanged { name: name.clone(), was_there: true }, true)
         }
         UserCommand::Remove { name, .. } => {
             let file = file.path().display();
-            Err(CliError::Here {
-                kind: Kind::Absent,
+            Err(CliError::Local {
+                kind: Kind::NotFound,
                 message: format!("there is no user `{}` in {file}", name.escape_debug()),
                 hint: Some(format!("`macula_ctl user list --file {file}` lists its users")),
             })
@@ -109,12 +110,12 @@ fn in_file(file: &UsersFile, command: &UserCommand) -> Result<(), CliError> {
     }
 }
 
-fn told(changed: &UserChanged, is_removed: bool) -> Result<(), CliError> {
+fn print_change(changed: &UserChanged, is_removed: bool) -> Result<(), CliError> {
     let name = &changed.name;
     let done = match (is_removed, changed.was_there) {
-        (true, _) => format!("user {name} is removed"),
-        (_, true) => format!("user {name} has another password"),
-        (_, false) => format!("user {name} is added"),
+        (true, _) => format!("user {name} removed"),
+        (_, true) => format!("password of user {name} changed"),
+        (_, false) => format!("user {name} added"),
     };
     output::done(changed, &done)
 }

@@ -1,9 +1,10 @@
-//! `dev`: several nodes in one process, to try things out.
+//! `dev`: runs a local test mesh in one process.
 
 use macula::Node;
 use macula::config::{LogFormat, RawConfig};
 
 use crate::cli::Dev;
+use crate::client::Client;
 use crate::daemon;
 use crate::error::CliError;
 use crate::{logging, output};
@@ -19,9 +20,9 @@ pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
             .name(&format!("dev{n}"))
             .listen("127.0.0.1:0")
             .set("bootstrap.multicast", !args.alone)
-            // All that they keep ends with this process.
+            // These nodes have no persistent storage.
             .set("platform.eligible", "false");
-        // Each knows only its predecessor: the mesh does the rest.
+        // Seed each node with its predecessor only. Membership discovers the rest.
         if let Some(before) = nodes.last() {
             builder = builder.seed(&before.listen_addrs()[0].to_string());
         }
@@ -36,12 +37,29 @@ pub(crate) async fn dev(args: Dev) -> Result<(), CliError> {
     }
     progress.finish_and_clear();
     let rows: Vec<_> = nodes.iter().map(row).collect();
-    daemon::run(nodes, log, || {
+    let first_node = Client::new(nodes[0].admin_socket().to_owned());
+    daemon::run(nodes, log, async || {
         output::rows(&rows)?;
-        output::say("`macula_ctl --node dev1 members` shows the mesh; Ctrl-C ends it");
+        if output::is_human_readable() {
+            print_console_link(&first_node).await;
+        }
+        output::say("`macula_ctl --node dev1 members` shows the mesh; press Ctrl-C to stop");
         Ok(())
     })
     .await
+}
+
+/// Opens the node's web console on a loopback port and prints a sign-in link. The mesh keeps running if that fails.
+async fn print_console_link(client: &Client) {
+    match super::access::request_link(client, false).await {
+        Ok(link) => {
+            output::say(&format!("web console: {}", link.url));
+            output::say(
+                "the link works once and expires after a minute; `macula_ctl --node dev1 console` opens a new one",
+            );
+        }
+        Err(error) => output::say(&format!("warning: could not open the web console: {error}")),
+    }
 }
 
 fn row(node: &Node) -> super::inspect::RunningNode {

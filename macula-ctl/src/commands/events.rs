@@ -1,4 +1,4 @@
-//! `events`: what happened to a node, and what happens.
+//! `events`: prints a node's past and live events.
 
 use std::pin::pin;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,11 +13,11 @@ use crate::error::CliError;
 use crate::output::{self, Cell, Row};
 use crate::signals;
 
-/// Past events that `--follow` begins with.
+/// Number of past events that `--follow` prints by default.
 const LAST_FOLLOWED: usize = 10;
 
 pub(crate) async fn events(client: &Client, args: &cli::Events) -> Result<(), CliError> {
-    names::learn(client).await;
+    names::refresh(client).await;
     let last = args.last.or(args.follow.then_some(LAST_FOLLOWED));
     let last = last.map(|last| format!("&last={last}")).unwrap_or_default();
     let layers = args.layer.join(",");
@@ -27,18 +27,18 @@ pub(crate) async fn events(client: &Client, args: &cli::Events) -> Result<(), Cl
     if !args.follow {
         return output::rows(&all(events).await?);
     }
-    let mut unwanted = pin!(signals::unwanted());
-    output::say("following the node's events; Ctrl-C ends it");
+    let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
+    output::say("following the node's events; press Ctrl-C to stop");
     loop {
         let event: NodeEvent = tokio::select! {
             event = events.next() => event?.ok_or_else(CliError::stopped)?,
-            outcome = &mut unwanted => return outcome,
+            outcome = &mut stop_or_stdout_closed => return outcome,
         };
         output::next(&event, || line(&event))?;
     }
 }
 
-/// The last events, the newest one at the end.
+/// Fetches the last `count` events, oldest first.
 pub(super) async fn past(client: &Client, count: usize) -> Result<Vec<NodeEvent>, CliError> {
     all(client.lines(&format!("/v1/events?last={count}")).await?).await
 }
@@ -51,7 +51,7 @@ async fn all(mut events: Lines) -> Result<Vec<NodeEvent>, CliError> {
     Ok(past)
 }
 
-/// An event on a line of its own.
+/// Formats an event as one line.
 fn line(event: &NodeEvent) -> String {
     let at = when(event.at_ms);
     let level = word(event.level);
@@ -68,7 +68,7 @@ const fn word(level: EventLevel) -> &'static str {
     }
 }
 
-/// The time of day, behind the day if that was another one.
+/// Formats a timestamp as the time of day, preceded by the date unless it is today.
 fn when(at_ms: u64) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
     let today = output::date(now);
@@ -77,7 +77,7 @@ fn when(at_ms: u64) -> String {
     if day == today { time } else { format!("{day} {time}") }
 }
 
-/// What it is about. Ids are as short as in tables.
+/// Formats an event's fields, with node ids abbreviated.
 fn about(event: &NodeEvent) -> String {
     let shown = |(name, value): (&String, &String)| match value.parse::<NodeId>() {
         Ok(_) => format!("{name}={}", names::short(value)),

@@ -1,4 +1,4 @@
-//! Completions and man pages, from the command line's own definition.
+//! `completions` and `man`: files generated from the command-line definition.
 
 use std::path::Path;
 
@@ -18,6 +18,6 @@ pub(crate) fn completions(shell: Shell) -> Result<(), CliError> {
 pub(crate) fn man(directory: &Path) -> Result<(), CliError> {
     let shown = directory.display().to_string();
     std::fs::create_dir_all(directory).map_err(CliError::io(&shown))?;
-    clap_mangen::generate_to(Cli::definition(), directory).map_err(CliError::io(&shown))?;
+    clap_mangen::generate_to(Cli::manual(), directory).map_err(CliError::io(&shown))?;
     output::done(&json!({ "directory": shown }), &format!("man pages written to {shown}"))
 }

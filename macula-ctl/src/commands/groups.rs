@@ -1,4 +1,4 @@
-//! Groups, elections and locks.
+//! `raft`, `election` and `lock`.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -14,64 +14,64 @@ use tokio::time::timeout;
 use super::inspect::pages;
 use super::messages::{query, short_input, shown};
 use super::names::{self, short};
-use super::{hold, ids};
-use crate::cli::{Chosen, ElectionCommand, InRealm, LockCommand, RaftCommand};
+use super::{ids, lock_run};
+use crate::cli::{ElectionCommand, LockCommand, MemberArgs, RaftCommand, RealmArg};
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row};
-use crate::{signals, waiting};
+use crate::{group_wait, signals};
 
-/// How long a node may take to learn the new leader of its group.
-const LEADER_MAX: Duration = Duration::from_secs(2);
+/// Maximum time to wait for the node to learn the new leader after a transfer.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Pause between two looks.
-const LEADER_AGAIN: Duration = Duration::from_millis(20);
+/// Polling interval while waiting for the new leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) async fn raft(client: &Client, command: RaftCommand) -> Result<(), CliError> {
     let (change, done) = match command {
         RaftCommand::Status => return status(client).await,
-        RaftCommand::Members(place) => return members(client, &place).await,
-        RaftCommand::Add(Chosen { id, place }) => {
-            let id = ids::whole(client, &id).await?;
-            let voters = voters_in(client, &place).await?;
-            // A majority of four is three.
+        RaftCommand::Members(scope) => return members(client, &scope).await,
+        RaftCommand::Add(MemberArgs { id, scope }) => {
+            let id = ids::resolve(client, &id).await?;
+            let voters = voters_in(client, &scope).await?;
+            // Four voters need a majority of three, so they tolerate one failure, just like three voters.
             let is_even = voters.len() % 2 == 1 && !voters.contains(&id);
             let note = if is_even {
-                "; an even number of voters survives no more losses than one fewer"
+                "; an even number of voters tolerates no more failures than one voter fewer"
             } else {
                 ""
             };
-            let done = format!("it has a vote once it has caught up{note}");
-            (Manage { add: Some(id), realm: place.realm, ..Manage::default() }, done)
+            let done = format!("the node becomes a voter once it has caught up{note}");
+            (Manage { add: Some(id), realm: scope.realm, ..Manage::default() }, done)
         }
-        RaftCommand::Remove(Chosen { id, place }) => {
-            let voters = voters_in(client, &place).await?;
-            // The machine that replaced another one has its name as well.
-            let id = ids::preferred(client, &id, |id, _| voters.iter().any(|voter| voter == id)).await?;
-            names::learn(client).await;
+        RaftCommand::Remove(MemberArgs { id, scope }) => {
+            let voters = voters_in(client, &scope).await?;
+            // A replacement machine may share the name of the old one, so prefer the voter.
+            let id = ids::resolve_with(client, &id, |id, _| voters.iter().any(|voter| voter == id)).await?;
+            names::refresh(client).await;
             let done = format!("removed {} from the group", short(&id));
-            (Manage { remove: Some(id), realm: place.realm, ..Manage::default() }, done)
+            (Manage { remove: Some(id), realm: scope.realm, ..Manage::default() }, done)
         }
-        RaftCommand::Transfer { id, place } => {
+        RaftCommand::Transfer { id, scope } => {
             let to = match id {
-                Some(id) => ids::whole(client, &id).await?,
+                Some(id) => ids::resolve(client, &id).await?,
                 None => "any".into(),
             };
-            return transfer(client, &place, to).await;
+            return transfer(client, &scope, to).await;
         }
-        RaftCommand::Recover { group, place, yes, force } => {
-            return recover(client, group, yes, Recover { realm: place.realm, force }).await;
+        RaftCommand::Recover { group, scope, yes, force } => {
+            return recover(client, group, yes, Recover { realm: scope.realm, force }).await;
         }
-        RaftCommand::Abandon { place, yes, force } => {
-            may_abandon(client, &place, force).await?;
+        RaftCommand::Abandon { scope, yes, force } => {
+            may_abandon(client, &scope, force).await?;
             if !yes {
                 confirm(
-                    "this node deletes all that it has of the group. Other members keep theirs; what only this node has is lost. \
-                     Go on? [yes/no]",
+                    "this deletes the node's copy of the group. Other members keep theirs, but data that \
+                     only this node has is lost. Continue? [yes/no]",
                 )?;
             }
             let abandoned: Abandoned =
-                client.send(Method::POST, "/v1/groups/abandon", &json!({ "realm": place.realm })).await?;
+                client.send(Method::POST, "/v1/groups/abandon", &json!({ "realm": scope.realm })).await?;
             let done = format!("this node left group {}", abandoned.group);
             return output::done(&abandoned, &done);
         }
@@ -80,44 +80,44 @@ pub(crate) async fn raft(client: &Client, command: RaftCommand) -> Result<(), Cl
     output::done(&change, &done)
 }
 
-async fn voters_in(client: &Client, place: &InRealm) -> Result<Vec<String>, CliError> {
-    Ok(group_in(client, place).await?.map(|group| group.voters).unwrap_or_default())
+async fn voters_in(client: &Client, scope: &RealmArg) -> Result<Vec<String>, CliError> {
+    Ok(group_in(client, scope).await?.map(|group| group.voters).unwrap_or_default())
 }
 
-/// Has another voter lead, and says which one does.
-async fn transfer(client: &Client, place: &InRealm, to: String) -> Result<(), CliError> {
-    let leader = async || Ok::<_, CliError>(group_in(client, place).await?.and_then(|group| group.leader));
+/// Transfers leadership and prints the new leader.
+async fn transfer(client: &Client, scope: &RealmArg, to: String) -> Result<(), CliError> {
+    let leader = async || Ok::<_, CliError>(group_in(client, scope).await?.and_then(|group| group.leader));
     let before = leader().await?;
-    let change = Manage { transfer: Some(to), realm: place.realm.clone(), ..Manage::default() };
+    let change = Manage { transfer: Some(to), realm: scope.realm.clone(), ..Manage::default() };
     let _: Value = client.send(Method::POST, "/v1/groups/manage", &change).await?;
-    names::learn(client).await;
-    // The node that is asked may hear of it a little later than the one that led.
-    let hearing = async {
+    names::refresh(client).await;
+    // This node may learn of the change slightly later than the old leader.
+    let new_leader = async {
         loop {
             let leader = leader().await?;
             if leader.is_some() && (leader != before || leader == change.transfer) {
                 return Ok::<_, CliError>(leader);
             }
-            tokio::time::sleep(LEADER_AGAIN).await;
+            tokio::time::sleep(LEADER_POLL_INTERVAL).await;
         }
     };
-    let leader = timeout(LEADER_MAX, hearing).await.unwrap_or(Ok(None))?;
+    let leader = timeout(LEADER_TIMEOUT, new_leader).await.unwrap_or(Ok(None))?;
     let who = leader.as_deref().map_or_else(|| "another node".into(), short);
     let mut document = json!(change);
     document["leader"] = json!(leader);
     output::done(&document, &format!("{who} leads"))
 }
 
-/// Whether the group was recovered without the node.
+/// Returns whether the group was recovered without this node.
 fn is_replaced(group: &Group) -> bool {
     group.stopped.is_some() && group.foreign.as_ref().is_some_and(|foreign| foreign.kinship == "newer")
 }
 
 async fn status(client: &Client) -> Result<(), CliError> {
     let groups: Vec<Group> = client.get("/v1/groups?ask=true").await?;
-    names::learn(client).await;
+    names::refresh(client).await;
     output::rows(&groups)?;
-    // Other nodes learn late which voters are silent.
+    // Only voters have timely information about unresponsive voters.
     for group in groups.iter().filter(|group| matches!(&*group.role, "leader" | "voter")) {
         let is_leader_silent = group.leader.as_ref().is_some_and(|leader| group.silent.contains(leader));
         let advice = match group {
@@ -125,17 +125,20 @@ async fn status(client: &Client) -> Result<(), CliError> {
                 "the group was recovered without this node: `macula_ctl raft abandon` lets the node join it again"
             }
             Group { stopped: Some(_), .. } => {
-                "the group continues without this node, which takes part again by itself once that is over"
+                "the group continues without this node, which rejoins automatically once the problem is \
+                 resolved"
             }
             Group { has_majority: false, .. } => {
-                "the group waits for a majority of its voters. `macula_ctl status` says whether this node is cut off. If the majority is \
-                 lost for good, `macula_ctl raft recover` continues with what one node has"
+                "the group is waiting for a majority of its voters. `macula_ctl status` shows whether \
+                 this node is cut off. If the majority is permanently lost, `macula_ctl raft recover` \
+                 continues from one node's data"
             }
             _ if is_leader_silent => {
-                "this node does not reach the leader, and asks it through another voter: check the link between the two"
+                "this node cannot reach the leader and is relaying through another voter: check the \
+                 connection between them"
             }
             _ if !group.silent.is_empty() => {
-                "`macula_ctl raft remove ID` removes a voter that is lost for good"
+                "`macula_ctl raft remove ID` removes a voter that is permanently lost"
             }
             _ => continue,
         };
@@ -145,7 +148,7 @@ async fn status(client: &Client) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Asks the operator, and goes on if the answer is yes.
+/// Prompts for confirmation, and fails unless the answer is `yes`.
 pub(super) fn confirm(question: &str) -> Result<(), CliError> {
     output::say(question);
     let mut answer = String::new();
@@ -153,15 +156,15 @@ pub(super) fn confirm(question: &str) -> Result<(), CliError> {
     if answer.trim() == "yes" {
         return Ok(());
     }
-    Err(CliError::usage("not confirmed: nothing was done", "answer `yes`, or give --yes"))
+    Err(CliError::usage("not confirmed: nothing was changed", "answer `yes`, or give --yes"))
 }
 
-/// The node's group in a realm, or in its first one.
-async fn group_in(client: &Client, place: &InRealm) -> Result<Option<Group>, CliError> {
+/// Returns the node's group in the selected realm, which defaults to its first realm.
+async fn group_in(client: &Client, scope: &RealmArg) -> Result<Option<Group>, CliError> {
     let groups: Vec<Group> = client.get("/v1/groups").await?;
     let found =
-        groups.into_iter().find(|group| place.realm.as_ref().is_none_or(|realm| group.realm == *realm));
-    match place.realm.as_ref().filter(|_| found.is_none()) {
+        groups.into_iter().find(|group| scope.realm.as_ref().is_none_or(|realm| group.realm == *realm));
+    match scope.realm.as_ref().filter(|_| found.is_none()) {
         Some(realm) => Err(CliError::usage(
             format!("this node is not in realm `{realm}`"),
             "`macula_ctl raft status` lists its realms",
@@ -170,20 +173,22 @@ async fn group_in(client: &Client, place: &InRealm) -> Result<Option<Group>, Cli
     }
 }
 
-/// Warns where two groups were founded: each grants and keeps what it is asked for, whatever the other one did.
-pub(super) async fn warn_of_other_group(client: &Client, place: &InRealm) -> Result<(), CliError> {
-    let foreign = group_in(client, place).await?.and_then(|group| group.foreign);
+/// Warns if the realm has a second group, since the two grant locks and store logs independently.
+pub(super) async fn warn_of_other_group(client: &Client, scope: &RealmArg) -> Result<(), CliError> {
+    let foreign = group_in(client, scope).await?.and_then(|group| group.foreign);
     if let Some(foreign) = foreign.filter(|foreign| foreign.kinship == "stranger") {
         names::note(&foreign.node, names::all(client).await.get(&foreign.node).map(String::as_str));
         output::say(&format!(
-            "warning: the realm has a second group, at {}, with elections, locks and logs of its own: see `macula_ctl raft status`",
+            "warning: the realm has a second group, at {}, with its own elections, locks and logs: see \
+             `macula_ctl raft status`",
             short(&foreign.node)
         ));
     }
     Ok(())
 }
 
-/// The refusal that the node itself would give: nobody is asked to confirm what cannot be done.
+/// Builds the error that the node would return, so that an impossible request fails before the confirmation
+/// prompt.
 pub(super) fn refused(cause: impl Into<CoordinationError>) -> CliError {
     CliError::Node(Error::Coordination(cause.into()).into())
 }
@@ -192,33 +197,33 @@ fn no_member(group: &Group) -> CliError {
     refused(CoordinationError::NoMember(group.realm.parse().unwrap_or_default()))
 }
 
-/// A node that abandons a healthy group leaves it with a vote that nobody casts.
-async fn may_abandon(client: &Client, place: &InRealm, force: bool) -> Result<(), CliError> {
+/// Checks that abandoning is safe. Abandoning a healthy group would leave it with a voter that never votes.
+async fn may_abandon(client: &Client, scope: &RealmArg, force: bool) -> Result<(), CliError> {
     let is_used =
         |group: &Group| group.voters.len() > 1 && group.foreign.is_none() && group.stopped.is_none();
-    match group_in(client, place).await? {
+    match group_in(client, scope).await? {
         Some(group) if group.role == "client" => Err(no_member(&group)),
         Some(group) if force || !is_used(&group) => Ok(()),
         Some(group) if !group.has_majority => Err(CliError::usage(
-            "the group has no majority, and this node's copy of it may be all that is left",
-            "`macula_ctl raft recover` continues with that copy; --force deletes it all the same",
+            "the group has no majority, and this node may hold the only remaining copy",
+            "`macula_ctl raft recover` continues from that copy; --force deletes it anyway",
         )),
         Some(group) if matches!(&*group.role, "voter" | "leader") => Err(CliError::usage(
-            "this node has a vote in a healthy group, which would miss it",
-            "`macula_ctl raft remove ID` removes the node in order; --force abandons the group all the same",
+            "this node is a voter in a healthy group, which would lose its vote",
+            "`macula_ctl raft remove ID` removes the node safely; --force abandons the group anyway",
         )),
         _ => Ok(()),
     }
 }
 
-/// Asks the operator, unless told not to, and has the node recover its group.
+/// Recovers the node's group, after a confirmation prompt unless `yes` is set.
 async fn recover(
     client: &Client,
     group: Option<String>,
     yes: bool,
     request: Recover,
 ) -> Result<(), CliError> {
-    let found = group_in(client, &InRealm { realm: request.realm.clone() }).await?;
+    let found = group_in(client, &RealmArg { realm: request.realm.clone() }).await?;
     if let Some(found) = found.as_ref().filter(|found| found.has_part == Some(false)) {
         return Err(no_member(found));
     }
@@ -226,35 +231,36 @@ async fn recover(
     let (known, applied) = found.map_or((None, None), |found| (found.group, found.applied));
     if group.is_some() && group != known {
         let known = known.unwrap_or_else(|| "none".into());
-        let message = format!("the node's group is {known}, not the one that was named");
+        let message = format!("the node's group is {known}, not the one given with --group");
         return Err(CliError::usage(message, "`macula_ctl raft status` shows it"));
     }
     if !yes && is_led && !request.force {
         return Err(CliError::usage(
-            "the group has a leader that a majority follows: nothing is lost",
-            "--force recovers it all the same",
+            "the group has a leader and a majority, so it needs no recovery",
+            "--force recovers it anyway",
         ));
     }
     if !yes {
         let known = known.as_deref().unwrap_or("of this realm");
         let applied = applied.map_or_else(|| "nothing".into(), |applied| format!("up to command {applied}"));
         confirm(&format!(
-            "group {known} becomes a group of this node alone, which has applied {applied}. What only the other voters have is \
-             lost. They must be down for good: one that comes back needs `raft abandon`. Go on? [yes/no]"
+            "this node becomes the only member of group {known}. It has applied {applied}; data that only \
+             the other voters have is lost. They must be permanently down, and any that returns needs \
+             `raft abandon`. Continue? [yes/no]"
         ))?;
     }
     let recovered: Recovered = client.send(Method::POST, "/v1/groups/recover", &request).await?;
     output::one(&recovered, || {
         format!(
-            "group {} became group {} of this node alone, with all up to command {} ({} of them may not have been committed). Logs \
-             accept entries; elections and locks are granted again in a minute, with tokens from {}.0 on. Nodes that join become \
-             voters",
+            "group {} became group {} with this node as its only member, keeping everything up to command \
+             {} ({} of them may not have been committed). Logs accept entries now; elections and locks \
+             resume in a minute, with tokens starting at {}.0. Nodes that join become voters",
             recovered.replaced, recovered.group, recovered.last, recovered.uncertain, recovered.epoch
         )
     })
 }
 
-/// One member of a group.
+/// A row of `raft members`.
 #[derive(serde::Serialize)]
 struct Member {
     node: String,
@@ -263,9 +269,9 @@ struct Member {
     role: &'static str,
 }
 
-async fn members(client: &Client, place: &InRealm) -> Result<(), CliError> {
+async fn members(client: &Client, scope: &RealmArg) -> Result<(), CliError> {
     let mut members = Vec::new();
-    if let Some(group) = group_in(client, place).await? {
+    if let Some(group) = group_in(client, scope).await? {
         let role = |node: &String| if group.leader.as_ref() == Some(node) { "leader" } else { "voter" };
         let names = names::all(client).await;
         let row = |node: &String, role| Member { node: node.clone(), name: names.get(node).cloned(), role };
@@ -277,23 +283,23 @@ async fn members(client: &Client, place: &InRealm) -> Result<(), CliError> {
 
 pub(crate) async fn election(client: &Client, command: ElectionCommand) -> Result<(), CliError> {
     match command {
-        ElectionCommand::List(place) => {
-            let elections = pages(client, "/v1/elections", &place, |row: &Election| &row.election).await?;
-            names::learn(client).await;
+        ElectionCommand::List(scope) => {
+            let elections = pages(client, "/v1/elections", &scope, |row: &Election| &row.election).await?;
+            names::refresh(client).await;
             output::rows(&elections)
         }
         ElectionCommand::Observe(named) => {
             let path = format!("/v1/elections/observe?{}", named.query());
-            follow(client, &path, signals::unwanted()).await
+            follow(client, &path, signals::stop_or_stdout_closed()).await
         }
         ElectionCommand::Campaign { named, value } => {
             let value = short_input(value)?;
-            warn_of_other_group(client, &named.place).await?;
+            warn_of_other_group(client, &named.scope).await?;
             let path = format!("/v1/elections/campaign?{}&value={}", named.query(), query(&value));
-            follow(client, &path, signals::told_to_stop()).await
+            follow(client, &path, signals::stop_requested()).await
         }
         ElectionCommand::Resign(named) => {
-            let body = json!({ "name": named.name, "realm": named.place.realm });
+            let body = json!({ "name": named.name, "realm": named.scope.realm });
             let resigned: Resigned = client.send(Method::POST, "/v1/elections/resign", &body).await?;
             let done = match resigned.was_candidate {
                 true => "this node resigned",
@@ -304,7 +310,7 @@ pub(crate) async fn election(client: &Client, command: ElectionCommand) -> Resul
     }
 }
 
-/// Prints the views of an election until `end`, each once.
+/// Prints each distinct view of an election until `end` completes.
 async fn follow(
     client: &Client,
     path: &str,
@@ -316,7 +322,7 @@ async fn follow(
     let mut valid = Duration::MAX;
     loop {
         let event = tokio::select! {
-            event = timeout(valid, waiting::patiently(client, None, events.next::<ElectionEvent>())) => event,
+            event = timeout(valid, group_wait::await_with_notice(client, None, events.next::<ElectionEvent>())) => event,
             outcome = &mut end => return outcome,
         };
         let is_silent = event.is_err();
@@ -325,7 +331,7 @@ async fn follow(
                 ElectionEvent::View(view) => view,
                 ElectionEvent::Resigned => {
                     output::say("this node resigned");
-                    return if output::is_for_people() {
+                    return if output::is_human_readable() {
                         Ok(())
                     } else {
                         output::line(&ElectionEvent::Resigned)
@@ -337,7 +343,7 @@ async fn follow(
                 }
                 ElectionEvent::Failed(error) => return Err(CliError::Node(error)),
             },
-            // It led, and hangs: another one may lead by now.
+            // The leader's node stopped responding, so another node may have taken over.
             Err(_) => ElectionView::default(),
         };
         valid = view.valid_ms.take().map_or(Duration::MAX, Duration::from_millis);
@@ -345,17 +351,17 @@ async fn follow(
             continue;
         }
         if view.leader.as_ref().is_some_and(|leader| names::of(leader).is_none()) {
-            names::learn(client).await;
+            names::refresh(client).await;
         }
         output::next(&ElectionEvent::View(view.clone()), || match is_silent {
             true => "this node may have lost the leadership".into(),
-            false => who_leads(&view),
+            false => describe_leader(&view),
         })?;
         last = Some(view);
     }
 }
 
-fn who_leads(view: &ElectionView) -> String {
+fn describe_leader(view: &ElectionView) -> String {
     match &view.leader {
         _ if view.is_leader => {
             format!("this node leads, token {}", view.token.as_deref().unwrap_or_default())
@@ -370,12 +376,12 @@ fn who_leads(view: &ElectionView) -> String {
 
 pub(crate) async fn lock(client: &Client, command: LockCommand) -> Result<(), CliError> {
     match command {
-        LockCommand::List(place) => {
-            let locks = pages(client, "/v1/locks", &place, |row: &Lock| &row.lock).await?;
-            names::learn(client).await;
+        LockCommand::List(scope) => {
+            let locks = pages(client, "/v1/locks", &scope, |row: &Lock| &row.lock).await?;
+            names::refresh(client).await;
             output::rows(&locks)
         }
-        LockCommand::Run(args) => hold::run(client, args).await,
+        LockCommand::Run(args) => lock_run::run(client, args).await,
     }
 }
 
@@ -418,10 +424,15 @@ impl Row for Group {
                         let at = format!("{} at {}", foreign.group, short(&foreign.node));
                         match foreign.kinship.as_str() {
                             "older" => {
-                                format!("{at}: it was recovered as this one, and must be abandoned there")
+                                format!(
+                                    "{at}: predates the recovery of this group and must be abandoned there"
+                                )
                             }
                             "newer" => {
-                                format!("{at}: this one was recovered as that, and must be abandoned here")
+                                format!(
+                                    "{at}: replaces this group after a recovery, so this one must be \
+                                 abandoned here"
+                                )
                             }
                             _ => format!("{at}: one must be abandoned"),
                         }

@@ -1,4 +1,4 @@
-//! `health` and `metrics`: what watches over a node.
+//! `health` and `metrics`.
 
 use std::time::{Duration, Instant};
 
@@ -11,10 +11,10 @@ use crate::context;
 use crate::error::{CliError, Kind};
 use crate::output::{self, Cell, Row};
 
-/// With `--wait`, the node is asked again after this time.
-const AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// Delay between attempts with `--wait`.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Shows how the node is. A node that works, if not as it should, is no failure.
+/// Prints the node's health. A degraded node does not count as a failure.
 pub(crate) async fn health(args: &cli::Health, global: &Global) -> Result<(), CliError> {
     let begun = Instant::now();
     let health = loop {
@@ -22,17 +22,17 @@ pub(crate) async fn health(args: &cli::Health, global: &Global) -> Result<(), Cl
         let is_over = match &health {
             Ok(health) if args.live || args.ready => failure(args, health).is_none(),
             Ok(health) => health.status == HealthStatus::Healthy,
-            // It may be about to start.
-            Err(error) => !matches!(error, CliError::Here { kind: Kind::NoNode, .. }),
+            // The node may still be starting.
+            Err(error) => !matches!(error, CliError::Local { kind: Kind::NoNode, .. }),
         };
-        let has_time = args.wait.is_some_and(|wait| begun.elapsed() + AGAIN_AFTER < wait);
+        let has_time = args.wait.is_some_and(|wait| begun.elapsed() + RETRY_INTERVAL < wait);
         if is_over || !has_time {
             break health?;
         }
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_INTERVAL).await;
     };
     let failure = failure(args, &health);
-    if !output::is_for_people() {
+    if !output::is_human_readable() {
         output::one(&health, String::new)?;
     } else if args.live || args.ready {
         if failure.is_none() {
@@ -43,13 +43,10 @@ pub(crate) async fn health(args: &cli::Health, global: &Global) -> Result<(), Cl
     }
     match failure {
         None => Ok(()),
-        Some(message) => Err(CliError::Here {
-            kind: Kind::Unsound,
+        Some(message) => Err(CliError::Local {
+            kind: Kind::CheckFailed,
             message,
-            hint: Some(
-                "`macula_ctl health` shows all that was looked at; `--wait 30s` asks again until it is well"
-                    .into(),
-            ),
+            hint: Some("`macula_ctl health` shows all checks; `--wait 30s` retries until they pass".into()),
         }),
     }
 }
@@ -58,7 +55,7 @@ async fn ask(node: Option<&str>) -> Result<Health, CliError> {
     context::client(node).await?.get("/v1/health").await
 }
 
-/// What is wrong with what was asked for.
+/// Returns the error message if the requested check failed.
 fn failure(args: &cli::Health, health: &Health) -> Option<String> {
     let unless = |is_fine: bool, what: &str, why: &Option<String>| {
         (!is_fine)
@@ -78,10 +75,10 @@ fn failure(args: &cli::Health, health: &Health) -> Option<String> {
 }
 
 pub(crate) async fn metrics(client: &Client, args: &cli::Metrics) -> Result<(), CliError> {
-    if !output::is_for_people() {
+    if !output::is_human_readable() {
         return Err(CliError::usage(
-            "metrics are printed only in the text formats that `--format` names",
-            "leave out -o; `macula_ctl status -o json` has the main figures",
+            "metrics are only available in the text formats of `--format`",
+            "omit -o; `macula_ctl status -o json` has the main figures",
         ));
     }
     let text = client.text(&format!("/metrics?format={}", args.format.name())).await?;

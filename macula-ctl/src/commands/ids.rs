@@ -1,4 +1,4 @@
-//! Nodes as people name them: by id, by any unique prefix of it, or by name.
+//! Resolves a node given by id, unique id prefix or name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,35 +9,38 @@ use super::names;
 use crate::client::Client;
 use crate::error::CliError;
 
-/// Maximum number of candidates that an error lists.
-const NAMED_MAX: usize = 8;
+/// Maximum number of candidates listed in an error.
+const CANDIDATES_MAX: usize = 8;
 
-/// A prefix of an id that is as long as this is no coincidence: if it is also a node's name, one of the two is a trap.
-const MEANT_CHARS: usize = 4;
+/// Minimum length at which a name that is also an id prefix is ambiguous. Shorter matches are treated as
+/// coincidence, while longer ones could be impersonation.
+const AMBIGUOUS_PREFIX_CHARS: usize = 4;
 
-/// The whole id of a node; of several with one name, that of the live one. A machine that was replaced left its name to another.
-pub(super) async fn whole(client: &Client, text: &str) -> Result<String, CliError> {
-    preferred(client, text, |_, state| matches!(state, "alive" | "suspect")).await
+/// Resolves `text` to a full node id. If several nodes share the name, as after replacing a machine, prefers
+/// the live one.
+pub(super) async fn resolve(client: &Client, text: &str) -> Result<String, CliError> {
+    resolve_with(client, text, |_, state| matches!(state, "alive" | "suspect")).await
 }
 
-/// The same, but of several with one name the one that `is_meant`, by its id and its state.
-pub(super) async fn preferred(
+/// Resolves `text` to a full node id. If several nodes share the name, selects one with
+/// `is_preferred(id, state)`.
+pub(super) async fn resolve_with(
     client: &Client,
     text: &str,
-    is_meant: impl Fn(&str, &str) -> bool,
+    is_preferred: impl Fn(&str, &str) -> bool,
 ) -> Result<String, CliError> {
-    // Also that of a node that nobody here knows.
+    // A full id is accepted even if the node is unknown.
     if text.parse::<NodeId>().is_ok() {
         return Ok(text.into());
     }
-    choose(text, &known(client).await?, &names::all(client).await, is_meant)
+    choose(text, &known(client).await?, &names::all(client).await, is_preferred)
 }
 
-/// Every node that any table shows, with its state as a member; empty for those that are not members.
+/// Returns all members, peers and Raft members with their membership state, which is empty for non-members.
 async fn known(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
     let members: Vec<Member> = client.get("/v1/members?all=true").await?;
     let peers: Vec<Peer> = client.get("/v1/peers").await?;
-    // A voter that is lost is named there long after membership has forgotten it.
+    // A lost voter stays in its group long after its membership entry has expired.
     let groups: Vec<Group> = client.get("/v1/groups").await?;
     let voters = groups.into_iter().flat_map(|group| group.voters.into_iter().chain(group.learners));
     let mut known: BTreeMap<_, _> = members.into_iter().map(|member| (member.id, member.state)).collect();
@@ -51,37 +54,32 @@ fn choose(
     text: &str,
     known: &BTreeMap<String, String>,
     names: &BTreeMap<String, String>,
-    is_meant: impl Fn(&str, &str) -> bool,
+    is_preferred: impl Fn(&str, &str) -> bool,
 ) -> Result<String, CliError> {
     let wrong = |message: String| {
-        CliError::usage(
-            message,
-            "`macula_ctl members` lists ids and names; as many characters of an id as tell one node from the others will do",
-        )
+        CliError::usage(message, "`macula_ctl members` lists ids and names; any unique prefix of an id works")
     };
     let state = |id: &str| known.get(id).map_or("", String::as_str);
     let named: BTreeSet<&String> = names.iter().filter(|(_, name)| *name == text).map(|(id, _)| id).collect();
-    let begin = known.keys().filter(|id| !text.is_empty() && id.starts_with(text));
-    let is_chance = !named.is_empty() && text.len() < MEANT_CHARS;
-    let begin: BTreeSet<&String> = begin.filter(|_| !is_chance).collect();
-    let mut matching: Vec<_> = named.iter().copied().filter(|id| is_meant(id, state(id))).collect();
-    if matching.len() != 1 || !begin.is_empty() {
-        matching = begin.union(&named).copied().collect();
+    let by_prefix = known.keys().filter(|id| !text.is_empty() && id.starts_with(text));
+    let is_coincidence = !named.is_empty() && text.len() < AMBIGUOUS_PREFIX_CHARS;
+    let by_prefix: BTreeSet<&String> = by_prefix.filter(|_| !is_coincidence).collect();
+    let mut matching: Vec<_> = named.iter().copied().filter(|id| is_preferred(id, state(id))).collect();
+    if matching.len() != 1 || !by_prefix.is_empty() {
+        matching = by_prefix.union(&named).copied().collect();
     }
     match matching[..] {
         [one] => Ok(one.clone()),
-        [] => {
-            Err(wrong(format!("no node is known that is called `{text}`, or whose id begins with `{text}`")))
-        }
+        [] => Err(wrong(format!("no known node has the name `{text}` or an id that starts with `{text}`"))),
         ref several => {
             let shown = |id: &&String| match state(id) {
                 "" => (*id).clone(),
                 state => format!("{id} ({state})"),
             };
-            let shown: Vec<_> = several.iter().take(NAMED_MAX).map(shown).collect();
+            let shown: Vec<_> = several.iter().take(CANDIDATES_MAX).map(shown).collect();
             let shown = shown.join(", ");
-            let more = if several.len() > NAMED_MAX { ", …" } else { "" };
-            Err(wrong(format!("`{text}` may be any of {} nodes: {shown}{more}", several.len())))
+            let more = if several.len() > CANDIDATES_MAX { ", …" } else { "" };
+            Err(wrong(format!("`{text}` matches {} nodes: {shown}{more}", several.len())))
         }
     }
 }
@@ -109,36 +107,36 @@ mod tests {
     }
 
     #[test]
-    fn a_beginning_picks_the_only_node_that_has_it() {
+    fn unique_prefix_resolves() {
         assert_eq!(chosen("bb").unwrap(), "bbb");
         assert_eq!(chosen("abcd").unwrap(), "abcdefghijkl");
     }
 
     #[test]
-    fn a_name_picks_the_only_node_that_has_it_or_the_only_one_that_can_be_meant() {
+    fn name_resolves_to_the_unique_or_preferred_node() {
         assert_eq!(chosen("edge").unwrap(), "abcdefghijkl", "the other one is dead");
-        assert_eq!(chosen("b").unwrap(), "zzz", "that another id begins so is a chance");
-        assert_eq!(chosen("core").unwrap_err(), "`core` may be any of 2 nodes: abcxefghijkl (alive), bbb");
-        assert!(chosen("edg").is_err(), "names are whole");
+        assert_eq!(chosen("b").unwrap(), "zzz", "a short id prefix loses to a name");
+        assert_eq!(chosen("core").unwrap_err(), "`core` matches 2 nodes: abcxefghijkl (alive), bbb");
+        assert!(chosen("edg").is_err(), "names do not match by prefix");
     }
 
     #[test]
-    fn a_name_does_not_take_an_id_away() {
+    fn name_cannot_shadow_an_id_prefix() {
         let known = map(&[("abcdefghijkl", "dead"), ("impostor", "alive")]);
         let names = map(&[("impostor", "abcd")]);
         let choose = |text| choose(text, &known, &names, |_, state| state == "alive");
-        assert!(choose("abcd").unwrap_err().to_string().contains("any of 2 nodes"));
+        assert!(choose("abcd").unwrap_err().to_string().contains("matches 2 nodes"));
         assert_eq!(choose("abcde").unwrap(), "abcdefghijkl");
     }
 
     #[test]
-    fn what_picks_none_or_several_is_refused_and_they_are_named() {
+    fn unknown_and_ambiguous_nodes_are_rejected() {
         assert_eq!(
             chosen("abc").unwrap_err(),
-            "`abc` may be any of 2 nodes: abcdefghijkl (alive), abcxefghijkl (alive)"
+            "`abc` matches 2 nodes: abcdefghijkl (alive), abcxefghijkl (alive)"
         );
-        for nobody in ["x", ""] {
-            assert!(chosen(nobody).unwrap_err().starts_with("no node is known"), "{nobody}");
+        for unknown in ["x", ""] {
+            assert!(chosen(unknown).unwrap_err().starts_with("no known node"), "{unknown}");
         }
         let many = (10..20).map(|n| (format!("a{n}"), String::new())).collect();
         let refused = choose("a", &many, &BTreeMap::new(), |_, _| true).unwrap_err().to_string();

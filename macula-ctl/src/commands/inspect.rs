@@ -1,4 +1,4 @@
-//! Commands that show how a node is.
+//! Read-only commands that display a node's state.
 
 use std::borrow::Cow;
 
@@ -13,14 +13,14 @@ use super::manage::last_attempt;
 use super::messages::query;
 use super::names;
 pub(crate) use super::names::short;
-use crate::cli::{self, InRealm};
+use crate::cli::{self, RealmArg};
 use crate::client::Client;
 use crate::context::{self, Running};
 use crate::error::CliError;
-use crate::found;
 use crate::output::{self, Cell, Row, count, micros, span};
+use crate::socket_discovery;
 
-/// Seeds that `status` lists.
+/// Maximum number of seeds listed by `status`.
 const SEEDS_SHOWN: usize = 5;
 
 pub(crate) async fn status(client: &Client) -> Result<(), CliError> {
@@ -33,21 +33,21 @@ where
     R: Row + for<'a> Deserialize<'a>,
 {
     let rows: Vec<R> = client.get(path).await?;
-    names::learn(client).await;
+    names::refresh(client).await;
     output::rows(&rows)
 }
 
-/// All of a list that comes in pages, each from behind the last name of the one before.
+/// Fetches all pages of a list, using the last name of each page as the cursor.
 pub(super) async fn pages<R: for<'a> Deserialize<'a>>(
     client: &Client,
     path: &str,
-    place: &InRealm,
+    scope: &RealmArg,
     name: fn(&R) -> &str,
 ) -> Result<Vec<R>, CliError> {
     let mut rows: Vec<R> = Vec::new();
     loop {
         let after = rows.last().map(|last| format!("&after={}", query(name(last)))).unwrap_or_default();
-        let asked = format!("{}{after}", place.query());
+        let asked = format!("{}{after}", scope.query());
         let page: Vec<R> = client.get(&format!("{path}?{}", asked.trim_start_matches('&'))).await?;
         if page.is_empty() {
             return Ok(rows);
@@ -61,13 +61,13 @@ pub(crate) async fn lookup(client: &Client, args: &cli::Lookup) -> Result<(), Cl
         (Some(key), _, _) => format!("key={}", query(key)),
         (_, Some(topic), _) => format!("topic={}", query(topic)),
         (_, _, Some(procedure)) => format!("procedure={}", query(procedure)),
-        (None, None, None) => unreachable!("clap requires one of them"),
+        (None, None, None) => unreachable!("clap requires one of the arguments"),
     };
-    let progress = super::progress("asking the directory");
+    let progress = super::progress("querying the directory");
     let lookup: Lookup = client.get(&format!("/v1/lookup?{asked}")).await?;
-    names::learn(client).await;
+    names::refresh(client).await;
     progress.finish_and_clear();
-    if output::is_for_people() {
+    if output::is_human_readable() {
         if args.trace && !lookup.questions.is_empty() {
             output::rows(&lookup.questions)?;
         }
@@ -78,16 +78,16 @@ pub(crate) async fn lookup(client: &Client, args: &cli::Lookup) -> Result<(), Cl
     output::one(&lookup, || lookup_summary(&lookup))
 }
 
-/// A node that runs on this machine.
+/// A row of `nodes` and `dev`.
 #[derive(Debug, Serialize)]
 pub(crate) struct RunningNode {
     pub(super) name: String,
-    /// `running`, `not answering`, or whose it is if another user started it.
+    /// `running`, `not answering`, or the owner if the node belongs to another user.
     pub(super) state: Cow<'static, str>,
-    /// `None` if the node does not say.
+    /// `None` if the node could not be queried.
     pub(super) id: Option<String>,
     pub(super) listen: Vec<String>,
-    /// `None` if another user started it.
+    /// `None` if the node belongs to another user.
     pub(super) pid: Option<u32>,
     pub(super) socket: String,
 }
@@ -103,7 +103,7 @@ pub(crate) async fn nodes() -> Result<(), CliError> {
     };
     let mut rows: Vec<_> = context::running().await?.into_iter().map(row).collect();
     let is_listed = |socket: &str| rows.iter().any(|row| row.socket == socket);
-    let others = found::of_others().into_iter().filter_map(|node| {
+    let others = socket_discovery::of_others().into_iter().filter_map(|node| {
         let socket = node.path.display().to_string();
         (!is_listed(&socket)).then(|| RunningNode {
             name: node.name,
@@ -116,7 +116,7 @@ pub(crate) async fn nodes() -> Result<(), CliError> {
     });
     let others: Vec<_> = others.collect();
     rows.extend(others);
-    if rows.is_empty() && output::is_for_people() {
+    if rows.is_empty() && output::is_human_readable() {
         output::say("no node is running; `macula_ctl start` starts one");
         return Ok(());
     }
@@ -169,7 +169,7 @@ fn status_text(status: &Status) -> String {
     output::facts(&facts)
 }
 
-/// The first seeds, and what came of them.
+/// Formats the first few seeds with the result of their last attempt.
 fn seeds(all: &[Seed]) -> String {
     let shown = all.iter().take(SEEDS_SHOWN);
     let mut lines: Vec<_> = shown.map(|seed| format!("{}: {}", seed.addr, last_attempt(seed))).collect();
@@ -188,7 +188,7 @@ fn mesh(status: &Status) -> String {
     }
 }
 
-/// Who is let in, and until when this node is.
+/// Describes the mesh's access mode and the expiry of this node's certificate.
 fn access(access: Option<&Access>) -> String {
     let Some((access, name)) = access.and_then(|access| Some((access, access.name.as_deref()?))) else {
         return "open: any node that reaches this one may join".into();
@@ -222,11 +222,11 @@ fn lookup_summary(lookup: &Lookup) -> String {
     )
 }
 
-/// A configuration value as it stands in a file; an unset one is empty.
-pub(super) fn written(value: &Value) -> String {
+/// Formats a configuration value in file syntax. An unset value is empty.
+pub(super) fn config_value(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
-        Value::Array(items) => format!("[{}]", items.iter().map(written).collect::<Vec<_>>().join(", ")),
+        Value::Array(items) => format!("[{}]", items.iter().map(config_value).collect::<Vec<_>>().join(", ")),
         other => other.to_string(),
     }
 }
@@ -299,7 +299,7 @@ impl Row for Registration {
             ("limit", self.concurrency_max.to_string()),
             ("calls", self.calls.to_string()),
             ("errors", self.errors.to_string()),
-            ("kept for", kept_for(self.cache_ms)),
+            ("kept for", cache_time(self.cache_ms)),
         ]
     }
 }
@@ -308,7 +308,7 @@ impl Row for Provider {
     fn cells(&self) -> Vec<Cell> {
         let state = match (self.is_self, self.penalised) {
             (true, _) => "this node",
-            (false, true) => "failed lately",
+            (false, true) => "failed recently",
             (false, false) => "ready",
         };
         vec![
@@ -317,14 +317,14 @@ impl Row for Provider {
             ("limit", self.concurrency_max.to_string()),
             ("load", self.load.to_string()),
             ("state", state.into()),
-            ("kept for", kept_for(self.cache_ms)),
+            ("kept for", cache_time(self.cache_ms)),
             ("description", self.description.clone()),
         ]
     }
 }
 
-/// For how long answers may be kept.
-fn kept_for(cache_ms: Option<u64>) -> String {
+/// Formats the time for which responses may be cached.
+fn cache_time(cache_ms: Option<u64>) -> String {
     cache_ms.map_or_else(|| "-".into(), |millis| micros(millis.saturating_mul(1_000)))
 }
 
@@ -333,7 +333,7 @@ impl Row for ConfigEntry {
         let runtime = if self.runtime { "yes" } else { "restart" };
         vec![
             ("key", self.key.clone()),
-            ("value", written(&self.value)),
+            ("value", config_value(&self.value)),
             ("set by", self.source.clone()),
             ("at run time", runtime.into()),
         ]

@@ -1,44 +1,45 @@
-//! Lines of a stream: parts of a call, or entries of a log.
+//! Line-by-line reading of call parts and log entries, with text encoding detection.
 
 use macula::PAYLOAD_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::error::CliError;
 
-/// Maximum number of bytes that are read at a time. A request to the admin API holds little more than this and the longest line.
+/// Size of the read buffer. An admin API request holds little more than this plus one maximum-length line.
 const READ_BYTES_MAX: usize = 64 * 1024;
 
-/// Reads lines as they are written.
+/// Reads lines from a stream as they become available.
 pub(super) struct Lines<R> {
     from: R,
-    /// What errors call it.
+    /// Name of the stream in error messages.
     name: &'static str,
     buffer: Vec<u8>,
-    /// The line whose end has not been read yet.
-    begun: Vec<u8>,
-    /// The number of that line.
+    /// The current, incomplete line.
+    partial: Vec<u8>,
+    /// Line number of the current line.
     number: u64,
-    /// Where they are text, and not bytes that a program writes.
+    /// `None` if lines are passed through as raw bytes.
     text: Option<Decoder>,
 }
 
 impl<R: AsyncRead + Unpin> Lines<R> {
-    /// Lines byte for byte.
+    /// Creates a reader that returns lines as raw bytes.
     pub(super) fn new(name: &'static str, from: R) -> Self {
-        Self { from, name, buffer: vec![0; READ_BYTES_MAX], begun: Vec::new(), number: 1, text: None }
+        Self { from, name, buffer: vec![0; READ_BYTES_MAX], partial: Vec::new(), number: 1, text: None }
     }
 
-    /// Lines of a text as people and Windows save it: a byte-order mark says how it is encoded and is left out, and a line may end
-    /// with a carriage return. At most `read_bytes_max` are read at a time.
+    /// Creates a reader for text files, which handles byte order marks, UTF-16 and CRLF line endings. It
+    /// reads at most `read_bytes_max` bytes at a time.
     pub(super) fn of_text(name: &'static str, from: R, read_bytes_max: usize) -> Self {
         let buffer = vec![0; read_bytes_max];
         Self { buffer, text: Some(Decoder::default()), ..Self::new(name, from) }
     }
 
-    /// The next line and those that are at hand behind it, without their line breaks; none at the end.
+    /// Returns all complete lines that are available, without line breaks. The result is only empty at end of
+    /// input.
     ///
     /// # Errors
-    /// A line is longer than a payload may be.
+    /// Fails if reading fails or a line exceeds the maximum payload size.
     pub(super) async fn next(&mut self) -> Result<Vec<Vec<u8>>, CliError> {
         loop {
             let read = self.from.read(&mut self.buffer).await.map_err(CliError::io(self.name))?;
@@ -52,13 +53,13 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         }
     }
 
-    /// What has no line break behind it.
+    /// Returns the unterminated rest of the input.
     fn last(&mut self) -> Vec<Vec<u8>> {
-        let mut last = std::mem::take(&mut self.begun);
+        let mut last = std::mem::take(&mut self.partial);
         if let Some(text) = self.text.take() {
             last.extend(text.rest);
             if self.number == 1 && last.contains(&b'\r') {
-                // Carriage returns alone end the lines of some spreadsheets.
+                // Some spreadsheet programs end lines with a bare carriage return.
                 last.pop_if(|last| *last == b'\r');
                 return last.split(|byte| *byte == b'\r').map(<[u8]>::to_vec).collect();
             }
@@ -66,7 +67,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         if last.is_empty() { Vec::new() } else { vec![last] }
     }
 
-    /// The lines that end in what was just read.
+    /// Processes `read` new bytes in the buffer and returns the lines they complete.
     fn ended(&mut self, read: usize) -> Result<Vec<Vec<u8>>, CliError> {
         let mut lines = Vec::new();
         let decoded = self.text.as_mut().map(|text| text.feed(&self.buffer[..read]));
@@ -74,18 +75,18 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         for (breaks, piece) in piece.split(|byte| *byte == b'\n').enumerate() {
             if breaks > 0 {
                 if self.text.is_some() {
-                    self.begun.pop_if(|last| *last == b'\r');
+                    self.partial.pop_if(|last| *last == b'\r');
                 }
-                lines.push(std::mem::take(&mut self.begun));
+                lines.push(std::mem::take(&mut self.partial));
                 self.number += 1;
             }
-            self.begun.extend_from_slice(piece);
-            if self.begun.len() > PAYLOAD_BYTES_MAX {
+            self.partial.extend_from_slice(piece);
+            if self.partial.len() > PAYLOAD_BYTES_MAX {
                 let number = self.number;
                 let name = self.name;
                 return Err(CliError::usage(
                     format!("line {number} of {name} has more than {PAYLOAD_BYTES_MAX} bytes"),
-                    "each line is sent by itself, and may have 1 MiB",
+                    "each line is sent separately and is limited to 1 MiB",
                 ));
             }
         }
@@ -93,23 +94,23 @@ impl<R: AsyncRead + Unpin> Lines<R> {
     }
 }
 
-/// Turns text that comes in pieces into UTF-8.
+/// Incremental decoder that converts text to UTF-8.
 #[derive(Default)]
 struct Decoder {
-    /// `None` until the first bytes are there.
+    /// `None` until enough bytes have arrived to detect the encoding.
     encoding: Option<Encoding>,
-    /// What cannot be read without more.
+    /// Bytes that cannot be decoded until more input arrives.
     rest: Vec<u8>,
 }
 
 #[derive(Clone, Copy)]
 enum Encoding {
     Utf8,
-    /// With the order of a unit's bytes.
+    /// UTF-16, with the function that reads a code unit in the right byte order.
     Utf16(fn([u8; 2]) -> u16),
 }
 
-/// The byte-order marks.
+/// Byte order marks and the encodings they indicate.
 const MARKS: [(&[u8], Encoding); 3] = [
     (b"\xEF\xBB\xBF", Encoding::Utf8),
     (b"\xFF\xFE", Encoding::Utf16(u16::from_le_bytes)),
@@ -124,13 +125,13 @@ impl Decoder {
         let Encoding::Utf16(unit) = encoding else { return std::mem::take(&mut self.rest) };
         let (pairs, _) = self.rest.as_chunks::<2>();
         let mut units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-        // The second half of a character may come later.
+        // Hold back a high surrogate until its second half arrives.
         units.pop_if(|last| (0xD800..0xDC00).contains(last));
         self.rest.drain(..units.len() * 2);
         String::from_utf16_lossy(&units).into_bytes()
     }
 
-    /// Takes the mark off, if there is one. `None` if it takes more to tell.
+    /// Detects the encoding and strips any byte order mark. Returns `None` if more input is needed.
     fn recognise(&mut self) -> Option<Encoding> {
         if let Some((mark, encoding)) = MARKS.iter().find(|(mark, _)| self.rest.starts_with(mark)) {
             self.rest.drain(..mark.len());
@@ -141,36 +142,37 @@ impl Decoder {
     }
 }
 
-/// What bytes that are no UTF-8 text seem to be, if they are text at all.
+/// Describes the likely encoding if `bytes` look like text that is not UTF-8.
 pub(super) fn other_text(bytes: &[u8]) -> Option<&'static str> {
     if is_unmarked_utf16(bytes) {
         return Some("UTF-16 text without a byte-order mark");
     }
     let is_control = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
     let ascii = bytes.iter().filter(|byte| byte.is_ascii()).count();
-    // Of bytes that are no text few are ASCII, and some are control characters.
+    // Binary data has few ASCII bytes and usually contains control characters.
     let is_text = 4 * ascii >= 3 * bytes.len() && !bytes.iter().any(is_control);
     (is_text && std::str::from_utf8(bytes).is_err()).then_some("text in another encoding than UTF-8")
 }
 
-/// Whether bytes are text in UTF-16 that does not say so.
+/// Returns whether `bytes` look like UTF-16 text without a byte order mark.
 fn is_unmarked_utf16(bytes: &[u8]) -> bool {
     let (Some(Encoding::Utf16(unit)), (pairs, [])) = (unmarked(bytes), bytes.as_chunks::<2>()) else {
         return false;
     };
-    char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).all(|c| c.is_ok_and(is_written))
+    char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).all(|c| c.is_ok_and(is_text_char))
 }
 
-/// Whether a character stands in text that people write.
-pub(super) fn is_written(c: char) -> bool {
+/// Returns whether `c` is printable or whitespace.
+pub(super) fn is_text_char(c: char) -> bool {
     !c.is_control() || c.is_whitespace()
 }
 
-/// The encoding of text without a mark. Two characters of ASCII with a zero byte beside each begin UTF-16, and no line of UTF-8 has any.
-fn unmarked(begun: &[u8]) -> Option<Encoding> {
+/// Guesses the encoding of text without a byte order mark. Two ASCII characters interleaved with zero bytes
+/// indicate UTF-16, since UTF-8 text has no zero bytes.
+fn unmarked(partial: &[u8]) -> Option<Encoding> {
     let is_ascii = |byte: &u8| matches!(byte, b'\t' | b'\n' | b'\r' | b' '..=b'~');
     let begins = |zeros: usize| {
-        begun
+        partial
             .iter()
             .take(4)
             .enumerate()
@@ -181,10 +183,10 @@ fn unmarked(begun: &[u8]) -> Option<Encoding> {
         (_, true) => Encoding::Utf16(u16::from_be_bytes),
         _ => return Some(Encoding::Utf8),
     };
-    // An empty line is not to wait for the next one.
-    match begun {
+    // Deliver an empty first line without waiting for more input.
+    match partial {
         [b'\n'] => Some(Encoding::Utf8),
-        _ => (begun.len() >= 4).then_some(encoding),
+        _ => (partial.len() >= 4).then_some(encoding),
     }
 }
 
@@ -215,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn text_may_come_from_windows_in_pieces_of_any_size() {
+    async fn windows_text_is_decoded_at_any_chunk_size() {
         let text = "Zoë 🏠\r\n\r\ntwo\r\nend";
         let units = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect::<Vec<_>>();
         for saved in [
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn only_text_is_taken_for_text() {
+    fn binary_data_is_not_detected_as_text() {
         assert_eq!(other_text(b"caf\xE9 au lait"), Some("text in another encoding than UTF-8"));
         assert_eq!(other_text(b"h\0i\0"), Some("UTF-16 text without a byte-order mark"));
         for other in
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_may_be_as_long_as_a_part() {
+    async fn line_length_is_limited_to_the_payload_size() {
         let longest = vec![b'x'; PAYLOAD_BYTES_MAX];
         let text = [b"one".to_vec(), longest.clone(), longest.clone()].join(&b'\n');
         assert_eq!(all(&text).await.unwrap()[1..], [longest.clone(), longest]);

@@ -1,4 +1,4 @@
-//! Logs: what is in them, and how much of them is kept.
+//! `log`: reads and manages replicated logs.
 
 use std::io::{IsTerminal as _, stdin};
 use std::pin::pin;
@@ -14,18 +14,18 @@ use super::append;
 use super::groups::{confirm, refused, warn_of_other_group};
 use super::inspect::pages;
 use super::messages::{millis, shown};
-use crate::cli::{InRealm, LogCommand, Named};
+use crate::cli::{LogCommand, Named, RealmArg};
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count};
-use crate::{signals, waiting};
+use crate::{group_wait, signals};
 
-/// New limits that delete this many entries have to be confirmed.
-const ASKED_ENTRIES: u64 = 100;
+/// Number of deleted entries from which `log retain` asks for confirmation.
+const CONFIRM_ENTRIES: u64 = 100;
 
 pub(crate) async fn log(client: &Client, command: LogCommand) -> Result<(), CliError> {
     match command {
-        LogCommand::List(place) => output::rows(&all(client, &place).await?),
+        LogCommand::List(scope) => output::rows(&all(client, &scope).await?),
         LogCommand::Append { named, token, entries } => append::run(client, named, token, entries).await,
         LogCommand::Read { named, from, count } => read(client, &named, from, count).await,
         LogCommand::Tail { named, from } => tail(client, &named, from).await,
@@ -36,44 +36,44 @@ pub(crate) async fn log(client: &Client, command: LogCommand) -> Result<(), CliE
         LogCommand::Delete { named, yes } => {
             if !yes {
                 if find(client, &named).await?.is_none() {
-                    // The list also omits logs that the policy forbids. Reading reports that as a refusal.
+                    // The list also omits logs that the policy forbids. A read reports those as forbidden.
                     page(client, &named, 0).await?;
                     return Err(refused(Refusal::LogUnknown));
                 }
-                confirm(&format!("this deletes log {} for all nodes. Go on? [yes/no]", named.name))?;
+                confirm(&format!("this deletes log {} for all nodes. Continue? [yes/no]", named.name))?;
             }
-            let body = json!({ "name": named.name, "realm": named.place.realm });
+            let body = json!({ "name": named.name, "realm": named.scope.realm });
             let _: Value = client.send(Method::POST, "/v1/logs/delete", &body).await?;
             output::done(&json!({ "deleted": named.name }), "deleted")
         }
     }
 }
 
-async fn all(client: &Client, place: &InRealm) -> Result<Vec<Log>, CliError> {
-    pages(client, "/v1/logs", place, |log: &Log| &log.log).await
+async fn all(client: &Client, scope: &RealmArg) -> Result<Vec<Log>, CliError> {
+    pages(client, "/v1/logs", scope, |log: &Log| &log.log).await
 }
 
-/// A log as it is now, if there is one of that name.
+/// Returns the current state of the log, or `None` if it does not exist.
 async fn find(client: &Client, named: &Named) -> Result<Option<Log>, CliError> {
-    Ok(all(client, &named.place).await?.into_iter().find(|log| log.log == named.name))
+    Ok(all(client, &named.scope).await?.into_iter().find(|log| log.log == named.name))
 }
 
 async fn page(client: &Client, named: &Named, from: u64) -> Result<Vec<LogEntry>, CliError> {
     client.get(&format!("/v1/logs/read?{}&from={from}", named.query())).await
 }
 
-/// An entry as it is printed.
+/// A log entry in the command's output.
 #[derive(Serialize)]
 struct Entry {
     #[serde(flatten)]
     entry: LogEntry,
-    /// The number of entries in front of it that were asked for, and are deleted.
+    /// Number of requested entries before this one that had been deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<u64>,
 }
 
 impl Entry {
-    /// The entry that came where the one at `next` was expected, if any was. Says so if those between are deleted.
+    /// Wraps `entry` and advances the expected offset `next`. Prints a note if entries were skipped.
     fn after(next: &mut Option<u64>, entry: LogEntry) -> Self {
         let expected = next.replace(entry.offset + 1).unwrap_or(entry.offset);
         let skipped = entry.offset.checked_sub(expected).filter(|skipped| *skipped > 0);
@@ -84,7 +84,7 @@ impl Entry {
     }
 }
 
-/// Prints each page as it comes: a log may be larger than the memory.
+/// Prints a log page by page, since it may not fit in memory.
 async fn read(client: &Client, named: &Named, from: u64, count: Option<u64>) -> Result<(), CliError> {
     let mut next = Some(from);
     let mut left = count.unwrap_or(u64::MAX);
@@ -94,14 +94,14 @@ async fn read(client: &Client, named: &Named, from: u64, count: Option<u64>) -> 
         let at = next.unwrap_or(from);
         let mut entries = page(client, named, at).await?;
         if at > from && end.is_none() && !entries.is_empty() {
-            // Entries may come faster than they are printed.
+            // Fix the end offset, or a fast writer could keep this loop running forever.
             end = find(client, named).await?.map(|log| log.next);
         }
         entries.retain(|entry| end.is_none_or(|end| entry.offset < end));
         if entries.is_empty() || left == 0 {
             printed.end()?;
             if !entries.is_empty() {
-                output::say(&format!("there is more: --from {at}"));
+                output::say(&format!("more entries follow: --from {at}"));
             }
             return Ok(());
         }
@@ -113,14 +113,14 @@ async fn read(client: &Client, named: &Named, from: u64, count: Option<u64>) -> 
 }
 
 async fn tail(client: &Client, named: &Named, from: u64) -> Result<(), CliError> {
-    warn_of_other_group(client, &named.place).await?;
+    warn_of_other_group(client, &named.scope).await?;
     let mut entries = client.lines(&format!("/v1/logs/tail?{}&from={from}", named.query())).await?;
-    let mut unwanted = pin!(signals::unwanted());
+    let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
     let mut next = Some(from);
     loop {
         let line = tokio::select! {
-            line = waiting::patiently(client, None, entries.next::<TailLine>()) => line?.ok_or_else(CliError::stopped)?,
-            outcome = &mut unwanted => return outcome,
+            line = group_wait::await_with_notice(client, None, entries.next::<TailLine>()) => line?.ok_or_else(CliError::stopped)?,
+            outcome = &mut stop_or_stdout_closed => return outcome,
         };
         let entry = match line {
             TailLine::Entry(entry) => Entry::after(&mut next, entry),
@@ -135,51 +135,52 @@ async fn tail(client: &Client, named: &Named, from: u64) -> Result<(), CliError>
     }
 }
 
-/// What `log retain` did.
+/// JSON output of `log retain`.
 #[derive(Serialize)]
-struct Kept {
+struct RetentionChange {
     #[serde(flatten)]
     limits: RetainLog,
-    /// The number of entries that were deleted at once.
+    /// Number of entries that were deleted immediately.
     deleted: u64,
 }
 
 async fn retain(client: &Client, named: &Named, asked: LogLimits, yes: bool) -> Result<(), CliError> {
     let before = find(client, named).await?;
     if let Some(log) = before.as_ref().filter(|_| !yes && stdin().is_terminal()) {
-        let going = beyond(client, named, log, asked).await?;
+        let deleted = count_beyond(client, named, log, asked).await?;
         let all = log.next - log.first;
-        if going >= ASKED_ENTRIES {
+        if deleted >= CONFIRM_ENTRIES {
             confirm(&format!(
-                "log {} would keep {}: this deletes about {going} of its {all} entries, for all nodes. Go on? [yes/no]",
+                "log {} would keep {}: this deletes about {deleted} of its {all} entries, for all nodes. \
+                 Continue? [yes/no]",
                 named.name,
-                kept_of(asked)
+                describe_retention(asked)
             ))?;
         }
     }
     let LogLimits { entries, bytes, age_ms } = asked;
     let name = named.name.clone();
-    let realm = named.place.realm.clone();
+    let realm = named.scope.realm.clone();
     let change = RetainLog { name, realm, entries, bytes, age_ms };
     let limits: RetainLog = client.send(Method::POST, "/v1/logs/retain", &change).await?;
-    // It is done, whatever comes of this.
+    // The change has been applied, so a failure here must not fail the command.
     let after = find(client, named).await.unwrap_or(None);
     let deleted = before.zip(after).map_or(0, |(before, after)| after.first.saturating_sub(before.first));
-    output::one(&Kept { limits: limits.clone(), deleted }, || {
+    output::one(&RetentionChange { limits: limits.clone(), deleted }, || {
         let RetainLog { entries, bytes, age_ms, .. } = limits;
         let limits = LogLimits { entries, bytes, age_ms };
         let is_coarse = [bytes, age_ms].into_iter().flatten().any(|bound| bound > 0);
         format!(
             "keeps {}{}{}",
-            kept_of(limits),
+            describe_retention(limits),
             if deleted > 0 { format!("; deleted {}", count(deleted, "entry")) } else { String::new() },
-            if is_coarse { "; older ones are deleted many at a time, as new ones come" } else { "" }
+            if is_coarse { "; older entries are deleted in batches as new ones arrive" } else { "" }
         )
     })
 }
 
-/// About how many entries of a log are beyond these limits. Zero is no limit.
-async fn beyond(client: &Client, named: &Named, log: &Log, asked: LogLimits) -> Result<u64, CliError> {
+/// Estimates how many entries exceed the given limits. A limit of zero means unlimited.
+async fn count_beyond(client: &Client, named: &Named, log: &Log, asked: LogLimits) -> Result<u64, CliError> {
     let all = log.next - log.first;
     let over = |bound: Option<u64>, present: u64| match bound {
         None | Some(0) => 0,
@@ -188,13 +189,14 @@ async fn beyond(client: &Client, named: &Named, log: &Log, asked: LogLimits) -> 
     let by_bytes = u128::from(all) * u128::from(over(asked.bytes, log.bytes)) / u128::from(log.bytes.max(1));
     let by_age = match asked.age_ms {
         None | Some(0) => 0,
-        Some(age_ms) => older(client, named, log, age_ms).await?,
+        Some(age_ms) => count_older(client, named, log, age_ms).await?,
     };
     Ok(over(asked.entries, all).max(u64::try_from(by_bytes).unwrap_or(all)).max(by_age))
 }
 
-/// How many entries are older than that. They are in order of time, but for leaps of a clock, so few have to be looked at.
-async fn older(client: &Client, named: &Named, log: &Log, age_ms: u64) -> Result<u64, CliError> {
+/// Counts the entries older than `age_ms` by binary search. Entries are in time order, except after clock
+/// jumps.
+async fn count_older(client: &Client, named: &Named, log: &Log, age_ms: u64) -> Result<u64, CliError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let since = millis(now).saturating_sub(age_ms);
     let mut first = log.first;
@@ -209,8 +211,8 @@ async fn older(client: &Client, named: &Named, log: &Log, age_ms: u64) -> Result
     Ok(first - log.first)
 }
 
-/// What a log keeps, in words.
-fn kept_of(limits: LogLimits) -> String {
+/// Describes a log's retention limits.
+fn describe_retention(limits: LogLimits) -> String {
     let LogLimits { entries, bytes, age_ms } = limits;
     let is_limit = |bound: &u64| *bound > 0;
     let span = |millis| config::Value::Duration(Duration::from_millis(millis)).to_string();
@@ -220,7 +222,7 @@ fn kept_of(limits: LogLimits) -> String {
             _ => format!("the newest {entries} entries"),
         }),
         bytes.filter(is_limit).map(|bytes| format!("the newest {bytes} bytes")),
-        age_ms.filter(is_limit).map(|age| format!("what is younger than {}", span(age).trim_matches('"'))),
+        age_ms.filter(is_limit).map(|age| format!("entries younger than {}", span(age).trim_matches('"'))),
     ];
     let limits: Vec<_> = limits.into_iter().flatten().collect();
     if limits.is_empty() { "everything".into() } else { limits.join(", ") }
@@ -234,7 +236,7 @@ impl Row for Log {
             ("first", first),
             ("next", next),
             ("bytes", bytes),
-            ("keeps", kept_of(self.retention)),
+            ("keeps", describe_retention(self.retention)),
         ]
     }
 }

@@ -1,4 +1,4 @@
-//! Commands that change a running node.
+//! `join`, `leave`, `config`, `seeds`, `tags`, `log LEVEL` and `context`.
 
 use std::collections::BTreeMap;
 use std::path::absolute;
@@ -23,7 +23,7 @@ pub(crate) async fn join(client: &Client, addr: &str) -> Result<(), CliError> {
     }
     let progress = super::progress(&format!("joining through {addr}"));
     let joined: Joined = client.send(Method::POST, "/v1/join", &Address { addr: addr.into() }).await?;
-    names::learn(client).await;
+    names::refresh(client).await;
     progress.finish_and_clear();
     output::one(&joined, || {
         let seed = names::short(&joined.seed);
@@ -47,14 +47,14 @@ pub(crate) async fn config(client: &Client, command: &ConfigCommand) -> Result<(
         ConfigCommand::List => super::inspect::list::<ConfigEntry>(client, "/v1/config").await,
         ConfigCommand::Get { key } => {
             let entry: ConfigEntry = client.get(&format!("/v1/config/{}", query(key))).await?;
-            output::one(&entry, || super::inspect::written(&entry.value))
+            output::one(&entry, || super::inspect::config_value(&entry.value))
         }
         ConfigCommand::Set { key, value, more } if more.is_empty() => {
-            let body = SetValue { value: from_here(key, short_input(value.clone())?)? };
+            let body = SetValue { value: absolute_if_path(key, short_input(value.clone())?)? };
             let entry: ConfigEntry =
                 client.send(Method::PUT, &format!("/v1/config/{}", query(key)), &body).await?;
             output::done(&entry, &assignment(&entry))?;
-            note_doubt(key, &body.value);
+            warn_if_surprising(key, &body.value);
             Ok(())
         }
         ConfigCommand::Set { key, value, more } => {
@@ -62,14 +62,14 @@ pub(crate) async fn config(client: &Client, command: &ConfigCommand) -> Result<(
             let body = SetValues { values: values_by_key(&words)? };
             let entries: Vec<ConfigEntry> = client.send(Method::PATCH, "/v1/config", &body).await?;
             output::done(&entries, &entries.iter().map(assignment).collect::<Vec<_>>().join("\n"))?;
-            body.values.iter().for_each(|(key, value)| note_doubt(key, value));
+            body.values.iter().for_each(|(key, value)| warn_if_surprising(key, value));
             Ok(())
         }
-        ConfigCommand::Check { .. } => unreachable!("it needs no running node and is handled before"),
+        ConfigCommand::Check { .. } => unreachable!("handled by the caller, without a node"),
     }
 }
 
-/// Reads keys that are each followed by their value.
+/// Parses alternating keys and values.
 fn values_by_key(words: &[String]) -> Result<BTreeMap<String, String>, CliError> {
     let usage = |message: String| {
         CliError::usage(
@@ -86,7 +86,7 @@ fn values_by_key(words: &[String]) -> Result<BTreeMap<String, String>, CliError>
     }
     let mut values = BTreeMap::new();
     for [key, value] in pairs {
-        if values.insert(key.clone(), from_here(key, short_input(value.clone())?)?).is_some() {
+        if values.insert(key.clone(), absolute_if_path(key, short_input(value.clone())?)?).is_some() {
             return Err(usage(format!("`{key}` is given twice")));
         }
     }
@@ -94,25 +94,25 @@ fn values_by_key(words: &[String]) -> Result<BTreeMap<String, String>, CliError>
 }
 
 fn assignment(entry: &ConfigEntry) -> String {
-    format!("{} = {}", entry.key, super::inspect::written(&entry.value))
+    format!("{} = {}", entry.key, super::inspect::config_value(&entry.value))
 }
 
 /// Prints a note if the value may not mean what the user intended.
-fn note_doubt(key: &str, value: &str) {
+fn warn_if_surprising(key: &str, value: &str) {
     let known = KEYS.iter().find(|known| known.name == key);
     if let Some(doubt) = known.and_then(|known| known.doubt(&Raw::from(value))) {
         output::say(&format!("note: {doubt}"));
     }
 }
 
-/// The value of a key. A path in it begins in this command's directory: the node runs in another one.
-fn from_here(key: &str, value: String) -> Result<String, CliError> {
+/// Makes the value of a path key absolute, because the node has a different working directory.
+fn absolute_if_path(key: &str, value: String) -> Result<String, CliError> {
     let is_path = KEYS.iter().any(|known| known.name == key && matches!(known.kind, config::Kind::Path));
     if !is_path || value.trim().is_empty() {
         return Ok(value);
     }
     let path = config::expanded(&value).and_then(|path| absolute(path).map_err(|error| error.to_string()));
-    let path = path.map_err(|error| CliError::usage(error, "write the whole path"))?;
+    let path = path.map_err(|error| CliError::usage(error, "use an absolute path"))?;
     Ok(path.display().to_string())
 }
 
@@ -127,7 +127,7 @@ impl Row for Seed {
     }
 }
 
-/// What came of trying a seed, and when.
+/// Describes the result and age of the last attempt to contact a seed.
 pub(super) fn last_attempt(seed: &Seed) -> String {
     match (seed.tried_s, &seed.failure) {
         (None, _) => "none yet".into(),
@@ -143,11 +143,11 @@ pub(crate) async fn seeds(client: &Client, command: &SeedsCommand) -> Result<(),
         SeedsCommand::Remove { addr } => (Method::DELETE, addr, false),
     };
     let _: Value = client.send(method, "/v1/seeds", &Address { addr: addr.clone() }).await?;
-    let done = if is_seed { "is a seed" } else { "is not a seed any more" };
+    let done = if is_seed { "is a seed" } else { "is no longer a seed" };
     output::done(&json!({ "addr": addr, "is_seed": is_seed }), &format!("{addr} {done}"))
 }
 
-/// A tag as a row.
+/// A row of `tags list`.
 #[derive(serde::Serialize)]
 struct Tag {
     name: String,
@@ -191,7 +191,7 @@ pub(crate) async fn context(command: &ContextCommand) -> Result<(), CliError> {
     match command {
         ContextCommand::Show => {
             let saved = context::saved()?;
-            if saved.is_none() && output::is_for_people() {
+            if saved.is_none() && output::is_human_readable() {
                 let name = context::DEFAULT_NAME;
                 output::say(&format!("no node is saved; commands talk to `{name}`"));
                 return Ok(());
@@ -205,7 +205,7 @@ pub(crate) async fn context(command: &ContextCommand) -> Result<(), CliError> {
             let saved = json!({ "node": choice, "source": "saved" });
             output::done(&saved, &format!("commands now talk to `{choice}`"))?;
             match context::client(Some(choice)).await {
-                Err(CliError::Here { kind: Kind::NoNode, message, .. }) => {
+                Err(CliError::Local { kind: Kind::NoNode, message, .. }) => {
                     output::say(&format!("note: {message}"));
                 }
                 other => drop(other?),

@@ -1,4 +1,4 @@
-//! `members`: who is there, and who comes and goes.
+//! `members`: lists and watches the members of the mesh.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -27,23 +27,25 @@ async fn rows(client: &Client, path: &str) -> Result<(), CliError> {
 
 async fn watch(client: &Client) -> Result<(), CliError> {
     let mut events = client.lines("/v1/members/events").await?;
-    let mut unwanted = pin!(signals::unwanted());
+    let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
     let mut begun = false;
     loop {
         let seen = tokio::select! {
             seen = events.next::<Named<MemberLine>>() => seen?.ok_or_else(CliError::stopped)?,
-            outcome = &mut unwanted => return outcome,
+            outcome = &mut stop_or_stdout_closed => return outcome,
         };
         match &seen.row.event {
-            _ if !output::is_for_people() => output::line(&seen)?,
+            _ if !output::is_human_readable() => output::line(&seen)?,
             MemberEvent::Members { members } => {
-                names::learn(client).await;
+                names::refresh(client).await;
                 let named = |member: &Member| Named { row: member.clone(), name: names::of(&member.id) };
                 output::rows(&members.iter().map(named).collect::<Vec<_>>())?;
             }
             MemberEvent::Lagged { lost } => {
                 let lost = output::count(*lost, "change");
-                output::say(&format!("lost, as this command reads too slowly: {lost}. The members are:"));
+                output::say(&format!(
+                    "missed {lost} because this command reads too slowly. The current members are:"
+                ));
             }
             event => {
                 let at = output::time_of_day(seen.row.at_ms);
@@ -51,13 +53,13 @@ async fn watch(client: &Client) -> Result<(), CliError> {
             }
         }
         if !begun {
-            output::say("watching the members; Ctrl-C ends it");
+            output::say("watching the members; press Ctrl-C to stop");
             begun = true;
         }
     }
 }
 
-/// A change for people.
+/// Formats a membership change as one line.
 fn line(event: &MemberEvent, name: Option<&str>) -> String {
     let (what, member) = match event {
         MemberEvent::Joined(member) => ("joined", member),
@@ -78,7 +80,7 @@ fn this_node(member: &Member) -> &'static str {
     if member.is_self { " (this node)" } else { "" }
 }
 
-/// As in `dead, revoked`.
+/// Formats a member's state and certificate status, e.g. `dead, revoked`.
 fn state(member: &Member) -> String {
     match member.certificate.as_deref() {
         Some("missing") => format!("{}, no certificate", member.state),
@@ -87,7 +89,7 @@ fn state(member: &Member) -> String {
     }
 }
 
-/// Tags in one cell.
+/// Formats tags as a comma-separated list.
 pub(super) fn listed(tags: &BTreeMap<String, String>) -> String {
     let tags: Vec<_> = tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
     tags.join(",")
@@ -97,7 +99,7 @@ impl Row for Named<Member> {
     fn cells(&self) -> Vec<Cell> {
         let member = &self.row;
         vec![
-            ("id", format!("{}{}", names::beginning(&member.id), this_node(member))),
+            ("id", format!("{}{}", names::id_prefix(&member.id), this_node(member))),
             ("name", self.name.clone().unwrap_or_default()),
             ("address", member.addrs.first().cloned().unwrap_or_default()),
             ("state", state(member)),

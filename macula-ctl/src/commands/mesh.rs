@@ -1,4 +1,4 @@
-//! `mesh`, `invite`, `cert`: closed meshes.
+//! `mesh`, `invite` and `cert`: management of closed meshes.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -20,31 +20,31 @@ use super::ids;
 use super::messages::text_of_stdin;
 use super::names::{self, short};
 use super::start::{misconfigured, read};
-use crate::cli::{self, CertCommand, Global, InviteCommand, MeshCommand, Stopped};
+use crate::cli::{self, CertCommand, Global, InviteCommand, MeshCommand, StoppedNodeArgs};
 use crate::client::Client;
 use crate::context;
 use crate::error::{CliError, Kind};
 use crate::output::{self, Cell, Row, count, span};
 use crate::passphrase;
 
-/// How long `cert rotate --at-once` waits for the end of the former authority: nodes need a minute at most.
-const ROTATION_MAX: Duration = Duration::from_secs(120);
+/// Timeout for `cert rotate --at-once`. Nodes stop trusting the old authority within a minute.
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How often it looks.
-const LOOK: Duration = Duration::from_millis(500);
+/// Polling interval during a rotation.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) async fn mesh(global: &Global, command: MeshCommand) -> Result<(), CliError> {
     let node = async || context::client(global.node.as_deref()).await;
     match command {
-        MeshCommand::Create { name, realm, place } => create(global, &name, realm, &place).await,
-        MeshCommand::Import { file, passphrase, place } => {
-            import(global, &file, passphrase.passphrase_file.as_deref(), &place).await
+        MeshCommand::Create { name, realm, stopped } => create(global, &name, realm, &stopped).await,
+        MeshCommand::Import { file, passphrase, stopped } => {
+            import(global, &file, passphrase.passphrase_file.as_deref(), &stopped).await
         }
         MeshCommand::Show => show(&node().await?).await,
         MeshCommand::Join { ticket } => join(&node().await?, &ticket).await,
         MeshCommand::Close { force } => {
             let access: Access = post(&node().await?, "/v1/mesh/close", &CloseMesh { force }).await?;
-            output::done(&access, "the mesh is closed: only nodes that have a certificate get in")
+            output::done(&access, "the mesh is closed: only nodes with a certificate can join")
         }
         MeshCommand::Open => {
             let access: Access = post(&node().await?, "/v1/mesh/open", &Value::Null).await?;
@@ -52,7 +52,7 @@ pub(crate) async fn mesh(global: &Global, command: MeshCommand) -> Result<(), Cl
         }
         MeshCommand::Rekey => {
             let access: Access = post(&node().await?, "/v1/mesh/rekey", &Value::Null).await?;
-            output::done(&access, "all members get new keys for their realms, and use them in ten minutes")
+            output::done(&access, "all members receive new realm keys and start using them in ten minutes")
         }
     }
 }
@@ -65,21 +65,26 @@ async fn post<A: serde::de::DeserializeOwned>(
     client.send(Method::POST, path, body).await
 }
 
-async fn create(global: &Global, name: &str, realms: Vec<String>, place: &Stopped) -> Result<(), CliError> {
-    match running(global, place).await? {
-        Ok(client) => {
+async fn create(
+    global: &Global,
+    name: &str,
+    realms: Vec<String>,
+    stopped: &StoppedNodeArgs,
+) -> Result<(), CliError> {
+    match target_node(global, stopped).await? {
+        TargetNode::Running(client) => {
             let body = CreateMesh { name: name.into(), realms };
             let access: Access = post(&client, "/v1/mesh", &body).await?;
-            names::learn(&client).await;
+            names::refresh(&client).await;
             output::done(&access, &next_steps(&access))
         }
-        Err(config) => {
+        TargetNode::Stopped(config) => {
             let realms: Result<Vec<Realm>, _> = realms.iter().map(|realm| realm.parse()).collect();
             let realms = realms.map_err(|error| {
                 CliError::usage(format!("--realm: {error}"), "a realm looks like be.cortexiq")
             })?;
             let made = macula::mesh::create(&config, name, &realms);
-            founded(&config, &format!("is the first member of `{name}`"), made)
+            report_offline_change(&config, &format!("is the first member of `{name}`"), made)
         }
     }
 }
@@ -88,7 +93,7 @@ async fn import(
     global: &Global,
     file: &Path,
     passphrase: Option<&Path>,
-    place: &Stopped,
+    stopped: &StoppedNodeArgs,
 ) -> Result<(), CliError> {
     let pem = match file {
         file if file == Path::new("-") => text_of_stdin()?,
@@ -104,56 +109,66 @@ async fn import(
         backup.map_err(|error| {
             CliError::usage(
                 format!("{}: {error}", file.display()),
-                "it is the one that was chosen when the file was written",
+                "use the passphrase that was chosen when the file was exported",
             )
         })?
     } else {
         pem
     };
-    match running(global, place).await? {
-        Ok(client) => {
+    match target_node(global, stopped).await? {
+        TargetNode::Running(client) => {
             let access: Access = post(&client, "/v1/mesh/import", &AuthorityText { pem }).await?;
-            names::learn(&client).await;
-            output::done(&access, "this node holds the authority's key, and certifies others")
+            names::refresh(&client).await;
+            output::done(&access, "this node holds the authority's key and can issue certificates")
         }
-        Err(config) => founded(&config, "holds the authority's key", macula::mesh::import(&config, &pem)),
+        TargetNode::Stopped(config) => {
+            report_offline_change(&config, "holds the authority's key", macula::mesh::import(&config, &pem))
+        }
     }
 }
 
-/// The running node that is meant, or the configuration of the one that `start` would start if none runs.
-async fn running(global: &Global, place: &Stopped) -> Result<Result<Client, Config>, CliError> {
-    let is_stopped = place.data_dir.is_some() || place.config.is_some();
+/// The node that `mesh create` or `mesh import` acts on.
+enum TargetNode {
+    Running(Client),
+    Stopped(Box<Config>),
+}
+
+/// Returns the selected node if it is running, and otherwise the configuration that `start` would use.
+async fn target_node(global: &Global, stopped: &StoppedNodeArgs) -> Result<TargetNode, CliError> {
+    let is_stopped = stopped.data_dir.is_some() || stopped.config.is_some();
     let chosen = match &global.node {
         None => context::saved()?,
         chosen => chosen.clone(),
     };
     if !is_stopped {
         match context::client(global.node.as_deref()).await {
-            Err(error @ CliError::Here { kind: Kind::NoNode, .. }) => {
-                // Somebody who has other nodes here forgot to say which.
+            Err(error @ CliError::Local { kind: Kind::NoNode, .. }) => {
+                // If other nodes are running, the user probably forgot to select one.
                 let is_name = chosen.as_deref().is_none_or(|node| !node.contains([':', '/']));
                 if !is_name || chosen.is_none() && !context::running().await?.is_empty() {
                     return Err(error);
                 }
             }
-            client => return client.map(Ok),
+            client => return client.map(TargetNode::Running),
         }
     }
     let mut config = RawConfig::new().env();
-    if let Some(file) = &place.config {
+    if let Some(file) = &stopped.config {
         config = read(config, file)?;
     }
     if let Some(name) = chosen {
         config = config.set("node.name", name);
     }
-    if let Some(directory) = &place.data_dir {
+    if let Some(directory) = &stopped.data_dir {
         config = config.set("node.data_dir", directory.display());
     }
-    config.build().map(Err).map_err(|errors| misconfigured(&errors))
+    let config = config.build().map_err(|errors| misconfigured(&errors))?;
+    Ok(TargetNode::Stopped(Box::new(config)))
 }
 
-/// What `mesh create` and `import` say where no node runs. `has_become` is what they have made of that node.
-fn founded(
+/// Prints the result of `mesh create` or `mesh import` for a stopped node. `has_become` describes its new
+/// role.
+fn report_offline_change(
     config: &Config,
     has_become: &str,
     made: Result<std::path::PathBuf, StartError>,
@@ -163,38 +178,39 @@ fn founded(
     let directory = directory.display().to_string();
     let start = if *node == context::DEFAULT_NAME { String::new() } else { format!(" --name {node}") };
     let text = format!(
-        "node `{node}`, which does not run, {has_become}: its certificate is in {directory}\n  \
-         next: `macula_ctl start{start}`, with the same options as ever, and then `macula_ctl invite`"
+        "node `{node}` (not running) {has_become}: its certificate is in {directory}\n  next: `macula_ctl \
+         start{start}` with your usual options, then `macula_ctl invite`"
     );
     output::done(&json!({ "node": node, "data_dir": directory }), &text)
 }
 
-/// What is left to do after `mesh create`.
+/// Describes the remaining steps after `mesh create`.
 fn next_steps(access: &Access) -> String {
     let name = access.name.as_deref().unwrap_or_default();
     if access.closed {
         return format!(
-            "mesh `{name}` is closed: only nodes that have a certificate get in\n  next: `macula_ctl invite` prints a ticket for another node"
+            "mesh `{name}` is closed: only nodes with a certificate can join\n  next: `macula_ctl invite` \
+             prints a ticket for another node"
         );
     }
-    let strangers = &access.without_certificate;
-    let listed: Vec<_> = strangers.iter().map(|id| short(id)).collect();
+    let uncertified = &access.without_certificate;
+    let listed: Vec<_> = uncertified.iter().map(|id| short(id)).collect();
     format!(
-        "mesh `{name}` is made, and still open: {} no certificate yet: {}\n  \
+        "mesh `{name}` was created and is still open: {} no certificate yet: {}\n  \
          next: `macula_ctl invite --count {}` prints a ticket for them\n        \
-         `macula_ctl mesh join TICKET` at each of them gets its certificate, without a restart\n        \
-         `macula_ctl mesh close` then shuts out all others",
-        if strangers.len() == 1 {
+         `macula_ctl mesh join TICKET` on each of them obtains a certificate without a restart\n        \
+         `macula_ctl mesh close` then rejects all other nodes",
+        if uncertified.len() == 1 {
             "1 member has".into()
         } else {
-            format!("{} members have", strangers.len())
+            format!("{} members have", uncertified.len())
         },
         listed.join(", "),
-        strangers.len(),
+        uncertified.len(),
     )
 }
 
-/// Gets a running node into a mesh.
+/// Enrols a running node in a mesh with a ticket.
 pub(super) async fn join(client: &Client, ticket: &str) -> Result<(), CliError> {
     let progress = super::progress("getting a certificate");
     let access: Access = post(client, "/v1/mesh/join", &TicketText { ticket: ticket.into() }).await?;
@@ -207,7 +223,8 @@ pub(super) async fn join(client: &Client, ticket: &str) -> Result<(), CliError> 
     if !status.realms.iter().all(is_certified) {
         let certified = certified.join(", ");
         output::say(&format!(
-            "note: its certificate is for other realms than the node is in. Restart it to be in {certified}"
+            "note: the certificate is for other realms than the node is in. Restart the node to join \
+             {certified}"
         ));
     }
     Ok(())
@@ -215,21 +232,22 @@ pub(super) async fn join(client: &Client, ticket: &str) -> Result<(), CliError> 
 
 fn until(certificate: Option<&Certificate>) -> String {
     let until = |certificate: &Certificate| {
-        format!("; its certificate is valid until {}, and renews itself", certificate.until)
+        format!("; its certificate is valid until {} and is renewed automatically", certificate.until)
     };
     certificate.map(until).unwrap_or_default()
 }
 
 async fn show(client: &Client) -> Result<(), CliError> {
     let access: Access = client.get("/v1/mesh").await?;
-    names::learn(client).await;
+    names::refresh(client).await;
     output::one(&access, || {
         let ids = |ids: &[String]| ids.iter().map(|id| short(id)).collect::<Vec<_>>().join("\n");
         let Some(name) = &access.name else {
-            return "open: any node that reaches one of its nodes may join. `macula_ctl mesh create NAME` gives it an authority"
+            return "open: any node that reaches one of its nodes may join. `macula_ctl mesh create NAME` creates \
+             a certificate authority"
                 .into();
         };
-        let state = if access.closed { "closed: only nodes that have a certificate get in" } else { "open" };
+        let state = if access.closed { "closed: only nodes with a certificate can join" } else { "open" };
         let mut facts = vec![
             ("mesh", name.clone()),
             ("access", state.into()),
@@ -237,12 +255,11 @@ async fn show(client: &Client) -> Result<(), CliError> {
             (
                 "key held by",
                 match (access.holds_key, &*access.holders) {
-                    (false, holders) if access.key_locked => format!(
-                        "this node, once it is told the passphrase: `macula_ctl cert unlock`\n{}",
-                        ids(holders)
-                    )
-                    .trim_end()
-                    .into(),
+                    (false, holders) if access.key_locked => {
+                        format!("this node, after `macula_ctl cert unlock`\n{}", ids(holders))
+                            .trim_end()
+                            .into()
+                    }
                     (true, []) => {
                         "this node alone: `macula_ctl cert export --key FILE` makes a backup".into()
                     }
@@ -264,7 +281,7 @@ async fn show(client: &Client) -> Result<(), CliError> {
     })
 }
 
-/// Facts with several lines each.
+/// Formats name-value pairs, and aligns the continuation lines of multi-line values.
 fn aligned(mut facts: Vec<(&'static str, String)>) -> String {
     let width = facts.iter().map(|(what, _)| what.len()).max().unwrap_or(0) + 2;
     let indent = format!("\n{}", " ".repeat(width));
@@ -275,14 +292,14 @@ fn aligned(mut facts: Vec<(&'static str, String)>) -> String {
 pub(crate) async fn invite(client: &Client, args: cli::Invite) -> Result<(), CliError> {
     match args.command {
         Some(InviteCommand::List) => {
-            names::learn(client).await;
+            names::refresh(client).await;
             let tickets: Vec<Ticket> = client.get("/v1/mesh/tickets").await?;
             output::rows(&tickets)
         }
         Some(InviteCommand::Withdraw { ticket }) => {
             let ticket: Ticket =
                 client.send(Method::DELETE, "/v1/mesh/tickets", &TicketText { ticket }).await?;
-            output::done(&ticket, "the ticket lets in nobody any more")
+            output::done(&ticket, "the ticket is withdrawn")
         }
         None => {
             let body = Invite {
@@ -294,16 +311,16 @@ pub(crate) async fn invite(client: &Client, args: cli::Invite) -> Result<(), Cli
             };
             let made: NewTicket = post(client, "/v1/mesh/tickets", &body).await?;
             output::one(&made, || made.ticket.clone())?;
-            if output::is_for_people() {
+            if output::is_human_readable() {
                 let nodes = count(args.count, "node");
                 let time = span(args.expires.as_secs());
                 output::say(&format!(
-                    "good for {nodes}, for {time}: `macula_ctl start --join TICKET` on another machine"
+                    "valid for {nodes} and {time}: run `macula_ctl start --join TICKET` on another machine"
                 ));
             }
             if made.addrs.iter().all(|addr| is_loopback(addr)) {
                 output::say(
-                    "note: this node listens on the loopback only, so the ticket works on this machine alone",
+                    "note: this node listens on the loopback only, so the ticket only works on this machine",
                 );
             }
             Ok(())
@@ -320,11 +337,11 @@ impl Row for Ticket {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let left = self.expires_ms.saturating_sub(u64::try_from(now).unwrap_or(u64::MAX)) / 1_000;
         let used = self.used.iter().map(|used| {
-            let id = names::beginning(&used.id);
+            let id = names::id_prefix(&used.id);
             if used.name.is_empty() { id } else { format!("{id} {}", used.name) }
         });
         vec![
-            ("ticket", names::beginning(&self.id)),
+            ("ticket", names::id_prefix(&self.id)),
             ("state", self.state.clone()),
             ("ends in", if left > 0 { span(left) } else { "-".into() }),
             ("used", format!("{} of {}", self.used.len(), self.count)),
@@ -358,16 +375,20 @@ pub(crate) async fn cert(client: &Client, command: CertCommand) -> Result<(), Cl
             let file = from.passphrase_file.as_deref();
             let passphrase = Some(passphrase::ask(file, "Passphrase of the authority's key", false)?);
             let access: Access = post(client, "/v1/mesh/unlock", &api::Passphrase { passphrase }).await?;
-            output::done(&access, "this node certifies others again")
+            output::done(&access, "this node can issue certificates again")
         }
     }
 }
 
 fn shown(certificate: Option<Certificate>) -> Result<(), CliError> {
-    let certificate = certificate.ok_or_else(|| CliError::Here {
-        kind: Kind::Absent,
+    let certificate = certificate.ok_or_else(|| CliError::Local {
+        kind: Kind::NotFound,
         message: "no authority has certified this node".into(),
-        hint: Some("`macula_ctl mesh create NAME` makes an authority, `macula_ctl mesh join TICKET` gets into a mesh that has one".into()),
+        hint: Some(
+            "`macula_ctl mesh create NAME` creates an authority, `macula_ctl mesh join TICKET` joins a mesh \
+         that has one"
+                .into(),
+        ),
     })?;
     output::one(&certificate, || {
         let realms = certificate.realms.as_ref().map_or("all".into(), |realms| realms.join(", "));
@@ -381,32 +402,33 @@ fn shown(certificate: Option<Certificate>) -> Result<(), CliError> {
 }
 
 async fn revoke(client: &Client, node: &str, undo: bool) -> Result<(), CliError> {
-    names::learn(client).await;
+    names::refresh(client).await;
     let access: Access = client.get("/v1/mesh").await?;
-    let mut meant = access.revoked.iter().filter(|id| undo && is_called(id, node));
-    // Membership forgets those who are gone.
+    let mut meant = access.revoked.iter().filter(|id| undo && matches_node(id, node));
+    // Search the revocation list first, since departed nodes expire from the membership.
     let node = match (meant.next(), meant.next()) {
         (Some(one), None) => one.clone(),
-        _ => ids::whole(client, node).await?,
+        _ => ids::resolve(client, node).await?,
     };
     let revoked: Revoked = post(client, "/v1/mesh/revoke", &Revoke { node, undo }).await?;
     let node = short(&revoked.node);
     let done = if undo {
-        format!("the certificate of {node} counts again")
+        format!("the certificate of {node} is valid again")
     } else {
-        format!("{node} is shut out of the mesh")
+        format!("{node} is revoked and excluded from the mesh")
     };
     output::done(&revoked, &done)?;
     if revoked.holds_key {
         output::say(
-            "note: it holds the authority's key and could let itself back in. `macula_ctl cert rotate --at-once` makes that key worthless; then revoke it again",
+            "note: it holds the authority's key and could readmit itself. Invalidate that key with \
+             `macula_ctl cert rotate --at-once`, then revoke the node again",
         );
     }
     Ok(())
 }
 
-/// Whether somebody means this node.
-fn is_called(id: &str, node: &str) -> bool {
+/// Returns whether `node` is the name or an id prefix of the node `id`.
+fn matches_node(id: &str, node: &str) -> bool {
     !node.is_empty() && id.starts_with(node) || names::of(id).is_some_and(|name| name == node)
 }
 
@@ -414,26 +436,29 @@ async fn rotate(client: &Client, at_once: bool) -> Result<(), CliError> {
     let mut access: Access =
         post(client, &format!("/v1/mesh/rotate?at_once={at_once}"), &Value::Null).await?;
     if !at_once {
-        let text = "the mesh has a new authority. All nodes renew their certificates by themselves; the former authority is believed for 30 more days";
+        let text = "the mesh has a new authority. All nodes renew their certificates automatically; the old \
+         authority remains trusted for 30 days";
         return output::done(&access, text);
     }
     let progress = super::progress("waiting until all members have new certificates");
-    let deadline = Instant::now() + ROTATION_MAX;
+    let deadline = Instant::now() + ROTATION_TIMEOUT;
     while access.former_believed && Instant::now() < deadline {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         access = client.get("/v1/mesh").await?;
     }
     progress.finish_and_clear();
     if access.former_believed {
-        return Err(CliError::Here {
-            kind: Kind::Missed,
-            message: "the mesh has a new authority, but still believes the former one".into(),
+        return Err(CliError::Local {
+            kind: Kind::Unreachable,
+            message: "the mesh has a new authority, but still trusts the old one".into(),
             hint: Some(
-                "the node's log says why; `macula_ctl mesh show` lists whose certificate is old".into(),
+                "see the node's log for the cause; `macula_ctl mesh show` lists the nodes with old \
+                 certificates"
+                    .into(),
             ),
         });
     }
-    output::done(&access, "the mesh has a new authority, and believes the former one no more")?;
+    output::done(&access, "the mesh has a new authority and no longer trusts the old one")?;
     if access.holders.is_empty() {
         output::say(
             "note: this node alone holds the new key. `macula_ctl invite --authority` prints a ticket for another holder",
@@ -447,9 +472,10 @@ async fn protect(client: &Client, from: &cli::PassphraseSource, remove: bool) ->
     let passphrase = if remove { None } else { Some(ask()?) };
     let access: Access = post(client, "/v1/mesh/passphrase", &api::Passphrase { passphrase }).await?;
     let done = if remove {
-        "the authority's key is on the disk without a passphrase"
+        "the authority's key is stored without a passphrase"
     } else {
-        "the authority's key is under the passphrase. After a restart, the node needs `macula_ctl cert unlock` to certify others"
+        "the authority's key is protected by the passphrase. After a restart, run `macula_ctl cert \
+         unlock` so that the node can issue certificates"
     };
     output::done(&access, done)
 }

@@ -1,4 +1,4 @@
-//! Publish and subscribe.
+//! `publish` and `subscribe`, and the payload handling shared with other commands.
 
 use std::borrow::Cow;
 use std::io::Read;
@@ -12,21 +12,21 @@ use macula_console::api::{
     SilentNode, Status, SubscribeEvent,
 };
 
-use super::lines::{is_written, other_text};
-use crate::cli::{self, InRealm, Named};
+use super::lines::{is_text_char, other_text};
+use crate::cli::{self, Named, RealmArg};
 use crate::client::Client;
 use crate::error::{CliError, Kind};
 use crate::output::{self, count};
 use crate::signals;
 
-/// Largest message that is read from stdin; the mesh takes no larger one.
+/// Maximum size of a message read from stdin, which is the mesh's payload limit.
 const INPUT_BYTES_MAX: usize = macula::PAYLOAD_BYTES_MAX;
 
 pub(crate) async fn publish(client: &Client, args: &cli::Publish) -> Result<(), CliError> {
     let id = args.id.iter().map(|id| (macula::MESSAGE_ID.to_owned(), id.clone()));
     let body = Publish {
         topic: args.topic.clone(),
-        realm: args.place.realm.clone(),
+        realm: args.scope.realm.clone(),
         payload: input(&args.message)?,
         headers: args.header.iter().cloned().chain(id).collect(),
         wait_ms: args.wait.map(millis),
@@ -39,28 +39,28 @@ pub(crate) async fn publish(client: &Client, args: &cli::Publish) -> Result<(), 
         return publish_acknowledged(client, body, args.timeout).await;
     }
     let sent: Sent<Published> = client.send(Method::POST, "/v1/publish", &body).await?;
-    if !output::is_for_people() {
+    if !output::is_human_readable() {
         return output::one(&sent, String::new);
     }
     report(&sent.published, &sent.silent);
     let Published { peers, local, dropped, failed, unnamed, by_trees, groups, unserved } = sent.published;
     if [peers, local, dropped, failed, unnamed, by_trees, groups, unserved] == [0; 8] {
-        output::say(nobody(client).await);
+        output::say(no_recipient_reason(client).await);
     }
     Ok(())
 }
 
-/// Why a message went to nobody. It is published all the same, whether or not the node says more.
-async fn nobody(client: &Client) -> &'static str {
+/// Explains why a message had no recipients. A failed status request is ignored, since the publish succeeded.
+async fn no_recipient_reason(client: &Client) -> &'static str {
     match client.get::<Status>("/v1/status").await {
         Ok(Status { mesh: Mesh::Alone | Mesh::Left, .. }) => {
             "this node is in no mesh, and has no subscription for it: see `macula_ctl status`"
         }
-        _ => "nobody subscribes to it",
+        _ => "the topic has no subscribers",
     }
 }
 
-/// Says how many got a message, and how many may miss it.
+/// Prints how many nodes a message was sent to, and how many may have missed it.
 pub(crate) fn report(published: &Published, silent: &[SilentNode]) {
     let Published { peers, local, dropped, failed, unnamed, by_trees, groups: _, unserved } = *published;
     let peers = count(peers, "remote node");
@@ -69,18 +69,18 @@ pub(crate) fn report(published: &Published, silent: &[SilentNode]) {
     if let Some(silent_ms) = silent.iter().map(|node| node.silent_ms).max() {
         let nodes = count(silent.len(), "remote node");
         let secs = silent_ms / 1_000;
-        output::say(&format!("may miss it, silent for {secs} s: {nodes}; `--ack` says who took it"));
+        output::say(&format!("may miss it, silent for {secs} s: {nodes}; use `--ack` to confirm delivery"));
     }
     say_each([
         ("sent through a fan-out tree", by_trees, "remote node"),
-        ("dropped, as a queue was full", dropped, "copy"),
-        ("missed it, for lack of a connection", failed, "remote node"),
-        ("missed it, as no member was reached or had room", unserved, "queue group"),
-        ("may miss it, as the directory does not name them", unnamed, "remote node"),
+        ("dropped because a queue was full", dropped, "copy"),
+        ("not sent for lack of a connection", failed, "remote node"),
+        ("not sent because no member was reachable or had room", unserved, "queue group"),
+        ("may miss it because the directory does not list them", unnamed, "remote node"),
     ]);
 }
 
-/// Says how many there are of each, unless there is none.
+/// Prints each `(description, count, noun)` whose count is not zero.
 fn say_each<const N: usize>(facts: [(&str, usize, &str); N]) {
     for (what, number, of) in facts.into_iter().filter(|(_, number, _)| *number > 0) {
         output::say(&format!("{what}: {}", count(number, of)));
@@ -92,7 +92,7 @@ async fn publish_acknowledged(client: &Client, message: Publish, within: Duratio
     let acknowledged: Acknowledged = client.send(Method::POST, "/v1/publish-acknowledged", &body).await?;
     let is_taken = !(acknowledged.taken.is_empty() && acknowledged.groups.is_empty());
     let taken = if acknowledged.complete && !is_taken {
-        format!("nobody: {}", nobody(client).await)
+        format!("nobody: {}", no_recipient_reason(client).await)
     } else {
         let nodes = count(acknowledged.taken.len(), "node");
         format!("{nodes} and {}", count(acknowledged.groups.len(), "queue group"))
@@ -101,30 +101,30 @@ async fn publish_acknowledged(client: &Client, message: Publish, within: Duratio
     if acknowledged.complete {
         return Ok(());
     }
-    Err(CliError::new(Kind::Missed, not_taken(&acknowledged)))
+    Err(CliError::new(Kind::Unreachable, not_taken(&acknowledged)))
 }
 
-/// Who did not take a message, in words.
+/// Describes which recipients did not acknowledge a message.
 fn not_taken(acknowledged: &Acknowledged) -> String {
     let missed = acknowledged.missed.iter().map(|missed| format!("{}: {}", missed.node, missed.reason));
     let unserved =
-        acknowledged.unserved.iter().map(|group| format!("queue group {group}: no member took it"));
+        acknowledged.unserved.iter().map(|group| format!("queue group {group}: no member acknowledged it"));
     let mut reasons: Vec<String> = missed.chain(unserved).collect();
     for (number, what, why) in [
-        (acknowledged.unnamed, "node", "that the directory does not name"),
+        (acknowledged.unnamed, "node", "that the directory does not list"),
         (acknowledged.unresolved, "look-up", "of subscribers failed"),
     ] {
         if number > 0 {
             reasons.push(format!("{} {why}", count(number, what)));
         }
     }
-    format!("not everybody took it: {}", reasons.join("; "))
+    format!("not all subscribers acknowledged the message: {}", reasons.join("; "))
 }
 
 pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<(), CliError> {
-    let cli::Subscribe { pattern, lag, queue, place, .. } = args;
+    let cli::Subscribe { pattern, lag, queue, scope, .. } = args;
     let mut path =
-        format!("/v1/subscribe?pattern={}&lag={lag}&queue={queue}{}", query(pattern), place.query());
+        format!("/v1/subscribe?pattern={}&lag={lag}&queue={queue}{}", query(pattern), scope.query());
     for (name, value) in [("filter", &args.filter), ("group", &args.group)] {
         if let Some(value) = value {
             path += &format!("&{name}={}", query(value));
@@ -135,28 +135,35 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<
     }
     let mut events = client.lines(&path).await?;
     let mut left = args.count;
-    let mut unwanted = pin!(signals::unwanted());
+    let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
     while left != Some(0) {
         let event = tokio::select! {
             event = events.next::<SubscribeEvent>() => event?,
-            outcome = &mut unwanted => return outcome,
+            outcome = &mut stop_or_stdout_closed => return outcome,
         };
         match event {
             None => return Err(CliError::stopped()),
             Some(SubscribeEvent::Subscribed {
                 pattern, retained, retained_lost, retained_failed, ..
             }) => {
-                output::say(&format!("subscribed to {pattern}; Ctrl-C ends it"));
+                output::say(&format!("subscribed to {pattern}; press Ctrl-C to stop"));
                 if args.retained {
                     output::say(&count(retained, "retained value"));
                 }
                 say_each([
-                    ("lost, as the queue was full (see --queue)", retained_lost as usize, "retained value"),
-                    ("there may be more: no full answer to", retained_failed, "look-up"),
+                    (
+                        "lost because the queue was full (see --queue)",
+                        retained_lost as usize,
+                        "retained value",
+                    ),
+                    ("there may be more; incomplete", retained_failed, "look-up"),
                 ]);
             }
             Some(SubscribeEvent::Lagged { lost }) => {
-                output::say(&format!("lost, as this command reads too slowly: {}", count(lost, "message")));
+                output::say(&format!(
+                    "lost because this command reads too slowly: {}",
+                    count(lost, "message")
+                ));
             }
             Some(SubscribeEvent::Message(message)) => {
                 output::next(&message, || line(&message))?;
@@ -167,13 +174,13 @@ pub(crate) async fn subscribe(client: &Client, args: &cli::Subscribe) -> Result<
     Ok(())
 }
 
-/// Headers that are for nodes: which message it is, and which links it took.
-const INNER: [&str; 2] = [macula::MESSAGE_ID, "macula-link"];
+/// Internal headers that table output hides: the message id and the links it has crossed.
+const INTERNAL_HEADERS: [&str; 2] = [macula::MESSAGE_ID, "macula-link"];
 
-/// A message for people: topic, headers if there are any, content.
+/// Formats a message as its topic, headers (if any) and payload.
 fn line(message: &Message) -> String {
     let text = in_a_line(&message.payload);
-    let shown = message.headers.iter().filter(|(name, _)| !INNER.contains(&name.as_str()));
+    let shown = message.headers.iter().filter(|(name, _)| !INTERNAL_HEADERS.contains(&name.as_str()));
     let header = |(name, value): (&String, &String)| format!("{name}={value}");
     match shown.map(header).collect::<Vec<_>>().join(" ") {
         headers if headers.is_empty() => format!("{}  {text}", message.topic),
@@ -185,7 +192,7 @@ pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What a user typed, or stdin for `-`.
+/// Converts an argument to a payload, reading stdin for `-`.
 pub(super) fn input(text: &str) -> Result<Payload, CliError> {
     if text == "-" {
         payload_of_stdin().map(|bytes| Payload::from_input(&bytes))
@@ -194,12 +201,12 @@ pub(super) fn input(text: &str) -> Result<Payload, CliError> {
     }
 }
 
-/// A short text that a user typed, or stdin for `-` without the line break at its end.
+/// Returns the argument, or for `-` the text on stdin without trailing line breaks.
 pub(super) fn short_input(text: String) -> Result<String, CliError> {
     if text == "-" { Ok(text_of_stdin()?.trim_end_matches(['\r', '\n']).to_owned()) } else { Ok(text) }
 }
 
-/// All of stdin, which must be text.
+/// Reads all of stdin as text.
 pub(super) fn text_of_stdin() -> Result<String, CliError> {
     let bytes = stdin()?;
     let text = decoded(&bytes).map_err(|error| {
@@ -211,11 +218,12 @@ pub(super) fn text_of_stdin() -> Result<String, CliError> {
     fits(text.len()).map(|()| text.into_owned())
 }
 
-/// All of stdin: text as UTF-8 without its byte-order mark, other bytes as they are.
+/// Reads all of stdin. Text is converted to UTF-8 without a byte order mark, and binary data is left
+/// unchanged.
 fn payload_of_stdin() -> Result<Vec<u8>, CliError> {
     let bytes = stdin()?;
-    // Bytes that only begin like text are not text.
-    let text = decoded(&bytes).ok().filter(|text| text.chars().all(is_written)).map(Cow::into_owned);
+    // Binary data may happen to start with a byte order mark, so check the decoded characters too.
+    let text = decoded(&bytes).ok().filter(|text| text.chars().all(is_text_char)).map(Cow::into_owned);
     if let Some(what) = other_text(&bytes).filter(|_| text.is_none()) {
         output::say(&format!(
             "note: stdin seems to be {what}, and is sent byte for byte; save it as UTF-8 to send text"
@@ -225,10 +233,10 @@ fn payload_of_stdin() -> Result<Vec<u8>, CliError> {
     fits(bytes.len()).map(|()| bytes)
 }
 
-/// All of stdin, or one byte more than can be sent.
+/// Reads stdin, stopping as soon as it is known to exceed the payload limit.
 fn stdin() -> Result<Vec<u8>, CliError> {
     let mut bytes = Vec::new();
-    // UTF-16 may take twice as much as UTF-8, and a mark.
+    // UTF-16 input can be twice as large as its UTF-8 form, plus a byte order mark.
     let mut stdin = std::io::stdin().lock().take(2 * INPUT_BYTES_MAX as u64 + 4);
     stdin.read_to_end(&mut bytes).map_err(CliError::io("stdin"))?;
     Ok(bytes)
@@ -240,19 +248,19 @@ fn fits(bytes: usize) -> Result<(), CliError> {
     }
     Err(CliError::usage(
         format!("stdin holds more than {INPUT_BYTES_MAX} bytes"),
-        "a message has at most 1 MiB: send larger data in parts",
+        "messages are limited to 1 MiB: split larger data into parts",
     ))
 }
 
-/// Refuses documents where bytes are wanted as they are.
+/// Rejects `--raw` in combination with JSON output.
 pub(super) fn no_document(raw: bool) -> Result<(), CliError> {
-    if raw && !output::is_for_people() {
-        return Err(CliError::usage("--raw writes bytes, not documents", "leave out -o, or --raw"));
+    if raw && !output::is_human_readable() {
+        return Err(CliError::usage("--raw cannot be combined with JSON output", "omit either -o or --raw"));
     }
     Ok(())
 }
 
-/// A payload for people; JSON on one line.
+/// Formats a payload for display, with JSON collapsed to one line.
 pub(crate) fn in_a_line(payload: &Payload) -> String {
     match payload.encoding {
         Encoding::Json => shown(payload).replace(['\r', '\n', '\t'], " "),
@@ -260,7 +268,7 @@ pub(crate) fn in_a_line(payload: &Payload) -> String {
     }
 }
 
-/// A payload for people.
+/// Formats a payload for display.
 pub(crate) fn shown(payload: &Payload) -> String {
     if let Some(text) = &payload.text {
         return text.clone();
@@ -272,21 +280,21 @@ pub(crate) fn shown(payload: &Payload) -> String {
     }
 }
 
-impl InRealm {
-    /// The part of a query that names the realm; empty for the node's first one.
+impl RealmArg {
+    /// Returns the `&realm=` query parameter, or an empty string for the default realm.
     pub(super) fn query(&self) -> String {
         self.realm.as_deref().map(|realm| format!("&realm={}", query(realm))).unwrap_or_default()
     }
 }
 
 impl Named {
-    /// The same with the name.
+    /// Returns the query parameters for the name and realm.
     pub(super) fn query(&self) -> String {
-        format!("name={}{}", query(&self.name), self.place.query())
+        format!("name={}{}", query(&self.name), self.scope.query())
     }
 }
 
-/// Percent-encodes what has a meaning of its own in a query (RFC 3986 §3.4).
+/// Percent-encodes a query component (RFC 3986 §3.4).
 pub(crate) fn query(text: &str) -> String {
     text.bytes()
         .map(|byte| match byte {

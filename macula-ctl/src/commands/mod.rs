@@ -1,4 +1,4 @@
-//! One module for each group of commands.
+//! Command implementations, grouped by subject.
 
 pub(crate) mod access;
 mod append;
@@ -7,25 +7,25 @@ pub(crate) mod bench;
 pub(crate) mod bundle;
 pub(crate) mod calls;
 pub(crate) mod check;
-pub(crate) mod checkup;
 pub(crate) mod clients;
 pub(crate) mod dev;
 pub(crate) mod events;
 pub(crate) mod generate;
 pub(crate) mod groups;
 pub(crate) mod health;
-mod hold;
 mod ids;
 pub(crate) mod inspect;
 mod lines;
+mod lock_run;
 pub(crate) mod logs;
 pub(crate) mod manage;
 pub(crate) mod members;
 pub(crate) mod mesh;
 pub(crate) mod messages;
 mod names;
-pub(crate) mod outside;
 mod program;
+mod program_output;
+pub(crate) mod remote;
 pub(crate) mod retained;
 mod script;
 pub(crate) mod serve;
@@ -35,16 +35,16 @@ pub(crate) mod stop;
 pub(crate) mod survey;
 pub(crate) mod top;
 pub(crate) mod trace;
-mod written;
+pub(crate) mod validate;
 
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// How long something may take before its progress is shown.
+/// Refresh interval of the spinner.
 const QUIET: Duration = Duration::from_millis(300);
 
-/// Shows on stderr that something is going on. Draws nothing where stderr is no terminal.
+/// Shows a spinner with `what` as its label, if stderr is a terminal.
 fn progress(what: &str) -> ProgressBar {
     let style = ProgressStyle::with_template("{spinner} {msg} {elapsed}").expect("the template is constant");
     let bar = ProgressBar::new_spinner().with_style(style).with_message(what.to_owned());

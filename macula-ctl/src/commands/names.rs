@@ -1,6 +1,6 @@
-//! The names that tables show beside ids.
+//! Cache of the node names that tables show next to ids.
 //!
-//! An id identifies a node. A name is what a node says about itself, and two may say the same.
+//! Only the id identifies a node. Names are self-reported and need not be unique.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,28 +13,28 @@ use crate::client::Client;
 use crate::error::CliError;
 use crate::output;
 
-/// How long a table waits for them.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// Timeout for fetching names.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The number of characters of an id that tables show.
+/// Number of id characters shown in tables.
 const ID_CHARS: usize = 10;
 
-/// Names by id, as the node that was asked knows them.
-static KNOWN: RwLock<BTreeMap<String, String>> = RwLock::new(BTreeMap::new());
+/// Node names by id, as reported by the selected node.
+static NAMES: RwLock<BTreeMap<String, String>> = RwLock::new(BTreeMap::new());
 
-/// Asks the node for them, unless a program reads the output.
-pub(super) async fn learn(client: &Client) {
-    if output::is_for_people() {
-        *KNOWN.write() = all(client).await;
+/// Refreshes the cache, unless the output is JSON.
+pub(super) async fn refresh(client: &Client) {
+    if output::is_human_readable() {
+        *NAMES.write() = all(client).await;
     }
 }
 
-/// The names that the node knows, by id.
+/// Fetches the node names by id. Returns an empty map on failure or timeout.
 pub(super) async fn all(client: &Client) -> BTreeMap<String, String> {
-    timeout(ANSWER_MAX, asked(client)).await.ok().and_then(Result::ok).unwrap_or_default()
+    timeout(FETCH_TIMEOUT, fetch(client)).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-async fn asked(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
+async fn fetch(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
     match client.get("/v1/names").await {
         Err(CliError::Node(info)) if info.code == ErrorCode::NotFound => {}
         names => return names,
@@ -44,37 +44,37 @@ async fn asked(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
     Ok(named.collect())
 }
 
-/// Version 0.1.0 shows a member's name among its tags.
+/// Moves the name out of a member's tags, where version 0.1.0 reports it.
 pub(super) fn read(mut member: Named<Member>) -> Named<Member> {
-    let told = macula::claimed_name(&member.row.tags).map(str::to_owned);
+    let claimed = macula::claimed_name(&member.row.tags).map(str::to_owned);
     member.row.tags.remove(macula::NAME_TAG);
-    member.name = member.name.or(told);
+    member.name = member.name.or(claimed);
     member
 }
 
-/// Keeps the name that a node was just heard to have.
+/// Updates the cached name of one node.
 pub(super) fn note(id: &str, name: Option<&str>) {
     match name {
-        Some(name) => _ = KNOWN.write().insert(id.into(), name.into()),
-        None => _ = KNOWN.write().remove(id),
+        Some(name) => _ = NAMES.write().insert(id.into(), name.into()),
+        None => _ = NAMES.write().remove(id),
     }
 }
 
-/// A node's name, if it is known.
+/// Returns the cached name of a node.
 pub(super) fn of(id: &str) -> Option<String> {
-    KNOWN.read().get(id).cloned()
+    NAMES.read().get(id).cloned()
 }
 
-/// A node for people: the prefix of its id, and its name if that is known.
+/// Formats a node as its id prefix, followed by its name if known.
 pub(crate) fn short(id: &str) -> String {
     match of(id) {
-        Some(name) => format!("{} {name}", beginning(id)),
-        None => beginning(id),
+        Some(name) => format!("{} {name}", id_prefix(id)),
+        None => id_prefix(id),
     }
 }
 
-/// The prefix of an id that tables show.
-pub(super) fn beginning(id: &str) -> String {
+/// Returns the id prefix shown in tables.
+pub(super) fn id_prefix(id: &str) -> String {
     id.chars().take(ID_CHARS).collect()
 }
 
@@ -83,14 +83,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_among_the_tags_is_a_name() {
+    fn name_tag_becomes_the_member_name() {
         let row = r#"{"id":"a","addrs":[],"state":"alive","incarnation":1,"is_self":false,"since_s":1,"tags":{"@name":"edge","zone":"x"}}"#;
         let member = read(serde_json::from_str(row).unwrap());
         assert_eq!((member.name.as_deref(), member.row.tags.len()), (Some("edge"), 1));
     }
 
     #[test]
-    fn a_name_stands_behind_its_id() {
+    fn name_follows_the_id_prefix() {
         let named = "named23456789";
         let other = "other23456789";
         note(named, Some("edge"));

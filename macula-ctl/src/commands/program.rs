@@ -1,4 +1,4 @@
-//! The program that `serve` runs for each call, and the end of everything that it started.
+//! Runs the `serve` program for one call, and cleans up its child processes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,54 +18,55 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::lines::Lines;
+use super::program_output::ProgramOutput;
 use super::script::{self, is_executable};
-use super::written::Written;
 use crate::client::TRACE_VARIABLES;
 use crate::error::{CliError, Kind};
 use crate::process::is_group_running;
 use crate::{cli, output};
 
-/// Maximum number of bytes of a program's stderr that go into an error; the rest is dropped.
+/// Maximum number of stderr bytes included in an error. The rest is discarded.
 const STDERR_BYTES_MAX: usize = 4 * 1024;
 
-/// How long output is waited for after a program's end: a `tee` that the script writes through ends later.
+/// Time to wait for output after the program exits, since a `tee` in a script exits slightly later.
 const LINGER: Duration = Duration::from_millis(250);
 
-/// How long the program's children may take to end with it.
-const LAST_STEPS: Duration = Duration::from_millis(20);
+/// Time that child processes get to exit before they are killed.
+const EXIT_GRACE: Duration = Duration::from_millis(20);
 
-/// What a program is told about its call, in its environment.
+/// Call metadata that is passed to the program in its environment.
 pub(super) struct Caller {
     /// Node id.
     pub(super) id: String,
     pub(super) headers: BTreeMap<String, String>,
 }
 
-/// What is run for each call.
+/// The program that handles calls.
 pub(super) struct Program {
     path: PathBuf,
     args: Vec<String>,
-    /// The user is told once what becomes of the program's children.
-    told_of_killed: Once,
+    /// Ensures that the note about killed child processes is printed only once.
+    kill_notice: Once,
 }
 
 impl Program {
-    /// Checks at once that the program can be run, not only at the first call.
+    /// Locates and checks the program, so that errors surface at startup instead of on the first call.
     pub(super) fn find(args: &cli::Serve) -> Result<Self, CliError> {
         let path = find(&args.exec, std::env::var_os("PATH").as_deref())?;
         if let Some(defect) = script::defect(&path) {
             return Err(CliError::new(Kind::Usage, format!("--exec {}: {defect}", args.exec.display())));
         }
-        Ok(Self { path, args: args.args.clone(), told_of_killed: Once::new() })
+        Ok(Self { path, args: args.args.clone(), kill_notice: Once::new() })
     }
 
-    /// Arguments on stdin, result on stdout; a failure is the program's stderr.
+    /// Runs the program with `arguments` on stdin. Returns its stdout, or its exit status and stderr on
+    /// failure.
     ///
-    /// The run is over when the program itself has ended. Whatever it started and left running is killed then, as it is when
-    /// this future is dropped.
+    /// The run ends when the program itself exits. Remaining child processes are killed then, or when this
+    /// future is dropped.
     ///
-    /// With `parts`, each line of stdout goes there as soon as it is written, and nothing is left for the result. The program
-    /// is held up while nobody takes them. What comes from `more` is written to stdin, a line each, after the arguments.
+    /// With `parts`, each line of stdout is sent there immediately, with backpressure, and the result is
+    /// empty. Parts received from `more` are written to stdin after the arguments, one per line.
     pub(super) async fn run(
         &self,
         arguments: &str,
@@ -79,9 +80,10 @@ impl Program {
         })?;
         let (status, out, err) = run.exchange(&arguments, parts, more).await?;
         if run.processes.end().await {
-            self.told_of_killed.call_once(|| {
+            self.kill_notice.call_once(|| {
                 output::say(
-                    "killed what the program left running. To keep a service running, start it with `setsid` and redirect its output",
+                    "killed what the program left running. To keep a service running, start it with \
+                     `setsid` and redirect its output",
                 );
             });
         }
@@ -95,65 +97,64 @@ impl Program {
     }
 }
 
-/// A process id as the system's calls take it.
+/// Converts a process id for use in system calls.
 pub(super) fn pid(id: u32) -> Option<Pid> {
     Pid::from_raw(i32::try_from(id).ok()?)
 }
 
-/// A program in a process group of its own, which is killed when this is dropped: the program and all that it started.
-pub(super) struct Processes(Option<Pid>);
+/// Guard for a program's process group, which kills the group when dropped.
+pub(super) struct ProcessGroup(Option<Pid>);
 
-impl Processes {
-    /// `leader`: started with `process_group(0)`, and not waited for yet.
+impl ProcessGroup {
+    /// Creates the guard. `leader` must have been spawned with `process_group(0)` and not been reaped yet.
     pub(super) fn of(leader: &Child) -> Self {
         Self(leader.id().and_then(pid))
     }
 
-    /// Sends all of them a signal. They may have ended just now.
-    pub(super) fn tell(&self, signal: Signal) {
+    /// Sends a signal to the group, which may already have exited.
+    pub(super) fn signal(&self, signal: Signal) {
         if let Some(group) = self.0 {
             let _ = kill_process_group(group, signal);
         }
     }
 
-    /// Kills those that are left, and says whether there were any. One that is about to end, such as a `tee`, may do so.
+    /// Kills the remaining processes after a short grace period, and returns whether there were any.
     async fn end(&mut self) -> bool {
         let is_left = |group: &Pid| {
             test_kill_process_group(*group).is_ok() && is_group_running(group.as_raw_nonzero().get())
         };
         if self.0.as_ref().is_some_and(is_left) {
-            sleep(LAST_STEPS).await;
+            sleep(EXIT_GRACE).await;
         }
         let were_left = self.0.as_ref().is_some_and(is_left);
-        self.tell(Signal::KILL);
+        self.signal(Signal::KILL);
         self.0 = None;
         were_left
     }
 
-    /// Lets those go on that the program left running.
+    /// Disarms the guard, leaving the remaining processes running.
     pub(super) fn leave(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Processes {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // A group that is empty already is what is wanted.
-        self.tell(Signal::KILL);
+        self.signal(Signal::KILL);
     }
 }
 
-/// A running program, and the end of it when this is dropped.
+/// A running program, which is killed when dropped.
 struct Run {
     child: Child,
-    processes: Processes,
+    processes: ProcessGroup,
 }
 
 impl Run {
     fn start(program: &Program, caller: &Caller) -> io::Result<Self> {
         let mut command = Command::new(&program.path);
         command.args(&program.args).env("MACULA_CALLER", &caller.id);
-        // What the program does belongs to the trace of its call, not to that of `serve`.
+        // Pass on the call's trace context instead of the one `serve` was started with.
         for (variable, header) in TRACE_VARIABLES {
             match caller.headers.get(header) {
                 Some(value) => command.env(variable, value),
@@ -165,16 +166,16 @@ impl Run {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .process_group(0)
-            // The group is killed below; this has the program itself waited for.
+            // `ProcessGroup` does the killing. This makes tokio reap the child.
             .kill_on_drop(true)
             .spawn()?;
-        let processes = Processes::of(&child);
+        let processes = ProcessGroup::of(&child);
         Ok(Self { child, processes })
     }
 
-    /// Feeds stdin and reads stdout and stderr at the same time, so that no pipe fills up and blocks the program.
-    /// Ends when the program has, whatever is left to be written to it; and at once, in failure, when there is more than a
-    /// result may hold.
+    /// Writes stdin while reading stdout and stderr, so that no pipe fills up and blocks the program.
+    /// Completes when the program exits, even with input left over, and fails early if the output is too
+    /// large.
     async fn exchange(
         &mut self,
         input: &[u8],
@@ -183,17 +184,17 @@ impl Run {
     ) -> Result<(ExitStatus, Vec<u8>, Vec<u8>), String> {
         let mut stdin = self.child.stdin.take().expect("stdin is piped");
         let ended = CancellationToken::new();
-        let stdout = Written::new(self.child.stdout.take().expect("stdout is piped"), &ended);
-        let mut stderr = Written::new(self.child.stderr.take().expect("stderr is piped"), &ended);
+        let stdout = ProgramOutput::new(self.child.stdout.take().expect("stdout is piped"), &ended);
+        let mut stderr = ProgramOutput::new(self.child.stderr.take().expect("stderr is piped"), &ended);
         let feed = async {
-            // A program that does not read its input closes the pipe: that is its right.
+            // A program may close stdin without reading it, so write errors are ignored.
             let _ = feed(&mut stdin, input, more).await;
             drop(stdin);
             std::future::pending::<Infallible>().await
         };
         let read = async {
             match parts {
-                Some(parts) => pass_on(stdout, parts).await.map(|()| Vec::new()),
+                Some(parts) => forward_lines(stdout, parts).await.map(|()| Vec::new()),
                 None => read_result(stdout).await,
             }
         };
@@ -217,7 +218,7 @@ impl Run {
     }
 }
 
-/// Writes the arguments, and what follows them.
+/// Writes the arguments, followed by one line per request part.
 async fn feed(
     stdin: &mut (impl AsyncWriteExt + Unpin),
     input: &[u8],
@@ -234,19 +235,22 @@ async fn feed(
     Ok(())
 }
 
-/// Passes lines on as they come, until the end or until nobody takes them any more.
-async fn pass_on(from: impl AsyncRead + Unpin, parts: mpsc::Sender<Vec<Vec<u8>>>) -> Result<(), String> {
+/// Forwards lines to `parts` until end of input. Fails if the receiver is dropped.
+async fn forward_lines(
+    from: impl AsyncRead + Unpin,
+    parts: mpsc::Sender<Vec<Vec<u8>>>,
+) -> Result<(), String> {
     let mut from = Lines::new("the result", from);
     loop {
         let lines = from.next().await.map_err(|error| error.to_string())?;
         if lines.is_empty() {
             return Ok(());
         }
-        parts.send(lines).await.map_err(|_| "the caller takes no more parts".to_owned())?;
+        parts.send(lines).await.map_err(|_| "the caller stopped reading parts".to_owned())?;
     }
 }
 
-/// Reads to the end, or until it is too much. A line break at the end does not count: the node takes it off.
+/// Reads the result, up to the payload limit. A trailing newline does not count, since the node strips it.
 async fn read_result(from: impl AsyncReadExt + Unpin) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
     let mut from = from.take(macula::PAYLOAD_BYTES_MAX as u64 + 2);
@@ -257,7 +261,7 @@ async fn read_result(from: impl AsyncReadExt + Unpin) -> Result<Vec<u8>, String>
     Ok(out)
 }
 
-/// Reads to the end, keeping the first bytes only.
+/// Drains a stream and returns its first [`STDERR_BYTES_MAX`] bytes.
 async fn read_head(from: &mut (impl AsyncReadExt + Unpin)) -> Result<Vec<u8>, String> {
     let mut head = Vec::new();
     let mut buffer = [0; 1024];
@@ -271,8 +275,8 @@ async fn read_head(from: &mut (impl AsyncReadExt + Unpin)) -> Result<Vec<u8>, St
     }
 }
 
-/// The program that a shell would run: a name without a slash is looked for in PATH. Links are kept, as some programs go by the
-/// name that they are called by.
+/// Resolves a program like a shell does, searching `search` for names without a slash. Symbolic links are not
+/// resolved, because some programs depend on the name they are called by.
 fn find(given: &Path, search: Option<&OsStr>) -> Result<PathBuf, CliError> {
     let shown = given.display();
     let name = given.as_os_str();
@@ -286,11 +290,11 @@ fn find(given: &Path, search: Option<&OsStr>) -> Result<PathBuf, CliError> {
         return is_executable(&path).then_some(path).ok_or_else(refused);
     }
     let found = script::locate(given, search);
-    // An entry of PATH may be relative to where this runs now.
+    // PATH entries may be relative to the working directory.
     found.and_then(|path| std::path::absolute(path).ok()).ok_or_else(|| {
         let hint = match given.is_file() {
-            true => format!("`--exec ./{shown}` is the file in this directory"),
-            false => "give the path of an executable file, such as ./add.sh".into(),
+            true => format!("use `--exec ./{shown}` for the file in this directory"),
+            false => "pass the path of an executable file, such as ./add.sh".into(),
         };
         wrong(format!("--exec {shown}: no such program in PATH"), hint)
     })
@@ -307,7 +311,7 @@ mod tests {
         assert!(found("sh").unwrap().ends_with("sh"));
         assert_eq!(found("/bin/sh").unwrap(), Path::new("/bin/sh"), "links are not followed");
         for (given, says, hint) in [
-            // Beside the tests stands this package's manifest.
+            // Tests run in the package directory, which contains this file.
             ("Cargo.toml", "no such program in PATH", "--exec ./Cargo.toml"),
             ("no-such-program", "no such program in PATH", "./add.sh"),
             ("./Cargo.toml", "not an executable file", "./add.sh"),

@@ -1,4 +1,4 @@
-//! Retained values: publish, show, clear.
+//! `publish --retain` and `retained`.
 
 use hyper::Method;
 use macula_console::api::{Publish, Retained, RetainedCleared, RetainedFound, RetainedValue, Sent};
@@ -13,17 +13,17 @@ use crate::output::{self, Cell, Row};
 
 pub(crate) async fn publish(client: &Client, message: &Publish) -> Result<(), CliError> {
     let sent: Sent<Retained> = client.send(Method::POST, "/v1/publish-retained", message).await?;
-    if !output::is_for_people() {
+    if !output::is_human_readable() {
         return output::one(&sent, String::new);
     }
     let Retained { published, holders } = sent.published;
     super::messages::report(&published, &sent.silent);
-    output::say(&format!("kept by {} for later subscribers", output::count(holders, "node")));
+    output::say(&format!("retained on {} for later subscribers", output::count(holders, "node")));
     Ok(())
 }
 
 pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<(), CliError> {
-    let realm = args.place.query();
+    let realm = args.scope.query();
     if args.clear {
         let path = format!("/v1/retained?topic={}{realm}", query(&args.pattern));
         let answer: RetainedCleared = client.send(Method::DELETE, &path, &Value::Null).await?;
@@ -36,7 +36,7 @@ pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<()
     let path = format!("/v1/retained?pattern={}{realm}", query(&args.pattern));
     let progress = super::progress("looking up retained values");
     let found: RetainedFound = client.get(&path).await?;
-    names::learn(client).await;
+    names::refresh(client).await;
     progress.finish_and_clear();
     match output::format() {
         Format::Json => output::one(&found, String::new)?,
@@ -44,7 +44,7 @@ pub(crate) async fn retained(client: &Client, args: &cli::Retained) -> Result<()
     }
     if found.failed > 0 {
         let failed = output::count(found.failed, "look-up");
-        output::say(&format!("there may be more: no full answer to {failed}"));
+        output::say(&format!("there may be more: {failed} did not complete"));
     }
     Ok(())
 }

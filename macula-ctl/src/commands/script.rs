@@ -1,5 +1,7 @@
-//! Explains why a program cannot be run. The system says "No such file or directory" about a script that exists if its interpreter does
-//! not, and a carriage return counts as part of the interpreter's name.
+//! Explains why a program cannot be run.
+//!
+//! The OS reports "No such file or directory" for an existing script whose interpreter is missing, and treats
+//! a carriage return as part of the interpreter's name.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -15,7 +17,8 @@ const HEAD_BYTES: u64 = 256;
 
 const LINE_ENDINGS: &str = "it has Windows line endings (CRLF): convert them to LF, as `dos2unix FILE` does";
 
-/// Returns the file that the system runs for a program's name: the path itself, or the first match in `search`, a value of `PATH`.
+/// Resolves a program name to a file: the path itself, or the first match in `search`, which has the format
+/// of `PATH`.
 pub(super) fn locate(program: &Path, search: Option<&OsStr>) -> Option<PathBuf> {
     if program.as_os_str().as_encoded_bytes().contains(&b'/') {
         return Some(program.to_owned());
@@ -28,7 +31,7 @@ pub(super) fn is_executable(path: &Path) -> bool {
     path.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
 }
 
-/// Returns the cause and the fix if the program is a script that certainly cannot start.
+/// Returns the cause and the fix if the program is a script that cannot start.
 pub(super) fn defect(program: &Path) -> Option<String> {
     let head = head(program)?;
     if head.starts_with(b"\xef\xbb\xbf#!") {
@@ -63,7 +66,7 @@ pub(super) fn defect(program: &Path) -> Option<String> {
         .then(|| format!("its interpreter {name} is not in PATH: install it, or correct the first line"))
 }
 
-/// Describes the error that the system returned when the program was to be started.
+/// Describes an error from spawning `program`, adding the likely cause.
 pub(super) fn start_failure(program: &Path, error: &io::Error) -> String {
     if let Some(defect) = defect(program) {
         return defect;
@@ -83,8 +86,8 @@ pub(super) fn start_failure(program: &Path, error: &io::Error) -> String {
     }
 }
 
-/// Returns a note if the program ended as shells do after a syntax error or an unknown command, and it or its first argument (as in
-/// `sh job.sh`) is a script with Windows line endings.
+/// Returns a note if the exit code suggests a shell syntax error or unknown command, and the program or its
+/// first argument (as in `sh job.sh`) is a script with Windows line endings.
 pub(super) fn failure_note(program: &Path, arguments: &[String], status: ExitStatus) -> Option<String> {
     if !matches!(status.code(), Some(2 | 126 | 127)) {
         return None;

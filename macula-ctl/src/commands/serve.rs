@@ -1,4 +1,4 @@
-//! A procedure from the shell: each call runs a program.
+//! `serve`: provides a procedure by running a program for each call.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -20,7 +20,7 @@ use crate::client::Client;
 use crate::error::CliError;
 use crate::{output, signals};
 
-/// How long after its caller's deadline a program is killed, in case the node does not say that the time is up.
+/// Time after the call's deadline at which the program is killed, in case the node sends no cancellation.
 const GRACE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn serve(client: &Client, args: cli::Serve) -> Result<(), CliError> {
@@ -31,13 +31,13 @@ pub(crate) async fn serve(client: &Client, args: cli::Serve) -> Result<(), CliEr
         query(&args.procedure),
         args.concurrency,
         query(&args.description),
-        args.place.query(),
+        args.scope.query(),
     );
-    // From the first call on: a program must not outlive this process.
-    let mut told_to_stop = pin!(signals::told_to_stop());
+    // Install the signal handlers before the first call, so that no program outlives this process.
+    let mut stop_requested = pin!(signals::stop_requested());
     let mut events = tokio::select! {
         events = client.lines(&path) => events?,
-        outcome = &mut told_to_stop => return outcome,
+        outcome = &mut stop_requested => return outcome,
     };
     let mut serving = Serving {
         client: client.clone(),
@@ -52,8 +52,8 @@ pub(crate) async fn serve(client: &Client, args: cli::Serve) -> Result<(), CliEr
             event = events.next::<ServeEvent>() => match event {
                 Ok(Some(event)) => {
                     if let ServeEvent::Registered { procedure, .. } = &event {
-                        output::say(&format!("serving {procedure}; Ctrl-C ends it"));
-                        if !output::is_for_people() {
+                        output::say(&format!("serving {procedure}; press Ctrl-C to stop"));
+                        if !output::is_human_readable() {
                             output::line(&json!({ "event": "registered", "procedure": procedure }))?;
                         }
                     }
@@ -67,18 +67,18 @@ pub(crate) async fn serve(client: &Client, args: cli::Serve) -> Result<(), CliEr
                     serving.calls.remove(&call);
                 }
             }
-            outcome = &mut told_to_stop => break outcome,
+            outcome = &mut stop_requested => break outcome,
         }
     };
     serving.runs.shutdown().await;
     outcome
 }
 
-/// The calls that this process works on. The node never hands out more than `--concurrency` at once.
+/// The calls in progress. The node limits their number to `--concurrency`.
 struct Serving {
     client: Client,
     program: Arc<Program>,
-    /// Whether lines are sent as they come.
+    /// Whether output lines are streamed to the caller.
     stream: bool,
     id: u64,
     runs: JoinSet<u64>,
@@ -90,7 +90,7 @@ impl Serving {
         match event {
             ServeEvent::Registered { id, .. } => self.id = id,
             ServeEvent::Cancelled { call } => {
-                // Aborting drops the run, which kills everything that the program started.
+                // Aborting drops the run, which kills its process group.
                 if let Some(run) = self.calls.remove(&call) {
                     run.abort();
                 }
@@ -101,7 +101,7 @@ impl Serving {
                 let program = self.program.clone();
                 let id = self.id;
                 let in_parts = self.stream && streamed;
-                let patience = Duration::from_millis(timeout_ms).saturating_add(GRACE);
+                let time_limit = Duration::from_millis(timeout_ms).saturating_add(GRACE);
                 let run = self.runs.spawn(async move {
                     let (parts, lines) = mpsc::channel(1);
                     let parts = in_parts.then_some(parts);
@@ -112,12 +112,12 @@ impl Serving {
                         let run = async { tokio::join!(run, send_parts(&client, id, call, lines)).0 };
                         tokio::select! {
                             outcome = run => outcome,
-                            // A program may end before its caller has sent all.
+                            // The program may exit before the caller has sent all parts.
                             never = fetch_parts(&client, id, call, has_parts.then_some(to_program)) => match never {},
                         }
                     };
-                    let outcome = tokio::time::timeout(patience, work).await;
-                    // The node has told the caller by its own clock: nobody waits for a reply.
+                    let outcome = tokio::time::timeout(time_limit, work).await;
+                    // The node has already reported the timeout to the caller, so no reply is needed.
                     let Ok(outcome) = outcome else { return call };
                     let (result, error) = match outcome {
                         Ok(result) => (Some(BASE64.encode(&result)), None),
@@ -136,7 +136,7 @@ impl Serving {
     }
 }
 
-/// Sends lines to the caller, those that are there together. Ends when there are no more, or nobody waits for them.
+/// Sends batches of output lines to the caller, until the output or the call ends.
 async fn send_parts(client: &Client, id: u64, call: u64, mut lines: mpsc::Receiver<Vec<Vec<u8>>>) {
     while let Some(lines) = lines.recv().await {
         let parts = lines.iter().map(|line| BASE64.encode(line)).collect();
@@ -147,7 +147,7 @@ async fn send_parts(client: &Client, id: u64, call: u64, mut lines: mpsc::Receiv
     }
 }
 
-/// Fetches the parts of a request, as the program takes them.
+/// Streams the request parts to the program, with backpressure.
 async fn fetch_parts(
     client: &Client,
     id: u64,

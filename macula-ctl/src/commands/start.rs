@@ -1,4 +1,4 @@
-//! `start`: one node in the foreground.
+//! `start`: runs one node in the foreground.
 
 use std::path::{Path, absolute};
 
@@ -13,9 +13,9 @@ use super::messages::text_of_stdin;
 use crate::cli::Start;
 use crate::daemon;
 use crate::error::CliError;
-use crate::{logging, output};
+use crate::{logging, output, stderr};
 
-/// What `start` prints once the node is up.
+/// JSON document that `start` prints once the node is running.
 #[derive(Debug, Serialize)]
 struct Ready {
     event: &'static str,
@@ -29,6 +29,10 @@ pub(crate) async fn start(args: Start) -> Result<(), CliError> {
     let config = resolve(&args)?;
     let traces = config.log.traces.as_deref().map(|collector| (collector, config.node.name.as_str()));
     let log = logging::init(&config.log.level, config.log.format, traces)?;
+    if output::is_human_readable() {
+        // Keep the startup log back until `announce` has printed its line.
+        stderr::hold();
+    }
     let name = config.node.name.clone();
     let has_own_socket = config.admin.socket.is_some();
     let node = Node::start(config.clone()).await.map_err(|error| failed(&error, &config))?;
@@ -43,20 +47,20 @@ pub(crate) async fn start(args: Start) -> Result<(), CliError> {
             .to_string(),
     };
     let reached_by = match &ready.socket {
-        // By its name another node may be found.
+        // With a custom socket, the name could select a different node.
         socket if has_own_socket && socket.contains(' ') => format!("'{socket}'"),
         socket if has_own_socket => socket.clone(),
         _ => ready.name.clone(),
     };
-    daemon::run(vec![node], log, || announce(&ready, &reached_by)).await
+    daemon::run(vec![node], log, async || announce(&ready, &reached_by)).await
 }
 
 fn announce(ready: &Ready, reached_by: &str) -> Result<(), CliError> {
-    if !output::is_for_people() {
+    if !output::is_human_readable() {
         return output::line(ready);
     }
-    output::say(&format!(
-        "node `{}` ({}) listens on {}; Ctrl-C or `macula_ctl --node {reached_by} stop` ends it",
+    output::say_first(&format!(
+        "node `{}` ({}) listens on {}; press Ctrl-C or run `macula_ctl --node {reached_by} stop` to stop it",
         ready.name,
         super::inspect::short(&ready.id),
         ready.listen.join(", "),
@@ -64,7 +68,7 @@ fn announce(ready: &Ready, reached_by: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-/// File, environment and command line, the later winning over the earlier.
+/// Builds the configuration. The command line overrides the environment, which overrides the file.
 fn resolve(args: &Start) -> Result<Config, CliError> {
     let mut builder = RawConfig::new().env();
     if let Some(file) = &args.config {
@@ -92,12 +96,12 @@ fn resolve(args: &Start) -> Result<Config, CliError> {
         args.join.iter().partition(|join| Ticket::is_meant(join));
     if let [ticket, others @ ..] = &*tickets {
         if !others.is_empty() {
-            return Err(CliError::usage("a node uses one ticket", "leave out the others"));
+            return Err(CliError::usage("a node uses one ticket", "pass only one ticket to --join"));
         }
         builder = builder.set("bootstrap.ticket", *ticket);
     }
     if !seeds.is_empty() {
-        // As scripts do for the first node.
+        // Scripts often pass an empty `--join` for the first node.
         if seeds.iter().all(|addr| addr.trim().is_empty()) {
             output::say("note: `--join` is empty, so this node waits for others to join it");
         }
@@ -130,26 +134,28 @@ fn failed(error: &StartError, config: &Config) -> CliError {
     let hint = match error {
         StartError::Config(errors) => return misconfigured(errors),
         StartError::Bind(BindError::InUse(_)) => Some(
-            "another process has this UDP port: choose another with `--listen`, or leave it out to take the first free one"
+            "another process is using this UDP port: choose another with `--listen`, or omit it to use \
+             the first free port"
                 .into(),
         ),
-        StartError::NoPort { .. } => Some("`--listen ADDR:0` takes any free port".into()),
+        StartError::NoPort { .. } => Some("`--listen ADDR:0` uses any free port".into()),
         StartError::DataDir(DataDirError::InUse { .. }) if config.node.data_dir.is_some() => {
-            Some("`macula_ctl nodes` lists what runs; `--data-dir` takes another directory".into())
+            Some("`macula_ctl nodes` lists the running nodes; `--data-dir` selects another directory".into())
         }
         StartError::DataDir(DataDirError::InUse { .. }) => Some(format!(
-            "`macula_ctl --node {} status` shows the running one; `--name` starts another beside it",
+            "`macula_ctl --node {} status` shows the running node; use `--name` to start a second one",
             config.node.name
         )),
         StartError::DataDir(DataDirError::Io { cause, .. }) => {
-            Some(format!("{}; `--data-dir` says where the node keeps its data", output::advice(cause)))
+            Some(format!("{}; `--data-dir` sets the node's data directory", output::advice(cause)))
         }
         _ => None,
     };
     CliError::start(format!("the node could not start: {error}"), hint, error.is_in_use())
 }
 
-/// A wrong configuration. What the command line said is called by the name of its option.
+/// Converts configuration errors to a usage error. Values from the command line are reported under their
+/// option's name.
 pub(super) fn misconfigured(errors: &ConfigErrors) -> CliError {
     let lines: Vec<_> = errors
         .0
@@ -164,7 +170,7 @@ pub(super) fn misconfigured(errors: &ConfigErrors) -> CliError {
     CliError::usage(lines.join("\n"), "docs/CONFIGURATION.md lists every key with its range and default")
 }
 
-/// The option of `start` that sets a key.
+/// Returns the `start` option that sets `key`.
 fn option_of(key: &str) -> String {
     match key {
         "node.name" => "--name".into(),

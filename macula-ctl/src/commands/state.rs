@@ -1,4 +1,4 @@
-//! Shared state: values that every node may change at any moment.
+//! `state`: reads and writes shared state (CRDTs).
 
 use std::pin::pin;
 
@@ -13,67 +13,67 @@ use serde_json::json;
 use super::append::batches;
 use super::lines::Lines;
 use super::messages::{input, millis, no_document, query, shown};
-use crate::cli::{Copies, Elements, InRealm, Place, StateCommand};
+use crate::cli::{Elements, RealmArg, Replication, StateCommand, StatePath};
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count, one_line};
 use crate::signals;
 
-/// Most bytes of elements that are changed together.
-const TOGETHER_BYTES: usize = 200_000;
+/// Maximum total size of the set elements in one request.
+const BATCH_BYTES: usize = 200_000;
 
 pub(crate) async fn state(client: &Client, command: StateCommand) -> Result<(), CliError> {
     match command {
         StateCommand::Get { place, kind, raw } => get(client, &place.of(kind), raw).await,
-        StateCommand::Set { place, value, kind, lifetime, copies } => {
+        StateCommand::Set { place, value, kind, lifetime, replication } => {
             let set = StateEdit::Set { value: input(&value)?, for_ms: lifetime.map(millis) };
             let name = place.shown();
-            let changed = change(client, place.of(kind), set, &copies).await?;
+            let changed = change(client, place.of(kind), set, &replication).await?;
             let done = if changed.created { "created" } else { "changed" };
             output::done(&changed, &format!("{done} {name}"))
         }
-        StateCommand::Add(Elements { place, elements, copies }) => {
+        StateCommand::Add(Elements { place, elements, replication }) => {
             let add = |elements| StateEdit::Add { elements };
-            let changed = change_elements(client, &place.of(None), elements, add, &copies).await?;
-            output::done(&changed, &how_many(&changed, "added", "nothing is new in it"))
+            let changed = change_elements(client, &place.of(None), elements, add, &replication).await?;
+            output::done(&changed, &describe_count(&changed, "added", "no new elements"))
         }
-        StateCommand::Remove(Elements { place, elements, copies }) => {
+        StateCommand::Remove(Elements { place, elements, replication }) => {
             let remove = |elements| StateEdit::Remove { elements };
-            let changed = change_elements(client, &place.of(None), elements, remove, &copies).await?;
-            output::done(&changed, &how_many(&changed, "removed", "nothing of that is in it"))
+            let changed = change_elements(client, &place.of(None), elements, remove, &replication).await?;
+            output::done(&changed, &describe_count(&changed, "removed", "no such elements"))
         }
-        StateCommand::Incr { place, by, copies } => {
-            let changed = change(client, place.of(None), StateEdit::Incr { by }, &copies).await?;
+        StateCommand::Incr { place, by, replication } => {
+            let changed = change(client, place.of(None), StateEdit::Incr { by }, &replication).await?;
             output::one(&changed, || changed.count.unwrap_or_default().to_string())
         }
-        StateCommand::List { prefix, place } => list(client, &prefix, &place).await,
+        StateCommand::List { prefix, scope } => list(client, &prefix, &scope).await,
         StateCommand::Watch { place, kind } => watch(client, &place.of(kind)).await,
-        StateCommand::Delete { place, kind, copies } => {
+        StateCommand::Delete { place, kind, replication } => {
             let name = place.shown();
-            change(client, place.of(kind), StateEdit::Delete, &copies).await?;
+            change(client, place.of(kind), StateEdit::Delete, &replication).await?;
             output::done(&json!({ "deleted": name }), &format!("deleted {name}"))
         }
     }
 }
 
-impl Place {
+impl StatePath {
     fn of(self, kind: Option<String>) -> StatePlace {
-        let Self { name, field, place } = self;
-        StatePlace { name, path: field, kind: kind.map(|kind| kind.to_lowercase()), realm: place.realm }
+        let Self { name, field, scope } = self;
+        StatePlace { name, path: field, kind: kind.map(|kind| kind.to_lowercase()), realm: scope.realm }
     }
 
-    /// For people.
+    /// Formats the path for display.
     fn shown(&self) -> String {
         path([&self.name].into_iter().chain(&self.field))
     }
 }
 
-/// Names of fields behind each other.
+/// Joins path components with slashes.
 fn path<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     names.into_iter().map(String::as_str).collect::<Vec<_>>().join("/")
 }
 
-/// What names a place in a query.
+/// Encodes `place` as query parameters.
 fn asked(place: &StatePlace) -> String {
     let StatePlace { name, path, kind, realm } = place;
     let path = path.iter().map(|field| ("path", field));
@@ -92,11 +92,13 @@ async fn get(client: &Client, place: &StatePlace, raw: bool) -> Result<(), CliEr
             output::write(&bytes)
         }
         _ if raw => {
-            Err(CliError::usage("--raw is for a single value, as `set` writes it", "leave out --raw"))
+            Err(CliError::usage("--raw only works for a single value written with `set`", "omit --raw"))
         }
-        Some(StateContent::Fields { fields }) if output::is_for_people() => output::rows(&places(fields)),
+        Some(StateContent::Fields { fields }) if output::is_human_readable() => {
+            output::rows(&field_rows(fields))
+        }
         Some(StateContent::Values { values: all } | StateContent::Elements { elements: all })
-            if output::is_for_people() =>
+            if output::is_human_readable() =>
         {
             if all.is_empty() {
                 output::say("none");
@@ -111,25 +113,25 @@ async fn change(
     client: &Client,
     place: StatePlace,
     change: StateEdit,
-    copies: &Copies,
+    replication: &Replication,
 ) -> Result<StateChanged, CliError> {
-    let keepers = copies.keepers.map_or(0, usize::from);
+    let keepers = replication.keepers.map_or(0, usize::from);
     client.send(Method::POST, "/v1/state/change", &ChangeState { place, change, keepers }).await
 }
 
-/// Changes a set by the elements that were given, or by the lines of stdin as they come.
+/// Adds or removes the `given` set elements, or the lines of stdin for `-`.
 async fn change_elements(
     client: &Client,
     place: &StatePlace,
     given: Vec<String>,
     edit: impl Fn(Vec<Payload>) -> StateEdit,
-    copies: &Copies,
+    replication: &Replication,
 ) -> Result<StateChanged, CliError> {
     let mut all = StateChanged { kind: "set".into(), created: false, elements: Some(0), count: None };
     let mut add = async |elements: &[Vec<u8>]| {
-        for elements in batches(elements, TOGETHER_BYTES) {
+        for elements in batches(elements, BATCH_BYTES) {
             let edit = edit(elements.iter().map(|element| Payload::show(element, "")).collect());
-            let changed = change(client, place.clone(), edit, copies).await?;
+            let changed = change(client, place.clone(), edit, replication).await?;
             all.created |= changed.created;
             all.elements = all.elements.zip(changed.elements).map(|(all, changed)| all + changed);
         }
@@ -139,7 +141,7 @@ async fn change_elements(
         add(&given.into_iter().map(String::into_bytes).collect::<Vec<_>>()).await?;
         return Ok(all);
     }
-    let mut lines = Lines::of_text("stdin", tokio::io::stdin(), TOGETHER_BYTES);
+    let mut lines = Lines::of_text("stdin", tokio::io::stdin(), BATCH_BYTES);
     loop {
         let elements = lines.next().await?;
         if elements.is_empty() {
@@ -149,17 +151,17 @@ async fn change_elements(
     }
 }
 
-/// How many elements are different, or else `none`.
-fn how_many(changed: &StateChanged, done: &str, none: &str) -> String {
+/// Describes the number of changed elements, or returns `none` if there were none.
+fn describe_count(changed: &StateChanged, done: &str, none: &str) -> String {
     match changed.elements {
         Some(0) | None => none.to_owned(),
         Some(elements) => format!("{done} {}", count(elements, "element")),
     }
 }
 
-async fn list(client: &Client, prefix: &str, place: &InRealm) -> Result<(), CliError> {
-    let progress = super::progress("asking the keepers");
-    let mut lines = client.lines(&format!("/v1/state?prefix={}{}", query(prefix), place.query())).await?;
+async fn list(client: &Client, prefix: &str, scope: &RealmArg) -> Result<(), CliError> {
+    let progress = super::progress("querying the replicas");
+    let mut lines = client.lines(&format!("/v1/state?prefix={}{}", query(prefix), scope.query())).await?;
     let mut objects = Vec::new();
     while let Some(object) = lines.next::<StateObject>().await? {
         objects.push(object);
@@ -170,23 +172,28 @@ async fn list(client: &Client, prefix: &str, place: &InRealm) -> Result<(), CliE
 
 async fn watch(client: &Client, place: &StatePlace) -> Result<(), CliError> {
     let mut changes = client.lines(&format!("/v1/state/watch?{}", asked(place))).await?;
-    let mut unwanted = pin!(signals::unwanted());
-    output::say(&format!("watching {}; Ctrl-C ends it", path([&place.name].into_iter().chain(&place.path))));
+    let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
+    output::say(&format!(
+        "watching {}; press Ctrl-C to stop",
+        path([&place.name].into_iter().chain(&place.path))
+    ));
     loop {
         let change = tokio::select! {
             change = changes.next::<StateLine>() => change?.ok_or_else(CliError::stopped)?,
-            outcome = &mut unwanted => return outcome,
+            outcome = &mut stop_or_stdout_closed => return outcome,
         };
-        if output::is_for_people() {
-            told(&change, place.path.len()).iter().try_for_each(|line| output::print(&one_line(line)))?;
+        if output::is_human_readable() {
+            format_change(&change, place.path.len())
+                .iter()
+                .try_for_each(|line| output::print(&one_line(line)))?;
         } else {
             output::line(&change)?;
         }
     }
 }
 
-/// A change for people, without the fields that they asked for.
-fn told(change: &StateLine, asked: usize) -> Vec<String> {
+/// Formats a change for display, omitting the first `asked` path components.
+fn format_change(change: &StateLine, asked: usize) -> Vec<String> {
     let at = match change.path.get(asked..).unwrap_or_default() {
         [] => String::new(),
         fields => format!("{}  ", path(fields)),
@@ -201,7 +208,7 @@ fn told(change: &StateLine, asked: usize) -> Vec<String> {
     }
 }
 
-/// All that is in an object, for people.
+/// Formats the entire content of an object for display.
 fn summary(content: &StateContent) -> String {
     let all = |all: &[Payload], between| all.iter().map(shown).collect::<Vec<_>>().join(between);
     match content {
@@ -210,13 +217,14 @@ fn summary(content: &StateContent) -> String {
         StateContent::Count { count } => count.to_string(),
         StateContent::Elements { elements } => all(elements, ", "),
         StateContent::Fields { fields } => {
-            let fields = places(fields).into_iter().map(|place| format!("{}={}", place.field, place.value));
+            let fields =
+                field_rows(fields).into_iter().map(|place| format!("{}={}", place.field, place.value));
             fields.collect::<Vec<_>>().join(", ")
         }
     }
 }
 
-/// What is in a field of a map, or of a map in it.
+/// A row for one field of a map. Nested maps are flattened.
 #[derive(Serialize)]
 struct FieldRow {
     field: String,
@@ -224,10 +232,10 @@ struct FieldRow {
     value: String,
 }
 
-fn places(fields: &[StateField]) -> Vec<FieldRow> {
+fn field_rows(fields: &[StateField]) -> Vec<FieldRow> {
     let place = |StateField { field, kind, content }: &StateField| match content {
         StateContent::Fields { fields } => {
-            let within = places(fields).into_iter();
+            let within = field_rows(fields).into_iter();
             within.map(|place| FieldRow { field: path([field, &place.field]), ..place }).collect()
         }
         content => vec![FieldRow { field: field.clone(), kind: kind.clone(), value: summary(content) }],

@@ -1,4 +1,4 @@
-//! `stop`: one node, several, or all.
+//! `stop`: shuts down one, several or all nodes.
 
 use std::time::Duration;
 
@@ -14,22 +14,22 @@ use crate::cli::{self, Global};
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row};
-use crate::{context, found};
+use crate::{context, socket_discovery};
 
-/// How long a process may take to end once its node has stopped.
-const END_MAX: Duration = Duration::from_secs(1);
+/// Maximum time to wait for the process to exit after its node has stopped.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node that refuses requests may take to close its socket.
-const GONE_MAX: Duration = Duration::from_secs(3);
+/// Maximum time to wait for a node that rejects requests to close its socket.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Pause between two looks.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Polling interval for both waits.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) async fn stop(args: &cli::Stop, global: &Global) -> Result<(), CliError> {
     if args.all {
-        // Root sees those of all users.
+        // Root also sees the nodes of other users.
         let mut nodes = context::running().await?;
-        nodes.retain(|node| found::is_own(node.client.socket()));
+        nodes.retain(|node| socket_discovery::is_own(node.client.socket()));
         return several(nodes.into_iter().map(|node| (node.name, node.client)).collect()).await;
     }
     if args.nodes.is_empty() {
@@ -39,7 +39,7 @@ pub(crate) async fn stop(args: &cli::Stop, global: &Global) -> Result<(), CliErr
         progress.finish_and_clear();
         return output::done(&with_warning(json!({ "stopped": true }), failure), "stopped");
     }
-    // All or none: a mistyped name stops nobody.
+    // Resolve all names first, so that a typo stops no node.
     let mut nodes = Vec::new();
     for name in &args.nodes {
         nodes.push((name.clone(), context::client(Some(name)).await?));
@@ -56,7 +56,7 @@ pub(super) fn with_warning(mut document: Value, failure: Option<HandoverFailure>
     document
 }
 
-/// A node that has stopped.
+/// A row for a node that was stopped.
 #[derive(Serialize)]
 struct Stopped {
     node: String,
@@ -71,7 +71,7 @@ impl Row for Stopped {
     }
 }
 
-/// Stops nodes at the same time, and says which of them have stopped.
+/// Stops the nodes concurrently and reports the result for each.
 async fn several(nodes: Vec<(String, Client)>) -> Result<(), CliError> {
     let progress = super::progress("stopping");
     let mut ends = JoinSet::new();
@@ -99,7 +99,7 @@ async fn several(nodes: Vec<(String, Client)>) -> Result<(), CliError> {
     }
     let names: Vec<_> = stopped.iter().map(|stopped| &*stopped.node).collect();
     match names[..] {
-        _ if !output::is_for_people() => output::rows(&stopped)?,
+        _ if !output::is_human_readable() => output::rows(&stopped)?,
         [] if failure.is_none() => output::say("no node is running"),
         [] => {}
         _ => output::say(&format!("stopped {}", names.join(", "))),
@@ -107,35 +107,36 @@ async fn several(nodes: Vec<(String, Client)>) -> Result<(), CliError> {
     failure.map_or(Ok(()), Err)
 }
 
-/// Stops a node, and waits until it has. Returns the data that it could not hand over.
+/// Stops a node and waits for its shutdown. Returns details of any data that it could not hand over.
 async fn end(client: &Client) -> Result<Option<HandoverFailure>, CliError> {
     let mut failure = None;
     let process = client.listener().await.and_then(pid);
     match client.lines_of("/v1/stop", &Value::Null).await {
-        // The node says `stopping` at once and ends the stream when it is done.
+        // The node sends `stopping` immediately, and closes the stream when shutdown is complete.
         Ok(mut shutdown) => {
             while let Some(event) = shutdown.next::<StopEvent>().await.unwrap_or(None) {
                 failure = failure.or(event.handover_failure);
             }
         }
-        // Another node of its process may have been told, which stops them all.
+        // Stopping another node in the same process stops this one too, so it may already be shutting down.
         Err(error) => {
             let gone = async {
                 while client.listener().await.is_some() {
-                    sleep(PAUSE).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             };
-            if process.is_none() || timeout(GONE_MAX, gone).await.is_err() {
+            if process.is_none() || timeout(CLOSE_TIMEOUT, gone).await.is_err() {
                 return Err(error);
             }
         }
     }
-    // Until its process has ended, another one cannot have its data directory; but it may have other nodes.
+    // The data directory stays locked until the process exits. The wait is bounded, because the process may
+    // host other nodes.
     let ended = async {
         while process.is_some_and(|process| test_kill_process(process).is_ok()) {
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let _ = timeout(END_MAX, ended).await;
+    let _ = timeout(EXIT_TIMEOUT, ended).await;
     Ok(failure)
 }

@@ -1,15 +1,15 @@
-//! What all nodes subscribe to and offer.
+//! `survey`: lists the subscriptions and procedures of all nodes.
 
 use macula_console::api::{NodeEntry, SurveyEntry, SurveyedNode};
 use serde::Serialize;
 
 use super::names::{self, short};
-use crate::cli::InRealm;
+use crate::cli::RealmArg;
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count};
 
-/// A subscription or a procedure, and whose it is.
+/// A subscription or procedure, with the node it belongs to.
 #[derive(Serialize)]
 struct Found {
     node: String,
@@ -17,10 +17,10 @@ struct Found {
     entry: SurveyEntry,
 }
 
-pub(crate) async fn survey(client: &Client, place: &InRealm) -> Result<(), CliError> {
-    let path = format!("/v1/survey?{}", place.query().trim_start_matches('&'));
+pub(crate) async fn survey(client: &Client, scope: &RealmArg) -> Result<(), CliError> {
+    let path = format!("/v1/survey?{}", scope.query().trim_start_matches('&'));
     let nodes: Vec<SurveyedNode> = client.get(&path).await?;
-    names::learn(client).await;
+    names::refresh(client).await;
     let silent = nodes.iter().filter(|node| node.silent.is_some()).count();
     let cut = nodes.iter().filter(|node| node.cut).count();
     let found = |node: SurveyedNode| {
@@ -31,12 +31,12 @@ pub(crate) async fn survey(client: &Client, place: &InRealm) -> Result<(), CliEr
     rows.sort_by(|a, b| (&a.entry.entry.name, &a.node).cmp(&(&b.entry.entry.name, &b.node)));
     output::rows(&rows)?;
     if silent > 0 {
-        output::say(&format!("there may be more: {} did not say", count(silent, "node")));
+        output::say(&format!("there may be more: {} did not respond", count(silent, "node")));
     }
     if cut > 0 {
         let many = count(cut, "node");
         output::say(&format!(
-            "there may be more: {many} told only the first 256; `trace` asks about one name"
+            "there may be more: {many} reported only the first 256; use `trace` to query one name"
         ));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `trace`: why a message or a call does not arrive.
+//! `trace`: explains why a message or call does not arrive.
 
 use hyper::Method;
 use macula_console::api::{
@@ -15,7 +15,7 @@ use crate::error::{CliError, Kind};
 use crate::output::{self, Cell, Row, micros};
 
 pub(crate) async fn trace(client: &Client, command: TraceCommand) -> Result<(), CliError> {
-    let progress = super::progress("following it");
+    let progress = super::progress("tracing");
     let trace: Trace = match command {
         TraceCommand::Publish(args) => {
             client.send(Method::POST, "/v1/trace/publish", &message(&args)?).await?
@@ -25,14 +25,14 @@ pub(crate) async fn trace(client: &Client, command: TraceCommand) -> Result<(), 
         }
     };
     progress.finish_and_clear();
-    names::learn(client).await;
-    tell(trace)
+    names::refresh(client).await;
+    print_result(trace)
 }
 
 fn message(args: &cli::TracePublish) -> Result<TracePublish, CliError> {
     let message = Publish {
         topic: args.topic.clone(),
-        realm: args.place.realm.clone(),
+        realm: args.scope.realm.clone(),
         payload: input(&args.message)?,
         headers: args.header.iter().cloned().collect(),
         wait_ms: None,
@@ -43,12 +43,12 @@ fn message(args: &cli::TracePublish) -> Result<TracePublish, CliError> {
 
 async fn call(client: &Client, args: &cli::TraceCall) -> Result<TraceCall, CliError> {
     let to = match &args.to {
-        Some(to) => Some(ids::whole(client, to).await?),
+        Some(to) => Some(ids::resolve(client, to).await?),
         None => None,
     };
     let call = Call {
         procedure: args.procedure.clone(),
-        realm: args.place.realm.clone(),
+        realm: args.scope.realm.clone(),
         payload: input(&args.arguments)?,
         timeout_ms: args.timeout.map(millis),
         idempotent: false,
@@ -63,8 +63,8 @@ async fn call(client: &Client, args: &cli::TraceCall) -> Result<TraceCall, CliEr
     Ok(TraceCall { call, dry_run: args.dry_run })
 }
 
-fn tell(trace: Trace) -> Result<(), CliError> {
-    if output::is_for_people() {
+fn print_result(trace: Trace) -> Result<(), CliError> {
+    if output::is_human_readable() {
         explain(&trace)?;
     } else {
         output::one(&trace, String::new)?;
@@ -78,13 +78,13 @@ fn tell(trace: Trace) -> Result<(), CliError> {
     }
     let kind = match trace.reasons.first().map(|reason| reason.cause) {
         Some(TraceCause::Right) => Kind::Forbidden,
-        _ if trace.outcome == TraceOutcome::Nobody => Kind::Absent,
-        _ => Kind::Missed,
+        _ if trace.outcome == TraceOutcome::Nobody => Kind::NotFound,
+        _ => Kind::Unreachable,
     };
-    Err(CliError::Here { kind, message: trace.summary, hint })
+    Err(CliError::Local { kind, message: trace.summary, hint })
 }
 
-/// Who has what, what happened, and why.
+/// Prints the matching subscriptions or providers, the steps of the trace, and the reasons for a failure.
 fn explain(trace: &Trace) -> Result<(), CliError> {
     let found =
         trace.nodes.iter().flat_map(|node| node.entries.iter().map(move |entry| Found { node, entry }));
@@ -97,14 +97,14 @@ fn explain(trace: &Trace) -> Result<(), CliError> {
         output::rows(&trace.steps)?;
     }
     for (number, reason) in trace.reasons.iter().enumerate() {
-        output::print(&output::harmless(&format!("\nwhy: {}", reason.text)))?;
-        // What helps against the first one is said with the error.
+        output::print(&output::escape_controls(&format!("\nwhy: {}", reason.text)))?;
+        // The fix for the first reason is printed as the hint of the error.
         if number > 0 {
-            output::print(&output::harmless(&format!("  try: {}", reason.mend)))?;
+            output::print(&output::escape_controls(&format!("  try: {}", reason.mend)))?;
         }
     }
     if let Some(reply) = &trace.reply {
-        output::print(&output::harmless(&format!("\n{}", shown(&reply.payload))))?;
+        output::print(&output::escape_controls(&format!("\n{}", shown(&reply.payload))))?;
     }
     if trace.outcome == TraceOutcome::Arrived {
         output::say(&trace.summary);
@@ -112,7 +112,7 @@ fn explain(trace: &Trace) -> Result<(), CliError> {
     Ok(())
 }
 
-/// A subscription or procedure, with its node.
+/// A subscription or procedure, with the node it belongs to.
 #[derive(Serialize)]
 struct Found<'a> {
     node: &'a TraceNode,
@@ -129,7 +129,7 @@ impl Row for Found<'_> {
             Some(TraceCause::Realm) => "no, another realm",
             Some(TraceCause::Filter) => "no, filtered",
             Some(TraceCause::Right) => "no, forbidden",
-            Some(TraceCause::Full) => "it is full",
+            Some(TraceCause::Full) => "queue is full",
             Some(_) => "no",
         };
         vec![

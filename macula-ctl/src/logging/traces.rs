@@ -1,4 +1,4 @@
-//! Sends the daemon's spans to a collector, if it is to.
+//! Exports the node's spans to an OpenTelemetry collector.
 
 use std::sync::OnceLock;
 
@@ -12,22 +12,22 @@ use crate::error::CliError;
 
 static EXPORTER: OnceLock<Exporter> = OnceLock::new();
 
-/// The layer that does so: for the collector at `endpoint`, under the name of this service.
+/// Returns a layer that exports spans to `endpoint` under the name `service`.
 pub(crate) fn layer<S>(endpoint: &str, service: &str) -> Result<impl Layer<S> + use<S>, CliError>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
 {
     let exporter = Exporter::new(endpoint, service)
         .map_err(|error| CliError::usage(error.to_string(), "see `log.traces` in docs/CONFIGURATION.md"))?;
-    // Spans of libraries are for their developers.
+    // Export only Macula's own spans, not those of libraries.
     let own = filter_fn(|span| span.target() == TARGET).with_max_level_hint(LevelFilter::ERROR);
     let layer = exporter.layer::<S>().with_filter(own);
-    // The log, and so this, is started once.
+    // Logging is initialised once, so the cell is empty.
     let _ = EXPORTER.set(exporter);
     Ok(layer)
 }
 
-/// Sends what is left.
+/// Flushes pending spans and stops the exporter.
 pub(crate) fn end() {
     if let Some(exporter) = EXPORTER.get() {
         exporter.shutdown();

@@ -1,11 +1,12 @@
-//! A node with a procedure and a subscription. `README.md` says how to try both.
+//! A node with a procedure and a subscription. See `README.md` for how to try them.
 
 use macula::{Call, Decode, Error, Node, Registration};
 use macula_console::WithAdmin;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // `kept` gives it a data directory, `environment` takes settings as `MACULA_BOOTSTRAP_SEEDS`, `admin` lets `macula_ctl` in.
+    // `kept` adds a data directory, `environment` reads variables such as `MACULA_BOOTSTRAP_SEEDS`, and `admin`
+    // opens the socket for `macula_ctl`.
     let builder = Node::builder().name(env!("CARGO_PKG_NAME")).kept().environment().admin();
     let node = builder.start().await.map_err(|error| error.to_string())?;
     println!("listening on {}", node.listen_addrs()[0]);
@@ -24,7 +25,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Offers the procedure `greet` until the registration is dropped.
+/// Provides the procedure `greet` until the registration is dropped.
 async fn offer_greetings(node: &Node) -> Result<Registration, Error> {
     let greet = |call: Call| async move { macula::reply(format!("Hello, {}!", call.text()?)) };
     node.register("greet", greet).await
@@ -37,7 +38,7 @@ mod tests {
 
     use super::offer_greetings;
 
-    /// On a network in memory: tests need no port, and meet no other mesh.
+    /// Uses an in-memory network, so the test needs no ports and cannot join another mesh.
     fn node_on(network: &MemoryUdp) -> NodeBuilder {
         let injected = Injected { network: Some(network.clone()), ..Injected::default() };
         Node::builder().listen("127.0.0.1:0").injected(injected)

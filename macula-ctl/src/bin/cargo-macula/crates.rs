@@ -1,31 +1,32 @@
-//! Where a project gets Macula's crates from.
+//! Locates the Macula crates that a generated project depends on.
 
 use std::path::{Path, PathBuf};
 
-/// Where they are.
+/// Origin of the Macula crates.
 pub(crate) enum Source {
     /// A checkout of the repository.
     Directory(PathBuf),
-    /// The package registry has them in this command's own version.
+    /// The package registry, at the version of this program.
     Registry,
 }
 
 impl Source {
-    /// What was asked for, or where this command's own code is from.
+    /// Returns the directory given with `--source`, or else the origin of this program's own code.
     pub(crate) fn find(asked: Option<PathBuf>) -> Result<Self, String> {
         let Some(directory) = asked else { return Self::of(Path::new(env!("CARGO_MANIFEST_DIR"))) };
         let absolute =
             directory.canonicalize().map_err(|cause| format!("{}: {cause}", directory.display()))?;
         if !has_crates(&absolute) {
             return Err(format!(
-                "{} has no macula/Cargo.toml: name a checkout of Macula",
+                "{} has no macula/Cargo.toml: pass a checkout of Macula",
                 directory.display()
             ));
         }
         Ok(Self::Directory(absolute))
     }
 
-    /// For a command that was built from this crate. A registry that it is not from may have somebody else's `macula`.
+    /// Derives the source from the directory this program was built in. The registry is only used if this
+    /// program came from it, since its `macula` crate could otherwise be an unrelated one.
     fn of(built_from: &Path) -> Result<Self, String> {
         let around = built_from.parent().unwrap_or(built_from);
         if has_crates(around) {
@@ -33,27 +34,27 @@ impl Source {
         } else if around.parent().is_some_and(|sources| sources.ends_with("registry/src")) {
             Ok(Self::Registry)
         } else {
-            Err("a project needs Macula's source code: name a checkout with `--source DIR`".to_owned())
+            Err("cannot find Macula's source code: pass a checkout with `--source DIR`".to_owned())
         }
     }
 
-    /// One line of a `Cargo.toml`.
+    /// Formats a dependency line for `Cargo.toml`.
     pub(crate) fn dependency(&self, name: &str, features: &[&str]) -> String {
-        let place = match self {
+        let location = match self {
             Self::Directory(directory) => format!("path = {}", quoted(&directory.join(name))),
             Self::Registry => format!("version = {:?}", env!("CARGO_PKG_VERSION")),
         };
         let features = if features.is_empty() { String::new() } else { format!(", features = {features:?}") };
-        format!("{name} = {{ {place}{features} }}\n")
+        format!("{name} = {{ {location}{features} }}\n")
     }
 
-    /// A `Cargo.lock` with the versions that Macula was tested with. Cargo drops those that a project does not use.
+    /// Returns the checkout's `Cargo.lock`, which pins the tested versions. Cargo prunes unused entries.
     pub(crate) fn versions(&self) -> Option<String> {
         let Self::Directory(directory) = self else { return None };
         std::fs::read_to_string(directory.join("Cargo.lock")).ok()
     }
 
-    /// The settings of Macula's own workspace that programs do well to have, too: see docs/LIBRARY.md.
+    /// Returns the `[patch]` section that docs/LIBRARY.md recommends for applications.
     pub(crate) fn patches(&self) -> String {
         let Self::Directory(directory) = self else { return String::new() };
         let patched = ["base2histogram", "display-more"].map(|name| {
@@ -67,7 +68,7 @@ fn has_crates(directory: &Path) -> bool {
     directory.join("macula/Cargo.toml").is_file()
 }
 
-/// A path as a string of TOML, whose basic strings escape as Rust's do, but for `\'` and `\u{…}`.
+/// Formats a path as a TOML basic string.
 fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_command_from_a_registry_sends_projects_there() {
+    fn registry_is_used_only_when_installed_from_it() {
         let installed = Source::of(Path::new("/nowhere/registry/src/index-1/macula-ctl-0.1.0")).unwrap();
         assert!(installed.dependency("macula", &[]).starts_with("macula = { version = "));
         let packaged = Source::of(Path::new("/nowhere/macula/macula-ctl"));

@@ -1,9 +1,4 @@
-//! `cargo macula`: begins programs that have a node of their own, and runs them.
-//!
-//! ```text
-//!   new ──► template, crates      a project that compiles at once
-//!   start, console ──► run        the program of the current directory
-//! ```
+//! `cargo macula`: creates and runs projects that embed a Macula node.
 
 mod crates;
 mod run;
@@ -14,14 +9,14 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 
-/// cargo passes the name of its subcommand on.
+/// Top-level parser. Cargo passes the subcommand name as the first argument.
 #[derive(Parser)]
 #[command(name = "cargo", bin_name = "cargo", disable_help_subcommand = true)]
 enum Cargo {
     Macula(Macula),
 }
 
-/// Begin and run programs with a Macula node of their own
+/// Create and run programs that embed a Macula node
 #[derive(Args)]
 #[command(version, disable_help_subcommand = true)]
 struct Macula {
@@ -31,22 +26,22 @@ struct Macula {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create a project: a node, a procedure, a subscription, and a test of two nodes
+    /// Create a project with a node, a procedure, a subscription and a two-node test
     New(New),
-    /// Build the program in the current directory, and run it in the background
+    /// Build the project in the current directory and run it in the background
     Start(Run),
-    /// Build the program in the current directory, and run it in the foreground
+    /// Build the project in the current directory and run it in the foreground
     Console(Run),
 }
 
 #[derive(Args)]
 struct New {
-    /// Directory to create; its last part is the project's name
+    /// Directory to create; its last component is the project name
     path: PathBuf,
-    /// Begin with one of the examples instead: arcade, chat_room, event_log, kv_store, service_mesh, whiteboard
+    /// Start from an example: arcade, chat_room, event_log, kv_store, service_mesh, whiteboard
     #[arg(long, value_name = "NAME")]
     template: Option<String>,
-    /// Directory of Macula's source code [default: the one that this command was built from]
+    /// Macula source directory [default: the one this command was built from]
     #[arg(long, value_name = "DIR")]
     source: Option<PathBuf>,
 }
@@ -56,7 +51,7 @@ struct Run {
     /// Build with optimizations
     #[arg(long)]
     release: bool,
-    /// Arguments of the program
+    /// Arguments passed to the program
     #[arg(last = true)]
     arguments: Vec<String>,
 }

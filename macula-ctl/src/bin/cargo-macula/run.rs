@@ -1,4 +1,4 @@
-//! Runs the program of the current directory.
+//! Builds and runs the project in the current directory.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// A program that ends sooner has failed to start.
-const STARTING: Duration = Duration::from_secs(2);
+/// A program that exits within this time is considered to have failed to start.
+const STARTUP_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) fn in_foreground(release: bool, arguments: &[String]) -> Result<(), String> {
-    // Ctrl-C goes to the program itself, and its exit code to the shell.
-    Err(format!("cannot run it: {}", Command::new(build(release)?).args(arguments).exec()))
+    // `exec` lets the program receive Ctrl-C directly and pass its exit code to the shell.
+    Err(format!("cannot run the program: {}", Command::new(build(release)?).args(arguments).exec()))
 }
 
 pub(crate) fn in_background(release: bool, arguments: &[String]) -> Result<(), String> {
     let program = build(release)?;
     let log = program.with_extension("log");
-    // An earlier run may still be writing there.
+    // Append, since an earlier run may still be writing to the file.
     let output = File::options().create(true).append(true).open(&log);
     let output = output.map_err(|cause| format!("{}: {cause}", log.display()))?;
     let earlier = output.metadata().map_or(0, |known| known.len());
@@ -30,14 +30,14 @@ pub(crate) fn in_background(release: bool, arguments: &[String]) -> Result<(), S
         .stdin(Stdio::null())
         .stdout(output)
         .stderr(errors)
-        // A closed terminal does not end it.
+        // A separate process group keeps the program running when the terminal closes.
         .process_group(0)
         .spawn()
         .map_err(|cause| format!("{}: {cause}", program.display()))?;
     let started = Instant::now();
-    while started.elapsed() < STARTING {
+    while started.elapsed() < STARTUP_TIME {
         if let Some(status) = running.try_wait().map_err(|cause| cause.to_string())? {
-            return Err(format!("it ended with {status}; its output:\n{}", read(&log, earlier)));
+            return Err(format!("the program ended with {status}; its output:\n{}", read(&log, earlier)));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -46,16 +46,16 @@ pub(crate) fn in_background(release: bool, arguments: &[String]) -> Result<(), S
     Ok(())
 }
 
-/// What the log has from this byte on.
+/// Reads the log file, starting at byte offset `from`.
 fn read(log: &Path, from: u64) -> String {
     let mut text = Vec::new();
-    // What cannot be read is left out: the program runs all the same.
+    // An unreadable log does not affect the program, so read errors are ignored.
     let _ = File::open(log)
         .and_then(|mut file| file.seek(SeekFrom::Start(from)).and_then(|_| file.read_to_end(&mut text)));
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// Returns the program.
+/// Builds the project and returns the path of its executable.
 fn build(release: bool) -> Result<PathBuf, String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
@@ -75,7 +75,9 @@ fn build(release: bool) -> Result<PathBuf, String> {
         messages.filter_map(|message| Some(PathBuf::from(message.get("executable")?.as_str()?)));
     match (programs.next(), programs.next()) {
         (Some(program), None) => Ok(program),
-        (None, _) => Err("this project has no program".to_owned()),
-        (Some(_), Some(_)) => Err("this project has several programs: use `cargo run --bin`".to_owned()),
+        (None, _) => Err("this project has no binary target".to_owned()),
+        (Some(_), Some(_)) => {
+            Err("this project has several binary targets: use `cargo run --bin`".to_owned())
+        }
     }
 }

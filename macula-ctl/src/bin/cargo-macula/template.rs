@@ -1,4 +1,4 @@
-//! What new projects begin with: a small program of its own, or one of the examples.
+//! Generates a new project from the default template or from an example.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use crate::crates::Source;
 const MAIN: &str = include_str!("../../../template/src/main.rs");
 const README: &str = include_str!("../../../template/README.md");
 
-/// The examples say where they have this module from; in a project, it is a file like any other.
+/// Attribute with which the examples include their shared module. Generated projects get a copy instead.
 const SHARED_MODULE: &str = "#[path = \"../shared/typed.rs\"]\n";
 
-/// Libraries that each project has, and folders that cargo puts beside its program.
+/// Names that clash with a dependency or with one of Cargo's output directories.
 const RESERVED: [&str; 10] =
     ["test", "core", "std", "alloc", "macula", "tokio", "build", "deps", "examples", "incremental"];
 
@@ -39,25 +39,27 @@ pub(crate) fn create(path: &Path, example: Option<&str>, source: &Source) -> Res
     } else {
         write(&project.join("README.md"), &README.replace("{{name}}", name))?;
     }
-    println!("created {}: its README.md says how to run it", path.display());
+    println!("created {}: see its README.md for how to run it", path.display());
     if matches!(source, Source::Registry) {
-        println!("note: it takes Macula from the package registry; `--source DIR` takes a checkout instead");
+        println!(
+            "note: the project uses Macula from the package registry; pass `--source DIR` to use a checkout"
+        );
     }
     Ok(())
 }
 
-/// Names the node and its files as well.
+/// Validates a project name, which is also used for the node and its files.
 fn check_name(name: &str) -> Result<(), String> {
     let is_spelt_well = name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '-' | '_'));
     let why = if !is_spelt_well {
-        "take lower-case letters, digits, `-` and `_`"
+        "use lower-case letters, digits, `-` and `_`"
     } else if RESERVED.contains(&name) || name.starts_with("macula-") {
-        "Rust, cargo or a library of the project uses it"
+        "the name is reserved by Rust, cargo or a dependency"
     } else {
         return Ok(());
     };
-    Err(format!("`{name}` cannot be a project's name: {why}"))
+    Err(format!("`{name}` is not a valid project name: {why}"))
 }
 
 fn manifest(name: &str, is_example: bool, source: &Source) -> String {
@@ -77,7 +79,7 @@ fn manifest(name: &str, is_example: bool, source: &Source) -> String {
     )
 }
 
-/// The crate `macula` brings its examples along.
+/// Copies an example from the `macula` crate into the project.
 fn copy_example(name: &str, project: &Path) -> Result<(), String> {
     let examples = macula_of(project)?.join("examples");
     let from = examples.join(name);
@@ -90,13 +92,13 @@ fn copy_example(name: &str, project: &Path) -> Result<(), String> {
         let Some(name_of_file) = file.file_name().and_then(|name| name.to_str()) else { continue };
         let text = || fs::read_to_string(&file).map_err(failed(&file));
         if name_of_file == "README.md" {
-            write(&project.join(name_of_file), &own_words(&text()?, name))?;
+            write(&project.join(name_of_file), &adapt_readme(&text()?, name))?;
         } else if name_of_file.ends_with(".sh") {
-            // The copy may be run, as the original.
+            // Copy first to preserve the executable bit.
             let script = project.join(name_of_file);
             fs::copy(&file, &script).map_err(failed(&file))?;
             let program = project.file_name().unwrap_or_default().to_string_lossy();
-            write(&script, &own_script(&text()?, name, &program))?;
+            write(&script, &adapt_script(&text()?, name, &program))?;
         } else if name_of_file.ends_with(".rs") {
             let text = text()?;
             if text.contains(SHARED_MODULE) {
@@ -118,24 +120,26 @@ fn names(examples: &Path) -> Result<Vec<String>, String> {
     Ok(names)
 }
 
-/// Where cargo has the crate `macula` that the project depends on.
+/// Asks Cargo for the directory of the project's `macula` dependency.
 fn macula_of(project: &Path) -> Result<PathBuf, String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.args(["metadata", "--format-version", "1"]).current_dir(project).stderr(Stdio::inherit());
     let known = command.output().map_err(|cause| format!("cannot run cargo: {cause}"))?;
     let metadata: Value = serde_json::from_slice(&known.stdout)
-        .map_err(|_| "cargo does not find the crate `macula`; see above".to_owned())?;
+        .map_err(|_| "cargo cannot find the crate `macula`; see its output above".to_owned())?;
     let packages = metadata["packages"].as_array().into_iter().flatten();
     let manifest = packages
         .filter(|package| package["name"] == "macula")
         .find_map(|package| package["manifest_path"].as_str());
     let folder = manifest.and_then(|manifest| Path::new(manifest).parent());
-    folder.map(Path::to_path_buf).ok_or_else(|| "cargo does not know where the crate `macula` is".to_owned())
+    folder
+        .map(Path::to_path_buf)
+        .ok_or_else(|| "cargo did not report the location of the crate `macula`".to_owned())
 }
 
-/// An example's README, for a project of its own: other commands, and no links to pages that it lacks.
-fn own_words(readme: &str, example: &str) -> String {
+/// Adapts an example's README to a standalone project by rewriting commands and removing relative links.
+fn adapt_readme(readme: &str, example: &str) -> String {
     let text = readme.replace(&format!(" -p macula --example {example}"), "");
     let text = text.replace(&format!("$ macula/examples/{example}/"), "$ ./");
     let mut parts = text.split("](../");
@@ -147,8 +151,8 @@ fn own_words(readme: &str, example: &str) -> String {
     })
 }
 
-/// An example's script, which then builds and runs the project's program.
-fn own_script(script: &str, example: &str, program: &str) -> String {
+/// Adapts an example's script to build and run the project's executable.
+fn adapt_script(script: &str, example: &str, program: &str) -> String {
     let text = script.replace(&format!(" -p macula --example {example}"), "");
     text.replace(&format!("/examples/{example}"), &format!("/{program}"))
 }
@@ -167,20 +171,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_readme_speaks_of_the_project_alone() {
+    fn readme_is_adapted_to_the_project() {
         let readme = "`cargo run -p macula --example chat -- --nick a`, [STATE.md](../../../docs/STATE.md#x) and [that](https://a.b).";
-        assert_eq!(own_words(readme, "chat"), "`cargo run -- --nick a`, STATE.md and [that](https://a.b).");
+        assert_eq!(
+            adapt_readme(readme, "chat"),
+            "`cargo run -- --nick a`, STATE.md and [that](https://a.b)."
+        );
     }
 
     #[test]
-    fn a_script_runs_the_program_of_the_project() {
+    fn script_is_adapted_to_the_project() {
         let script = "cargo build -q -p macula --example arcade\ntarget/debug/examples/arcade";
-        assert_eq!(own_script(script, "arcade", "game"), "cargo build -q\ntarget/debug/game");
-        assert_eq!(own_words("$ macula/examples/arcade/run.sh", "arcade"), "$ ./run.sh");
+        assert_eq!(adapt_script(script, "arcade", "game"), "cargo build -q\ntarget/debug/game");
+        assert_eq!(adapt_readme("$ macula/examples/arcade/run.sh", "arcade"), "$ ./run.sh");
     }
 
     #[test]
-    fn a_project_has_a_name_that_cargo_and_the_node_take() {
+    fn project_names_are_validated() {
         for (name, is_good) in [
             ("my_app", true),
             ("a-1", true),

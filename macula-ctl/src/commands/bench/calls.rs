@@ -1,4 +1,4 @@
-//! `bench rpc`.
+//! `bench rpc`: call throughput and latency.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -10,23 +10,23 @@ use tokio::task::JoinSet;
 
 use super::latency::Latency;
 use super::work::{Client, Tally, failures, run};
-use super::{Mesh, PATIENCE, Progress, RETRY, all, count, failed, on_thread, prepared, shares, show};
+use super::{Mesh, Progress, RETRY, SETUP_TIMEOUT, all, count, failed, on_thread, prepared, shares, show};
 use crate::cli::bench::Rpc;
 use crate::error::CliError;
 use crate::output;
 
-/// The outcome.
+/// Results of `bench rpc`.
 #[derive(Debug, Serialize)]
 struct Report {
     callers: u32,
     in_flight: u32,
     request_bytes: u32,
-    /// Calls with a reply.
+    /// Number of successful calls.
     answered: u64,
-    /// Calls without, by what went wrong.
+    /// Number of failed calls, by cause.
     failed: BTreeMap<String, u64>,
     answered_per_second: f64,
-    /// Of calls with a reply, in microseconds.
+    /// Latency of successful calls.
     latency_us: Option<Latency>,
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn measure(args: &Rpc, mesh: &mut Mesh) -> Result<(), CliError>
     show(&stop, &report, || report.table())
 }
 
-/// Nodes that call, each of which has found a provider; and what is offered to them, for as long as it is kept.
+/// Starts the providers and callers. The returned registrations must be kept alive during the run.
 async fn prepare(
     args: &Rpc,
     mesh: &mut Mesh,
@@ -71,9 +71,9 @@ async fn prepare(
     Ok((callers, offers))
 }
 
-/// The first call, which finds the provider and connects, is not measured.
+/// Makes an unmeasured warm-up call, which looks up the provider and connects to it.
 async fn first(node: &Node, procedure: &str, request: &Bytes) -> Result<(), CliError> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + SETUP_TIMEOUT;
     while let Err(not_yet) = node.call(procedure, request.clone()).await {
         if Instant::now() >= until {
             return Err(failed(not_yet));
@@ -101,7 +101,7 @@ impl Report {
 
     fn table(&self) -> String {
         let answered = format!(
-            "{} of {} by {}, {} at a time each, {}/s",
+            "{} of {} by {}, {} in flight per caller, {}/s",
             output::count(self.answered, "call"),
             output::count(self.request_bytes, "byte"),
             output::count(self.callers, "caller"),

@@ -1,4 +1,4 @@
-//! `bench log` and `bench lock`: what the realm's group does for its clients.
+//! `bench log` and `bench lock`: throughput and latency of a realm's Raft group.
 
 use std::collections::BTreeMap;
 
@@ -8,33 +8,33 @@ use serde::Serialize;
 
 use super::latency::Latency;
 use super::work::{Client, failures, run};
-use super::{Mesh, PATIENCE, Progress, count, failed, prepared, show};
+use super::{Mesh, Progress, SETUP_TIMEOUT, count, failed, prepared, show};
 use crate::cli::bench::{Lock, Log};
 use crate::error::CliError;
 use crate::output;
 
-/// Maximum number of writers of one log, as it remembers the numbers of this many.
-const WRITERS_A_LOG: u32 = 32;
+/// Maximum number of writers per log, since a log tracks the sequence numbers of only 32.
+const WRITERS_PER_LOG: u32 = 32;
 
-/// The outcome.
+/// Results of `bench log` or `bench lock`.
 #[derive(Debug, Serialize)]
 struct Report {
     clients: u32,
-    /// Entries that a majority has on its disks, or locks that were acquired and released.
+    /// Number of committed entries, or of locks acquired and released.
     done: u64,
-    /// What was not done, by cause.
+    /// Number of failed operations, by cause.
     failed: BTreeMap<String, u64>,
     done_per_second: f64,
-    /// Until an entry was safe, or a lock acquired; in microseconds.
+    /// Time until an entry was committed or a lock was acquired.
     latency_us: Option<Latency>,
 }
 
 pub(super) async fn log(args: &Log, mesh: &mut Mesh) -> Result<(), CliError> {
     let (node, names) =
-        prepared(&mesh.stop.clone(), member(mesh, "log", args.writers.div_ceil(WRITERS_A_LOG))).await?;
+        prepared(&mesh.stop.clone(), member(mesh, "log", args.writers.div_ceil(WRITERS_PER_LOG))).await?;
     let entry = Bytes::from(vec![0; args.size as usize]);
     let writer = |number: u32| {
-        let log = node.log(&names[(number / WRITERS_A_LOG) as usize]).map_err(failed)?;
+        let log = node.log(&names[(number / WRITERS_PER_LOG) as usize]).map_err(failed)?;
         Ok(Client::Writer(log, entry.clone()))
     };
     let clients = (0..args.writers).map(writer).collect::<Result<Vec<_>, CliError>>()?;
@@ -58,13 +58,13 @@ pub(super) async fn lock(args: &Lock, mesh: &mut Mesh) -> Result<(), CliError> {
     show(&mesh.stop, &report, || report.table("lock", "acquired"))
 }
 
-/// A node that has reached the group, and names that nobody else uses.
+/// Starts a node, waits until it reaches the group, and generates names unique to this run.
 async fn member(mesh: &mut Mesh, kind: &str, names: u32) -> Result<(Node, Vec<String>), CliError> {
     let node = mesh.node().await?;
     let names: Vec<String> = (0..names).map(|n| format!("bench-{}-{kind}-{n}", std::process::id())).collect();
-    // The first request may have to found the group, or to find it.
+    // Warm up, since the first request may have to find or create the group.
     let lock = node.lock(&names[0]).map_err(failed)?;
-    let guard = lock.acquire(PATIENCE).await.map_err(failed)?;
+    let guard = lock.acquire(SETUP_TIMEOUT).await.map_err(failed)?;
     guard.release().await.map_err(failed)?;
     Ok((node, names))
 }

@@ -1,18 +1,18 @@
-//! How long things took.
+//! Latency histograms for benchmarks.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Longer ones count as this.
+/// Upper bound of the histogram. Longer durations are clamped to it.
 const MAX: Duration = Duration::from_secs(600);
 
-/// Many durations, to three digits.
+/// Histogram of durations with three significant digits.
 #[derive(Clone, Debug)]
 pub(super) struct Latencies(Histogram<u64>);
 
-/// What is shown of them, in microseconds.
+/// Latency summary in microseconds.
 #[derive(Debug, Serialize)]
 pub(super) struct Latency {
     min: f64,
@@ -42,7 +42,7 @@ impl Latencies {
         self.0.len()
     }
 
-    /// `None` of none.
+    /// Returns the summary, or `None` if nothing was recorded.
     pub(super) fn summary(&self) -> Option<Latency> {
         let micros = |nanos: u64| nanos as f64 / 1e3;
         let at = |quantile| micros(self.0.value_at_quantile(quantile));
@@ -59,7 +59,7 @@ impl Latencies {
 }
 
 impl Latency {
-    /// For people.
+    /// Formats the summary as one line.
     pub(super) fn line(&self) -> String {
         let shown = [
             ("min", self.min),

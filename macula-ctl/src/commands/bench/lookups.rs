@@ -1,4 +1,4 @@
-//! `bench lookup`.
+//! `bench lookup`: directory lookup throughput and latency.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -6,27 +6,26 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use serde::Serialize;
 
 use super::latency::Latency;
-use super::work::{Client, LookUps, run};
+use super::work::{Client, LookupCounters, run};
 use super::{Mesh, Progress, count, prepared, show};
 use crate::cli::bench::Lookup;
 use crate::error::CliError;
 use crate::output;
 
-/// The outcome.
+/// Results of `bench lookup`.
 #[derive(Debug, Serialize)]
 struct Report {
     in_flight: u32,
-    /// Members of the mesh, the measuring node included.
+    /// Number of members, including the benchmark node.
     members: usize,
-    /// Look-ups that ended well.
+    /// Number of successful lookups.
     done: u64,
     failed: u64,
     done_per_second: f64,
-    /// Nodes asked for one key, on the average.
+    /// Mean number of nodes queried per lookup.
     questions_mean: f64,
-    /// Nodes asked one after the other on the way to the closest, on the average.
+    /// Mean number of sequential hops to the closest node.
     hops_mean: f64,
-    /// In microseconds.
     latency_us: Option<Latency>,
 }
 
@@ -35,14 +34,14 @@ pub(super) async fn measure(args: &Lookup, mesh: &mut Mesh) -> Result<(), CliErr
     let node = prepared(&stop, async {
         let node = mesh.node().await?;
         if node.members().len() < 2 {
-            // Alone, there is nobody to ask.
+            // A lookup needs at least one other node to query.
             mesh.node().await?;
         }
         Ok(node)
     });
     let node = node.await?;
-    let all = Arc::new(LookUps::default());
-    let clients = (0..args.in_flight).map(|_| Client::Asker(node.clone(), all.clone())).collect();
+    let all = Arc::new(LookupCounters::default());
+    let clients = (0..args.in_flight).map(|_| Client::Lookup(node.clone(), all.clone())).collect();
     let total = args.lookups.get();
     let progress = Progress::new(args.lookups.get(), &stop);
     let tally = progress.during(run(clients, total, &progress)).await?;
@@ -77,7 +76,7 @@ impl Report {
             ("failed", self.failed.to_string()),
             (
                 "asked",
-                format!("{:.1} nodes a key, {:.1} one after the other", self.questions_mean, self.hops_mean),
+                format!("{:.1} nodes per key, {:.1} sequential hops", self.questions_mean, self.hops_mean),
             ),
         ];
         facts.extend(self.latency_us.as_ref().map(|latency| ("latency", latency.line())));

@@ -1,4 +1,4 @@
-//! `bench pubsub`.
+//! `bench pubsub`: message throughput, loss and latency.
 
 use std::time::{Duration, Instant};
 
@@ -8,52 +8,51 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::latency::{Latencies, Latency};
-use super::{Mesh, PATIENCE, Progress, RETRY, all, count, failed, on_thread, prepared, shares, show};
+use super::{Mesh, Progress, RETRY, SETUP_TIMEOUT, all, count, failed, on_thread, prepared, shares, show};
 use crate::cli::bench::Pubsub;
 use crate::error::{CliError, Kind};
 use crate::output;
 
-/// Once all is published, a subscriber has all that it will get if nothing comes for this time.
-const QUIET: Duration = Duration::from_secs(1);
-/// A message begins with its run and the moment it was published; shorter ones are not counted.
+/// After publishing ends, a subscriber stops once it has received nothing for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Size of the run id and timestamp at the start of each message. Shorter messages are not counted.
 const STAMP_BYTES: usize = 16;
-/// A publisher lets others run after this many messages.
-const TURN: u64 = 64;
-/// Maximum number of messages that wait for a subscriber.
+/// Number of messages after which a publisher yields to other tasks.
+const YIELD_EVERY: u64 = 64;
+/// Capacity of each subscriber's queue.
 const QUEUE: std::num::NonZeroUsize = std::num::NonZeroUsize::new(8192).expect("not zero");
 
-/// The outcome.
+/// Results of `bench pubsub`.
 #[derive(Debug, Serialize)]
 struct Report {
     publishers: u32,
     subscribers: u32,
     message_bytes: u32,
-    /// Messages published.
     published: u64,
-    /// Copies that left for a node.
+    /// Number of copies sent to nodes.
     copies: u64,
-    /// Copies that found no room, or no connection.
+    /// Number of copies dropped because of a full queue or a missing connection.
     dropped: u64,
-    /// Copies that reached a subscriber of this run.
+    /// Number of copies received by this run's subscribers.
     delivered: u64,
-    /// Copies that left for a subscriber of this run and did not reach it; `null` where publishers or subscribers are others', of
-    /// whom nobody here knows what they sent or got.
+    /// Number of copies that this run's subscribers did not receive. `None` if the publishers or subscribers
+    /// are external, since their counts are unknown.
     lost: Option<u64>,
     published_per_second: f64,
     delivered_per_second: f64,
     delivered_bytes_per_second: f64,
-    /// From `publish` to the subscriber, in microseconds.
+    /// Time from `publish` to delivery.
     latency_us: Option<Latency>,
 }
 
-/// What one message carries, and when the run began.
+/// Run id and time origin for message timestamps.
 #[derive(Clone, Copy)]
 struct Stamp {
     run: u64,
     began: Instant,
 }
 
-/// What one publisher did.
+/// Counters of one publisher.
 #[derive(Default)]
 struct Sent {
     published: u64,
@@ -62,11 +61,11 @@ struct Sent {
     took: Duration,
 }
 
-/// What one subscriber got.
+/// Counters of one subscriber.
 struct Received {
     received: u64,
     latencies: Latencies,
-    /// From the first to the last.
+    /// Time between the first and the last message.
     took: Duration,
 }
 
@@ -74,13 +73,13 @@ fn check(args: &Pubsub) -> Result<(), CliError> {
     if args.publishers + args.subscribers == 0 {
         return Err(CliError::usage(
             "there are neither publishers nor subscribers",
-            "leave out --publishers or --subscribers",
+            "omit --publishers or --subscribers",
         ));
     }
     if args.publishers == 0 && args.topic.is_none() {
         return Err(CliError::usage(
-            "nobody publishes to a topic that only this run uses",
-            "give the topic that others publish to: --topic NAME",
+            "`--publishers 0` needs the topic of an external publisher",
+            "pass that topic with --topic NAME",
         ));
     }
     Ok(())
@@ -94,7 +93,7 @@ pub(super) async fn measure(args: &Pubsub, mesh: &mut Mesh) -> Result<(), CliErr
     let total = args.messages.get();
     let copies = total * u64::from(args.subscribers.max(1));
     let progress = Progress::new(if args.publishers == 0 { total } else { copies }, &stop);
-    // Of others' publishers nobody here knows when they are done.
+    // The end of external publishers cannot be detected, so wait for the stop signal.
     let published_all = if args.publishers == 0 { stop.clone() } else { CancellationToken::new() };
 
     let (subscriptions, publishers) = prepared(&stop, prepare(args, mesh, &topic)).await?;
@@ -128,7 +127,7 @@ pub(super) async fn measure(args: &Pubsub, mesh: &mut Mesh) -> Result<(), CliErr
     show(&stop, &report, || report.table())
 }
 
-/// Subscriptions, and nodes that publish, each of which has found all of them.
+/// Starts the subscribers and publishers, and waits until each publisher reaches all subscribers.
 async fn prepare(
     args: &Pubsub,
     mesh: &mut Mesh,
@@ -154,20 +153,20 @@ async fn subscribe(node: &Node, args: &Pubsub, topic: &str) -> Result<Subscripti
     node.subscribe_in(node.realm(), topic, options).await.map_err(failed)
 }
 
-/// Waits until a publisher is connected with this many subscribers.
+/// Waits until a publisher on `node` reaches at least `subscribers` nodes.
 async fn find(node: &Node, topic: &str, subscribers: usize) -> Result<(), CliError> {
-    // A wrong name does not get better.
+    // An invalid topic fails immediately instead of being retried.
     let publisher = node.publisher(topic).map_err(failed)?;
     if subscribers == 0 {
         return Ok(());
     }
-    let until = Instant::now() + PATIENCE;
-    // Without a stamp: nobody counts it.
+    let until = Instant::now() + SETUP_TIMEOUT;
+    // The empty probe message has no stamp, so subscribers do not count it.
     while publisher.publish("").await.map_or(true, |published| published.peers < subscribers) {
         if Instant::now() >= until {
             let subscribers = output::count(subscribers, "subscriber");
             return Err(CliError::new(
-                Kind::Absent,
+                Kind::NotFound,
                 format!("a publisher did not find {subscribers} of `{topic}`"),
             ));
         }
@@ -176,18 +175,18 @@ async fn find(node: &Node, topic: &str, subscribers: usize) -> Result<(), CliErr
     Ok(())
 }
 
-/// What one publisher is to do.
+/// Workload of one publisher.
 struct Plan {
     topic: String,
     messages: u64,
     size: usize,
     wait: Duration,
-    /// Messages a second.
+    /// Messages per second.
     rate: Option<u32>,
-    /// Messages that are handed over at a time.
+    /// Batch size.
     together: u64,
     stamp: Stamp,
-    /// Those of this run. If there are none, messages published are the progress.
+    /// Number of subscribers in this run. If zero, progress counts published messages instead of deliveries.
     subscribers: u64,
 }
 
@@ -207,7 +206,7 @@ async fn publish_all(node: &Node, plan: &Plan, progress: &Progress, sent: &mut S
         if let Some(rate) = plan.rate {
             let due = Duration::from_secs_f64(sent.published as f64 / f64::from(rate));
             tokio::time::sleep_until((began + due).into()).await;
-        } else if since_turn >= TURN {
+        } else if since_turn >= YIELD_EVERY {
             since_turn = 0;
             tokio::task::yield_now().await;
         }
@@ -233,7 +232,7 @@ impl Sent {
         self.published += messages;
         self.dropped += lost;
         self.copies += match subscribers {
-            // Of others' subscribers it is known whom all of these messages reached.
+            // For external subscribers, only the nodes that received the whole batch are known.
             0 => messages * reached,
             subscribers if messages > 1 => (messages * subscribers).saturating_sub(lost),
             _ => reached,
@@ -241,7 +240,7 @@ impl Sent {
     }
 }
 
-/// Takes messages until nothing comes any more, or `until` have come.
+/// Receives until `until` messages have arrived, or until publishing has ended and the subscription is idle.
 async fn receive(
     mut messages: Subscription,
     stamp: Stamp,
@@ -263,7 +262,7 @@ async fn receive(
         let now = Instant::now();
         span = Some((span.map_or(now, |(first, _)| first), now));
         received += 1;
-        // Another process's clock began elsewhere.
+        // Timestamps from another process have a different origin and give no latency.
         if let Some(at) = at {
             latencies.record(now.saturating_duration_since(at));
         }
@@ -274,11 +273,11 @@ async fn receive(
 
 async fn quiet(published_all: &CancellationToken) {
     published_all.cancelled().await;
-    tokio::time::sleep(QUIET).await;
+    tokio::time::sleep(IDLE_TIMEOUT).await;
 }
 
 impl Stamp {
-    /// A message that says when it was published.
+    /// Builds a payload that starts with the run id and the current time.
     fn payload(self, size: usize) -> Vec<u8> {
         let mut payload = vec![0; size.max(STAMP_BYTES)];
         payload[..8].copy_from_slice(&self.run.to_be_bytes());
@@ -287,7 +286,7 @@ impl Stamp {
         payload
     }
 
-    /// `None` for what is not to be counted; else when it was published, if that was in this run.
+    /// Returns `None` for a message without a stamp, and otherwise its publication time if this run sent it.
     fn of(self, message: &Message) -> Option<Option<Instant>> {
         let run = message.payload.first_chunk::<8>()?;
         let nanos = message.payload.get(8..)?.first_chunk::<8>()?;
@@ -349,8 +348,8 @@ impl Report {
         }
         facts.push(match self.lost {
             Some(lost) => ("lost", output::count(lost, "copy")),
-            None if self.subscribers == 0 => ("lost", "unknown: the subscribers are not of this run".into()),
-            None => ("lost", "unknown: the publishers are not of this run".into()),
+            None if self.subscribers == 0 => ("lost", "unknown: the subscribers are external".into()),
+            None => ("lost", "unknown: the publishers are external".into()),
         });
         if let Some(latency) = &self.latency_us {
             facts.push(("latency", latency.line()));

@@ -1,4 +1,4 @@
-//! What is measured again and again, and how it went.
+//! Closed-loop benchmark clients and their results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,30 +14,30 @@ use super::{Progress, shares};
 use crate::error::CliError;
 use crate::output;
 
-/// Maximum number of different failures that are kept.
+/// Maximum number of distinct failure causes that are counted separately.
 const FAILURES_MAX: usize = 8;
 
-/// How long a client waits for a lock.
+/// Timeout for acquiring a lock.
 const WAIT: Duration = Duration::from_secs(60);
 
-/// One client, which does the same thing again and again.
+/// A client that repeats one operation.
 pub(super) enum Client {
     Caller(Caller, Bytes),
     Writer(Log, Bytes),
     Holder(Lock),
-    Asker(Node, Arc<LookUps>),
+    Lookup(Node, Arc<LookupCounters>),
 }
 
-/// What all look-ups took together.
+/// Counters shared by all lookup clients.
 #[derive(Default)]
-pub(super) struct LookUps {
+pub(super) struct LookupCounters {
     begun: AtomicU64,
     pub(super) requests: AtomicU64,
     pub(super) hops: AtomicU64,
 }
 
 impl Client {
-    /// Returns how long it took; for a lock, until it was acquired.
+    /// Performs the operation once and returns its latency. For a lock, the release is not included.
     async fn once(&self) -> Result<Duration, Error> {
         let since = Instant::now();
         match self {
@@ -48,7 +48,7 @@ impl Client {
                 let took = since.elapsed();
                 return guard.release().await.map(|()| took);
             }
-            Self::Asker(node, all) => {
+            Self::Lookup(node, all) => {
                 let nth = all.begun.fetch_add(1, Relaxed);
                 let key = Key::derive("bench", &node.realm(), &format!("{}-{nth}", std::process::id()));
                 let (trace, _found) = node.lookup(key).await?;
@@ -60,7 +60,7 @@ impl Client {
     }
 }
 
-/// Has clients go on until they have done their work `total` times together.
+/// Runs the clients concurrently until they have performed `total` operations between them.
 pub(super) async fn run(clients: Vec<Client>, total: u64, progress: &Progress) -> Result<Tally, CliError> {
     let began = Instant::now();
     let shares = shares(total, clients.len() as u32);
@@ -90,11 +90,11 @@ pub(super) async fn run(clients: Vec<Client>, total: u64, progress: &Progress) -
     Ok(sum)
 }
 
-/// What was done, and what went wrong.
+/// Results of one or more clients.
 pub(super) struct Tally {
-    /// Of what was done.
+    /// Latencies of successful operations.
     pub(super) latencies: Latencies,
-    /// What was not done, by cause.
+    /// Number of failed operations, by cause.
     pub(super) failed: BTreeMap<String, u64>,
     took: Duration,
 }
@@ -119,7 +119,7 @@ impl Tally {
     }
 }
 
-/// One line for each cause.
+/// Formats one report line per failure cause.
 pub(super) fn failures(failed: &BTreeMap<String, u64>, what: &str) -> Vec<(&'static str, String)> {
     let line =
         |(cause, times): (&String, &u64)| ("failed", format!("{}: {cause}", output::count(*times, what)));

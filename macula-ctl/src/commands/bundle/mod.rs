@@ -1,7 +1,8 @@
-//! `debug bundle`: one file for a bug report.
+//! `debug bundle`: collects diagnostics into one file for a bug report.
 //!
-//! It is a text in parts, so that people can look through it before they hand it on: documents of the admin API, metrics, and the last lines
-//! of the log. What was published, called or stored is not asked for, and secrets are taken out of the rest.
+//! The file is plain text, so that users can review it before sharing it. It contains admin API responses,
+//! metrics and the end of the log. Payloads and stored values are never requested, and secrets are redacted
+//! from the rest.
 
 mod secrets;
 mod system;
@@ -21,18 +22,18 @@ use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row};
 
-/// How long the node may take for a part.
-const PART_MAX: Duration = Duration::from_secs(20);
+/// Timeout for fetching one section.
+const SECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Rows of a list that get in.
+/// Maximum number of rows included from a list.
 const ROWS_MAX: usize = 1_000;
 
-/// The parts that the node knows: their names, their pages, and what is in them.
-const PAGES: [(&str, &str, &str); 16] = [
+/// Name, route and description of each section that is fetched from the node.
+const SECTIONS: [(&str, &str, &str); 16] = [
     ("status", "/v1/status", "version, addresses, realms, tasks"),
-    ("health", "/v1/health", "what works, and what does not"),
-    ("checks", "/v1/check", "what may keep the node from its mesh"),
-    ("configuration", "/v1/config", "all keys, and who set them"),
+    ("health", "/v1/health", "results of the health checks"),
+    ("checks", "/v1/check", "results of the connectivity checks"),
+    ("configuration", "/v1/config", "all keys and their sources"),
     ("members", "/v1/members?all=true", "ids, names, addresses and tags"),
     ("connections", "/v1/peers", "addresses and round-trip times"),
     ("seeds", "/v1/seeds?all=true", "nodes to join through"),
@@ -40,14 +41,14 @@ const PAGES: [(&str, &str, &str); 16] = [
     ("subscriptions", "/v1/subscriptions", "patterns and filters"),
     ("trees", "/v1/trees", "patterns and neighbours"),
     ("procedures", "/v1/registrations", "names and numbers of calls"),
-    ("groups", "/v1/groups", "who keeps elections, locks and logs"),
-    ("mesh", "/v1/mesh", "the mesh's authority, and who is let in"),
-    ("events", "/v1/events", "what happened to the node lately"),
+    ("groups", "/v1/groups", "Raft groups for elections, locks and logs"),
+    ("mesh", "/v1/mesh", "certificate authority and access mode"),
+    ("events", "/v1/events", "recent events"),
     ("metrics", "/metrics", "counters"),
-    ("log", "/v1/log", "its last 500 lines"),
+    ("log", "/v1/log", "the last 500 lines"),
 ];
 
-/// A part of a bundle, as it is listed.
+/// Summary of one section of the bundle.
 #[derive(Debug, Serialize)]
 struct Part {
     part: &'static str,
@@ -55,9 +56,9 @@ struct Part {
     bytes: usize,
 }
 
-/// What the command did, for programs.
+/// JSON output of `debug bundle`.
 #[derive(Debug, Serialize)]
-struct Written {
+struct BundleSummary {
     file: PathBuf,
     bytes: usize,
     parts: Vec<Part>,
@@ -66,7 +67,7 @@ struct Written {
 pub(crate) async fn bundle(client: &Client, file: Option<&Path>) -> Result<(), CliError> {
     let status: Status = client.get("/v1/status").await?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    let progress = super::progress("asking the node");
+    let progress = super::progress("collecting diagnostics");
     let mut text = introduction(&status, now);
     let mut parts = Vec::new();
     let machine = pretty(&mut system::facts(status.pid));
@@ -76,11 +77,11 @@ pub(crate) async fn bundle(client: &Client, file: Option<&Path>) -> Result<(), C
         parts.push(Part { part, holds, bytes: text.len() - before });
     };
     add("system", "the machine and the node's process", &machine);
-    for (part, page, holds) in PAGES {
-        let content = match timeout(PART_MAX, client.text(page)).await {
-            Ok(Ok(said)) => shown(&said),
+    for (part, page, holds) in SECTIONS {
+        let content = match timeout(SECTION_TIMEOUT, client.text(page)).await {
+            Ok(Ok(response)) => shown(&response),
             Ok(Err(error)) => format!("not available: {error}"),
-            Err(_) => format!("not available: no answer within {} s", PART_MAX.as_secs()),
+            Err(_) => format!("not available: no answer within {} s", SECTION_TIMEOUT.as_secs()),
         };
         add(part, holds, &content);
     }
@@ -91,16 +92,16 @@ pub(crate) async fn bundle(client: &Client, file: Option<&Path>) -> Result<(), C
     let name = || format!("macula-debug-{}-{}.txt", status.name, output::date(now) + &time_in_name(now));
     let file = file.map_or_else(|| PathBuf::from(name()), Path::to_owned);
     write(&file, &text)?;
-    let done = Written { file, bytes: text.len(), parts };
-    if !output::is_for_people() {
+    let done = BundleSummary { file, bytes: text.len(), parts };
+    if !output::is_human_readable() {
         return output::one(&done, String::new);
     }
     output::rows(&done.parts)?;
     let file = done.file.display();
     let size = output::size(done.bytes);
     output::say(&format!(
-        "wrote {file} ({size}). It names nodes, addresses, topics and procedures, and holds no keys, tickets, tokens or payloads: look \
-         through it before you hand it on"
+        "wrote {file} ({size}). It contains node names, addresses, topics and procedures, but no keys, \
+         tickets, tokens or payloads. Review it before sharing it"
     ));
     Ok(())
 }
@@ -117,16 +118,16 @@ fn introduction(status: &Status, now: u64) -> String {
     )
 }
 
-/// As in `-135900`.
+/// Formats the time of day for a file name, e.g. `-135900`.
 fn time_in_name(now: u64) -> String {
     let digits: String = output::time_of_day(now).chars().filter(char::is_ascii_digit).collect();
     format!("-{digits}")
 }
 
-/// What the node said, without secrets: one document, a row a line, or a text.
-fn shown(said: &str) -> String {
-    match serde_json::from_str(said) {
-        // Lines of the log, which belong together: a key has several.
+/// Redacts a response and formats it as a JSON document, one row per line, or plain text.
+fn shown(response: &str) -> String {
+    match serde_json::from_str(response) {
+        // Redact log lines together, because a PEM key spans several lines.
         Ok(Value::Array(rows)) if rows.iter().any(Value::is_string) => {
             let lines: Vec<&str> = rows.iter().filter_map(Value::as_str).collect();
             secrets::cleared(&lines.join("\n"))
@@ -143,8 +144,8 @@ fn shown(said: &str) -> String {
             lines.join("\n")
         }
         Ok(mut document) => pretty(&mut document),
-        // Several documents, or none.
-        Err(_) => said.lines().map(line).collect::<Vec<_>>().join("\n"),
+        // NDJSON or plain text.
+        Err(_) => response.lines().map(line).collect::<Vec<_>>().join("\n"),
     }
 }
 
@@ -165,7 +166,7 @@ fn pretty(document: &mut Value) -> String {
     format!("{document:#}")
 }
 
-/// Writes a new file, which only its user may read.
+/// Creates a new file that only its owner can read.
 fn write(file: &Path, text: &str) -> Result<(), CliError> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
     let written = opened.and_then(|mut opened| opened.write_all(text.as_bytes()));
@@ -188,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_bounded_and_have_a_row_a_line() {
+    fn lists_are_truncated_and_printed_one_row_per_line() {
         let rows: Vec<_> = (0..ROWS_MAX + 5).map(|n| serde_json::json!({ "id": n, "token": "x" })).collect();
         let shown_rows = shown(&Value::from(rows).to_string());
         assert_eq!(shown_rows.lines().count(), ROWS_MAX + 1);

@@ -1,16 +1,17 @@
-//! Takes out of texts and documents what must not leave the machine: tickets, private keys, and whatever is called a password or the like.
+//! Redacts tickets, tokens, private keys and password-like values from text and JSON.
 //!
-//! Nothing of this should be there in the first place. But applications choose tags and names, and people log at level `trace`.
+//! The node should never output secrets, but applications choose their own tags and names, and `trace` logs
+//! may contain anything.
 
 use std::ops::Range;
 
 use macula::mesh::Ticket;
 use serde_json::Value;
 
-/// Stands in the place of a secret.
+/// Placeholder for a redacted value.
 const REMOVED: &str = "[removed]";
 
-/// What is called so is one, also as a part of a longer name.
+/// A value is secret if its name contains one of these words.
 const NAMES: [&str; 11] = [
     "password",
     "passwd",
@@ -25,33 +26,34 @@ const NAMES: [&str; 11] = [
     "apikey",
 ];
 
-/// Stands at both ends of the lines with which a key begins and ends (RFC 7468).
+/// Delimiter on both sides of a PEM boundary line (RFC 7468).
 const DASHES: &str = "-----";
 
-/// A line of a key has 64 characters, and the last one fewer. Ids of nodes have 52, but no capitals.
+/// Minimum length of a word that is treated as PEM data. Full PEM lines have 64 characters. Node ids have 52,
+/// but contain no upper-case letters.
 const KEY_LINE_CHARS_MIN: usize = 40;
 
-/// Tokens have 50 characters. One that was cut a little shorter is removed as well.
+/// Minimum length of a word that is treated as a token. Tokens have 50 characters, but may be truncated.
 const TOKEN_CHARS_MIN: usize = 40;
 
-/// Whether a value of this name is a secret.
-fn is_named_so(name: &str) -> bool {
+/// Returns whether a value with this name is secret.
+fn is_secret_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     NAMES.iter().any(|secret| name.contains(secret))
 }
 
-/// Takes them out of a document.
+/// Redacts a JSON document in place.
 pub(super) fn clear(document: &mut Value) {
     match document {
-        Value::String(said) => *said = cleared(said),
+        Value::String(text) => *text = cleared(text),
         Value::Array(items) => items.iter_mut().for_each(clear),
         Value::Object(fields) => {
-            // As a list of settings has them.
-            let names_secret = fields.get("key").and_then(Value::as_str).is_some_and(is_named_so);
+            // Configuration entries have the form `{"key": NAME, "value": VALUE}`.
+            let names_secret = fields.get("key").and_then(Value::as_str).is_some_and(is_secret_name);
             for (name, value) in fields {
-                let is_secret = is_named_so(name) || names_secret && name == "value";
+                let is_secret = is_secret_name(name) || names_secret && name == "value";
                 match value {
-                    Value::String(said) if is_secret && !said.is_empty() => *said = REMOVED.into(),
+                    Value::String(text) if is_secret && !text.is_empty() => *text = REMOVED.into(),
                     other => clear(other),
                 }
             }
@@ -60,33 +62,33 @@ pub(super) fn clear(document: &mut Value) {
     }
 }
 
-/// Takes them out of a text.
+/// Returns `text` with all secrets redacted.
 pub(super) fn cleared(text: &str) -> String {
     let clear = |line: &str| without_tickets(&without_passwords(&without_values(line)));
     without_keys(text).split_inclusive('\n').map(clear).collect()
 }
 
-/// A text without private keys. If one has lost its beginning or its end, as in the last lines of a log, what looks like the rest of it
-/// goes as well.
+/// Redacts PEM private keys. If a boundary line is missing, as in a truncated log, the adjacent lines that
+/// look like key data are redacted.
 fn without_keys(text: &str) -> String {
-    let mut kept = String::with_capacity(text.len());
+    let mut redacted = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(Mark { at, is_beginning }) = next_mark(rest) {
         let before = &rest[..at.start];
-        let behind = &rest[at.end..];
-        let key = match next_mark(behind) {
+        let after = &rest[at.end..];
+        let key = match next_mark(after) {
             _ if !is_beginning => start_of_key(before)..at.end,
             Some(end) if !end.is_beginning => at.start..at.end + end.at.end,
-            _ => at.start..at.end + end_of_key(behind),
+            _ => at.start..at.end + end_of_key(after),
         };
-        kept += &rest[..key.start];
-        kept += REMOVED;
+        redacted += &rest[..key.start];
+        redacted += REMOVED;
         rest = &rest[key.end..];
     }
-    kept + rest
+    redacted + rest
 }
 
-/// The first or the last line of a private key.
+/// The BEGIN or END line of a PEM private key.
 struct Mark {
     at: Range<usize>,
     is_beginning: bool,
@@ -102,7 +104,8 @@ fn next_mark(text: &str) -> Option<Mark> {
     })
 }
 
-/// Where a key starts whose last line follows `text`: above that line is a shorter one, and full ones above it.
+/// Returns the start offset of a key whose END line follows `text`. The key consists of full lines and a
+/// final short one.
 fn start_of_key(text: &str) -> usize {
     let own_line = text.rfind('\n').map_or(0, |end| end + 1);
     let mut above = text[..own_line].split_inclusive('\n').rev();
@@ -111,7 +114,7 @@ fn start_of_key(text: &str) -> usize {
     if last == 0 { text.len() } else { own_line - last - full }
 }
 
-/// Where a key ends whose first line is followed by `text`.
+/// Returns the end offset of a key whose BEGIN line precedes `text`.
 fn end_of_key(text: &str) -> usize {
     let lines = || text.split_inclusive('\n');
     let full = lines().skip(1).take_while(|line| is_of_key(line)).count();
@@ -120,7 +123,7 @@ fn end_of_key(text: &str) -> usize {
     text[..length].trim_end_matches('\n').len()
 }
 
-/// Whether a line may be a full one of a key: alone, or with what a log puts in front of it.
+/// Returns whether a line looks like a full line of PEM data, with or without a log prefix.
 fn is_of_key(line: &str) -> bool {
     let is_between = |c: char| !(c.is_ascii_alphanumeric() || "+/=".contains(c));
     let is_long =
@@ -129,40 +132,41 @@ fn is_of_key(line: &str) -> bool {
     line.split(is_between).any(is_long) || !line.is_empty() && !line.contains(is_between)
 }
 
-/// A line whose addresses say neither names nor passwords, as `postgres://anna:secret@db` does.
+/// Redacts the credentials in URLs such as `postgres://anna:secret@db`.
 fn without_passwords(line: &str) -> String {
-    let mut kept = String::with_capacity(line.len());
+    let mut redacted = String::with_capacity(line.len());
     let mut rest = line;
     while let Some((scheme, address)) = rest.split_once("://") {
         let is_end = |c: char| c.is_whitespace() || "/?#\"'`<>\\".contains(c);
         let host = &address[..address.find(is_end).unwrap_or(address.len())];
         let user = host.rfind('@').unwrap_or(0);
-        kept.extend([scheme, "://", if user > 0 { REMOVED } else { "" }]);
+        redacted.extend([scheme, "://", if user > 0 { REMOVED } else { "" }]);
         rest = &address[user..];
     }
-    kept + rest
+    redacted + rest
 }
 
-/// A line without the values that stand behind telling names.
+/// Redacts values that are assigned to secret names.
 fn without_values(line: &str) -> String {
-    let mut kept = String::with_capacity(line.len());
+    let mut redacted = String::with_capacity(line.len());
     let mut rest = line;
     while let Some(value) = first_value(rest) {
-        kept += &rest[..value.start];
-        kept += REMOVED;
+        redacted += &rest[..value.start];
+        redacted += REMOVED;
         rest = &rest[value.end..];
     }
-    kept + rest
+    redacted + rest
 }
 
 fn first_value(text: &str) -> Option<Range<usize>> {
     let lower = text.to_ascii_lowercase();
     let ends = NAMES.iter().flat_map(|name| lower.match_indices(name).map(move |(at, _)| at + name.len()));
-    ends.filter_map(|end| value_behind(text, end)).min_by_key(|value| value.start)
+    ends.filter_map(|end| value_after(text, end)).min_by_key(|value| value.start)
 }
 
-/// The value that `text` sets, if a part of a name ends at `end`: as in `password=x`, `"password": "x"` and `authorization: Bearer x`.
-fn value_behind(text: &str, end: usize) -> Option<Range<usize>> {
+/// Returns the range of the value assigned to the name that continues at `end`. Recognises `password=x`,
+/// `"password": "x"` and `authorization: Bearer x`.
+fn value_after(text: &str, end: usize) -> Option<Range<usize>> {
     let is_quote = |c: char| "\"'`\\".contains(c);
     let name = text[end..].trim_start_matches(|c: char| c.is_alphanumeric() || "_-.".contains(c));
     let set = name.trim_start_matches(is_quote).trim_start().strip_prefix(['=', ':'])?;
@@ -175,7 +179,7 @@ fn value_behind(text: &str, end: usize) -> Option<Range<usize>> {
     (length > 0).then_some(start..start + length)
 }
 
-/// A line without tickets and tokens.
+/// Redacts tickets and tokens.
 fn without_tickets(line: &str) -> String {
     let is_between = |c: char| !(c.is_ascii_alphanumeric() || "_-".contains(c));
     let piece = |piece: &str| {
@@ -185,7 +189,8 @@ fn without_tickets(line: &str) -> String {
     line.split_inclusive(is_between).map(piece).collect()
 }
 
-/// Tickets and tokens are long and begin alike. So are the names of metrics, which have neither digits nor capitals.
+/// Returns whether `word` is a ticket or token. Metric names share the prefix, but contain no digits or
+/// upper-case letters.
 fn is_ticket(word: &str) -> bool {
     let is_token = word.starts_with("macula_") && word.len() >= TOKEN_CHARS_MIN;
     (is_token || Ticket::is_meant(word)) && word.chars().any(|c| c.is_ascii_digit() || c.is_ascii_uppercase())
@@ -202,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_secrets_stays_and_they_do_not() {
+    fn secrets_are_redacted_and_context_is_preserved() {
         let ticket = ticket();
         let key = "-----BEGIN PRIVATE KEY-----\nMC4CAQAw\n-----END PRIVATE KEY-----";
         for (text, shown) in [
@@ -231,9 +236,9 @@ mod tests {
         }
     }
 
-    /// Each line is an event of a log, which keeps the last ones and cuts long ones.
+    /// The log buffer drops old lines and truncates long ones, so either end of a key can be missing.
     #[test]
-    fn a_key_of_which_a_part_is_missing_takes_no_other_lines_with_it() {
+    fn truncated_key_is_redacted_without_unrelated_lines() {
         let [begins, ends] =
             ["BEGIN", "END"].map(|word| format!("12:00 app: -----{word} RSA PRIVATE KEY-----\n"));
         let full = format!("12:00 app: {}\n", "MIIEpAIBAAKCAQEA".repeat(4));

@@ -1,4 +1,4 @@
-//! The machine and the node's process, as Linux shows them below `/proc`.
+//! System and process information from `/proc`.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::thread::available_parallelism;
 
 use serde_json::{Map, Value, json};
 
-/// What matters of a machine on which something does not work.
+/// Returns the OS version, load, memory and open files of the machine and of process `pid`.
 pub(super) fn facts(pid: u32) -> Value {
     let process = |file: &str| read(format!("/proc/{pid}/{file}"));
     let memory = read("/proc/meminfo");
@@ -25,12 +25,12 @@ pub(super) fn facts(pid: u32) -> Value {
     })
 }
 
-/// A file's text; none if it cannot be read.
+/// Reads a file, or returns an empty string on error.
 fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// What stands behind the beginning of a line.
+/// Returns the rest of the first line that starts with `name`.
 fn named(text: &str, name: &str) -> Option<String> {
     text.lines().find_map(|line| line.strip_prefix(name)).map(|value| value.trim().to_owned())
 }

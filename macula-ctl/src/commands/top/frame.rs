@@ -1,46 +1,47 @@
-//! What `top` draws, for a screen of any size.
+//! Layout of the `top` screen for any terminal size.
 
 use crate::output::{self, Cell, one_line, size, span, time_of_day};
 use crate::terminal::Line;
 
 use super::keys::Key;
-use super::names::beginning;
+use super::names::id_prefix;
 use super::sample::{Counts, Sample, View};
 
-/// The widest column: beyond it, a cell is cut.
+/// Maximum column width. Longer cells are truncated.
 const COLUMN_MAX: usize = 48;
 
-const HELP: &str = "q quits  Tab or 1-6 another list  ↑ ↓ PgUp PgDn scroll";
+const HELP: &str = "q quit  Tab or 1-6 switch list  ↑ ↓ PgUp PgDn scroll";
 
-/// What is on the screen.
+/// Display state of `top`.
 #[derive(Debug, Default)]
 pub(super) struct Frame {
     pub(super) view: View,
     last: Option<Sample>,
     rates: Counts,
-    /// Why there is nothing newer.
-    trouble: Option<String>,
-    /// Rows that are scrolled out at the top.
-    above: usize,
-    /// Rows that had room the last time.
-    room: usize,
+    /// Error from the latest sample, if it failed.
+    error: Option<String>,
+    /// Scroll offset in rows.
+    scroll: usize,
+    /// Number of rows that fitted in the last frame.
+    visible_rows: usize,
 }
 
 impl Frame {
-    /// Takes in what the node said, or why it said nothing: then the last picture stays, and is said to be old.
-    pub(super) fn take_in(&mut self, sample: Result<Sample, String>) {
+    /// Applies a new sample. On error, the previous sample stays on screen and is marked as stale.
+    pub(super) fn update(&mut self, sample: Result<Sample, String>) {
         match sample {
             Ok(sample) => {
                 self.rates = self.last.as_ref().map(|last| sample.rates_since(last)).unwrap_or_default();
-                (self.last, self.trouble) = (Some(sample), None);
+                self.last = Some(sample);
+                self.error = None;
             }
-            Err(trouble) => self.trouble = Some(trouble),
+            Err(error) => self.error = Some(error),
         }
     }
 
-    /// A key was pressed that does not end the program.
+    /// Handles a navigation key.
     pub(super) fn press(&mut self, key: Key) {
-        let page = self.room.max(1);
+        let page = self.visible_rows.max(1);
         let views = View::ALL.len();
         let at = View::ALL.iter().position(|view| *view == self.view).unwrap_or_default();
         let view = match key {
@@ -50,22 +51,23 @@ impl Frame {
             _ => None,
         };
         if let Some(view) = view {
-            (self.view, self.above) = (View::ALL[view], 0);
+            self.view = View::ALL[view];
+            self.scroll = 0;
         }
-        self.above = match key {
-            Key::Up => self.above.saturating_sub(1),
-            Key::Down => self.above.saturating_add(1),
-            Key::PageUp => self.above.saturating_sub(page),
-            Key::PageDown => self.above.saturating_add(page),
+        self.scroll = match key {
+            Key::Up => self.scroll.saturating_sub(1),
+            Key::Down => self.scroll.saturating_add(1),
+            Key::PageUp => self.scroll.saturating_sub(page),
+            Key::PageDown => self.scroll.saturating_add(page),
             Key::First => 0,
             Key::Last => usize::MAX,
-            _ => self.above,
+            _ => self.scroll,
         };
     }
 
     pub(super) fn lines(&mut self, (width, height): (usize, usize), now_ms: u64) -> Vec<Line> {
         let Some(sample) = &self.last else {
-            let text = self.trouble.clone().unwrap_or_else(|| "asking the node".into());
+            let text = self.error.clone().unwrap_or_else(|| "asking the node".into());
             return vec![Line { text: cut(&text, width), is_heading: false }];
         };
         let mut lines: Vec<_> = summary(sample, &self.rates, now_ms).into_iter().map(plain).collect();
@@ -77,18 +79,18 @@ impl Frame {
         let has_room = tabs.join(" ").chars().count() <= width;
         let current = View::ALL.iter().position(|view| *view == self.view).filter(|_| !has_room);
         lines.push(plain(tabs[current.unwrap_or_default()..].join(" ")));
-        // One line for the headings, and one for what stands at the bottom.
-        self.room = height.saturating_sub(lines.len() + 2);
+        // Reserve two lines for the header and the footer.
+        self.visible_rows = height.saturating_sub(lines.len() + 2);
         let rows = if sample.view == self.view { &*sample.rows } else { &[] };
-        self.above = self.above.min(rows.len().saturating_sub(self.room));
-        let below = rows.len().saturating_sub(self.above + self.room);
-        lines.extend(table(rows, self.above, self.room));
+        self.scroll = self.scroll.min(rows.len().saturating_sub(self.visible_rows));
+        let below = rows.len().saturating_sub(self.scroll + self.visible_rows);
+        lines.extend(table(rows, self.scroll, self.visible_rows));
         lines.truncate(height.saturating_sub(1));
         let rest = if below > 0 { format!("{below} more below  ") } else { String::new() };
-        lines.push(plain(match &self.trouble {
-            Some(trouble) => {
+        lines.push(plain(match &self.error {
+            Some(error) => {
                 let age = span(sample.at.elapsed().as_secs());
-                format!("lost contact {age} ago: {trouble}")
+                format!("lost contact {age} ago: {error}")
             }
             None => rest + HELP,
         }));
@@ -100,7 +102,7 @@ fn plain(text: String) -> Line {
     Line { text, is_heading: false }
 }
 
-/// The node in three lines.
+/// Formats the three summary lines.
 pub(super) fn summary(sample: &Sample, rates: &Counts, now_ms: u64) -> Vec<String> {
     let status = &sample.status;
     let rate = |name: &str| rates.get(name).copied().unwrap_or_default();
@@ -111,7 +113,7 @@ pub(super) fn summary(sample: &Sample, rates: &Counts, now_ms: u64) -> Vec<Strin
         format!(
             "{}  {}  {}  up {}  {}",
             status.name,
-            beginning(&status.id),
+            id_prefix(&status.id),
             status.health,
             span(status.uptime_s),
             time_of_day(now_ms)
@@ -137,10 +139,10 @@ pub(super) fn summary(sample: &Sample, rates: &Counts, now_ms: u64) -> Vec<Strin
     ]
 }
 
-/// Headings, and the rows that have room. Columns in which nothing stands are left out.
-fn table(rows: &[Vec<Cell>], above: usize, room: usize) -> Vec<Line> {
+/// Formats the header and the visible rows, omitting empty columns.
+fn table(rows: &[Vec<Cell>], scroll: usize, visible_rows: usize) -> Vec<Line> {
     let Some(first) = rows.first() else { return vec![plain("none".into())] };
-    let shown: Vec<_> = rows.iter().skip(above).take(room).collect();
+    let shown: Vec<_> = rows.iter().skip(scroll).take(visible_rows).collect();
     if shown.is_empty() {
         return Vec::new();
     }
@@ -163,7 +165,7 @@ fn table(rows: &[Vec<Cell>], above: usize, room: usize) -> Vec<Line> {
     std::iter::once(headings).chain(shown.iter().map(text)).collect()
 }
 
-/// The beginning of a text that has room.
+/// Truncates `text` to `width` characters, ending with an ellipsis.
 fn cut(text: &str, width: usize) -> String {
     match text.char_indices().nth(width) {
         Some(_) => text.chars().take(width.saturating_sub(1)).chain(['…']).take(width).collect(),
@@ -203,8 +205,8 @@ mod tests {
         let mut frame = Frame::default();
         let begun = Instant::now();
         assert_eq!(texts(&mut frame, (80, 24)), ["asking the node"]);
-        frame.take_in(Ok(sample(100, 10.0, begun)));
-        frame.take_in(Ok(sample(100, 50.0, begun + Duration::from_secs(2))));
+        frame.update(Ok(sample(100, 10.0, begun)));
+        frame.update(Ok(sample(100, 50.0, begun + Duration::from_secs(2))));
         let shown = texts(&mut frame, (100, 24));
         assert_eq!(shown.len(), 24);
         assert!(shown[0].starts_with("edge  abcdefghij  healthy  up 1m 1s"), "{shown:#?}");
@@ -223,19 +225,19 @@ mod tests {
     }
 
     #[test]
-    fn an_old_picture_is_said_to_be_old() {
+    fn stale_sample_is_marked() {
         let mut frame = Frame::default();
-        frame.take_in(Ok(sample(1, 0.0, Instant::now())));
-        frame.take_in(Err("no node is running".into()));
+        frame.update(Ok(sample(1, 0.0, Instant::now())));
+        frame.update(Err("no node is running".into()));
         let shown = texts(&mut frame, (80, 24));
         assert!(shown.last().unwrap().starts_with("lost contact 0s ago: no node"), "{shown:#?}");
         frame.press(Key::PreviousView);
         assert_eq!(frame.view, View::Events);
-        assert!(texts(&mut frame, (80, 24)).contains(&"none".into()), "another list has not come yet");
+        assert!(texts(&mut frame, (80, 24)).contains(&"none".into()), "the new view has no sample yet");
         assert_eq!(
             texts(&mut frame, (20, 24))[3],
             "[6 events]",
-            "the current list is named on narrow screens, too"
+            "the active tab is visible on a narrow screen"
         );
     }
 }

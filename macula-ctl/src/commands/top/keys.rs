@@ -1,13 +1,13 @@
-//! What is typed while `top` runs.
+//! Keyboard input for `top`.
 
-/// What a key does.
+/// Action bound to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     Quit,
     Suspend,
     NextView,
     PreviousView,
-    /// The view of this number.
+    /// Selects the view with this zero-based index.
     View(usize),
     Up,
     Down,
@@ -17,7 +17,7 @@ pub(super) enum Key {
     Last,
 }
 
-/// What terminals send for keys that have no character.
+/// Terminal escape sequences of special keys.
 const SEQUENCES: [(&str, Key); 16] = [
     ("\u{1b}[A", Key::Up),
     ("\u{1b}OA", Key::Up),
@@ -37,7 +37,7 @@ const SEQUENCES: [(&str, Key); 16] = [
     ("\u{1b}[4~", Key::Last),
 ];
 
-/// The keys behind what was read.
+/// Decodes terminal input into actions, ignoring unknown keys.
 pub(super) fn keys(typed: &[u8]) -> Vec<Key> {
     let mut keys = Vec::new();
     let mut rest = typed;

@@ -1,8 +1,4 @@
-//! `top`: a node at a glance, again and again.
-//!
-//! ```text
-//!   sample  what the node says   frame  what is drawn   keys  what is typed
-//! ```
+//! `top`: a live, full-screen view of a node.
 
 mod frame;
 mod keys;
@@ -24,7 +20,7 @@ use crate::cli;
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output;
-use crate::signals::{Signals, told_to_stop};
+use crate::signals::{Signals, stop_requested};
 use crate::terminal::{self, Screen};
 
 use frame::{Frame, summary};
@@ -32,17 +28,17 @@ use keys::{Key, keys};
 use sample::{PERIOD, Sample, View, follow};
 
 pub(crate) async fn top(client: &Client, args: &cli::Top) -> Result<(), CliError> {
-    // A node that is not there is said to be missing as by all commands.
+    // Report a missing node like any other command, before taking over the screen.
     client.get::<Status>("/v1/status").await?;
-    match args.once || !output::is_for_people() || !terminal::has_screen() {
+    match args.once || !output::is_human_readable() || !terminal::has_screen() {
         true => once(client).await,
         false => on_screen(client).await,
     }
 }
 
-/// For scripts, and where there is no screen: the node now, with the rates of the last second.
+/// Prints one snapshot, with rates measured over one second.
 async fn once(client: &Client) -> Result<(), CliError> {
-    names::learn(client).await;
+    names::refresh(client).await;
     let before = Sample::take(client, View::Members).await?;
     sleep(PERIOD).await;
     let now = Sample::take(client, View::Members).await?;
@@ -54,7 +50,7 @@ async fn once(client: &Client) -> Result<(), CliError> {
 
 async fn on_screen(client: &Client) -> Result<(), CliError> {
     let failed = |error| CliError::io("the terminal")(error);
-    let mut told = pin!(told_to_stop());
+    let mut signal = pin!(stop_requested());
     let mut changes =
         Signals::of([SignalKind::window_change(), SignalKind::from_raw(Signal::CONT.as_raw())])?;
     let view = watch::Sender::default();
@@ -72,18 +68,18 @@ async fn on_screen(client: &Client) -> Result<(), CliError> {
         let mut pressed = Vec::new();
         tokio::select! {
             biased;
-            outcome = &mut told => return outcome,
+            outcome = &mut signal => return outcome,
             _ = changes.next() => screen.enter().map_err(failed)?,
             read = keyboard.read(&mut typed) => match read.map_err(failed)? {
                 0 => return Ok(()),
                 count => pressed = keys(&typed[..count]),
             },
             sample = sampled.recv() => match sample {
-                Some(sample) => frame.take_in(sample),
-                None => return Err(CliError::broken("what asks the node has failed")),
+                Some(sample) => frame.update(sample),
+                None => return Err(CliError::broken("the sampling task has failed")),
             },
         }
-        // It goes on: whatever came can only have come since.
+        // An event after a suspend means that the process has been resumed.
         if std::mem::take(&mut is_stopped) {
             screen.enter().map_err(failed)?;
         }

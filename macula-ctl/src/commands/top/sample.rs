@@ -1,4 +1,4 @@
-//! What `top` asks the node for, about once a second.
+//! Periodic sampling of a node for `top`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,19 +13,19 @@ use crate::commands::{events, names};
 use crate::error::CliError;
 use crate::output::{Cell, Row};
 
-/// Between two samples.
+/// Sampling interval.
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
 
-/// A node that takes longer does not answer.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// Timeout for one sample.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After so many samples, the names of members are asked for again.
+/// Number of samples between refreshes of the node names.
 const NAMES_AFTER: u32 = 10;
 
-/// Past events that are shown.
+/// Maximum number of past events shown.
 const EVENTS_MAX: usize = 200;
 
-/// Counters whose rates are shown, and what these are called.
+/// Label and metric name of each counter whose rate is shown.
 const COUNTERS: [(&str, &str); 8] = [
     ("published", "macula_pubsub_published_total"),
     ("received", "macula_pubsub_received_total"),
@@ -37,10 +37,10 @@ const COUNTERS: [(&str, &str); 8] = [
     ("lookups", "macula_dht_lookups_started_total"),
 ];
 
-/// Values by the names of [`COUNTERS`].
+/// Values keyed by the labels in [`COUNTERS`].
 pub(super) type Counts = BTreeMap<&'static str, f64>;
 
-/// What is listed.
+/// The list shown below the summary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum View {
     #[default]
@@ -68,7 +68,7 @@ impl View {
     }
 }
 
-/// A node at one moment.
+/// A snapshot of a node.
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
     pub(super) status: Status,
@@ -91,7 +91,7 @@ impl Sample {
             View::Groups => rows::<Group>(client, "/v1/groups").await?,
             View::Events => {
                 let mut past: Vec<NodeEvent> = events::past(client, EVENTS_MAX).await?;
-                // The newest one is what people look for.
+                // Show the newest event first.
                 past.reverse();
                 past.iter().map(Row::cells).collect()
             }
@@ -99,11 +99,11 @@ impl Sample {
         Ok(Self { status, counts: counts(&metrics), at, view, rows })
     }
 
-    /// How fast each counter grew since another sample, in a second.
+    /// Returns the per-second rate of each counter since `before`.
     pub(super) fn rates_since(&self, before: &Self) -> Counts {
         let seconds = self.at.saturating_duration_since(before.at).as_secs_f64().max(0.001);
         let rate = |(name, count): (&&'static str, &f64)| {
-            // A node that was restarted counts anew.
+            // Counters reset when the node restarts, so the difference can be negative.
             let grown = count - before.counts.get(name).copied().unwrap_or_default();
             (*name, grown.max(0.0) / seconds)
         };
@@ -118,14 +118,14 @@ async fn rows<R: Row + DeserializeOwned>(client: &Client, path: &str) -> Result<
 fn counts(metrics: &str) -> Counts {
     let count = |(name, counter): &(&'static str, &str)| {
         let lines = metrics.lines().filter_map(|line| line.strip_prefix(*counter));
-        // Behind the name stand labels or a blank.
+        // Require labels or a space after the name, to exclude longer metric names.
         let lines = lines.filter(|rest| rest.starts_with([' ', '{']));
         (*name, lines.filter_map(|rest| rest.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>())
     };
     COUNTERS.iter().map(count).collect()
 }
 
-/// Takes samples of what is looked at, until nobody wants any.
+/// Samples the current view until the receiver is dropped.
 pub(super) async fn follow(
     client: Client,
     mut view: watch::Receiver<View>,
@@ -133,10 +133,10 @@ pub(super) async fn follow(
 ) {
     for round in 0_u32.. {
         if round % NAMES_AFTER == 0 {
-            names::learn(&client).await;
+            names::refresh(&client).await;
         }
         let now = *view.borrow_and_update();
-        let sample = match timeout(ANSWER_MAX, Sample::take(&client, now)).await {
+        let sample = match timeout(SAMPLE_TIMEOUT, Sample::take(&client, now)).await {
             Ok(sample) => sample.map_err(|error| error.to_string()),
             Err(_) => Err("the node does not answer".into()),
         };

@@ -1,4 +1,4 @@
-//! What a program writes to a pipe that others may hold open for longer than it runs.
+//! Reads a program's output from a pipe that other processes may keep open.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -9,23 +9,23 @@ use rustix::io::ioctl_fionread;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// A program's output: it ends with the pipe, or with what the pipe held when the program ended. A service that the program
-/// started in the background has the same stdout, and may run for months.
-pub(super) struct Written<P> {
+/// A program's output, which ends at EOF or after the bytes that were buffered when the program exited. EOF
+/// alone is not enough, because a background service started by the program inherits the pipe.
+pub(super) struct ProgramOutput<P> {
     pipe: P,
     ended: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Bytes that are still to be read, once the program has ended.
+    /// Number of bytes left to read, set when the program exits.
     left: Option<usize>,
 }
 
-impl<P> Written<P> {
-    /// `ended` is cancelled when the program has ended.
+impl<P> ProgramOutput<P> {
+    /// Wraps `pipe`. The caller cancels `ended` when the program exits.
     pub(super) fn new(pipe: P, ended: &CancellationToken) -> Self {
         Self { pipe, ended: Box::pin(ended.clone().cancelled_owned()), left: None }
     }
 }
 
-impl<P: AsyncRead + AsFd + Unpin> AsyncRead for Written<P> {
+impl<P: AsyncRead + AsFd + Unpin> AsyncRead for ProgramOutput<P> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -45,7 +45,7 @@ impl<P: AsyncRead + AsFd + Unpin> AsyncRead for Written<P> {
         ready!(Pin::new(&mut this.pipe).poll_read(context, &mut last))?;
         let read = last.filled().len();
         buffer.advance(read);
-        // Nothing was read if the pipe is closed.
+        // A read of zero bytes means EOF.
         this.left = Some(if read == 0 { 0 } else { left - read });
         Poll::Ready(Ok(()))
     }
@@ -61,10 +61,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_program_wrote_is_read_though_others_hold_its_pipe() {
+    async fn output_ends_on_exit_while_the_pipe_stays_open() {
         let (pipe, mut program) = io::pipe().unwrap();
         let ended = CancellationToken::new();
-        let mut written = Written::new(Receiver::from_owned_fd(pipe.into()).unwrap(), &ended);
+        let mut written = ProgramOutput::new(Receiver::from_owned_fd(pipe.into()).unwrap(), &ended);
         program.write_all(b"one").unwrap();
         let mut text = [0; 3];
         written.read_exact(&mut text).await.unwrap();
@@ -78,10 +78,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_for_output_hears_of_the_end() {
+    async fn pending_read_wakes_on_exit() {
         let (pipe, _held) = io::pipe().unwrap();
         let ended = CancellationToken::new();
-        let mut written = Written::new(Receiver::from_owned_fd(pipe.into()).unwrap(), &ended);
+        let mut written = ProgramOutput::new(Receiver::from_owned_fd(pipe.into()).unwrap(), &ended);
         let mut rest = String::new();
         let (read, ()) = tokio::join!(written.read_to_string(&mut rest), async { ended.cancel() });
         assert_eq!(read.unwrap(), 0);

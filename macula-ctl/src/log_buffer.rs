@@ -1,18 +1,18 @@
-//! The last lines of this process's log: whoever reports a bug may not have kept it.
+//! In-memory buffer of the most recent log lines, for `debug bundle`.
 
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 
-/// Lines that are kept.
+/// Maximum number of buffered lines.
 const LINES_MAX: usize = 500;
 
-/// Longest part of a line that is kept, in bytes.
+/// Lines are truncated to this many bytes.
 const LINE_BYTES_MAX: usize = 2_000;
 
 static LINES: Mutex<VecDeque<Box<str>>> = Mutex::new(VecDeque::new());
 
-/// Keeps a line that is logged.
+/// Appends a line, evicting the oldest one if the buffer is full.
 pub(crate) fn keep(line: &[u8]) {
     let line = String::from_utf8_lossy(&line[..line.len().min(LINE_BYTES_MAX)]);
     let mut lines = LINES.lock();
@@ -22,12 +22,12 @@ pub(crate) fn keep(line: &[u8]) {
     lines.push_back(line.trim_end().into());
 }
 
-/// The last lines, without the colours that a terminal was sent.
+/// Returns the buffered lines without colour codes.
 pub(crate) fn last() -> Vec<String> {
     LINES.lock().iter().map(|line| plain(line)).collect()
 }
 
-/// A colour is `ESC [ … m`.
+/// Strips `ESC [ … m` colour codes.
 fn plain(line: &str) -> String {
     let mut pieces = line.split("\u{1b}[");
     let first = pieces.next().unwrap_or_default().to_owned();

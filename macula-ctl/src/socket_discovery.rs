@@ -1,7 +1,7 @@
-//! The sockets of this machine's nodes, whatever session or user started them.
+//! Finds the admin sockets of the nodes on this machine, across sessions and users.
 //!
-//! A user's own nodes are in a few directories, one of which every session knows. Those of others are named by the system's table of
-//! sockets; only root can talk to them.
+//! A user's own sockets are in a few directories, one of which is the same in every session. Other users'
+//! sockets are found in the kernel's socket table, and only root can connect to them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,36 +16,37 @@ use tokio::net::UnixStream;
 
 use crate::error::CliError;
 
-/// The system's table of sockets.
+/// The kernel's table of Unix sockets.
 const TABLE: &str = "/proc/net/unix";
 
-/// The flags of a listening socket in that table.
-const LISTENS: &str = "00010000";
+/// Flags of a listening socket in that table.
+const LISTENING_FLAGS: &str = "00010000";
 
 /// The admin socket of a node.
 #[derive(Debug)]
 pub(crate) struct NodeSocket {
-    /// What `--node` finds it by.
+    /// Name that selects the node with `--node`.
     pub(crate) name: String,
     pub(crate) path: PathBuf,
     pub(crate) owner: Option<User>,
 }
 
 impl NodeSocket {
-    /// The socket at a path, or where a link there leads: the path of the link may be too long to connect to.
-    fn at(place: PathBuf) -> Self {
-        let name = place.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let path = fs::read_link(&place).unwrap_or(place);
+    /// Describes the socket at `entry_path`. A symbolic link is resolved, because its own path may be too long to
+    /// connect to.
+    fn at(entry_path: PathBuf) -> Self {
+        let name = entry_path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        let path = fs::read_link(&entry_path).unwrap_or(entry_path);
         Self { name, owner: owner(&path), path }
     }
 }
 
-/// The sockets, dead ones too, of this user's nodes. For root also those of all others.
+/// Returns this user's sockets, including stale ones. For root, also returns those of other users.
 pub(crate) fn sockets() -> Result<Vec<NodeSocket>, CliError> {
     let mut found = Vec::new();
     for directory in directories() {
         match fs::read_dir(&directory) {
-            // Another user's, where everybody may make directories, or left over in the environment.
+            // The directory may belong to another user, or come from a stale environment variable.
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {}
             entries => {
@@ -56,14 +57,14 @@ pub(crate) fn sockets() -> Result<Vec<NodeSocket>, CliError> {
     }
     found.retain(|path| path.extension().is_some_and(|extension| extension == "sock"));
     let others = if getuid().is_root() { of_others() } else { Vec::new() };
-    // A link and its socket are one.
+    // List a socket only once if a link points to it.
     let mut seen = BTreeSet::new();
     let all = found.into_iter().map(NodeSocket::at).chain(others);
     Ok(all.filter(|socket| seen.insert(socket.path.clone())).collect())
 }
 
-/// The socket of a node of this name that this user started: one that listens before one that a dead node left. Root finds those of
-/// others behind its own.
+/// Returns the socket of this user's node `name`, preferring a live socket to a stale one. For root, other
+/// users' nodes are tried last.
 pub(crate) async fn by_name(name: &str) -> Option<PathBuf> {
     let file = format!("{name}.sock");
     let mut found: Vec<_> =
@@ -81,7 +82,7 @@ pub(crate) async fn by_name(name: &str) -> Option<PathBuf> {
     found.into_iter().next()
 }
 
-/// Where else nodes of this name run, and how to reach them; empty if there are none.
+/// Returns a message suffix that explains how to reach other nodes with this name, or an empty string.
 pub(crate) fn elsewhere(name: &str) -> String {
     let same_name = |node: &NodeSocket| node.name == name;
     let others = listening().into_iter().filter(same_name).map(|node| {
@@ -95,24 +96,24 @@ pub(crate) fn elsewhere(name: &str) -> String {
     others.collect()
 }
 
-/// Whether this user started the node behind a socket.
+/// Returns whether the socket belongs to the current user.
 pub(crate) fn is_own(socket: &Path) -> bool {
     owner(socket) == Some(User(getuid().as_raw()))
 }
 
-/// Nodes that other users started.
+/// Returns the sockets of nodes started by other users.
 pub(crate) fn of_others() -> Vec<NodeSocket> {
     let me = getuid().as_raw();
     let is_others = |node: &NodeSocket| node.owner.is_some_and(|owner| owner.0 != me);
     listening().into_iter().filter(is_others).collect()
 }
 
-/// Where this user's nodes may have their sockets: first where this session's own have them.
+/// Returns the directories that may contain this user's sockets, starting with the current session's.
 fn directories() -> Vec<PathBuf> {
     let session = Places::from_environment();
     let first = session.socket_dir();
     let of_user = || PathBuf::from(format!("/run/user/{}", getuid().as_raw()));
-    // What cron and service managers leave out, the system knows.
+    // cron and service managers omit these variables, so fall back to the system's values.
     let whole = Places {
         runtime_dir: session.runtime_dir.clone().or_else(|| Some(of_user()).filter(|path| path.is_dir())),
         home: session.home.clone().or_else(std::env::home_dir),
@@ -122,7 +123,7 @@ fn directories() -> Vec<PathBuf> {
     all.extend(
         whole.socket_dirs().into_iter().filter(|directory| !all.contains(directory)).collect::<Vec<_>>(),
     );
-    // Others can make directories too, where everybody may write.
+    // Skip directories that another user created in a world-writable location.
     all.retain(|directory| {
         owner(directory)
             .is_none_or(|owner| owner.0 == 0 || owner.0 == getuid().as_raw() || getuid().is_root())
@@ -130,7 +131,7 @@ fn directories() -> Vec<PathBuf> {
     all
 }
 
-/// A user, by number.
+/// A user id, displayed as the user name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct User(u32);
 
@@ -144,7 +145,7 @@ impl fmt::Display for User {
     }
 }
 
-/// `ada:x:1000:1000:Ada:/ada:/bin/sh`
+/// Looks up a user name in `/etc/passwd` lines such as `ada:x:1000:1000:Ada:/ada:/bin/sh`.
 fn name_of(users: &str, id: u32) -> Option<&str> {
     users.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -153,7 +154,7 @@ fn name_of(users: &str, id: u32) -> Option<&str> {
     })
 }
 
-/// The owner of a path; if it cannot be looked at, that of the directory that prevents it.
+/// Returns the owner of `path`, or of its closest accessible ancestor if permission is denied.
 pub(crate) fn owner(path: &Path) -> Option<User> {
     path.ancestors()
         .find_map(|path| match fs::metadata(path) {
@@ -165,24 +166,25 @@ pub(crate) fn owner(path: &Path) -> Option<User> {
         .map(User)
 }
 
-/// The sockets at which nodes of any user listen.
+/// Returns the listening admin sockets of all users.
 fn listening() -> Vec<NodeSocket> {
     let table = fs::read_to_string(TABLE).unwrap_or_default();
     let sockets: BTreeSet<_> = table.lines().filter_map(socket_of_node).collect();
-    // One that is not there belongs to a container with files of its own.
+    // A path that does not exist belongs to a container with its own file system.
     sockets.into_iter().map(NodeSocket::at).filter(|node| node.owner.is_some()).collect()
 }
 
-/// `0000000000000000: 00000002 00000000 00010000 0001 01 31415 /run/user/7/macula/edge.sock`
+/// Extracts an admin socket path from a line of the socket table, such as `0000000000000000: 00000002
+/// 00000000 00010000 0001 01 31415 /run/user/7/macula/edge.sock`.
 fn socket_of_node(line: &str) -> Option<PathBuf> {
     let path = Path::new(&line[line.find('/')?..]);
     let mut fields = line.split_whitespace();
     let directory = path.parent()?;
     let is_ours = directory.ends_with("macula") || directory.ends_with("macula/run");
-    if fields.nth(3)? != LISTENS || !is_ours {
+    if fields.nth(3)? != LISTENING_FLAGS || !is_ours {
         return None;
     }
-    // Version 0.1.0 opens `edge.PID.tmp` and renames it.
+    // Version 0.1.0 binds `edge.PID.tmp` and then renames it.
     let named = match path.file_name()?.to_str()?.strip_suffix(".tmp") {
         Some(before) => path.with_file_name(format!("{}.sock", before.rsplit_once('.')?.0)),
         None => path.to_owned(),
@@ -199,7 +201,8 @@ mod tests {
         let line = |flags: &str, path: &str| {
             format!("0000000000000000: 00000002 00000000 {flags} 0001 01 314 {path}")
         };
-        let found = |path: &str| socket_of_node(&line(LISTENS, path)).map(|path| path.display().to_string());
+        let found =
+            |path: &str| socket_of_node(&line(LISTENING_FLAGS, path)).map(|path| path.display().to_string());
         assert_eq!(found("/run/user/7/macula/edge.sock").unwrap(), "/run/user/7/macula/edge.sock");
         assert_eq!(found("/a b/macula/run/e.7.sock").unwrap(), "/a b/macula/run/e.7.sock");
         assert_eq!(found("/run/user/7/macula/e.7.812.tmp").unwrap(), "/run/user/7/macula/e.7.sock");
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_nobodys() {
+    fn missing_path_has_no_owner() {
         assert_eq!(owner(Path::new("/no/such/socket")), None);
         assert_eq!(owner(Path::new("/")), Some(User(0)));
     }

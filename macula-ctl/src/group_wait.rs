@@ -1,4 +1,4 @@
-//! Says once why a command waits, if it is for a group.
+//! Tells the user why a command is waiting for a Raft group.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,36 +10,37 @@ use tokio::time::timeout;
 use crate::client::Client;
 use crate::output;
 
-/// How long a command waits without a word.
-const QUIET: Duration = Duration::from_secs(2);
+/// Delay before the reason for waiting is printed.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
-/// Whether a request is answered once its group has done something. A node recovers or abandons a group by itself.
+/// Returns whether a request to `path` needs a working Raft group. Recovering and abandoning a group do not.
 pub(crate) fn is_on_group(path: &str) -> bool {
     ["/v1/elections", "/v1/locks", "/v1/logs", "/v1/groups/manage"].iter().any(|part| path.starts_with(part))
 }
 
-/// Awaits an event that a group may hold up. After a while, this says so if that is the case, and `otherwise` if not.
-pub(crate) async fn patiently<R>(
+/// Awaits `event`. If it is slow, prints once why the group is unavailable, or `otherwise` if the group is
+/// healthy.
+pub(crate) async fn await_with_notice<R>(
     client: &Client,
     otherwise: Option<&str>,
     event: impl Future<Output = R>,
 ) -> R {
     let mut event = pin!(event);
-    if let Ok(event) = timeout(QUIET, &mut event).await {
+    if let Ok(event) = timeout(NOTICE_DELAY, &mut event).await {
         return event;
     }
     tokio::select! {
         biased;
         event = &mut event => return event,
-        trouble = client.group_trouble() => {
-            trouble.as_deref().or(otherwise).into_iter().for_each(output::say);
+        outage = client.group_outage() => {
+            outage.as_deref().or(otherwise).into_iter().for_each(output::say);
         }
     }
     event.await
 }
 
-/// Why a group does nothing at the moment, if that is so.
-pub(crate) fn trouble(group: &Group) -> Option<String> {
+/// Returns the reason why `group` is unavailable, if it is.
+pub(crate) fn outage(group: &Group) -> Option<String> {
     let realm = &group.realm;
     let silent = group.silent.len();
     let voters = group.voters.len();
@@ -80,11 +81,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_group_that_does_nothing_is_waited_for_and_the_reason_is_named() {
+    fn outage_is_reported_only_for_unavailable_groups() {
         let none = serde_json::Value::Null;
         let no = serde_json::Value::Bool(false);
-        assert_eq!(trouble(&group(&[("silent", ["c"].into())])), None, "two are enough");
-        assert_eq!(trouble(&group(&[("unkept", "its disk".into())])), None, "others serve it");
+        assert_eq!(outage(&group(&[("silent", ["c"].into())])), None, "two voters are a majority");
+        assert_eq!(outage(&group(&[("unkept", "its disk".into())])), None, "other nodes serve the group");
         for (changes, part) in [
             (&[("group", none.clone())][..], "no group of realm `home`"),
             (&[("leader", none.clone())], "no leader yet"),
@@ -92,7 +93,7 @@ mod tests {
             (&[("group", none), ("unkept", "its disk".into())], "its disk"),
             (&[("recovering", true.into()), ("grants_in_ms", 1_500.into())], "in 2 s"),
         ] {
-            let why = trouble(&group(changes)).unwrap();
+            let why = outage(&group(changes)).unwrap();
             assert!(why.contains(part), "{why}");
         }
     }

@@ -1,4 +1,4 @@
-//! Options of the commands that show what goes on in a node.
+//! Arguments of `events`, `debug` and `top`.
 
 use std::path::PathBuf;
 
@@ -11,32 +11,33 @@ use super::values::{one_of, path};
 
 #[derive(Debug, Args)]
 pub(crate) struct Events {
-    /// Print what follows, too, until Ctrl-C
+    /// Keep printing new events until Ctrl-C
     #[arg(long, short)]
     pub(crate) follow: bool,
-    /// Print only what happened in this layer; may be repeated
+    /// Print only events from this layer; may be repeated
     #[arg(long, value_name = "LAYER", value_parser = PossibleValuesParser::new(Layer::ALL.map(Layer::name)))]
     pub(crate) layer: Vec<String>,
-    /// Print only what matters at least so much
+    /// Minimum severity to print
     #[arg(long, value_name = "LEVEL", default_value = "debug", ignore_case = true, value_parser = one_of::<EventLevel>(&[
-        ("debug", "Everything"),
-        ("info", "What is worth knowing"),
-        ("warn", "What does not work as it should"),
-        ("error", "What failed"),
+        ("debug", "All events"),
+        ("info", "Notable events, warnings and errors"),
+        ("warn", "Warnings and errors"),
+        ("error", "Errors only"),
     ]))]
     pub(crate) level: EventLevel,
-    /// Print at most so many past events; by default all that the node has kept, and with `--follow` the last 10
+    /// Maximum number of past events [default: all that the node has buffered, or 10 with `--follow`]
     #[arg(long, value_name = "COUNT")]
     pub(crate) last: Option<usize>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DebugCommand {
-    /// Write all that helps to find a fault into one file, for a bug report: versions, configuration, health, members, events, log
+    /// Write versions, configuration, health, members, events and the log to one file for a bug report
     ///
-    /// It names nodes, addresses, topics and procedures. Keys, tickets, tokens and payloads stay out.
+    /// The file contains node names, addresses, topics and procedures, but no keys, tickets, tokens or
+    /// payloads.
     Bundle {
-        /// The new file; by default macula-debug-NODE-DATE.txt in this directory. `-` is stdout
+        /// File to create; `-` writes to stdout [default: macula-debug-NODE-DATE.txt]
         #[arg(value_name = "FILE", value_parser = path)]
         file: Option<PathBuf>,
     },
@@ -44,7 +45,7 @@ pub(crate) enum DebugCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct Top {
-    /// Print how the node is now, and end; so it does without a terminal
+    /// Print one snapshot and exit. This is the default without a terminal
     #[arg(long)]
     pub(crate) once: bool,
 }

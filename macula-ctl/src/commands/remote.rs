@@ -1,4 +1,4 @@
-//! `--at HOST:PORT`: asks a node of a mesh that this machine is not in.
+//! `--at HOST:PORT`: queries a remote node without joining its mesh.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use crate::cli::{self, Command};
 use crate::error::CliError;
 use crate::output::{self, Cell, Row};
 
-/// A member as another node lists it, which does not say since when it has been in its state.
+/// A member as reported by a remote node, which does not include the age of its state.
 #[derive(Serialize)]
-struct OutsideMember {
+struct RemoteMember {
     id: String,
     name: Option<String>,
     addrs: Vec<String>,
@@ -30,13 +30,13 @@ pub(crate) async fn run(at: &str, command: Command) -> Result<(), CliError> {
         Command::Members(cli::Members { all: false, watch: false }) => {
             let visitor = visitor(None)?;
             let members = visitor.members(at).await;
-            let rows = members.map(|members| OutsideMember::all(&members, &visitor));
+            let rows = members.map(|members| RemoteMember::all(&members, &visitor));
             visitor.leave().await;
             output::rows(&rows.map_err(refused)?)
         }
         Command::Providers(args) => {
-            let visitor = visitor(args.place.realm.as_deref())?;
-            let realm = args.place.realm.map(|realm| realm.parse::<Realm>()).transpose();
+            let visitor = visitor(args.scope.realm.as_deref())?;
+            let realm = args.scope.realm.map(|realm| realm.parse::<Realm>()).transpose();
             let realm = realm.map_err(|error| refused(error.into()))?.unwrap_or_else(|| visitor.realm());
             let providers = visitor.providers(at, realm, &args.procedure).await;
             visitor.leave().await;
@@ -50,7 +50,7 @@ pub(crate) async fn run(at: &str, command: Command) -> Result<(), CliError> {
     }
 }
 
-/// Somebody with the realms and the certificate that a node started here would have.
+/// Creates an external probe with the realms and certificate that a local node would use.
 pub(super) fn visitor(realm: Option<&str>) -> Result<Visitor, CliError> {
     let config = RawConfig::new().env();
     let config = realm.into_iter().fold(config, |config, realm| config.set_list("node.realms", [realm]));
@@ -59,14 +59,15 @@ pub(super) fn visitor(realm: Option<&str>) -> Result<Visitor, CliError> {
         CliError::start(
             error.to_string(),
             Some(
-                "realm and certificate come from MACULA_NODE_REALMS and MACULA_QUIC_…, as for `start`".into(),
+                "realm and certificate are read from MACULA_NODE_REALMS and MACULA_QUIC_…, as for `start`"
+                    .into(),
             ),
             false,
         )
     })
 }
 
-impl OutsideMember {
+impl RemoteMember {
     fn all(members: &[macula::Member], visitor: &Visitor) -> Vec<Self> {
         let seen = |member: &macula::Member| {
             let Member { id, addrs, state, incarnation, tags, .. } = member.into();
@@ -77,10 +78,10 @@ impl OutsideMember {
     }
 }
 
-impl Row for OutsideMember {
+impl Row for RemoteMember {
     fn cells(&self) -> Vec<Cell> {
         vec![
-            ("id", names::beginning(&self.id)),
+            ("id", names::id_prefix(&self.id)),
             ("name", self.name.clone().unwrap_or_default()),
             ("address", self.addrs.first().cloned().unwrap_or_default()),
             ("state", self.state.clone()),

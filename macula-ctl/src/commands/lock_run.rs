@@ -1,4 +1,4 @@
-//! A program that runs while a lock is held, and no longer.
+//! `lock run`: runs a program only for as long as a lock is held.
 
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -13,15 +13,15 @@ use tokio::time::{Instant, sleep_until};
 
 use super::groups::warn_of_other_group;
 use super::messages::query;
-use super::program::{Processes, pid};
+use super::program::{ProcessGroup, pid};
 use super::script;
 use crate::cli;
 use crate::client::{Client, Lines};
 use crate::error::{CliError, Kind};
 use crate::signals::Signals;
-use crate::{output, waiting};
+use crate::{group_wait, output};
 
-/// Signals that would end this process, and can be handled: they go to the program.
+/// Catchable signals that would terminate this process. They are forwarded to the program instead.
 const SIGNALS: [SignalKind; 7] = [
     SignalKind::interrupt(),
     SignalKind::terminate(),
@@ -32,27 +32,27 @@ const SIGNALS: [SignalKind; 7] = [
     SignalKind::user_defined2(),
 ];
 
-/// How long a program may take to end after it was told to.
-const END_MAX: Duration = Duration::from_secs(10);
+/// Time the program has to exit after a terminating signal before it is killed.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs a program while the lock is held. It is told the fencing token, and stopped when the lock is lost.
+/// Runs the program under the lock, passes it the fencing token, and kills it if the lock is lost.
 pub(super) async fn run(client: &Client, args: cli::LockRun) -> Result<(), CliError> {
     let wait = if args.at_once { Some(Duration::ZERO) } else { args.wait };
     let wait = wait.map(|wait| format!("&wait_ms={}", wait.as_millis())).unwrap_or_default();
-    let cli::LockRun { name, shared, place, .. } = &args;
-    let path = format!("/v1/locks/hold?name={}&shared={shared}{}{wait}", query(name), place.query());
-    // Before waiting for the lock, which may take long.
+    let cli::LockRun { name, shared, scope, .. } = &args;
+    let path = format!("/v1/locks/hold?name={}&shared={shared}{}{wait}", query(name), scope.query());
+    // Check the program first, since acquiring the lock may take a long time.
     if let Some(program) = args.command.first()
         && let Some(defect) = script::defect(Path::new(program))
     {
         return Err(CliError::new(Kind::Usage, format!("{program}: {defect}")));
     }
-    warn_of_other_group(client, place).await?;
+    warn_of_other_group(client, scope).await?;
     let mut signals = Signals::of(SIGNALS)?;
     let mut events = client.lines(&path).await?;
     let others = format!("waiting for lock {name}: `macula_ctl lock list` shows who holds it");
     let first = tokio::select! {
-        event = waiting::patiently(client, Some(&others), events.next::<LockEvent>()) => event?.ok_or_else(CliError::stopped)?,
+        event = group_wait::await_with_notice(client, Some(&others), events.next::<LockEvent>()) => event?.ok_or_else(CliError::stopped)?,
         _ = signals.next() => return Err(CliError::new(Kind::Other, "stopped before the lock was held")),
     };
     let (token, valid) = match first {
@@ -81,8 +81,8 @@ pub(super) async fn run(client: &Client, args: cli::LockRun) -> Result<(), CliEr
     }
 }
 
-/// Returns when the lock is lost, or the node was silent for as long as the lock was said to be `valid`: it may hang, and another
-/// one have the lock. An error says that the node is gone.
+/// Completes when the lock is lost, or when the node does not renew it within `valid`. A hung node may have
+/// lost the lock to another one. Returns an error if the node has exited.
 async fn lost(events: &mut Lines, mut valid: Duration) -> Result<(), CliError> {
     while let Ok(event) = tokio::time::timeout(valid, events.next::<LockEvent>()).await {
         match event? {
@@ -94,13 +94,13 @@ async fn lost(events: &mut Lines, mut valid: Duration) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The program, and all that it starts.
+/// The program running under the lock.
 struct Program {
     name: String,
     child: Child,
-    /// Where it is apart from this process. A group of its own could not read from the terminal, whose Ctrl-C reaches all processes
-    /// anyway.
-    processes: Option<Processes>,
+    /// The program's own process group. `None` in a terminal, where a separate group could not read input and
+    /// Ctrl-C reaches all processes anyway.
+    processes: Option<ProcessGroup>,
 }
 
 impl Program {
@@ -108,28 +108,29 @@ impl Program {
         let (name, arguments) = command.split_first().ok_or_else(|| {
             CliError::usage(
                 "no program to run",
-                "give it after `--`, as in `macula_ctl lock run NAME -- ./job.sh`",
+                "pass it after `--`, e.g. `macula_ctl lock run NAME -- ./job.sh`",
             )
         })?;
         let mut command = Command::new(name);
         command.args(arguments).env("MACULA_LOCK_TOKEN", token).kill_on_drop(true);
-        let is_apart = !std::io::stdin().is_terminal();
-        if is_apart {
+        let has_own_group = !std::io::stdin().is_terminal();
+        if has_own_group {
             command.process_group(0);
         }
         let child = command.spawn().map_err(|error| {
             let cause = script::start_failure(Path::new(name), &error);
-            CliError::usage(format!("{name}: {cause}"), "give a program that can be run after `--`")
+            CliError::usage(format!("{name}: {cause}"), "pass an executable program after `--`")
         })?;
-        let processes = is_apart.then(|| Processes::of(&child));
+        let processes = has_own_group.then(|| ProcessGroup::of(&child));
         Ok(Self { name: name.clone(), child, processes })
     }
 
-    /// Waits for its end. Passes on the signals that come, and kills it if it goes on for [`END_MAX`] after one that should end it.
+    /// Waits for the program to exit while forwarding signals. Kills it [`KILL_TIMEOUT`] after a terminating
+    /// signal.
     async fn end(&mut self, signals: &mut Signals) -> Result<ExitStatus, CliError> {
         let mut until = None;
         loop {
-            let patience_over = async {
+            let grace_expired = async {
                 match until {
                     Some(until) => sleep_until(until).await,
                     None => std::future::pending().await,
@@ -139,36 +140,36 @@ impl Program {
                 status = self.child.wait() => status,
                 signal = signals.next() => {
                     let Some(signal) = Signal::from_named_raw(signal.as_raw_value()) else { continue };
-                    self.pass_on(signal);
+                    self.forward(signal);
                     if !matches!(signal, Signal::USR1 | Signal::USR2) {
-                        until.get_or_insert_with(|| Instant::now() + END_MAX);
+                        until.get_or_insert_with(|| Instant::now() + KILL_TIMEOUT);
                     }
                     continue;
                 }
-                () = patience_over => {
+                () = grace_expired => {
                     drop(self.processes.take());
                     let _ = self.child.start_kill();
                     self.child.wait().await
                 }
             };
-            // What it left running on purpose, such as a service, does not need the lock.
-            self.processes.take().into_iter().for_each(Processes::leave);
+            // Background processes that outlive the program, such as services, do not need the lock.
+            self.processes.take().into_iter().for_each(ProcessGroup::leave);
             return status.map_err(|error| CliError::broken(format!("{}: {error}", self.name)));
         }
     }
 
-    fn pass_on(&self, signal: Signal) {
+    fn forward(&self, signal: Signal) {
         match (&self.processes, self.child.id().and_then(pid)) {
-            (Some(processes), _) => processes.tell(signal),
-            // The terminal tells it.
+            (Some(processes), _) => processes.signal(signal),
+            // The terminal already delivers these signals to the program.
             (None, _) if matches!(signal, Signal::INT | Signal::QUIT) => {}
-            // It may have ended just now.
+            // The program may have just exited, so errors are ignored.
             (None, Some(child)) => _ = kill_process(child, signal),
             (None, None) => {}
         }
     }
 
-    /// Kills it with its process group, and returns its name.
+    /// Kills the program and its process group, and returns its name.
     async fn kill(&mut self) -> &str {
         drop(self.processes.take());
         let _ = self.child.kill().await;

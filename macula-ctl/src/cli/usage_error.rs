@@ -1,14 +1,15 @@
-//! Command lines that are refused.
+//! Reporting of command-line usage errors.
 
 use clap::ValueEnum as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use macula::mesh::Ticket;
 
+use super::help::Topic;
 use super::{Format, values};
 use crate::error::CliError;
 use crate::output;
 
-/// Says what is wrong with a command line, to programs as a document, and ends this one.
+/// Prints the requested help or a usage error, and exits. With `-o json`, the error is also printed as JSON.
 pub(super) fn refuse(mut error: clap::Error) -> ! {
     if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue) {
         let Ok(typed) = values::text(value);
@@ -16,20 +17,27 @@ pub(super) fn refuse(mut error: clap::Error) -> ! {
     }
     if error.use_stderr() {
         let arguments: Vec<_> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
+        // To clap, a help topic is an unknown subcommand.
+        if error.kind() == ErrorKind::InvalidSubcommand
+            && let Some(topic) = Topic::requested_in(&arguments)
+        {
+            std::process::exit(output::print(topic.text).map_or(1, |()| 0));
+        }
         if error.kind() == ErrorKind::UnknownArgument
             && arguments.windows(2).any(|words| words == ["user", "add"])
         {
             hide_password(&mut error);
         }
-        let said = error.to_string();
-        // How the command is used stands behind an empty line.
-        let message = said.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().to_owned();
-        let failure = CliError::usage(message, "--help shows what the command takes");
+        let rendered = error.to_string();
+        // clap appends the usage summary after a blank line.
+        let message =
+            rendered.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().to_owned();
+        let failure = CliError::usage(message, "see --help for usage");
         output::set_format(format_in(&arguments));
         output::failed(&failure);
-        if Ticket::redact(&said) != said {
-            // Unlike clap, this leaves the ticket out.
-            output::say(said.trim_end());
+        if Ticket::redact(&rendered) != rendered {
+            // Print the error here, because clap would not redact the ticket.
+            output::say(rendered.trim_end());
             std::process::exit(error.exit_code());
         }
     }
@@ -46,7 +54,7 @@ fn hide_password(error: &mut clap::Error) {
     }
 }
 
-/// The format that a command line asks for which cannot be read as a whole.
+/// Extracts the output format from a command line that failed to parse.
 fn format_in(arguments: &[String]) -> Format {
     let mut formats =
         arguments.iter().enumerate().rev().filter_map(|(at, argument)| match argument.as_str() {
@@ -62,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_format_is_found_in_a_line_that_is_wrong() {
+    fn format_is_extracted_from_an_invalid_command_line() {
         let format = |line: &str| format_in(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
         assert_eq!(format("x -o json status --no"), Format::Json);
         assert_eq!(format("x nothing -ondjson"), Format::Ndjson);
