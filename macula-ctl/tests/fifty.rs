@@ -1,7 +1,7 @@
-//! Fifty processes on one machine: ten are killed at once and started again, and what all of that costs in connections
-//! and handshakes stays within the budget that the documentation of `macula-membership` states.
+//! Runs fifty node processes, kills and restarts ten, and checks that connections and handshakes stay within
+//! the budget documented in `macula-membership`.
 
-// The lint lets tests unwrap, but not what they share.
+// Clippy allows `unwrap` in test functions, but not in the functions they call.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -11,14 +11,17 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use support::{NodeProcess, User, alive};
+use macula_testkit::TIMEOUT;
+use macula_testkit::blocking::wait_until;
+
+use support::{Mesh, NodeProcess, alive};
 
 const NODES: usize = 50;
 const KILLED: usize = 10;
 
 const PERIOD: Duration = Duration::from_millis(500);
 const IDLE: Duration = Duration::from_secs(3);
-/// A small directory that looks after itself rarely, so that the connections are membership's.
+/// A small directory with rare refreshes, so that almost all connections come from membership.
 const COMMON: [(&str, &str); 7] = [
     ("MACULA_ROUTING_REFRESH_INTERVAL", "24h"),
     ("MACULA_ROUTING_K", "5"),
@@ -29,91 +32,73 @@ const COMMON: [(&str, &str); 7] = [
     ("MACULA_QUIC_KEEP_ALIVE", "1s"),
 ];
 
-/// How long steady state is watched.
+/// Length of a steady-state measurement.
 const WATCHED: Duration = Duration::from_secs(6);
 
-/// Dials a node and second in steady state: a random member every 16 periods, a list exchanged every half a minute.
+/// Expected dials per node and second: one random member every 16 periods, and one list exchange every 30 s.
 const DIALS_PER_SECOND: f64 = 1.0 / (16.0 * 0.5) + 1.0 / 30.0;
 
-/// Links a node: its neighbours on three rings, to either side; and what it and others dialled, until that is idle.
+/// Expected connections per node: both neighbours on three rings, plus recent dials that have not yet timed
+/// out.
 const LINKS: f64 = 6.0 + 2.0 * 3.0 * DIALS_PER_SECOND;
 
-struct Mesh {
-    user: User,
-    env: Vec<(&'static str, &'static str)>,
-    nodes: Vec<NodeProcess>,
-}
-
-/// What the nodes have counted.
+/// A snapshot of the nodes' metrics.
 struct Sample {
     at: Instant,
     dials: f64,
     connections: Vec<f64>,
 }
 
-impl Mesh {
-    fn new(env: &[(&'static str, &'static str)]) -> Self {
-        Self { user: User::new(), env: [&COMMON, env].concat(), nodes: Vec::new() }
-    }
+/// Returns the address of the oldest running node, which all new nodes join through.
+fn seed(mesh: &Mesh) -> Option<String> {
+    mesh.nodes.first().map(NodeProcess::addr)
+}
 
-    /// Starts a node that joins through the first one.
-    fn start(&mut self, name: &str, listen: &str) {
-        let seed = self.nodes.first().map(NodeProcess::addr);
-        let mut args = vec!["start", "--name", name, "--listen", listen, "-o", "ndjson"];
-        args.extend(seed.iter().flat_map(|seed| ["--join", seed]));
-        let node = self.user.launch(name, &args, &self.env);
-        self.nodes.push(node);
-    }
-
-    fn ids(&self) -> BTreeSet<String> {
-        self.nodes.iter().map(NodeProcess::id).collect()
-    }
-
-    /// Waits until each node sees exactly the nodes that run; says how long the first and the last took.
-    fn agrees(&self, since: Instant) -> (Duration, Duration) {
-        let expected = self.ids();
-        let mut waiting: Vec<&NodeProcess> = self.nodes.iter().collect();
-        let mut first = None;
-        self.user.until("all agree on who is there", || {
-            waiting.retain(|node| {
-                let members = serde_json::from_str(&get(node, "/v1/members")).unwrap();
-                alive(&members).into_iter().collect::<BTreeSet<_>>() != expected
-            });
-            first = first.or((waiting.len() < self.nodes.len()).then(|| since.elapsed()));
-            waiting.is_empty()
+/// Waits until every node sees exactly the running nodes. Returns the times at which the first and last
+/// did.
+fn converge(mesh: &Mesh, since: Instant) -> (Duration, Duration) {
+    let expected = mesh.ids();
+    let mut waiting: Vec<&NodeProcess> = mesh.nodes.iter().collect();
+    let mut first = None;
+    wait_until("the membership converges", || {
+        waiting.retain(|node| {
+            let members = serde_json::from_str(&get(node, "/v1/members")).unwrap();
+            alive(&members).into_iter().collect::<BTreeSet<_>>() != expected
         });
-        (first.unwrap_or_default(), since.elapsed())
-    }
+        first = first.or((waiting.len() < mesh.nodes.len()).then(|| since.elapsed()));
+        waiting.is_empty()
+    });
+    (first.unwrap_or_default(), since.elapsed())
+}
 
-    fn sample(&self) -> Sample {
-        let mut dials = 0.0;
-        let mut connections = Vec::new();
-        for node in &self.nodes {
-            let text = get(node, "/metrics");
-            dials += metric(&text, "macula_transport_handshakes_total{side=\"dialler\"");
-            connections.push(metric(&text, "macula_transport_connections "));
-        }
-        Sample { at: Instant::now(), dials, connections }
+fn sample(mesh: &Mesh) -> Sample {
+    let mut dials = 0.0;
+    let mut connections = Vec::new();
+    for node in &mesh.nodes {
+        let text = get(node, "/metrics");
+        dials += metric(&text, "macula_transport_handshakes_total{side=\"dialler\"");
+        connections.push(metric(&text, "macula_transport_connections "));
     }
+    Sample { at: Instant::now(), dials, connections }
+}
 
-    /// Watches for a while, and checks the budget of steady state.
-    fn is_within_budget(&self, when: &str, pool: f64) {
-        let before = self.sample();
-        // tidy: allow(sleep): a rate needs a time over which it is measured
-        std::thread::sleep(WATCHED);
-        let after = self.sample();
-        let count = self.nodes.len() as f64;
-        let rate = (after.dials - before.dials) / count / (after.at - before.at).as_secs_f64();
-        let mean = after.connections.iter().sum::<f64>() / count;
-        let most = after.most();
-        println!(
-            "{when}: {rate:.3} dials a node and second (budget {DIALS_PER_SECOND:.3}), {mean:.1} links a node (budget \
-             {LINKS:.1}), at most {most}"
-        );
-        assert!(rate <= 1.5 * DIALS_PER_SECOND, "{when}: {rate:.3} dials a node and second");
-        assert!(mean <= 1.5 * LINKS, "{when}: {mean:.1} links a node");
-        assert!(most <= pool.min(3.0 * LINKS), "{when}: {most} links at one node");
-    }
+/// Measures the steady state and checks it against the budget.
+fn assert_within_budget(mesh: &Mesh, when: &str, pool: f64) {
+    let before = sample(mesh);
+    // tidy: allow(sleep): a rate is measured over an interval
+    std::thread::sleep(WATCHED);
+    let after = sample(mesh);
+    let count = mesh.nodes.len() as f64;
+    let rate = (after.dials - before.dials) / count / (after.at - before.at).as_secs_f64();
+    let mean = after.connections.iter().sum::<f64>() / count;
+    let most = after.most();
+    println!(
+        "{when}: {rate:.3} dials per node and second (budget {DIALS_PER_SECOND:.3}), {mean:.1} \
+             connections per node (budget {LINKS:.1}), at most {most}"
+    );
+    assert!(rate <= 1.5 * DIALS_PER_SECOND, "{when}: {rate:.3} dials per node and second");
+    assert!(mean <= 1.5 * LINKS, "{when}: {mean:.1} connections per node");
+    assert!(most <= pool.min(3.0 * LINKS), "{when}: {most} connections on one node");
 }
 
 impl Sample {
@@ -122,10 +107,10 @@ impl Sample {
     }
 }
 
-/// Asks a node's socket; HTTP/1.0, so that the answer ends with the connection.
+/// Sends a GET request to the admin socket. With HTTP/1.0, the node closes the connection after the response.
 fn get(node: &NodeProcess, path: &str) -> String {
     let mut stream = UnixStream::connect(node.socket()).unwrap();
-    stream.set_read_timeout(Some(support::PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: n\r\n\r\n").as_bytes()).unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
@@ -134,7 +119,7 @@ fn get(node: &NodeProcess, path: &str) -> String {
     body.to_owned()
 }
 
-/// The sum of all lines that begin so.
+/// Sums all samples whose line starts with `begins`.
 fn metric(text: &str, begins: &str) -> f64 {
     let lines = text.lines().filter(|line| line.starts_with(begins));
     lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
@@ -144,27 +129,28 @@ fn in_periods(time: Duration) -> f64 {
     time.as_secs_f64() / PERIOD.as_secs_f64()
 }
 
-/// Fifty join through one; ten die and come back; steady state is checked before and after. How many periods all of them need is up to the
-/// simulator (scenarios `crash` and `restart`), where time does not depend on the machine: here it is only printed.
+/// Joins fifty nodes, kills and restarts ten, and checks the steady state before and after. Convergence times
+/// depend on the machine and are only printed; the simulator's `crash` and `restart` scenarios assert them.
 fn fifty_come_ten_die_and_return(pool: &'static str) {
-    let mut mesh = Mesh::new(&[("MACULA_QUIC_CONNECTIONS_MAX", pool)]);
+    let mut mesh = Mesh::new(&[&COMMON[..], &[("MACULA_QUIC_CONNECTIONS_MAX", pool)]].concat());
     let pool: f64 = pool.parse().unwrap();
     let begun = Instant::now();
-    (0..NODES).for_each(|n| mesh.start(&format!("n{n}"), "127.0.0.1:0"));
+    (0..NODES).for_each(|n| mesh.start(&format!("n{n}"), seed(&mesh)));
     let started = begun.elapsed();
-    let (_, all) = mesh.agrees(begun);
-    let joined = mesh.sample();
+    let (_, all) = converge(&mesh, begun);
+    let joined = sample(&mesh);
     let dials = joined.dials / NODES as f64;
     let most = joined.most();
     println!(
-        "{NODES} started after {started:.1?}, all see all after {all:.1?}; {dials:.1} dials a node so far, at most {most} links"
+        "{NODES} started after {started:.1?}, converged after {all:.1?}; {dials:.1} dials per node so \
+         far, at most {most} connections"
     );
 
-    // tidy: allow(sleep): what joining opened closes when it has been idle for so long
+    // tidy: allow(sleep): connections opened while joining must reach their idle timeout
     std::thread::sleep(2 * IDLE);
-    mesh.is_within_budget("steady", pool);
+    assert_within_budget(&mesh, "steady", pool);
 
-    // Among them the one through which all joined.
+    // The victims include the seed node.
     let names: Vec<String> = (0..KILLED).map(|n| format!("n{}", n * NODES / KILLED)).collect();
     let (killed, left): (Vec<_>, Vec<_>) =
         std::mem::take(&mut mesh.nodes).into_iter().partition(|node| names.contains(&node.name));
@@ -173,34 +159,34 @@ fn fifty_come_ten_die_and_return(pool: &'static str) {
     let ids: BTreeSet<String> = killed.iter().map(NodeProcess::id).collect();
     let at = Instant::now();
     killed.into_iter().for_each(NodeProcess::kill);
-    let (first, last) = mesh.agrees(at);
+    let (first, last) = converge(&mesh, at);
     println!(
-        "{KILLED} killed: the first knows after {first:.1?} ({:.0} periods), the last after {last:.1?} ({:.0})",
+        "{KILLED} killed: first detected after {first:.1?} ({:.0} periods), by all after {last:.1?} ({:.0})",
         in_periods(first),
         in_periods(last)
     );
 
     let at = Instant::now();
-    again.iter().for_each(|(name, addr)| mesh.start(name, addr));
+    again.iter().for_each(|(name, addr)| mesh.start_at(name, addr, seed(&mesh)));
     let started = Instant::now();
-    let (_, all) = mesh.agrees(started);
+    let (_, all) = converge(&mesh, started);
     println!(
-        "{KILLED} started again in {:.1?}; {all:.1?} later ({:.1} periods) all see all",
+        "{KILLED} restarted in {:.1?}; converged {all:.1?} later ({:.1} periods)",
         started - at,
         in_periods(all)
     );
-    assert!(ids.is_subset(&mesh.ids()), "they came back as themselves");
-    // tidy: allow(sleep): what joining opened closes when it has been idle for so long
+    assert!(ids.is_subset(&mesh.ids()), "restarted nodes keep their ids");
+    // tidy: allow(sleep): connections opened while joining must reach their idle timeout
     std::thread::sleep(2 * IDLE);
-    mesh.is_within_budget("after all that", pool);
+    assert_within_budget(&mesh, "after the restarts", pool);
 }
 
 #[test]
-fn fifty_nodes_stay_within_their_budget_while_ten_die_and_return() {
+fn fifty_nodes_stay_within_budget_while_ten_restart() {
     fifty_come_ten_die_and_return("100");
 }
 
 #[test]
-fn fifty_nodes_make_do_with_twenty_connections_each() {
+fn fifty_nodes_work_with_twenty_connections_each() {
     fifty_come_ten_die_and_return("20");
 }

@@ -1,4 +1,4 @@
-//! The admin API and its client, used wrongly and hard.
+//! The admin API and its client under invalid input and load.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -6,28 +6,29 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use crate::support;
 use crate::support::User;
+use macula_testkit::TIMEOUT;
+use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
-/// Sends a request by hand; HTTP/1.0, so that the answer ends with the connection.
+/// Sends a raw HTTP/1.0 request, so that the node closes the connection after the response.
 fn send(socket: &Path, head: &str, body: &[u8]) -> BufReader<UnixStream> {
     let mut stream = UnixStream::connect(socket).unwrap();
-    stream.set_read_timeout(Some(support::PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = body.len();
     let head = format!(
         "{head} HTTP/1.0\r\nHost: n\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).unwrap();
-    // The node may answer before it has read everything, and close.
+    // The node may respond and close the connection before it has read the whole body.
     let _ = stream.write_all(body);
     BufReader::new(stream)
 }
 
-/// The status and the body of an answer.
+/// Sends a request and returns the response's status and body.
 fn ask(socket: &Path, head: &str, body: &[u8]) -> (u16, Value) {
     let mut text = String::new();
-    // A connection that is closed with unread data is reset; what came before counts.
+    // Closing with unread data resets the connection, but the response has already arrived.
     let _ = send(socket, head, body).read_to_string(&mut text);
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{head}: no answer: {text}"));
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
@@ -48,7 +49,7 @@ fn resident_kib(pid: u32) -> u64 {
 }
 
 #[test]
-fn whatever_is_wrong_with_a_request_is_said_in_the_same_form() {
+fn invalid_requests_get_a_uniform_error() {
     let user = User::new();
     let node = user.start("node", &[]);
     let socket = node.socket();
@@ -93,7 +94,7 @@ fn whatever_is_wrong_with_a_request_is_said_in_the_same_form() {
     }
     let (_, answer) = ask(&socket, "PATCH /v1/tags", br#"{"zone":"x"}"#);
     assert!(answer.to_string().contains("unknown field `zone`"), "{answer}");
-    // Bytes that are no HTTP at all end the connection alone.
+    // Input that is not HTTP closes only its own connection.
     let mut stream = UnixStream::connect(&socket).unwrap();
     stream.write_all(&[0xff; 1_000]).unwrap();
     let _ = stream.read_to_end(&mut Vec::new());
@@ -101,7 +102,7 @@ fn whatever_is_wrong_with_a_request_is_said_in_the_same_form() {
 }
 
 #[test]
-fn a_client_that_does_not_read_costs_little_and_is_told_what_it_missed() {
+fn slow_client_has_bounded_memory_and_is_told_its_losses() {
     let user = User::new();
     let node = user.start("node", &[]);
     let socket = node.socket();
@@ -118,7 +119,7 @@ fn a_client_that_does_not_read_costs_little_and_is_told_what_it_missed() {
     let dropped = row["dropped"].as_u64().unwrap();
     assert!(dropped > 0, "{row}");
 
-    // What it was spared is said before what comes next, and nothing is lost without a word.
+    // The number of dropped messages is reported before the next message, so no loss goes unnoticed.
     publish(&socket, "flood", "last");
     let mut got = 0;
     let mut lost = 0;
@@ -148,7 +149,7 @@ fn two_hundred_clients_at_once() {
     let socket = node.socket();
     let mut clients: Vec<_> =
         (0..200).map(|_| send(&socket, "GET /v1/subscribe?pattern=all.*", b"")).collect();
-    user.wait_for(&["subscriptions"], "all there", |rows| rows.as_array().unwrap().len() == 200);
+    user.wait_for(&["subscriptions"], "all clients subscribed", |rows| rows.as_array().unwrap().len() == 200);
     assert_eq!(publish(&socket, "all.here", "now")["local"], 200);
     for client in &mut clients {
         let mut line = String::new();
@@ -160,12 +161,12 @@ fn two_hundred_clients_at_once() {
     let fds = || std::fs::read_dir(format!("/proc/{}/fd", node.pid())).unwrap().count();
     assert!(fds() > 200);
     drop(clients);
-    user.wait_for(&["subscriptions"], "all gone", |rows| rows == &json!([]));
-    user.until("their file descriptors are closed", || fds() < 50);
+    user.wait_for(&["subscriptions"], "no subscriptions", |rows| rows == &json!([]));
+    wait_until("their file descriptors are closed", || fds() < 50);
 }
 
 #[test]
-fn a_node_stops_although_a_client_does_not_read() {
+fn node_stops_despite_a_stalled_client() {
     let user = User::new();
     let node = user.start("node", &[]);
     let socket = node.socket();
@@ -178,7 +179,7 @@ fn a_node_stops_although_a_client_does_not_read() {
 }
 
 #[test]
-fn every_list_is_json_on_request() {
+fn every_list_supports_json() {
     let user = User::new();
     let a = user.start("node", &["--tag", "zone=x"]);
     let _b = user.start("b", &["--join", &a.addr()]);
@@ -212,7 +213,7 @@ fn every_list_is_json_on_request() {
 }
 
 #[test]
-fn strange_arguments_are_refused_with_their_exit_codes() {
+fn invalid_arguments_have_their_exit_codes() {
     let user = User::new();
     let _node = user.start("node", &[]);
     for (args, code) in [
@@ -239,7 +240,7 @@ fn strange_arguments_are_refused_with_their_exit_codes() {
         assert_eq!(outcome.code(), code, "{args:?}: {}", outcome.stderr());
         assert!(outcome.stderr().contains("error"), "{args:?}: {}", outcome.stderr());
     }
-    // An empty message is a message.
+    // An empty payload is valid.
     assert_eq!(user.ctl(&["publish", "x", ""]).code(), 0);
     let odd =
         |args: &[&[u8]]| args.iter().map(|arg| OsStr::from_bytes(arg).to_owned()).collect::<Vec<OsString>>();
@@ -253,7 +254,7 @@ fn strange_arguments_are_refused_with_their_exit_codes() {
 }
 
 #[test]
-fn a_reader_that_goes_away_ends_the_command_quietly() {
+fn closed_stdout_ends_a_command_quietly() {
     let user = User::new();
     let _node = user.start("node", &[]);
     for args in [
@@ -265,12 +266,12 @@ fn a_reader_that_goes_away_ends_the_command_quietly() {
     ] {
         let mut child = user.command(args).spawn().unwrap();
         drop(child.stdout.take());
-        let mut said = String::new();
-        child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
+        let mut printed = String::new();
+        child.stderr.take().unwrap().read_to_string(&mut printed).unwrap();
         let status = child.wait().unwrap();
-        assert!(status.success() && said.is_empty(), "{args:?}: {status}: {said}");
+        assert!(status.success() && printed.is_empty(), "{args:?}: {status}: {printed}");
     }
-    // What goes on does not wait until there is something to print.
+    // Streaming commands notice the closed pipe even when they have nothing to print.
     for args in [&["subscribe", "x"][..], &["log", "tail", "x"], &["election", "observe", "x"]] {
         let mut child = user.command(args).spawn().unwrap();
         drop(child.stdout.take());

@@ -1,4 +1,4 @@
-//! Programs with nodes of their own, as `macula_ctl` sees them.
+//! Controlling applications with embedded nodes through `macula_ctl`.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::process::{Child, Stdio};
 
 use crate::support::User;
 
-/// The example `thermostat`, which says where its socket is once it runs.
+/// The `thermostat` example, which prints its socket path once it is running.
 struct Thermostat {
     child: Child,
     socket: PathBuf,
@@ -24,10 +24,10 @@ impl Thermostat {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut said).unwrap();
+        let mut printed = String::new();
+        BufReader::new(child.stdout.take().unwrap()).read_line(&mut printed).unwrap();
         let socket =
-            said.trim_end().strip_prefix("admin socket: ").unwrap_or_else(|| panic!("{said}")).into();
+            printed.trim_end().strip_prefix("admin socket: ").unwrap_or_else(|| panic!("{printed}")).into();
         Self { child, socket }
     }
 }
@@ -40,7 +40,7 @@ impl Drop for Thermostat {
 }
 
 #[test]
-fn a_program_is_seen_by_its_name_until_it_ends() {
+fn application_is_reachable_by_name_until_it_exits() {
     let user = User::new();
     let mut first = Thermostat::start(&user);
     let status = user.json(&["--node", "thermostat", "status"]);
@@ -53,7 +53,7 @@ fn a_program_is_seen_by_its_name_until_it_ends() {
     assert!(refused.stderr().contains("its program"), "{}", refused.stderr());
     assert_eq!(user.json(&["--node", "thermostat", "config", "get", "log.level"])["value"], "info");
 
-    // From outside, without a node here; nothing of that is seen afterwards.
+    // A remote query needs no local node and leaves no trace in the mesh.
     let at = status["listen"][0].as_str().unwrap();
     let members = user.json(&["--at", at, "members"]);
     assert_eq!((members.as_array().unwrap().len(), &members[0]["id"]), (1, &status["id"]));
@@ -61,7 +61,7 @@ fn a_program_is_seen_by_its_name_until_it_ends() {
     assert_eq!(user.json(&["--node", "thermostat", "members", "--all"]).as_array().unwrap().len(), 1);
     assert_eq!(user.ctl(&["--at", at, "publish", "home.wanted", "20"]).code(), 2);
 
-    // Another process of the same program, and one after both were killed.
+    // Start a second instance, and then a third after both were killed.
     let mut second = Thermostat::start(&user);
     assert_eq!(user.json(&["--node", "thermostat-2", "status"])["pid"], second.child.id());
     let nodes = user.json(&["nodes"]);
@@ -70,7 +70,7 @@ fn a_program_is_seen_by_its_name_until_it_ends() {
     for killed in [&mut first, &mut second] {
         killed.child.kill().unwrap();
         killed.child.wait().unwrap();
-        assert!(killed.socket.exists(), "nobody was left to remove it");
+        assert!(killed.socket.exists(), "a killed process leaves its socket behind");
     }
     let mut third = Thermostat::start(&user);
     assert_eq!(third.socket, first.socket);

@@ -1,4 +1,4 @@
-//! A running node is attacked from outside; it goes on serving its peers, in bounded memory.
+//! A node under hostile traffic keeps serving its peers in bounded memory.
 
 mod hostile;
 
@@ -7,28 +7,28 @@ use std::time::{Duration, Instant};
 
 use crate::support::{NodeProcess, Stream, User};
 use hostile::{Client, Ending};
+use macula_testkit::blocking::wait_until;
 
-/// How much an attack may add to the memory of a node, in KiB: room for a hundred connections with their windows.
+/// Maximum memory growth during an attack: enough for a hundred connections and their flow control windows.
 const GROWTH_KIB_MAX: u64 = 96 * 1024;
 
-/// How long a publication may take from one process to another while under attack; alone it takes some 30 ms, most
-/// of them for starting `macula_ctl`.
+/// Maximum publish latency during an attack. It is normally about 30 ms, mostly process startup.
 const LATENCY_MAX: Duration = Duration::from_secs(2);
 
-/// Short deadlines for peers that say nothing.
+/// Short timeouts for silent peers.
 const SHORT: &[(&str, &str)] = &[
     ("MACULA_QUIC_HANDSHAKE_TIMEOUT", "1s"),
     ("MACULA_QUIC_STREAM_TIMEOUT", "1s"),
     ("MACULA_LOG_LEVEL", "warn"),
 ];
 
-/// A node under attack, and a peer that listens to it.
+/// The node under attack, and a peer that subscribes to its messages.
 struct Target {
     user: User,
     node: NodeProcess,
     _peer: NodeProcess,
     heard: Stream,
-    said: u64,
+    printed: u64,
 }
 
 impl Target {
@@ -43,7 +43,7 @@ impl Target {
         let peer = launch("peer", Some(&node.addr()));
         user.wait_for_members("node", 2);
         let heard = user.stream(&["--node", "peer", "subscribe", "x", "-o", "ndjson"], "subscribed");
-        let mut target = Self { user, node, _peer: peer, heard, said: 0 };
+        let mut target = Self { user, node, _peer: peer, heard, printed: 0 };
         target.latency(5);
         target
     }
@@ -52,20 +52,20 @@ impl Target {
         self.node.addr().parse().unwrap()
     }
 
-    /// The longest of some publications, each of which arrives.
+    /// Publishes `count` messages, checks that each arrives, and returns the highest latency.
     fn latency(&mut self, count: u64) -> Duration {
         let one = |target: &mut Self| {
             let begun = Instant::now();
-            target.said += 1;
-            let sent = target.user.json(&["publish", "x", &target.said.to_string()]);
+            target.printed += 1;
+            let sent = target.user.json(&["publish", "x", &target.printed.to_string()]);
             assert_eq!(sent["peers"], 1, "{sent}");
-            assert_eq!(target.heard.json()["payload"], target.said);
+            assert_eq!(target.heard.json()["payload"], target.printed);
             begun.elapsed()
         };
         (0..count).map(|_| one(self)).max().unwrap()
     }
 
-    /// Resident memory in KiB.
+    /// Returns the resident memory in KiB.
     fn memory(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.node.pid())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
@@ -76,7 +76,7 @@ impl Target {
         self.user.metric("node", &format!("macula_transport_{name}_total"), filter)
     }
 
-    /// Attacks on a thread of its own, while publications go on.
+    /// Runs `attack` on another thread while publishing.
     fn under(&mut self, what: &str, attack: impl FnOnce(SocketAddr) + Send + 'static) {
         let before = self.memory();
         let calm = self.latency(5);
@@ -99,7 +99,7 @@ impl Target {
     }
 }
 
-/// Runs clients on a runtime of their own.
+/// Runs `attack` on a new runtime.
 fn run(attack: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(attack);
 }
@@ -116,7 +116,7 @@ async fn all<T: Send + 'static>(
 }
 
 #[test]
-fn a_flood_of_packets_that_mean_nothing() {
+fn survives_a_flood_of_garbage_packets() {
     let mut target = Target::new();
     target.under("noise for 3 s from 64 ports", |addr| {
         let sent = hostile::garbage(addr, Duration::from_secs(3));
@@ -124,13 +124,13 @@ fn a_flood_of_packets_that_mean_nothing() {
         println!("{sent} packets of noise");
     });
     target.under("10,000 packets like Initials", |addr| hostile::initials(addr, 10_000));
-    assert_eq!(target.count("handshakes", "ok"), 1.0, "nobody came in");
+    assert_eq!(target.count("handshakes", "ok"), 1.0, "no attacker completed a handshake");
 }
 
 #[test]
-fn handshakes_that_lead_nowhere() {
+fn survives_unfinished_handshakes() {
     let mut target = Target::new();
-    for (what, ending) in [("broken off", Ending::BrokenOff), ("left hanging", Ending::Hanging)] {
+    for (what, ending) in [("broken off", Ending::Aborted), ("left hanging", Ending::Hanging)] {
         target.under(&format!("10,000 handshakes begun and {what}"), move |addr| {
             (0..200).for_each(|_| hostile::begin_handshakes(addr, 50, ending));
         });
@@ -145,15 +145,17 @@ fn handshakes_that_lead_nowhere() {
                 connection.closed().await;
                 Some(())
             }));
-            assert!(silent.await.iter().filter(|ended| ended.is_some()).count() > 10, "the node ends them");
+            assert!(
+                silent.await.iter().filter(|ended| ended.is_some()).count() > 10,
+                "the node closes silent connections"
+            );
         });
     });
-    let user = &target.user;
-    user.until("failed handshakes are counted", || failed(&target) >= before + 10.0);
+    wait_until("failed handshakes are counted", || failed(&target) >= before + 10.0);
 }
 
 #[test]
-fn hellos_that_are_none_are_counted() {
+fn invalid_hellos_are_counted() {
     let mut target = Target::new();
     target.under("noise and giants as hello", |addr| {
         run(async move {
@@ -171,16 +173,19 @@ fn hellos_that_are_none_are_counted() {
                 connection.closed().await;
                 Some(())
             }));
-            assert!(ended.await.iter().filter(|ended| ended.is_some()).count() > 20, "the node ends them");
+            assert!(
+                ended.await.iter().filter(|ended| ended.is_some()).count() > 20,
+                "the node closes the connections"
+            );
         });
     });
     assert!(target.count("dropped", "bad_frame") >= 10.0);
     assert!(target.count("handshakes", "failed") >= 20.0);
-    assert_eq!(target.user.json(&["peers"]).as_array().unwrap().len(), 1, "none of them is a peer");
+    assert_eq!(target.user.json(&["peers"]).as_array().unwrap().len(), 1, "no attacker became a peer");
 }
 
 #[test]
-fn a_peer_that_was_let_in_and_misbehaves() {
+fn survives_a_misbehaving_peer() {
     let mut target = Target::new();
     target.under("5,000 streams begun and abandoned, by each of 4 peers", |addr| {
         run(async move {
@@ -214,7 +219,7 @@ fn a_peer_that_was_let_in_and_misbehaves() {
 }
 
 #[test]
-fn more_strangers_than_there_are_places() {
+fn survives_more_clients_than_the_connection_limit() {
     let mut target = Target::new();
     target.under("150 strangers come in and stay for 3 s", |addr| {
         run(async move {

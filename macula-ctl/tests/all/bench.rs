@@ -1,4 +1,4 @@
-//! `bench` against a running node: what is counted adds up.
+//! `bench` against a running node reports consistent counts.
 
 use crate::support;
 use crate::support::User;
@@ -29,7 +29,7 @@ fn messages_are_counted_at_publishers_and_subscribers() {
 }
 
 #[test]
-fn publishers_alone_reach_whoever_subscribes() {
+fn publishers_reach_external_subscribers() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let _printing = user.stream(&["subscribe", "load.test", "--queue", "100000"], "subscribed to load.test");
@@ -41,7 +41,7 @@ fn publishers_alone_reach_whoever_subscribes() {
 }
 
 #[test]
-fn a_run_in_which_nothing_can_come_is_refused() {
+fn impossible_run_is_rejected() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let outcome = user.ctl(&["bench", "pubsub", "--publishers", "0"]);
@@ -50,7 +50,7 @@ fn a_run_in_which_nothing_can_come_is_refused() {
 }
 
 #[test]
-fn who_is_stopped_shows_what_was_measured_until_then() {
+fn interrupted_run_prints_partial_results() {
     let user = User::new();
     let _node = user.start("node", &[]);
     for signal in ["INT", "TERM"] {
@@ -58,12 +58,12 @@ fn who_is_stopped_shows_what_was_measured_until_then() {
         let mut printing = user.stream(&["subscribe", &topic], "subscribed");
         let endless = ["bench", "pubsub", "--messages", "1000000000", "--rate", "200", "--topic", &topic];
         let bench = user.command(&[&endless[..], &["-o", "json"]].concat()).spawn().unwrap();
-        // The first messages are empty: they only look for subscribers.
+        // Skip the empty probe messages.
         while printing.line() == topic {}
         support::send_signal(signal, bench.id());
         let ended = bench.wait_with_output().unwrap();
-        let said = String::from_utf8_lossy(&ended.stderr);
-        assert!(ended.status.success() && said.contains("stopped early"), "{signal}: {said}");
+        let printed = String::from_utf8_lossy(&ended.stderr);
+        assert!(ended.status.success() && printed.contains("stopped early"), "{signal}: {printed}");
         let report: Value = serde_json::from_slice(&ended.stdout).unwrap();
         assert_eq!(report["stopped"], true, "{report:#}");
         let counted = ["published", "delivered"].map(|what| report[what].as_u64().unwrap());
@@ -84,7 +84,7 @@ fn calls_and_their_failures_are_counted() {
 }
 
 #[test]
-fn lookups_are_counted_also_without_a_mesh() {
+fn lookups_are_counted_without_a_mesh() {
     let user = User::new();
     let report = user.json(&["bench", "lookup", "--lookups", "30", "--in-flight", "3", "--alone"]);
     assert_eq!((&report["done"], &report["failed"]), (&30.into(), &0.into()), "{report:#}");
@@ -108,5 +108,5 @@ fn entries_and_locks_are_counted() {
         assert!(is_ordered(&report["latency_us"]), "{report:#}");
     }
     let logs = user.json(&["log", "list"]);
-    assert_eq!(logs, serde_json::json!([]), "nothing is left behind");
+    assert_eq!(logs, serde_json::json!([]), "the benchmark deletes its logs");
 }

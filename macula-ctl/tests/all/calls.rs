@@ -1,12 +1,14 @@
-//! Calls across processes: who gets them, what is kept, what is said when they fail, and what their end ends.
+//! Calls between processes: routing, caching, errors and cancellation.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
 use std::process::Stdio;
 
+use macula_testkit::blocking::wait_until;
+
 use crate::support::{NodeProcess, Outcome, Stream, User};
 
-/// Three nodes that offer `who` and answer with their name, and a caller that does not.
+/// Three providers of `who`, which returns the node's name, and a separate caller node.
 struct Services {
     user: User,
     nodes: BTreeMap<&'static str, (NodeProcess, Stream)>,
@@ -43,7 +45,7 @@ impl Services {
     }
 
     fn wait_for_providers(&self, count: usize) {
-        self.user.until("everybody offers it", || self.providers().len() == count);
+        wait_until("all providers are listed", || self.providers().len() == count);
     }
 
     fn call(&self, node: &str, args: &[&str]) -> String {
@@ -52,7 +54,7 @@ impl Services {
         called.stdout().trim().to_owned()
     }
 
-    /// How often each answered.
+    /// Makes `calls` calls and counts the responses per provider.
     fn shares(&self, node: &str, strategy: &str, calls: usize) -> BTreeMap<String, usize> {
         let mut shares = BTreeMap::new();
         for _ in 0..calls {
@@ -67,13 +69,13 @@ fn all(count: usize) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn each_strategy_shares_calls_out_as_it_says() {
+fn each_strategy_distributes_calls() {
     let services = Services::start();
     assert_eq!(services.shares("caller", "round-robin", 12), all(4));
-    // Each misses 40 calls out of three with a probability of 9 in a hundred million.
+    // The chance that a given provider gets none of 40 calls is 9 in 100 million.
     let random = services.shares("caller", "random", 40);
     assert_eq!(random.len(), 3, "{random:?}");
-    // All are idle, so the least loaded is any of them.
+    // All providers are idle, so any of them is the least loaded.
     let idle = services.shares("caller", "least-loaded", 40);
     assert_eq!(idle.len(), 3, "{idle:?}");
     for own in ["local-first", "nearest"] {
@@ -83,7 +85,11 @@ fn each_strategy_shares_calls_out_as_it_says() {
     assert_eq!(away.values().sum::<usize>(), 6, "{away:?}");
     for (name, (node, _)) in &services.nodes {
         assert_eq!(services.call("caller", &["--to", &node.id()]), *name);
-        assert_eq!(services.call("caller", &["--to", &node.id()[..10]]), *name, "as tables show it");
+        assert_eq!(
+            services.call("caller", &["--to", &node.id()[..10]]),
+            *name,
+            "the id prefix shown in tables works"
+        );
     }
     let listed = services.providers();
     let described: Vec<_> = listed.iter().map(|row| row["description"].as_str().unwrap()).collect();
@@ -91,7 +97,7 @@ fn each_strategy_shares_calls_out_as_it_says() {
 }
 
 #[test]
-fn a_provider_that_vanished_is_not_chosen_again_until_it_is_back() {
+fn lost_provider_is_avoided_until_it_returns() {
     let mut services = Services::start();
     assert_eq!(services.shares("caller", "round-robin", 6), all(2));
     let (node, serving) = services.nodes.remove("b").unwrap();
@@ -99,7 +105,7 @@ fn a_provider_that_vanished_is_not_chosen_again_until_it_is_back() {
     drop(serving);
     let retried = || services.user.metric("caller", "macula_rpc_calls_retried_total", "");
     let before = retried();
-    // The connection may look alive until it has timed out: that call alone may be lost, and says so.
+    // The connection looks alive until it times out, so one call may be lost and must be reported.
     let mut lost = 0;
     for _ in 0..12 {
         let call = ["--node", "caller", "call", "who", "--strategy", "round-robin", "--timeout", "20s"];
@@ -114,36 +120,36 @@ fn a_provider_that_vanished_is_not_chosen_again_until_it_is_back() {
         }
     }
     assert!(lost <= 1, "{lost} calls were lost at a provider that had vanished");
-    assert!(retried() - before <= 1.0, "it was tried again and again");
+    assert!(retried() - before <= 1.0, "the dead provider was retried repeatedly");
     let shares = services.shares("caller", "round-robin", 6);
     assert_eq!(shares, [("a".to_owned(), 3), ("c".to_owned(), 3)].into());
 
     services.add("b");
-    services
-        .user
-        .until("it is chosen again", || services.shares("caller", "round-robin", 3).contains_key("b"));
+    wait_until("the provider is chosen again", || {
+        services.shares("caller", "round-robin", 3).contains_key("b")
+    });
     assert_eq!(services.shares("caller", "round-robin", 6), all(2));
 }
 
-/// The command line of a call of `x.hang`.
+/// Returns the arguments for a call to `x.hang`.
 fn command<'a>(args: &[&'a str]) -> Vec<&'a str> {
     [&["--node", "caller", "call", "x.hang"], args].concat()
 }
 
-/// A program that counts its runs in a file and prints their number.
+/// Writes a script that counts its runs in a file and prints the count.
 fn counting(user: &User) -> std::path::PathBuf {
     let runs = user.home().join("runs");
     let text = format!("#!/bin/sh\necho x >>{0}\nset -- $(wc -l <{0})\necho $1\n", runs.display());
     user.script("count.sh", &text)
 }
 
-fn said(called: &Outcome) -> String {
+fn printed(called: &Outcome) -> String {
     assert_eq!(called.code(), 0, "{}", called.stderr());
     called.stdout().trim().to_owned()
 }
 
 #[test]
-fn answers_are_kept_where_their_provider_says_so() {
+fn responses_are_cached_if_the_provider_allows() {
     let user = User::new();
     let provider = user.start("provider", &[]);
     let _caller = user.start("caller", &["--join", &provider.addr()]);
@@ -153,25 +159,25 @@ fn answers_are_kept_where_their_provider_says_so() {
         ["--node", "provider", "serve", "x.count", "--exec", count.to_str().unwrap(), "--cache", "10m"];
     let _serving = user.stream(&serve, "serving x.count");
     let call = |args: &[&str]| user.ctl(&[&["--node", "caller", "call", "x.count"], args].concat());
-    assert_eq!(said(&call(&[])), "1");
-    assert_eq!(said(&call(&[])), "1");
-    assert_eq!(said(&call(&["\"other\""])), "2");
-    assert_eq!(said(&call(&["--header", "as=admin"])), "3");
-    assert_eq!(said(&call(&["--fresh"])), "4");
-    assert_eq!(said(&call(&[])), "4");
+    assert_eq!(printed(&call(&[])), "1");
+    assert_eq!(printed(&call(&[])), "1");
+    assert_eq!(printed(&call(&["\"other\""])), "2");
+    assert_eq!(printed(&call(&["--header", "as=admin"])), "3");
+    assert_eq!(printed(&call(&["--fresh"])), "4");
+    assert_eq!(printed(&call(&[])), "4");
     assert!(user.json(&["--node", "caller", "call", "x.count"])["age_ms"].is_u64());
     assert_eq!(user.metric("caller", "macula_rpc_cache_hits_total", ""), 3.0);
     assert_eq!(user.metric("caller", "macula_rpc_cache_entries", ""), 3.0);
     assert_eq!(user.json(&["--node", "provider", "registrations"])[0]["cache_ms"], 600_000);
 
     assert_eq!(user.ctl(&["--node", "caller", "config", "set", "rpc.cache_enabled", "false"]).code(), 0);
-    assert_eq!(said(&call(&[])), "5");
-    assert_eq!(said(&call(&[])), "6");
+    assert_eq!(printed(&call(&[])), "5");
+    assert_eq!(printed(&call(&[])), "6");
     assert_eq!(user.ctl(&["--node", "caller", "config", "set", "rpc.cache_enabled", "perhaps"]).code(), 2);
 }
 
 #[test]
-fn each_failure_is_its_own() {
+fn call_failures_are_distinguished() {
     let user = User::new();
     let provider = user.start("provider", &[]);
     let caller = user.start("caller", &["--join", &provider.addr()]);
@@ -183,15 +189,15 @@ fn each_failure_is_its_own() {
     let serving = user.stream(&serve, "serving x.hang");
     let runs = || std::fs::read_to_string(&pids).unwrap_or_default().lines().count();
 
-    // A command that is killed takes its call with it, and so the program.
+    // Killing the command cancels the call, which kills the program.
     let mut given_up = user.command(&command(&["--timeout", "10m"])).spawn().unwrap();
-    user.until("the program runs", || runs() == 1);
+    wait_until("the program runs", || runs() == 1);
     let full = user.ctl(&command(&[]));
     assert_eq!(full.code(), 8, "{}", full.stderr());
     assert!(full.stderr().contains("it is at its limit of concurrent calls"), "{}", full.stderr());
     given_up.kill().unwrap();
     given_up.wait().unwrap();
-    user.until("there is room again", || {
+    wait_until("the provider has capacity again", || {
         user.json(&["--node", "provider", "registrations"])[0]["in_flight"] == 0
     });
 
@@ -207,7 +213,7 @@ fn each_failure_is_its_own() {
 
     let ran = runs();
     let lost = user.command(&command(&["--timeout", "10m"])).spawn().unwrap();
-    user.until("the program runs", || runs() == ran + 1);
+    wait_until("the program runs", || runs() == ran + 1);
     provider.kill();
     drop(serving);
     let lost = lost.wait_with_output().unwrap();
@@ -219,7 +225,7 @@ fn each_failure_is_its_own() {
 }
 
 #[test]
-fn results_come_line_by_line_to_those_who_ask() {
+fn results_are_streamed_on_request() {
     let user = User::new();
     let provider = user.start("provider", &[]);
     let _caller = user.start("caller", &["--join", &provider.addr()]);
@@ -240,7 +246,7 @@ fn results_come_line_by_line_to_those_who_ask() {
     let mut next = || -> serde_json::Value { serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap() };
     let first = next();
     assert_eq!((first["event"].as_str(), first["payload"].as_str()), (Some("part"), Some("one")));
-    // The first line came while the program waits for this.
+    // The first line arrived while the program was still waiting for this file.
     std::fs::write(&go, "").unwrap();
     let second = next();
     assert_eq!((second["event"].as_str(), second["payload"].as_str()), (Some("part"), Some("two")));
@@ -249,21 +255,21 @@ fn results_come_line_by_line_to_those_who_ask() {
 
     let whole = user.ctl(&["--node", "caller", "call", "x.slow", "--timeout", "50s"]);
     assert_eq!((whole.code(), whole.stdout().trim()), (0, "one\ntwo"), "{}", whole.stderr());
-    // Whoever goes away in the middle ends the program.
+    // A caller that disconnects mid-stream terminates the program.
     std::fs::remove_file(&go).unwrap();
     let mut child = user.command(&call).spawn().unwrap();
     let mut lines = std::io::BufReader::new(child.stdout.take().unwrap()).lines();
     assert!(lines.next().unwrap().unwrap().contains("one"));
     child.kill().unwrap();
     child.wait().unwrap();
-    user.until("the program is killed", || {
+    wait_until("the program is killed", || {
         let pid = std::fs::read_to_string(&pid).unwrap();
         !std::path::Path::new(&format!("/proc/{}/fd/0", pid.trim())).exists()
     });
 }
 
 #[test]
-fn requests_go_line_by_line_and_are_answered_meanwhile() {
+fn request_parts_are_answered_as_they_arrive() {
     let user = User::new();
     let provider = user.start("provider", &[]);
     let _caller = user.start("caller", &["--join", &provider.addr()]);
@@ -283,10 +289,10 @@ fn requests_go_line_by_line_and_are_answered_meanwhile() {
     drop(input);
     assert_eq!(lines.next().unwrap().unwrap(), "done");
     assert_eq!(child.wait().unwrap().code(), Some(0));
-    // A caller that sends none is served all the same.
+    // A call without request parts also works.
     let plain = user.ctl(&["--node", "caller", "call", "x.answers", "hello", "--timeout", "50s"]);
     assert_eq!((plain.code(), plain.stdout().trim()), (0, "done"), "{}", plain.stderr());
-    // A program may end before its caller's input does.
+    // The program may exit before the caller's input ends.
     let first = user.script("first.sh", "#!/bin/sh\nexec head -n 1\n");
     let serve = ["--node", "provider", "serve", "x.first", "--stream", "--exec", first.to_str().unwrap()];
     let _serving = user.stream(&serve, "serving x.first");
@@ -299,7 +305,7 @@ fn requests_go_line_by_line_and_are_answered_meanwhile() {
 }
 
 #[test]
-fn many_lines_and_long_ones_come_whole_and_in_order() {
+fn many_long_lines_arrive_intact_and_in_order() {
     let user = User::new();
     let provider = user.start("provider", &[]);
     let _caller = user.start("caller", &["--join", &provider.addr()]);

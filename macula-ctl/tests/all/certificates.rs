@@ -1,4 +1,4 @@
-//! docs/CERTIFICATES.md, followed to the letter.
+//! Runs the instructions in docs/CERTIFICATES.md.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,14 +9,14 @@ use crate::support::{NodeProcess, User, alive};
 
 const MANUAL: &str = include_str!("../../../docs/CERTIFICATES.md");
 
-/// Runs the manual's commands that are to do something, in a directory.
+/// Runs the manual's shell block that contains `what` in `directory`.
 fn follow(what: &str, directory: &Path) {
     let script = blocks(MANUAL, "sh").find(|script| script.contains(what)).unwrap();
     let done = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
     assert!(done.status.success(), "{script}{}", String::from_utf8_lossy(&done.stderr));
 }
 
-/// A node's directory, with a key, a certificate and an empty revocation list.
+/// Creates a node directory with a key, a certificate and a revocation list.
 fn certified(user: &User, name: &str) -> PathBuf {
     let authority = user.home().join("authority");
     let directory = user.home().join(name);
@@ -35,16 +35,12 @@ fn start(user: &User, name: &str, join: &[&str]) -> NodeProcess {
 }
 
 #[test]
-fn a_revoked_node_is_put_out_and_says_why() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        eprintln!("openssl is not installed: nothing was tested");
-        return;
-    }
+fn revoked_node_is_excluded_and_reports_why_needs_openssl() {
     let user = User::new();
     let authority = user.home().join("authority");
     fs::create_dir(&authority).unwrap();
     follow("openssl req -x509", &authority);
-    // Whom it never certified to be a node: itself.
+    // Create the initial revocation list by revoking the authority's own certificate, which no node uses.
     fs::copy(authority.join("authority.pem"), authority.join("node.pem")).unwrap();
     follow("-revoke", &authority);
     let a = certified(&user, "a");
@@ -53,10 +49,10 @@ fn a_revoked_node_is_put_out_and_says_why() {
     let checked = user.ctl(&["config", "check", &file]);
     assert_eq!((checked.code(), checked.stdout()), (0, format!("{file} is valid\n")), "{}", checked.stderr());
 
-    let door = start(&user, "a", &[]);
-    let _b = start(&user, "b", &["--join", &door.addr()]);
+    let listener = start(&user, "a", &[]);
+    let _b = start(&user, "b", &["--join", &listener.addr()]);
     user.wait_for_members("a", 2);
-    let stranger = user.ctl(&["check", &door.addr()]);
+    let stranger = user.ctl(&["check", &listener.addr()]);
     let shown = stranger.stdout();
     assert!(
         stranger.code() == 1 && shown.contains("certificate") && shown.contains("--join TICKET"),

@@ -1,4 +1,4 @@
-//! What clients of the API are told about each error of the library, also about those that no test can cause at will.
+//! Error codes and hints of the admin API for each library error, including those that are hard to trigger.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,20 +23,23 @@ fn forbidden() -> Forbidden {
     Forbidden { peer: node(), realm: Realm::default(), action: "do that".into() }
 }
 
-/// The error has this code, keeps its words, and has a hint with these; none if they are empty.
+/// Asserts that the error keeps its message and has the given code and hint. An empty hint means none.
 #[track_caller]
 fn is(error: impl Into<Error>, code: ErrorCode, hint: &str) -> ErrorInfo {
     let error = error.into();
     let words = error.to_string();
-    let told = ErrorInfo::from(error);
-    assert!(told.code == code && told.message.starts_with(&words), "{told:?}");
-    let has_hint = told.hint.as_ref().map_or(hint.is_empty(), |told| !hint.is_empty() && told.contains(hint));
-    assert!(has_hint, "{told:?}");
-    told
+    let reported = ErrorInfo::from(error);
+    assert!(reported.code == code && reported.message.starts_with(&words), "{reported:?}");
+    let has_hint = reported
+        .hint
+        .as_ref()
+        .map_or(hint.is_empty(), |reported| !hint.is_empty() && reported.contains(hint));
+    assert!(has_hint, "{reported:?}");
+    reported
 }
 
 #[test]
-fn a_refusal_by_the_policy_leads_to_the_command_that_explains_it() {
+fn policy_denial_hints_at_authz_explain() {
     let refusals: [Error; 7] = [
         PublishError::from(forbidden()).into(),
         RetainError::Publish(forbidden().into()).into(),
@@ -52,7 +55,7 @@ fn a_refusal_by_the_policy_leads_to_the_command_that_explains_it() {
 }
 
 #[test]
-fn the_callers_mistakes_are_invalid() {
+fn caller_errors_are_invalid() {
     let realm = Realm::default;
     is(Error::NotInRealm(realm()), Invalid, "lists the node's realms");
     is(CoordinationError::NotInRealm(realm()), Invalid, "lists the node's realms");
@@ -69,7 +72,7 @@ fn the_callers_mistakes_are_invalid() {
 }
 
 #[test]
-fn what_may_work_later_is_no_fault_of_the_caller() {
+fn transient_errors_are_not_invalid() {
     is(Error::Closed, Closed, "");
     is(PublishError::Closed, Closed, "");
     is(SubscribeError::Closed, Closed, "");
@@ -88,7 +91,7 @@ fn what_may_work_later_is_no_fault_of_the_caller() {
 }
 
 #[test]
-fn other_nodes_that_are_missing_are_told_from_a_disk_that_fails() {
+fn unreachable_nodes_differ_from_disk_failures() {
     let silent = || DirectoryError::Unreachable { asked: 3, waited: WAITED };
     is(Error::NotJoined { waited: WAITED, cause: None }, Unreachable, "seeds list");
     is(JoinError::Timeout { addr: "there:4000".into(), waited: WAITED }, Unreachable, "firewalls");
@@ -109,7 +112,7 @@ fn other_nodes_that_are_missing_are_told_from_a_disk_that_fails() {
 }
 
 #[test]
-fn a_failed_call_says_whether_its_handler_may_have_run() {
+fn failed_call_reports_whether_the_handler_may_have_run() {
     let procedure = || "text.upper".parse().unwrap();
     let nonsense = |maybe_ran| CallError::Protocol { provider: node(), cause: "nonsense".into(), maybe_ran };
     let directory = CallError::Directory { procedure: procedure(), cause: DirectoryError::NoPeers };

@@ -1,4 +1,4 @@
-//! Elections, locks and logs between real processes, with deaths.
+//! Elections, locks and logs between real processes, including crashes.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -7,9 +7,10 @@ use std::process::Stdio;
 
 use crate::support;
 use crate::support::{NodeProcess, User};
+use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
-/// Nodes of these names in one mesh; the first founds the group, and all become voters as soon as it is needed.
+/// Starts a mesh of these nodes. The first creates the group, and all become voters once it is used.
 fn voters(user: &User, names: &[&str]) -> Vec<NodeProcess> {
     let first = user.start(names[0], &[]);
     let join = first.addr();
@@ -20,13 +21,13 @@ fn voters(user: &User, names: &[&str]) -> Vec<NodeProcess> {
         let appended = user.json(&["--node", name, "log", "append", "warm-up", name]);
         assert_eq!(appended["count"], 1);
     }
-    user.wait_for(&["--node", names[0], "raft", "status"], "all vote", |groups| {
+    user.wait_for(&["--node", names[0], "raft", "status"], "all nodes as voters", |groups| {
         groups[0]["voters"].as_array().unwrap().len() == names.len()
     });
     nodes
 }
 
-/// Asks a node for something by hand, and waits until it is done.
+/// Sends a raw POST request and waits for the response.
 fn post(socket: &Path, path: &str, body: &Value) {
     let mut stream = UnixStream::connect(socket).unwrap();
     let body = body.to_string();
@@ -37,14 +38,14 @@ fn post(socket: &Path, path: &str, body: &Value) {
     assert_eq!(answer.split(' ').nth(1), Some("200"), "{answer}");
 }
 
-/// The names of the nodes, and which of them leads the group.
+/// Returns the name of the group's leader.
 fn group_leader<'a>(user: &User, names: &[&'a str]) -> &'a str {
     let leads = |name: &&&str| user.json(&["--node", name, "raft", "status"])[0]["role"] == "leader";
-    names.iter().find(leads).expect("somebody leads")
+    names.iter().find(leads).expect("the group has a leader")
 }
 
 #[test]
-fn what_a_log_acknowledged_survives_kill_9_of_each_node_in_turn() {
+fn acknowledged_entries_survive_killing_each_node() {
     let user = User::new();
     let names = ["a", "b", "c"];
     let mut nodes = voters(&user, &names);
@@ -80,11 +81,11 @@ fn what_a_log_acknowledged_survives_kill_9_of_each_node_in_turn() {
 }
 
 #[test]
-fn the_next_candidate_leads_when_the_first_is_killed_and_tokens_grow() {
+fn next_candidate_leads_with_a_higher_token_after_a_crash() {
     let user = User::new();
     let names = ["a", "b", "c"];
     let mut nodes = voters(&user, &names);
-    // Not on the group's leader, so that it is the holder's death alone that is seen.
+    // Avoid the group's leader, so that only the election holder fails.
     let leader = group_leader(&user, &names);
     let others: Vec<&str> = names.into_iter().filter(|name| *name != leader).collect();
     let campaign = |node: &str| {
@@ -114,15 +115,13 @@ fn the_next_candidate_leads_when_the_first_is_killed_and_tokens_grow() {
     nodes.remove(at).kill();
     assert!(leads(&mut second) > token);
     while observer.json()["value"]["payload"] != others[1] {}
-    // And it hands over in order when it is told to stop.
+    // A graceful stop hands the leadership over.
     second.signal("INT");
-    user.wait_for(&["--node", leader, "election", "list"], "nobody leads", |elections| {
-        elections == &json!([])
-    });
+    user.wait_for(&["--node", leader, "election", "list"], "no leader", |elections| elections == &json!([]));
 }
 
 #[test]
-fn an_operator_hands_the_leadership_over_and_replaces_a_member() {
+fn leadership_is_transferred_and_a_member_replaced() {
     let user = User::new();
     let names = ["a", "b", "c"];
     let nodes = voters(&user, &names);
@@ -138,7 +137,7 @@ fn an_operator_hands_the_leadership_over_and_replaces_a_member() {
         manage(&["transfer", &id(name)]);
         assert_eq!(group_leader(&user, &names), name);
     }
-    // The leader itself: the others go on, and the fourth takes its place.
+    // Remove the leader. The others continue, and the fourth node replaces it.
     manage(&["remove", &id("a")]);
     let voters = |user: &User| -> Vec<Value> {
         user.json(&["--node", "b", "raft", "status"])[0]["voters"].as_array().unwrap().clone()
@@ -153,7 +152,7 @@ fn an_operator_hands_the_leadership_over_and_replaces_a_member() {
 }
 
 #[test]
-fn a_lock_runs_one_program_at_a_time_and_each_finds_a_larger_token() {
+fn lock_serialises_programs_with_increasing_tokens() {
     let user = User::new();
     let names = ["a", "b", "c"];
     let _nodes = voters(&user, &names);
@@ -188,15 +187,15 @@ fn a_lock_runs_one_program_at_a_time_and_each_finds_a_larger_token() {
     }
     let held = user.script("held.sh", "#!/bin/sh\necho held\nexec tail -f /dev/null\n").display().to_string();
     let holder = user.stream(&["--node", "a", "lock", "run", "inventory", "--", &held], "");
-    user.wait_for(&["--node", "b", "lock", "list"], "it is held", |locks| locks[0]["holders"] == 1);
+    user.wait_for(&["--node", "b", "lock", "list"], "the lock as held", |locks| locks[0]["holders"] == 1);
     let refused = user.ctl(&["--node", "b", "lock", "run", "inventory", "--try", "--", &script]);
     assert_eq!(refused.code(), 9, "{}", refused.stderr());
     drop(holder);
-    user.wait_for(&["--node", "b", "lock", "list"], "it is free", |locks| locks == &json!([]));
+    user.wait_for(&["--node", "b", "lock", "list"], "the lock as free", |locks| locks == &json!([]));
 }
 
 #[test]
-fn a_program_under_a_lock_hears_of_signals_and_ends_when_its_node_hangs() {
+fn locked_program_gets_signals_and_is_killed_when_its_node_hangs() {
     let user = User::new();
     let names = ["a", "b", "c"];
     let nodes = voters(&user, &names);
@@ -207,14 +206,14 @@ fn a_program_under_a_lock_hears_of_signals_and_ends_when_its_node_hangs() {
         assert_eq!(run.line(), "held");
         run
     };
-    let mut told = run("a");
-    told.signal("USR1");
-    assert_eq!(told.line(), "more");
-    told.signal("TERM");
-    assert_eq!(told.line(), "told");
-    assert_eq!(told.wait(), Some(21), "the program's own exit code");
+    let mut reported = run("a");
+    reported.signal("USR1");
+    assert_eq!(reported.line(), "more");
+    reported.signal("TERM");
+    assert_eq!(reported.line(), "told");
+    assert_eq!(reported.wait(), Some(21), "the program's own exit code");
 
-    // Not the leader, so that the others go on at once.
+    // Avoid the leader, so that the group continues without an election.
     let leader = group_leader(&user, &names);
     let at = names.iter().position(|name| *name != leader).unwrap();
     let hung = run(names[at]);
@@ -222,17 +221,17 @@ fn a_program_under_a_lock_hears_of_signals_and_ends_when_its_node_hangs() {
         user.stream(&["--node", names[at], "election", "campaign", "matchmaking", "-o", "ndjson"], "");
     while candidate.json()["is_leader"] != true {}
     nodes[at].signal("STOP");
-    assert_eq!(hung.wait(), Some(11), "it does not wait until the node says something");
-    assert_eq!(candidate.json()["is_leader"], false, "nor does a candidate");
+    assert_eq!(hung.wait(), Some(11), "the lock times out without word from the node");
+    assert_eq!(candidate.json()["is_leader"], false, "the leadership times out too");
     let last = run(leader);
-    // Killed, it would leave its program running.
+    // SIGKILL would leave its program running.
     last.signal("TERM");
     assert_eq!(last.wait(), Some(21));
     nodes[at].signal("CONT");
 }
 
 #[test]
-fn who_waits_for_a_lock_waits_on_when_its_turn_passed_while_its_node_hung() {
+fn lock_waiter_keeps_waiting_after_missing_its_turn() {
     let user = User::new();
     let names = ["a", "b", "c"];
     let nodes = voters(&user, &names);
@@ -260,7 +259,7 @@ fn who_waits_for_a_lock_waits_on_when_its_turn_passed_while_its_node_hung() {
 }
 
 #[test]
-fn two_nodes_that_were_each_started_alone_say_so_when_they_meet() {
+fn independently_founded_groups_report_each_other() {
     let user = User::new();
     let a = user.start("a", &[]);
     let b = user.start("b", &[]);
@@ -287,19 +286,19 @@ fn two_nodes_that_were_each_started_alone_say_so_when_they_meet() {
     let abandoned = user.ctl(&["--node", "b", "raft", "abandon", "--yes"]);
     assert_eq!(abandoned.code(), 0);
     assert!(abandoned.stderr().contains(status[0]["group"].as_str().unwrap()), "{}", abandoned.stderr());
-    user.wait_for(&["--node", "b", "raft", "status"], "it knows the other's group", |groups| {
+    user.wait_for(&["--node", "b", "raft", "status"], "the second group", |groups| {
         groups[0]["group"] == status[0]["foreign"]["group"]
     });
     let read = user.json(&["--node", "b", "log", "read", "notes"]);
     assert_eq!(read[0]["payload"], "a");
-    assert_eq!(entries.next().unwrap().unwrap(), "0  a", "the tail goes back, and says why");
+    assert_eq!(entries.next().unwrap().unwrap(), "0  a", "the tail rewinds");
     tail.kill().unwrap();
-    let said = String::from_utf8(tail.wait_with_output().unwrap().stderr).unwrap();
-    assert!(said.contains("recovered or abandoned"), "{said}");
+    let printed = String::from_utf8(tail.wait_with_output().unwrap().stderr).unwrap();
+    assert!(printed.contains("recovered or abandoned"), "{printed}");
 }
 
 #[test]
-fn a_group_of_several_is_given_up_by_one_after_the_other() {
+fn group_is_abandoned_by_each_member_in_turn() {
     let user = User::new();
     let names = ["a", "b", "c"];
     let nodes = voters(&user, &names);
@@ -316,7 +315,7 @@ fn a_group_of_several_is_given_up_by_one_after_the_other() {
         assert_eq!(user.ctl(&["--node", name, "raft", "abandon", "--yes"]).code(), 0);
     }
     for name in names {
-        user.wait_for(&["--node", name, "raft", "status"], "it is in the other group", |groups| {
+        user.wait_for(&["--node", name, "raft", "status"], "membership of the other group", |groups| {
             groups[0]["group"] == kept && groups[0]["voters"].as_array().unwrap().len() == 3
         });
         assert_eq!(user.json(&["--node", name, "log", "read", "notes"])[0]["payload"], "kept");
@@ -324,29 +323,32 @@ fn a_group_of_several_is_given_up_by_one_after_the_other() {
 }
 
 #[test]
-fn lines_are_appended_as_they_come() {
+fn lines_are_appended_as_they_arrive() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let mut append = user.command(&["log", "append", "live"]).stdin(Stdio::piped()).spawn().unwrap();
     let mut lines = append.stdin.take().unwrap();
     for line in ["one", "two"] {
         writeln!(lines, "{line}").unwrap();
-        user.until("it is there while more may come", || {
+        wait_until("the entry is appended before stdin closes", || {
             user.ctl(&["log", "read", "live"]).stdout().contains(line)
         });
     }
     drop(lines);
-    let said = append.wait_with_output().unwrap().stdout;
-    assert_eq!(String::from_utf8(said).unwrap(), "appended 2 entries from offset 0 on\n");
+    let printed = append.wait_with_output().unwrap().stdout;
+    assert_eq!(String::from_utf8(printed).unwrap(), "appended 2 entries from offset 0 on\n");
 
     let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
     let untold = user.command(&["log", "append", "live", "three"]).stdout(full).output().unwrap();
-    let said = String::from_utf8(untold.stderr).unwrap();
-    assert!(said.contains("appended 1 entry from offset 2 on; then:") && said.contains("stdout"), "{said}");
+    let printed = String::from_utf8(untold.stderr).unwrap();
+    assert!(
+        printed.contains("appended 1 entry from offset 2 on; then:") && printed.contains("stdout"),
+        "{printed}"
+    );
 }
 
 #[test]
-fn all_of_a_log_is_read_however_long_it_is() {
+fn long_log_is_read_completely() {
     const ENTRIES: usize = 1_000;
     let user = User::new();
     let _node = user.start("node", &[]);
@@ -360,14 +362,14 @@ fn all_of_a_log_is_read_however_long_it_is() {
     assert_eq!((table.lines().count(), table.matches("OFFSET").count()), (ENTRIES + 1, 1));
     let some = user.ctl(&["log", "read", "long", "--from", "10", "--count", "300", "-o", "json"]);
     assert_eq!(offsets(&serde_json::from_str(&some.stdout()).unwrap()), (10..310).collect::<Vec<_>>());
-    assert!(some.stderr().contains("there is more: --from 310"), "{}", some.stderr());
+    assert!(some.stderr().contains("more entries follow: --from 310"), "{}", some.stderr());
     let last = user.ctl(&["log", "read", "long", "--from", "999", "--count", "1", "-o", "ndjson"]);
     assert_eq!((last.stdout().lines().count(), last.stderr()), (1, String::new()));
     assert_eq!(user.json(&["log", "read", "long", "--from", "1000"]), json!([]));
 }
 
 #[test]
-fn a_log_that_grows_faster_than_it_is_read_has_an_end() {
+fn reading_a_growing_log_terminates() {
     const LINES_MAX: usize = 100;
     let user = User::new();
     let _node = user.start("node", &[]);
@@ -377,7 +379,7 @@ fn a_log_that_grows_faster_than_it_is_read_has_an_end() {
     grow();
     let mut read =
         user.command(&["log", "read", "busy", "-o", "ndjson"]).stdout(Stdio::piped()).spawn().unwrap();
-    // It goes on when its lines are taken.
+    // The command continues as its output is read.
     let lines = BufReader::new(read.stdout.take().unwrap()).lines();
     let count = lines.take(LINES_MAX).inspect(|_| grow()).count();
     read.wait().unwrap();
@@ -385,7 +387,7 @@ fn a_log_that_grows_faster_than_it_is_read_has_an_end() {
 }
 
 #[test]
-fn an_operator_says_how_much_of_a_log_is_kept_and_deletes_it() {
+fn log_retention_is_set_and_the_log_deleted() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let entries: Vec<String> = (0..200).map(|number| format!("entry {number}")).collect();
@@ -395,14 +397,14 @@ fn an_operator_says_how_much_of_a_log_is_kept_and_deletes_it() {
     let asked = user.ctl_in_terminal("log retain events --entries 10", "no\n");
     assert!(asked.code() == 2 && asked.stdout().contains("about 190 of its 200 entries"), "{asked:?}");
     let few = user.ctl_in_terminal("log retain events --age 3600", "");
-    assert!(few.code() == 0 && few.stdout().contains("keeps what is younger than 1h"), "{few:?}");
+    assert!(few.code() == 0 && few.stdout().contains("keeps entries younger than 1h"), "{few:?}");
     let kept = user.json(&["log", "retain", "events", "--entries", "10", "--age", "30d"]);
     assert_eq!((&kept["entries"], &kept["age_ms"]), (&json!(10), &json!(30_u64 * 24 * 60 * 60 * 1_000)));
     let again = user.ctl(&["log", "retain", "events"]);
     assert!(again.stdout().contains("the newest 10 entries"), "{}", again.stdout());
     let limits = &user.json(&["log", "list"])[0]["retention"];
     assert_eq!((&limits["entries"], &limits["bytes"]), (&json!(10), &json!(null)));
-    // What came with one append goes as one.
+    // Entries from one append are deleted together.
     for _ in 0..12 {
         user.json(&["log", "append", "events", "one more"]);
     }
@@ -413,20 +415,20 @@ fn an_operator_says_how_much_of_a_log_is_kept_and_deletes_it() {
     assert!(first() > before && kept["deleted"] == first() - before, "{kept}");
     let mut tail =
         user.stream(&["log", "tail", "events", "--from", "3", "-o", "ndjson"], "deleted from offset 3 on");
-    assert_eq!(tail.json()["skipped"], first() - 3, "what is gone is said");
+    assert_eq!(tail.json()["skipped"], first() - 3, "skipped entries are reported");
     assert_eq!(tail.json()["skipped"], Value::Null);
     user.json(&["log", "retain", "events", "--entries", "0", "--age", "0"]);
     let listed = user.ctl(&["log", "list"]);
     assert!(listed.stdout().contains("everything"), "the limits are lifted: {}", listed.stdout());
     assert_eq!(user.ctl(&["log", "retain", "nothing"]).code(), 4, "there is no such log");
-    assert_eq!(user.ctl(&["log", "delete", "events"]).code(), 2, "nobody said yes");
+    assert_eq!(user.ctl(&["log", "delete", "events"]).code(), 2, "deleting needs confirmation");
     assert_eq!(user.ctl(&["log", "delete", "events", "--yes"]).code(), 0);
     assert_eq!(user.json(&["log", "list"]), json!([]));
-    assert_eq!(user.ctl(&["log", "delete", "events", "--yes"]).code(), 4, "it is gone");
+    assert_eq!(user.ctl(&["log", "delete", "events", "--yes"]).code(), 4, "the log is already deleted");
 }
 
 #[test]
-fn a_candidacy_ends_with_its_command_and_the_command_with_its_candidacy() {
+fn candidacy_and_campaign_command_end_together() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let campaign = |value: &str| {
@@ -437,15 +439,15 @@ fn a_candidacy_ends_with_its_command_and_the_command_with_its_candidacy() {
     };
     let first = campaign("first");
     assert_eq!(user.ctl(&["election", "resign", "matchmaking"]).code(), 0);
-    assert_eq!(first.wait(), Some(0), "somebody else resigned for it");
+    assert_eq!(first.wait(), Some(0), "another command resigned the candidacy");
     let second = campaign("second");
     assert_eq!(user.json(&["election", "list"])[0]["value"]["payload"], "second");
     second.signal("INT");
-    user.wait_for(&["election", "list"], "nobody leads", |elections| elections == &json!([]));
+    user.wait_for(&["election", "list"], "no leader", |elections| elections == &json!([]));
 }
 
 #[test]
-fn what_goes_on_says_by_its_exit_code_that_the_node_is_gone_however_it_ended() {
+fn streaming_commands_report_node_loss_in_their_exit_code() {
     let user = User::new();
     let job = user.script("held.sh", "#!/bin/sh\necho held\nexec tail -f /dev/null\n").display().to_string();
     for is_killed in [false, true] {
@@ -464,12 +466,12 @@ fn what_goes_on_says_by_its_exit_code_that_the_node_is_gone_however_it_ended() {
 }
 
 #[test]
-fn lists_have_all_there_is() {
+fn lists_include_all_pages() {
     let user = User::new();
     let a = user.start("a", &[]);
     let b = user.start("b", &["--join", &a.addr()]);
     user.wait_for_members("b", 2);
-    // One node may create 200 of them, and a page has 256.
+    // One node may create 200 logs, and a page holds 256.
     for (node, logs) in [(&a, 0..130), (&b, 130..260)] {
         for log in logs {
             let body =
@@ -481,7 +483,7 @@ fn lists_have_all_there_is() {
 }
 
 #[test]
-fn a_log_refuses_who_lost_its_lock_to_somebody_that_has_appended() {
+fn log_rejects_a_stale_fencing_token() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let append = |token: &str| user.ctl(&["log", "append", "ledger", "--token", token, "entry"]);
@@ -495,13 +497,13 @@ fn a_log_refuses_who_lost_its_lock_to_somebody_that_has_appended() {
 }
 
 #[test]
-fn who_leaves_gives_up_locks_and_vote_and_takes_part_again_after_a_join() {
+fn leaving_releases_locks_and_vote_until_rejoining() {
     let user = User::new();
     let nodes = voters(&user, &["a", "b", "c"]);
     user.json(&["--node", "c", "log", "append", "orders", "before"]);
     let held = user.script("held.sh", "#!/bin/sh\nexec tail -f /dev/null\n").display().to_string();
     let _holder = user.stream(&["--node", "c", "lock", "run", "inventory", "--", &held], "");
-    user.wait_for(&["--node", "a", "lock", "list"], "it is held", |locks| locks[0]["holders"] == 1);
+    user.wait_for(&["--node", "a", "lock", "list"], "the lock as held", |locks| locks[0]["holders"] == 1);
 
     assert_eq!(user.ctl(&["--node", "c", "leave"]).code(), 0);
     let taken = user.ctl(&["--node", "a", "lock", "run", "--try", "inventory", "--", "true"]);
@@ -524,12 +526,12 @@ fn who_leaves_gives_up_locks_and_vote_and_takes_part_again_after_a_join() {
     user.json(&["--node", "c", "join", &nodes[0].addr()]);
     voters_are(3);
     assert_eq!(user.json(&["--node", "c", "log", "append", "orders", "after"])["first"], 1);
-    user.wait_for(&["--node", "c", "status"], "it is well", |status| status["health"] == "healthy");
+    user.wait_for(&["--node", "c", "status"], "a healthy node", |status| status["health"] == "healthy");
 }
 
-/// Pods may be added or removed before the first use: the number that they expect is wrong then.
+/// The expected number of founders is wrong if pods are added or removed before the group's first use.
 #[test]
-fn nodes_that_expect_each_other_found_their_group_before_it_is_used() {
+fn expected_founders_create_their_group_before_first_use() {
     let user = User::new();
     let start = |name, seed: &str| {
         let args = ["start", "--name", name, "--listen", "127.0.0.1:0", "--join", seed, "-o", "ndjson"];

@@ -1,11 +1,13 @@
-//! The directory in real processes: found from everywhere, shown to its operators, and kept over a restart.
+//! The directory between real processes: lookups, diagnostics and persistence.
 
 use crate::support::{NodeProcess, User};
+use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
 const NODES: usize = 30;
 
-/// Each record on four nodes of thirty, so that asking others is the rule; connections that nobody uses close soon.
+/// Stores each record on four of thirty nodes, so that most lookups are remote, and closes idle connections
+/// early.
 const SPARSE: &[(&str, &str)] = &[
     ("MACULA_ROUTING_K", "4"),
     ("MACULA_ROUTING_ALPHA", "2"),
@@ -19,19 +21,19 @@ fn launch(user: &User, name: &str, listen: &str, seed: Option<&str>, env: &[(&st
     user.launch(name, &args, env)
 }
 
-/// How many contacts a routing table shows.
+/// Counts the contacts in a routing table.
 fn contacts(table: &Value) -> usize {
     let buckets = table.as_array().unwrap().iter();
     buckets.map(|bucket| bucket["contacts"].as_array().unwrap().len()).sum()
 }
 
 #[test]
-fn what_one_of_thirty_announces_is_found_from_all_others() {
+fn announcement_is_found_from_all_thirty_nodes() {
     let user = User::new();
     let first = launch(&user, "n0", "127.0.0.1:0", None, SPARSE);
     let seed = first.addr();
     let mut nodes = vec![first];
-    // All through one seed; nobody is told of anybody else.
+    // All nodes join through the same seed.
     for n in 1..NODES {
         nodes.push(launch(&user, &format!("n{n}"), "127.0.0.1:0", Some(&seed), SPARSE));
     }
@@ -47,8 +49,8 @@ fn what_one_of_thirty_announces_is_found_from_all_others() {
         assert!(records.len() == 1 && records[0]["announcer"] == announcer, "{}: {found:#}", node.name);
         asked_others += usize::from(!found["questions"].as_array().unwrap().is_empty());
     }
-    assert_eq!(asked_others, NODES - 1, "no answer came from a node's own store alone");
-    // The last one to come uses it.
+    assert_eq!(asked_others, NODES - 1, "every lookup queried other nodes");
+    // The last node to join can call the procedure.
     assert_eq!(user.json(&["--node", "n29", "call", "home.answer", "null"])["payload"], 42);
     let holding = nodes.iter().filter(|node| user.metric(&node.name, "macula_dht_records_held", "") > 0.0);
     let holding = holding.count();
@@ -59,7 +61,7 @@ fn what_one_of_thirty_announces_is_found_from_all_others() {
 }
 
 #[test]
-fn the_routing_table_and_a_lookup_are_shown_in_full() {
+fn routing_table_and_lookup_are_displayed() {
     let user = User::new();
     let a = user.start("a", &[]);
     let b = user.start("b", &["--join", &a.addr()]);
@@ -92,7 +94,7 @@ fn the_routing_table_and_a_lookup_are_shown_in_full() {
         assert_eq!((&answer["outcome"], &answer["records"]), (&json!("answered"), &json!(1)), "{question}");
         assert!(answer["contacts"].is_u64(), "{question}");
     }
-    // For people, the questions are shown when they are asked for.
+    // Table output lists the requests only with `--trace`.
     let plain = user.ctl(&["--node", "c", "lookup", "--topic", "home.kitchen"]).stdout();
     assert!(plain.contains(": 1 record in") && !plain.contains("SHARED BITS"), "{plain}");
     let traced = user.ctl(&["--node", "c", "lookup", "--topic", "home.kitchen", "--trace"]).stdout();
@@ -102,14 +104,14 @@ fn the_routing_table_and_a_lookup_are_shown_in_full() {
 }
 
 #[test]
-fn a_restarted_node_has_its_routing_table_back_without_seeds_and_without_known_peers() {
+fn routing_table_is_restored_without_seeds_or_peers() {
     let user = User::new();
     let a = user.start("a", &[]);
     let b = user.start("b", &["--join", &a.addr()]);
-    let c = user.start("c", &["--join", &a.addr()]);
+    let c = user.start_reserved("c", &["--join", &a.addr()]);
     let kept = user.home().join(".local/state/macula/c");
     let both = [a.addr(), b.addr()];
-    user.until("c has written both others to its routing table", || {
+    wait_until("c has written both others to its routing table", || {
         let Some(saved) = macula::bootstrap::TableFile::new(kept.join("routing.table")).load() else {
             return false;
         };

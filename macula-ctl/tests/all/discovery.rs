@@ -1,12 +1,13 @@
-//! How nodes find each other, and what `check` says if they do not.
+//! Node discovery, and the diagnostics of `check` when it fails.
 
 use std::net::UdpSocket;
 
+use macula_testkit::blocking::wait_until;
 use serde_json::Value;
 
 use crate::support::User;
 
-/// What fails, with whether each failure names its mend, and the exit code.
+/// Runs `check`, and returns the failed checks and the exit code. Each failure must suggest a fix.
 fn failures(user: &User, args: &[&str], env: &[(&str, &str)]) -> (Vec<String>, i32) {
     let mut command = user.command(&[&["check"], args, &["-o", "json"]].concat());
     let checked = command.envs(env.iter().copied()).output().unwrap();
@@ -20,7 +21,7 @@ fn failures(user: &User, args: &[&str], env: &[(&str, &str)]) -> (Vec<String>, i
 }
 
 #[test]
-fn a_check_says_what_keeps_a_node_out_before_it_is_started() {
+fn check_diagnoses_join_problems_before_start() {
     let user = User::new();
     let a = user.start("a", &["--realm", "factory"]);
     let _b = user.start("b", &["--realm", "factory", "--join", &a.addr()]);
@@ -39,7 +40,7 @@ fn a_check_says_what_keeps_a_node_out_before_it_is_started() {
 }
 
 #[test]
-fn nodes_of_one_user_that_try_things_out_are_one_mesh_and_those_of_two_are_not() {
+fn dev_nodes_join_only_the_same_users_nodes() {
     let user = User::new();
     let other = User::new();
     let dev = |user: &User, nodes: &str, more: &[&str]| {
@@ -61,15 +62,17 @@ fn nodes_of_one_user_that_try_things_out_are_one_mesh_and_those_of_two_are_not()
 }
 
 #[test]
-fn a_node_that_is_alone_fails_the_check_if_it_expects_others() {
+fn lone_node_fails_the_check_if_it_expects_others() {
     let user = User::new();
     let start = ["start", "--listen", "127.0.0.1:0", "-o", "ndjson"];
     let _node = user.launch("node", &start, &[("MACULA_PLATFORM_FOUNDERS_EXPECTED", "3")]);
-    user.until("it says why", || user.ctl(&["check"]).stdout().contains("`platform.founders_expected` is 3"));
+    wait_until("the check reports the cause", || {
+        user.ctl(&["check"]).stdout().contains("`platform.founders_expected` is 3")
+    });
     assert!(failures(&user, &[], &[]).0.contains(&"mesh".to_owned()));
 }
 
-/// Makes sockets as a kernel does that has no IPv6.
+/// C source of a shim that makes `socket` behave like a kernel without IPv6.
 const WITHOUT_IPV6: &str = "#include <errno.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
@@ -81,7 +84,7 @@ int socket(int family, int type, int protocol) {
 }";
 
 #[test]
-fn without_ipv6_a_node_listens_on_all_addresses_of_ipv4() {
+fn node_listens_on_ipv4_without_ipv6() {
     let user = User::new();
     user.script("without.c", WITHOUT_IPV6);
     assert!(user.shell("cc -shared -fPIC without.c -o without.so").output().unwrap().status.success());
@@ -94,7 +97,7 @@ fn without_ipv6_a_node_listens_on_all_addresses_of_ipv4() {
 }
 
 #[test]
-fn nodes_without_an_address_take_free_ports_and_keep_them() {
+fn default_ports_are_kept_across_restarts() {
     let user = User::new();
     let start = |name| user.launch(name, &["start", "--name", name, "-o", "ndjson"], &[]);
     let a = start("a");
@@ -104,7 +107,7 @@ fn nodes_without_an_address_take_free_ports_and_keep_them() {
     a.kill();
     b.kill();
     let b = start("b");
-    assert_eq!(b.addr(), addrs[1], "though an earlier port is free");
+    assert_eq!(b.addr(), addrs[1], "the port is kept although a lower one is free");
 
     std::fs::write(user.home().join(".local/state/macula/a/port"), "garbage").unwrap();
     let a = start("a");

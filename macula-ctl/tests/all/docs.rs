@@ -1,21 +1,22 @@
-//! README.md and the pages in `docs/`, run as they are written. docs/DEVELOPMENT.md says how their blocks are read.
+//! Runs the commands in README.md and `docs/`. docs/DEVELOPMENT.md describes the block syntax.
 
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::Instant;
+use std::process::Child;
 
-use crate::support::{PATIENCE, User};
+use macula_testkit::blocking::retry;
+use macula_testkit::{TIMEOUT, reserve_port};
+
+use crate::support::User;
 
 const GUIDE: &str = "docs/guide";
 
-/// Ports of the pages. A free one takes the place of each.
+/// Ports used in the pages. Each is replaced with a reserved port.
 const PORTS: [&str; 4] = ["8080", "8081", "1883", "8883"];
 
-/// Commands that go on until Ctrl-C. Each has a terminal of its own.
-const GOES_ON: [&str; 11] = [
+/// Words that mark a command as running until Ctrl-C. Such commands are started in the background.
+const LONG_RUNNING: [&str; 11] = [
     "-N",
     "start",
     "dev",
@@ -29,12 +30,10 @@ const GOES_ON: [&str; 11] = [
     "--follow",
 ];
 
-/// Programs of other projects. A page that uses one is not tested where it is not installed.
-const OTHERS: [&str; 2] = ["mosquitto_pub", "mosquitto_rr"];
-
 macro_rules! pages {
     ($($test:ident: $page:literal;)+) => {
-        const PAGES: &[&str] = &[$($page),+];
+        /// Each page with the name of its test.
+        const PAGES: &[(&str, &str)] = &[$(($page, stringify!($test))),+];
 
         $(
             #[test]
@@ -46,7 +45,7 @@ macro_rules! pages {
 }
 
 pages! {
-    readme: "README.md";
+    readme_needs_mosquitto: "README.md";
     commands: "docs/COMMANDS.md";
     discovery: "docs/DISCOVERY.md";
     mesh: "docs/MESH.md";
@@ -54,10 +53,10 @@ pages! {
     calls: "docs/CALLS.md";
     gateway: "docs/GATEWAY.md";
     links: "docs/LINKS.md";
-    mqtt: "docs/MQTT.md";
-    http: "docs/HTTP.md";
+    mqtt_needs_mosquitto: "docs/MQTT.md";
+    http_needs_curl: "docs/HTTP.md";
     policy: "docs/POLICY.md";
-    console: "docs/CONSOLE.md";
+    console_needs_curl: "docs/CONSOLE.md";
     state: "docs/STATE.md";
     coordination: "docs/COORDINATION.md";
     monitoring: "docs/MONITORING.md";
@@ -65,7 +64,7 @@ pages! {
     guide_getting_started: "docs/guide/1-getting-started.md";
     guide_concepts: "docs/guide/2-concepts.md";
     guide_deployment: "docs/guide/3-deployment.md";
-    guide_operations: "docs/guide/4-operations.md";
+    guide_operations_needs_curl: "docs/guide/4-operations.md";
 }
 
 #[test]
@@ -74,7 +73,10 @@ fn every_page_is_tested() {
     for page in pages_in("docs").chain(pages_in(GUIDE)).chain(["README.md".to_owned()]) {
         let text = read(&page);
         let has_commands = blocks(&text, "console").next().is_some();
-        assert!(!has_commands || PAGES.contains(&page.as_str()), "{page} has commands: add it to `pages!`");
+        assert!(
+            !has_commands || PAGES.iter().any(|(tested, _)| *tested == page),
+            "{page} has commands: add it to `pages!`"
+        );
         let has_programs = text.contains("\n```rust");
         assert!(
             !has_programs || doctests.contains(&page),
@@ -84,7 +86,18 @@ fn every_page_is_tested() {
 }
 
 #[test]
-fn the_guide_leaves_only_installing_untested() {
+fn test_names_state_the_programs_that_pages_need() {
+    for (page, test) in PAGES {
+        let text = read(page);
+        for program in ["curl", "mosquitto", "openssl", "promtool"] {
+            let is_used = blocks(&text, "console").flat_map(steps).any(|step| step.command.contains(program));
+            assert_eq!(test.contains(&format!("needs_{program}")), is_used, "{test}: {page} and {program}");
+        }
+    }
+}
+
+#[test]
+fn guide_leaves_only_installation_untested() {
     for page in pages_in(GUIDE) {
         for block in read(&page).split("\n```").skip(1).step_by(2) {
             let (kind, content) = block.split_once('\n').unwrap();
@@ -95,7 +108,7 @@ fn the_guide_leaves_only_installing_untested() {
 }
 
 #[test]
-fn the_links_of_the_guide_lead_somewhere() {
+fn guide_links_resolve() {
     for page in pages_in(GUIDE) {
         for link in read(&page).split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
@@ -109,15 +122,15 @@ fn the_links_of_the_guide_lead_somewhere() {
 }
 
 #[test]
-fn an_ellipsis_stands_for_any_words() {
-    let is_said = |shown, said| missing(&[shown], said).is_none();
-    assert!(is_said("a… b  … alive", "x\n ab b 127.0.0.1:4000 alive"));
-    assert!(is_said("taken by 1 node", "taken by  1 node"));
-    assert!(!is_said("taken by 1 node", "taken by 1 node and 0 queue groups"));
-    assert!(!is_said("… alive", "b dead"));
+fn ellipsis_matches_any_words() {
+    let is_printed = |shown, printed| missing(&[shown], printed).is_none();
+    assert!(is_printed("a… b  … alive", "x\n ab b 127.0.0.1:4000 alive"));
+    assert!(is_printed("taken by 1 node", "taken by  1 node"));
+    assert!(!is_printed("taken by 1 node", "taken by 1 node and 0 queue groups"));
+    assert!(!is_printed("… alive", "b dead"));
 }
 
-/// The text of a file of this repository.
+/// Reads a file of this repository.
 fn read(file: &str) -> String {
     fs::read_to_string(root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
 }
@@ -126,14 +139,14 @@ fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
-/// The pages in a folder of this repository.
+/// Lists the Markdown pages in a folder of this repository.
 fn pages_in(folder: &'static str) -> impl Iterator<Item = String> {
     let files = fs::read_dir(root().join(folder)).unwrap();
     let files = files.map(move |file| format!("{folder}/{}", file.unwrap().file_name().to_str().unwrap()));
     files.filter(|file| file.ends_with(".md"))
 }
 
-/// What stands in a page's fenced blocks of one kind.
+/// Returns the contents of a page's fenced blocks of one kind.
 pub(crate) fn blocks<'p>(page: &'p str, kind: &'p str) -> impl Iterator<Item = &'p str> {
     let fenced = page.split("\n```").skip(1).step_by(2);
     fenced
@@ -142,13 +155,13 @@ pub(crate) fn blocks<'p>(page: &'p str, kind: &'p str) -> impl Iterator<Item = &
         .map(|block| block.1)
 }
 
-/// The files that a page shows, with their names.
+/// Returns the name and content of each file shown on a page.
 fn files(page: &str) -> impl Iterator<Item = (&str, &str)> {
     let fenced = page.split("\n```").skip(1).step_by(2);
     fenced.filter_map(|block| block.strip_prefix("toml ")?.split_once('\n'))
 }
 
-/// A command, and the lines that the page shows below it.
+/// A command and its expected output lines.
 struct Step<'p> {
     command: &'p str,
     shown: Vec<&'p str>,
@@ -166,42 +179,34 @@ fn steps(block: &str) -> Vec<Step<'_>> {
     steps
 }
 
-/// The first of [`OTHERS`] that a page uses, and this machine does not have.
-fn missing_program(page: &str) -> Option<&'static str> {
-    let typed: Vec<&str> = blocks(page, "console").flat_map(steps).map(|step| step.command).collect();
-    let is_used = |program: &&str| typed.iter().any(|command| command.starts_with(*program));
-    let is_missing = |program: &&str| Command::new(program).arg("--help").output().is_err();
-    OTHERS.into_iter().filter(is_used).find(is_missing)
-}
-
-/// The first of the lines shown that was not said.
-fn missing<'p>(shown: &[&'p str], said: &str) -> Option<&'p str> {
-    let said: Vec<Vec<&str>> = said.lines().map(words).collect();
-    shown.iter().copied().find(|line| !said.iter().any(|said| fits(&words(line), said)))
+/// Returns the first expected line that is missing from the output.
+fn missing<'p>(shown: &[&'p str], printed: &str) -> Option<&'p str> {
+    let printed: Vec<Vec<&str>> = printed.lines().map(words).collect();
+    shown.iter().copied().find(|line| !printed.iter().any(|printed| fits(&words(line), printed)))
 }
 
 fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-fn fits(shown: &[&str], said: &[&str]) -> bool {
+fn fits(shown: &[&str], printed: &[&str]) -> bool {
     match shown {
-        [] => said.is_empty(),
-        [word, rest @ ..] if word.contains('…') => (0..=said.len()).any(|at| fits(rest, &said[at..])),
-        [word, rest @ ..] => said.first() == Some(word) && fits(rest, &said[1..]),
+        [] => printed.is_empty(),
+        [word, rest @ ..] if word.contains('…') => (0..=printed.len()).any(|at| fits(rest, &printed[at..])),
+        [word, rest @ ..] => printed.first() == Some(word) && fits(rest, &printed[1..]),
     }
 }
 
-/// A reader who types a page's commands.
+/// A session that runs the commands of one page.
 struct Terminals<'p> {
-    /// Those in which a command goes on. They end before their user's home is deleted.
+    /// Background commands. Declared first, so that they are killed before the home directory is deleted.
     open: Vec<Terminal<'p>>,
-    /// Where the page's nodes listen, in the order in which they were started.
+    /// Listen addresses of the page's nodes, in start order.
     nodes: Vec<String>,
-    /// In the place of [`PORTS`].
+    /// Replacements for [`PORTS`].
     free: Vec<String>,
     user: User,
-    /// Has the nodes' data directories. The user's home may be in memory, which fails `check --production`.
+    /// On-disk location for data directories. The home may be on tmpfs, which fails `check --production`.
     disk: tempfile::TempDir,
 }
 
@@ -213,22 +218,16 @@ struct Terminal<'p> {
 
 impl Drop for Terminal<'_> {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
 impl<'p> Terminals<'p> {
-    /// Types all commands of a page, and looks whether it shows what they say.
+    /// Runs all commands of a page and checks their output.
     fn follow(page: &'p str) {
-        if let Some(program) = missing_program(page) {
-            eprintln!("skipped: {program} is not installed");
-            return;
-        }
-        let held = PORTS.map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-        let free = held.iter().map(|port| port.local_addr().unwrap().port().to_string()).collect();
-        drop(held);
+        let free = PORTS.iter().map(|_| reserve_port().to_string()).collect();
         let open = Vec::new();
         let nodes = Vec::new();
         let disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -240,7 +239,7 @@ impl<'p> Terminals<'p> {
         for step in blocks(page, "console").flat_map(steps) {
             let typed = step.command.split(" # ").next().unwrap_or_default();
             let is_question = typed.contains(" authz ");
-            if !is_question && typed.split_whitespace().any(|word| GOES_ON.contains(&word)) {
+            if !is_question && typed.split_whitespace().any(|word| LONG_RUNNING.contains(&word)) {
                 terminals.begin(step);
             } else {
                 terminals.finish(&step);
@@ -248,20 +247,21 @@ impl<'p> Terminals<'p> {
         }
         for terminal in &terminals.open {
             let look = || (true, fs::read_to_string(&terminal.output).unwrap());
-            terminals.until_shown(terminal.step.command, &terminal.step.shown, look);
+            Self::until_shown(terminal.step.command, &terminal.step.shown, look);
         }
     }
 
-    /// Runs a command to its end, and again until it says what the page shows: a mesh takes a moment to agree.
+    /// Repeats a command until it prints the expected output, since a mesh needs time to converge.
     fn finish(&self, step: &Step<'p>) {
-        self.until_shown(step.command, &step.shown, || {
+        Self::until_shown(step.command, &step.shown, || {
             let ended = self.user.shell(&self.typed(step.command)).output().unwrap();
-            let said = [ended.stdout, ended.stderr].map(|said| String::from_utf8(said).unwrap()).concat();
-            (ended.status.success(), said)
+            let printed =
+                [ended.stdout, ended.stderr].map(|printed| String::from_utf8(printed).unwrap()).concat();
+            (ended.status.success(), printed)
         });
     }
 
-    /// Begins a command that goes on, and waits until it says how to end it, or what the page shows first.
+    /// Starts a background command, and waits until it mentions Ctrl-C or prints its first expected line.
     fn begin(&mut self, step: Step<'p>) {
         let output = self.user.log(&format!("terminal-{}", self.open.len()));
         let file = File::create(&output).unwrap();
@@ -269,34 +269,32 @@ impl<'p> Terminals<'p> {
         let process = command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap();
         let terminal = Terminal { step, process, output };
         let first = terminal.step.shown.get(..1).unwrap_or_default();
-        let mut said = String::new();
-        self.until_shown(terminal.step.command, &[], || {
-            said = fs::read_to_string(&terminal.output).unwrap();
-            let is_first_shown = !first.is_empty() && missing(first, &said).is_none();
-            (said.contains("Ctrl-C") || is_first_shown, said.clone())
+        let mut printed = String::new();
+        Self::until_shown(terminal.step.command, &[], || {
+            printed = fs::read_to_string(&terminal.output).unwrap();
+            let is_first_shown = !first.is_empty() && missing(first, &printed).is_none();
+            (printed.contains("Ctrl-C") || is_first_shown, printed.clone())
         });
-        let node = said.split_once(" listens on ").and_then(|(_, addr)| addr.split_once(';'));
+        let node = printed.split_once(" listens on ").and_then(|(_, addr)| addr.split_once(';'));
         self.nodes.extend(node.map(|(addr, _)| addr.to_owned()));
         self.open.push(terminal);
     }
 
-    /// Looks again until all is as it should be, and says what was said instead if that takes too long.
-    fn until_shown(&self, command: &str, shown: &[&str], mut look: impl FnMut() -> (bool, String)) {
-        let deadline = Instant::now() + PATIENCE / 2;
-        self.user.until(command, || {
-            let (is_well, said) = look();
-            let missing = missing(shown, &said);
-            let is_shown = is_well && missing.is_none();
-            assert!(
-                is_shown || Instant::now() < deadline,
-                "`{command}` lacks {missing:?}, and said:\n{said}"
-            );
-            is_shown
+    /// Repeats `look` until it succeeds with all expected lines, and panics with the last output on timeout.
+    fn until_shown(command: &str, shown: &[&str], mut look: impl FnMut() -> (bool, String)) {
+        let outcome = retry(TIMEOUT / 2, || {
+            let (succeeded, printed) = look();
+            match missing(shown, &printed) {
+                None if succeeded => Ok(()),
+                missing => Err(format!("`{command}` lacks {missing:?}, and printed:\n{printed}")),
+            }
         });
+        outcome.unwrap_or_else(|failure| panic!("{failure}"));
     }
 
     fn with_free_ports(&self, text: &str) -> String {
-        // One free port may have the digits of another one's place in it.
+        // Substitute in two passes, since a replacement port may contain the digits of another documented
+        // port.
         let mark = |at: usize| format!("\0{at}");
         let marked = PORTS.iter().enumerate();
         let marked = marked.fold(text.to_owned(), |text, (at, port)| text.replace(*port, &mark(at)));
@@ -304,7 +302,7 @@ impl<'p> Terminals<'p> {
         free.fold(marked, |text, (at, free)| text.replace(&mark(at), free))
     }
 
-    /// A command with the addresses of this page's nodes. A reader's nodes have the ports from 4000 on, and [`PORTS`].
+    /// Replaces the documented node ports (4000 and up) and [`PORTS`] in a command with the actual ones.
     fn typed(&self, command: &str) -> String {
         let command = self.with_free_ports(command);
         let mut parts = command.split("127.0.0.1:400");

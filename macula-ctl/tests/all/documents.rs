@@ -1,31 +1,31 @@
-//! `-o json` and `-o ndjson` of every command.
+//! JSON and NDJSON output of every command.
 
 use std::collections::BTreeSet;
 
 use crate::support::User;
 use serde_json::Value;
 
-/// Commands whose stdout is not one document, and why.
+/// Commands that do not print a single document, with the reason.
 const OTHERS: [(&str, &str); 16] = [
-    ("start", "a line once it is up, which each test here reads"),
-    ("dev", "the same, a row for each node"),
+    ("start", "one line when ready, which every test reads"),
+    ("dev", "one row per node"),
     ("subscribe", "a line for each message"),
     ("serve", "a line once it is registered"),
     ("election-observe", "a line for each change"),
     ("election-campaign", "a line for each change"),
     ("log-tail", "a line for each entry"),
     ("state-watch", "a line for each change"),
-    ("lock-run", "stdout is its program's"),
+    ("lock-run", "stdout belongs to the program"),
     ("completions", "a script"),
-    ("metrics", "OpenMetrics text, and a document that says so"),
-    ("bench-pubsub", "takes seconds: see the tests of `bench`"),
-    ("bench-rpc", "the same"),
-    ("bench-lookup", "the same"),
-    ("bench-log", "the same"),
-    ("bench-lock", "the same"),
+    ("metrics", "text formats only"),
+    ("bench-pubsub", "slow; covered by the `bench` tests"),
+    ("bench-rpc", "slow; covered by the `bench` tests"),
+    ("bench-lookup", "slow; covered by the `bench` tests"),
+    ("bench-log", "slow; covered by the `bench` tests"),
+    ("bench-lock", "slow; covered by the `bench` tests"),
 ];
 
-/// One line of arguments for each other command, in an order in which they work. `SILENT` is an address at which nobody answers.
+/// Arguments for all other commands, in a working order. `SILENT` stands for an address that never responds.
 const COMMANDS: &[&str] = &[
     "status",
     "health",
@@ -115,7 +115,7 @@ const COMMANDS: &[&str] = &[
     "stop",
 ];
 
-/// The same for those that let people in or explain, which run first.
+/// Arguments for the access and trace commands, which run first.
 const ACCESS: [&str; 7] = [
     "console --print",
     "console --close",
@@ -126,7 +126,7 @@ const ACCESS: [&str; 7] = [
     "trace call x.none",
 ];
 
-/// The commands that there are, as the man pages name them.
+/// Lists all leaf commands, using the names of their man pages.
 fn commands(user: &User) -> BTreeSet<String> {
     let pages = user.home().join("man");
     assert_eq!(user.ctl(&["man", pages.to_str().unwrap()]).code(), 0);
@@ -140,7 +140,7 @@ fn commands(user: &User) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_command_prints_documents() {
+fn every_command_prints_json() {
     let user = User::new();
     let known = |name: &String| {
         let mut lines = ACCESS.iter().chain(COMMANDS);
@@ -148,12 +148,12 @@ fn every_command_prints_documents() {
         is_run || OTHERS.iter().any(|(other, _)| other == name)
     };
     let unknown: Vec<_> = commands(&user).into_iter().filter(|name| !known(name)).collect();
-    assert!(unknown.is_empty(), "commands that no test asks for a document: {unknown:?}");
+    assert!(unknown.is_empty(), "commands without a JSON output test: {unknown:?}");
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap().to_string();
     let mut node = None;
     for format in ["json", "ndjson"] {
-        // It was told to stop.
+        // The previous command stopped the node.
         drop(node.replace(user.start("node", &[])));
         for line in ACCESS.iter().chain(COMMANDS) {
             let line = line.replace("SILENT", &silent);
@@ -170,7 +170,7 @@ fn every_command_prints_documents() {
 }
 
 #[test]
-fn failures_are_documents_too() {
+fn failures_are_printed_as_json() {
     let user = User::new();
     for (args, code, exit) in [
         (&["status"][..], "no_node", 3),

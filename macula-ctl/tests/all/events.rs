@@ -1,4 +1,4 @@
-//! What happens to a node, as its operator sees it.
+//! `events`, `top` and `debug bundle`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -54,7 +54,7 @@ fn events_of_all_layers_are_listed_and_followed() {
     assert_eq!(user.ctl(&["events", "--layer", "cellar"]).code(), 2);
 }
 
-/// The lines of all private keys below a directory, without their frames.
+/// Returns the data lines of all PEM private keys under `directory`.
 fn private_keys(directory: &Path) -> Vec<String> {
     let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let keys = paths.flat_map(|path| match path.is_dir() {
@@ -69,7 +69,7 @@ fn private_keys(directory: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_bundle_helps_and_gives_no_secret_away() {
+fn bundle_is_complete_and_contains_no_secrets() {
     let user = User::new();
     assert_eq!(user.ctl(&["mesh", "create", "home"]).code(), 0);
     let _first = user.start("node", &["--log-level", "trace"]);
@@ -119,7 +119,7 @@ fn a_bundle_helps_and_gives_no_secret_away() {
 }
 
 #[test]
-fn top_draws_on_a_terminal_and_gives_it_back() {
+fn top_draws_and_restores_the_terminal() {
     let user = User::new();
     let _node = user.start("edge", &[]);
     let now = user.json(&["--node", "edge", "top"]);

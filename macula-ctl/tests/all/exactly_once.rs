@@ -1,4 +1,4 @@
-//! Messages of QoS 2 come once, though their gateway is killed while they are under way, or cannot take them yet.
+//! QoS 2 messages are delivered exactly once, even if the gateway is killed or not ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Read as _, Result, Write as _};
@@ -7,10 +7,13 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 
-use crate::gateway::{mqtt, start};
-use crate::support::{PATIENCE, User};
+use macula_testkit::blocking::wait_until;
+use macula_testkit::{TIMEOUT, reserve_addr};
 
-/// So many messages are under way at once. Their packet identifiers are used again at once.
+use crate::gateway::{mqtt, start};
+use crate::support::User;
+
+/// Number of messages in flight. Packet identifiers are reused immediately.
 const WINDOW: usize = 10;
 
 const PUBLISH: u8 = 0x34;
@@ -19,34 +22,30 @@ const PUBREC: u8 = 0x50;
 const PUBREL: u8 = 0x62;
 const PUBCOMP: u8 = 0x70;
 
-/// In a CONNACK: the client is to try again.
+/// CONNACK return code for "server unavailable".
 const UNAVAILABLE: u8 = 3;
 
-/// For a port that is opened again after a kill: at 127.0.0.1, another test or a client may take it meanwhile.
-const QUIET: &str = "127.0.0.2:0";
-
-/// A client of MQTT 3.1.1 that goes on with its session at the next gateway when it loses one.
+/// An MQTT 3.1.1 client that resumes its session on the next gateway after a disconnect.
 struct Client<'a> {
-    user: &'a User,
     id: &'a str,
     gateways: &'a [String],
     stream: TcpStream,
 }
 
 impl<'a> Client<'a> {
-    fn connect(user: &'a User, id: &'a str, gateways: &'a [String]) -> Self {
-        Self { user, id, gateways, stream: find(user, id, gateways) }
+    fn connect(id: &'a str, gateways: &'a [String]) -> Self {
+        Self { id, gateways, stream: find(id, gateways) }
     }
 
-    fn go_on(&mut self) {
-        self.stream = find(self.user, self.id, self.gateways);
+    fn reconnect(&mut self) {
+        self.stream = find(self.id, self.gateways);
     }
 
     fn send(&mut self, first: u8, body: &[u8]) -> Result<()> {
         self.stream.write_all(&[&[first, body.len() as u8], body].concat())
     }
 
-    /// The next packet. All are short.
+    /// Reads the next packet, which must have a one-byte length.
     fn next(&mut self) -> Result<(u8, Vec<u8>)> {
         let mut head = [0; 2];
         self.stream.read_exact(&mut head)?;
@@ -65,16 +64,16 @@ impl<'a> Client<'a> {
         self.send(PUBLISH | flags, &body)
     }
 
-    /// Publishes numbers, until a gateway is done with all.
+    /// Publishes `numbers` and waits until a gateway has completed all of them.
     fn publish_all(&mut self, mut numbers: Range<usize>) {
-        let mut under_way = BTreeMap::new();
-        while !numbers.is_empty() || !under_way.is_empty() {
-            if self.publish_some(&mut numbers, &mut under_way).is_ok() {
+        let mut in_flight = BTreeMap::new();
+        while !numbers.is_empty() || !in_flight.is_empty() {
+            if self.publish_some(&mut numbers, &mut in_flight).is_ok() {
                 continue;
             }
-            self.go_on();
-            for (packet, (number, is_received)) in &under_way {
-                // An error shows again when the answer is read.
+            self.reconnect();
+            for (packet, (number, is_received)) in &in_flight {
+                // A write error resurfaces on the next read.
                 let _ = match is_received {
                     true => self.send(PUBREL, &packet.to_be_bytes()),
                     false => self.publish(REPEATED, *packet, *number),
@@ -83,56 +82,56 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// `under_way`: by packet identifier, and whether the gateway has received it.
+    /// `in_flight` tracks the messages in flight by packet identifier, and whether their PUBREC has arrived.
     fn publish_some(
         &mut self,
         numbers: &mut Range<usize>,
-        under_way: &mut BTreeMap<u16, (usize, bool)>,
+        in_flight: &mut BTreeMap<u16, (usize, bool)>,
     ) -> Result<()> {
-        while under_way.len() < WINDOW
+        while in_flight.len() < WINDOW
             && let Some(number) = numbers.next()
         {
-            let packet = (1..).find(|packet| !under_way.contains_key(packet)).unwrap();
-            under_way.insert(packet, (number, false));
+            let packet = (1..).find(|packet| !in_flight.contains_key(packet)).unwrap();
+            in_flight.insert(packet, (number, false));
             self.publish(0, packet, number)?;
         }
         let (first, body) = self.next()?;
         let packet = u16::from_be_bytes([body[0], body[1]]);
         match first {
             PUBREC => {
-                under_way.get_mut(&packet).unwrap().1 = true;
+                in_flight.get_mut(&packet).unwrap().1 = true;
                 self.send(PUBREL, &body)
             }
             PUBCOMP => {
-                assert!(under_way.remove(&packet).is_some());
+                assert!(in_flight.remove(&packet).is_some());
                 Ok(())
             }
             _ => panic!("{first:x} {body:?}"),
         }
     }
 
-    /// Takes what comes, until the number `last` is there.
+    /// Receives messages until the number `last` has arrived.
     fn take_all(&mut self, last: usize, taken: &AtomicUsize) -> Vec<usize> {
         let mut numbers = Vec::new();
-        let mut under_way = BTreeSet::new();
-        while !(numbers.contains(&last) && under_way.is_empty()) {
+        let mut in_flight = BTreeSet::new();
+        while !(numbers.contains(&last) && in_flight.is_empty()) {
             let Ok((first, body)) = self.next() else {
-                self.go_on();
+                self.reconnect();
                 continue;
             };
             let at = if first == PUBREL { 0 } else { 3 };
             let packet = [body[at], body[at + 1]];
             let answer = if first == PUBREL {
-                under_way.remove(&packet);
+                in_flight.remove(&packet);
                 PUBCOMP
             } else {
-                if under_way.insert(packet) {
+                if in_flight.insert(packet) {
                     numbers.push(std::str::from_utf8(&body[5..]).unwrap().parse().unwrap());
                     taken.fetch_add(1, Relaxed);
                 }
                 PUBREC
             };
-            // An error shows again when the next packet is read.
+            // A write error resurfaces on the next read.
             let _ = self.send(answer, &packet);
         }
         numbers.sort_unstable();
@@ -140,17 +139,17 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Publishes the numbers from 0 to `last`. Whatever comes twice comes before that one.
-fn publish_up_to(last: usize, user: &User, gateways: &[String]) {
-    let mut publisher = Client::connect(user, "p", gateways);
+/// Publishes the numbers 0 to `last`. Any duplicate arrives before `last`.
+fn publish_up_to(last: usize, gateways: &[String]) {
+    let mut publisher = Client::connect("p", gateways);
     publisher.publish_all(0..last);
     publisher.publish_all(last..last + 1);
 }
 
-fn wait_until_they_know_each_other(user: &User, gateways: &[String; 2]) {
+fn wait_for_both_gateways(gateways: &[String; 2]) {
     static PROBES: AtomicUsize = AtomicUsize::new(0);
     for (from, to) in [(0, 1), (1, 0)] {
-        user.until("gateways know each other", || {
+        wait_until("gateways know each other", || {
             let id = format!("probe{}", PROBES.fetch_add(1, Relaxed));
             hello(&gateways[from], &id).is_ok() && hello(&gateways[to], &id).is_ok_and(|found| found.1)
         });
@@ -158,19 +157,19 @@ fn wait_until_they_know_each_other(user: &User, gateways: &[String; 2]) {
 }
 
 /// Connects to the first gateway that answers.
-fn find(user: &User, id: &str, gateways: &[String]) -> TcpStream {
+fn find(id: &str, gateways: &[String]) -> TcpStream {
     let mut found = None;
-    user.until("a gateway lets the client in", || {
+    wait_until("a gateway accepts the client", || {
         found = gateways.iter().find_map(|gateway| hello(gateway, id).ok());
         found.is_some()
     });
     found.unwrap().0
 }
 
-/// Connects, and says whether the session was there.
+/// Connects, and returns whether the session was present.
 fn hello(gateway: &str, id: &str) -> Result<(TcpStream, bool)> {
     let mut stream = TcpStream::connect(gateway)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let body = [&b"\0\x04MQTT\x04\0\0\x3C\0"[..], &[id.len() as u8], id.as_bytes()].concat();
     stream.write_all(&[&[0x10, body.len() as u8], &body[..]].concat())?;
     let mut answer = [0; 4];
@@ -178,12 +177,12 @@ fn hello(gateway: &str, id: &str) -> Result<(TcpStream, bool)> {
     if answer[3] == UNAVAILABLE {
         return Err(ErrorKind::ConnectionRefused.into());
     }
-    assert_eq!((answer[0], answer[3]), (0x20, 0), "it is let in");
+    assert_eq!((answer[0], answer[3]), (0x20, 0), "the connection is accepted");
     Ok((stream, answer[2] == 1))
 }
 
 #[test]
-fn a_killed_gateway_leaves_no_message_twice_and_none_out() {
+fn killed_gateway_neither_duplicates_nor_loses_messages() {
     const COUNT: usize = 400;
     let user = User::new();
     let a = start(&user, "a", &[]);
@@ -196,43 +195,43 @@ fn a_killed_gateway_leaves_no_message_twice_and_none_out() {
     let _c = user.start("c", &["--join", &join]);
     user.wait_for_members("a", 3);
     let gateways = [mqtt(&user, "a"), mqtt(&user, "b")];
-    wait_until_they_know_each_other(&user, &gateways);
+    wait_for_both_gateways(&gateways);
     let mut program = user.stream(&["--node", "c", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
-    let mut subscriber = Client::connect(&user, "s", &gateways[1..]);
+    let mut subscriber = Client::connect("s", &gateways[1..]);
     subscriber.subscribe("t");
     let mut next = || program.json()["payload"].as_str().unwrap().parse::<usize>().unwrap();
 
     let taken = AtomicUsize::new(0);
     thread::scope(|scope| {
         let subscribing = scope.spawn(|| subscriber.take_all(COUNT, &taken));
-        let publishing = scope.spawn(|| publish_up_to(COUNT, &user, &gateways));
+        let publishing = scope.spawn(|| publish_up_to(COUNT, &gateways));
         let mut numbers: Vec<usize> = (0..100).map(|_| next()).collect();
         a.kill();
         while !numbers.contains(&COUNT) {
             numbers.push(next());
         }
         numbers.sort_unstable();
-        assert_eq!(numbers, (0..=COUNT).collect::<Vec<_>>(), "at a program");
-        assert_eq!(subscribing.join().unwrap(), (0..=COUNT).collect::<Vec<_>>(), "at a client");
+        assert_eq!(numbers, (0..=COUNT).collect::<Vec<_>>(), "at the native subscriber");
+        assert_eq!(subscribing.join().unwrap(), (0..=COUNT).collect::<Vec<_>>(), "at the MQTT subscriber");
         publishing.join().unwrap();
     });
     drop(b);
 }
 
 #[test]
-fn a_gateway_that_is_killed_with_both_clients_goes_on_where_it_was() {
+fn restarted_gateway_resumes_both_sessions() {
     const COUNT: usize = 400;
     let user = User::new();
-    let mut node = start(&user, "a", &[("MACULA_GATEWAY_MQTT", QUIET)]);
+    let mut node = start(&user, "a", &[("MACULA_GATEWAY_MQTT", &reserve_addr().to_string())]);
     let gateways = [mqtt(&user, "a")];
-    let mut subscriber = Client::connect(&user, "s", &gateways);
+    let mut subscriber = Client::connect("s", &gateways);
     subscriber.subscribe("t");
     let taken = AtomicUsize::new(0);
     thread::scope(|scope| {
         let subscribing = scope.spawn(|| subscriber.take_all(COUNT, &taken));
-        let publishing = scope.spawn(|| publish_up_to(COUNT, &user, &gateways));
+        let publishing = scope.spawn(|| publish_up_to(COUNT, &gateways));
         for killed_at in [100, 200, 300] {
-            user.until("messages come", || taken.load(Relaxed) >= killed_at);
+            wait_until("messages arrive", || taken.load(Relaxed) >= killed_at);
             node.kill();
             node = start(&user, "a", &[("MACULA_GATEWAY_MQTT", &gateways[0])]);
         }
@@ -242,61 +241,69 @@ fn a_gateway_that_is_killed_with_both_clients_goes_on_where_it_was() {
 }
 
 #[test]
-fn a_restarted_gateway_confirms_nothing_before_its_sessions_subscribe_again() {
+fn restarted_gateway_acknowledges_only_after_resubscribing() {
     let user = User::new();
-    let node = start(&user, "a", &[("MACULA_GATEWAY_MQTT", QUIET)]);
+    let node = start(&user, "a", &[("MACULA_GATEWAY_MQTT", &reserve_addr().to_string())]);
     let gateways = [mqtt(&user, "a")];
-    let mut subscriber = Client::connect(&user, "s", &gateways);
-    // They are restored in the order of their names, a few at a time.
+    let mut subscriber = Client::connect("s", &gateways);
+    // Subscriptions are restored in name order, a few at a time.
     (0..500).for_each(|number| subscriber.subscribe(&format!("other{number}")));
     subscriber.subscribe("t");
     node.kill();
     let _node = thread::scope(|scope| {
-        scope.spawn(|| publish_up_to(3, &user, &gateways));
+        scope.spawn(|| publish_up_to(3, &gateways));
         start(&user, "a", &[("MACULA_GATEWAY_MQTT", &gateways[0])])
     });
     assert_eq!(subscriber.take_all(3, &AtomicUsize::new(0)), [0, 1, 2, 3]);
 }
 
 #[test]
-fn a_gateway_that_cannot_join_its_mesh_confirms_nothing_until_it_has() {
+fn gateway_acknowledges_only_after_joining() {
     let user = User::new();
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let _a = start(&user, "a", &[("MACULA_BOOTSTRAP_SEEDS", &silent.local_addr().unwrap().to_string())]);
     let gateways = [mqtt(&user, "a")];
     let b = user.start("b", &[]);
     let mut program = user.stream(&["--node", "b", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
-    let mut publisher = Client::connect(&user, "p", &gateways);
+    let mut publisher = Client::connect("p", &gateways);
     publisher.publish(0, 1, 7).unwrap();
-    assert_eq!(publisher.next().unwrap_err().kind(), ErrorKind::UnexpectedEof, "it ends without an answer");
+    assert_eq!(
+        publisher.next().unwrap_err().kind(),
+        ErrorKind::UnexpectedEof,
+        "the gateway closes without acknowledging"
+    );
 
     user.json(&["--node", "a", "join", &b.addr()]);
-    publisher.go_on();
+    publisher.reconnect();
     publisher.publish(REPEATED, 1, 7).unwrap();
     assert_eq!(publisher.next().unwrap(), (PUBREC, vec![0, 1]));
     assert_eq!(program.json()["payload"], "7");
 }
 
 #[test]
-fn a_copy_that_is_back_first_after_a_power_cut_keeps_what_it_confirms() {
+fn replica_that_restarts_first_keeps_acknowledged_messages() {
     let user = User::new();
-    let a = start(&user, "a", &[("MACULA_GATEWAY_MQTT", QUIET)]);
-    let b = start(&user, "b", &[("MACULA_GATEWAY_MQTT", QUIET), ("MACULA_SEEDS", &a.addr())]);
+    let a = start(&user, "a", &[("MACULA_GATEWAY_MQTT", &reserve_addr().to_string())]);
+    let b = start(
+        &user,
+        "b",
+        &[("MACULA_GATEWAY_MQTT", &reserve_addr().to_string()), ("MACULA_SEEDS", &a.addr())],
+    );
     let gateways = [mqtt(&user, "a"), mqtt(&user, "b")];
-    wait_until_they_know_each_other(&user, &gateways);
-    Client::connect(&user, "s", &gateways[1..]).subscribe("t");
-    user.until("the copy subscribes", || {
+    wait_for_both_gateways(&gateways);
+    Client::connect("s", &gateways[1..]).subscribe("t");
+    wait_until("the replica subscribes", || {
         user.ctl(&["--node", "a", "subscriptions"]).stdout().contains(" t ")
     });
-    // The copy has this on its disk, and its session with it.
-    publish_up_to(0, &user, &gateways[..1]);
+    // Once this is acknowledged, the replica has persisted the session.
+    publish_up_to(0, &gateways[..1]);
     b.kill();
     a.kill();
 
     let a = start(&user, "a", &[("MACULA_GATEWAY_MQTT", &gateways[0])]);
-    Client::connect(&user, "later", &gateways[..1]).publish_all(1..4);
+    Client::connect("later", &gateways[..1]).publish_all(1..4);
     let _b = start(&user, "b", &[("MACULA_GATEWAY_MQTT", &gateways[1]), ("MACULA_SEEDS", &a.addr())]);
-    wait_until_they_know_each_other(&user, &gateways);
-    let mut subscriber = Client::connect(&user, "s", &gateways[1..]);
+    wait_for_both_gateways(&gateways);
+    let mut subscriber = Client::connect("s", &gateways[1..]);
     assert_eq!(subscriber.take_all(3, &AtomicUsize::new(0)), [0, 1, 2, 3]);
 }

@@ -1,7 +1,9 @@
-//! One publisher and forty subscribers in processes of their own, with a threshold that makes them a tree: all get everything once and
-//! in order, the publisher sends few copies, and the rest goes on when some are killed.
+//! Forty subscriber processes form a fan-out tree. Each gets every message once and in order, the publisher
+//! sends few copies, and delivery continues when some are killed.
 
 use std::collections::BTreeSet;
+
+use macula_testkit::blocking::wait_until;
 
 use crate::support::{NodeProcess, Stream, User};
 
@@ -9,7 +11,7 @@ const SUBSCRIBERS: usize = 40;
 const KILLED: [usize; 3] = [5, 17, 33];
 const TOPIC: &str = "news.today";
 
-/// A small directory, so that the connections are the tree's.
+/// A small directory, so that most connections belong to the tree.
 const ENV: [(&str, &str); 4] = [
     ("MACULA_PUBSUB_DIRECT_MAX", "10"),
     ("MACULA_ROUTING_K", "8"),
@@ -39,7 +41,7 @@ fn publish(user: &User, number: u32) -> serde_json::Value {
 }
 
 #[test]
-fn forty_processes_make_a_tree_and_go_on_when_three_are_killed() {
+fn forty_processes_form_a_tree_that_survives_three_crashes() {
     let user = User::new();
     let publisher = launch(&user, "publisher", None);
     let seed = publisher.addr();
@@ -52,12 +54,12 @@ fn forty_processes_make_a_tree_and_go_on_when_three_are_killed() {
     let mut subscribers: Vec<Subscriber> = (0..SUBSCRIBERS).map(subscriber).collect();
     user.wait_for_members("publisher", SUBSCRIBERS + 1);
 
-    // Until all take part, the publisher sends to the others itself.
+    // The publisher sends directly to subscribers that have not joined the tree yet.
     let mut published = 0;
     let mut most_hops = 0;
-    // From this message on, the directory has named all of them.
+    // The first message for which the directory listed all subscribers.
     let mut first = None;
-    user.until("the tree covers all", || {
+    wait_until("the tree covers all", || {
         let reached = publish(&user, published);
         if first.is_none() && reached["peers"] == SUBSCRIBERS {
             first = Some(published);
@@ -65,7 +67,7 @@ fn forty_processes_make_a_tree_and_go_on_when_three_are_killed() {
         published += 1;
         reached["by_trees"] == SUBSCRIBERS
     });
-    let first = first.expect("all of them were sent to directly at first");
+    let first = first.expect("all subscribers were reached before the tree formed");
     let sent = user.metric("publisher", "macula_pubsub_sent_total", "");
     for _ in 0..20 {
         publish(&user, published);

@@ -1,11 +1,13 @@
-//! Nodes that are killed, paused and started again, in real processes.
+//! Killing, pausing and restarting node processes.
 
 use std::path::Path;
 
 use crate::support::{NodeProcess, User, alive};
+use macula_testkit::blocking::wait_until;
+use macula_testkit::reserve_addr;
 use serde_json::{Value, json};
 
-/// Short periods: a death is confirmed in some seconds.
+/// Short timeouts, so that a crash is confirmed within seconds.
 const SHORT: &[(&str, &str)] = &[
     ("MACULA_MEMBERSHIP_PROTOCOL_PERIOD", "100ms"),
     ("MACULA_MEMBERSHIP_SUSPECT_TIMEOUT", "400ms"),
@@ -19,19 +21,19 @@ fn launch(user: &User, name: &str, listen: &str, seed: Option<&str>) -> NodeProc
     user.launch(name, &args, SHORT)
 }
 
-/// Three nodes that know each other.
+/// Starts a mesh of three nodes on reserved ports.
 fn three(user: &User) -> [NodeProcess; 3] {
-    let a = launch(user, "a", "127.0.0.1:0", None);
-    let b = launch(user, "b", "127.0.0.1:0", Some(&a.addr()));
-    let c = launch(user, "c", "127.0.0.1:0", Some(&a.addr()));
+    let a = launch(user, "a", &reserve_addr().to_string(), None);
+    let b = launch(user, "b", &reserve_addr().to_string(), Some(&a.addr()));
+    let c = launch(user, "c", &reserve_addr().to_string(), Some(&a.addr()));
     ["a", "b", "c"].iter().for_each(|node| user.wait_for_members(node, 3));
     [a, b, c]
 }
 
-/// Waits until the file of known peers names somebody.
+/// Waits until the node's saved peers include `id`.
 fn wait_for_peers_on_disk(user: &User, name: &str, id: &str) {
     let path = user.home().join(".local/state/macula").join(name).join("peers.json");
-    user.until(&format!("{name} has written {id} to its peers"), || {
+    wait_until(&format!("{name} has written {id} to its peers"), || {
         std::fs::read_to_string(&path).is_ok_and(|peers| peers.contains(id))
     });
 }
@@ -42,7 +44,7 @@ fn state_of(members: &Value, id: &str) -> Option<String> {
 }
 
 #[test]
-fn a_killed_node_comes_back_as_itself_without_seeds() {
+fn killed_node_rejoins_with_its_identity_without_seeds() {
     let user = User::new();
     let [a, b, c] = three(&user);
     wait_for_peers_on_disk(&user, "c", &a.id());
@@ -53,7 +55,7 @@ fn a_killed_node_comes_back_as_itself_without_seeds() {
     user.wait_for_members("b", 2);
 
     let c = launch(&user, "c", &addr, None);
-    assert_eq!(c.id(), id, "the identity is kept, and the dead process's lock is no obstacle");
+    assert_eq!(c.id(), id, "the identity is kept and the stale lock is ignored");
     for node in [&a, &b, &c] {
         user.wait_for_members(&node.name, 3);
     }
@@ -63,7 +65,7 @@ fn a_killed_node_comes_back_as_itself_without_seeds() {
 }
 
 #[test]
-fn a_mesh_in_which_all_were_killed_comes_together_again_without_seeds() {
+fn mesh_reforms_without_seeds_after_all_nodes_are_killed() {
     let user = User::new();
     let [a, b, c] = three(&user);
     let ids = [a.id(), b.id(), c.id()];
@@ -81,7 +83,7 @@ fn a_mesh_in_which_all_were_killed_comes_together_again_without_seeds() {
 }
 
 #[test]
-fn a_publisher_goes_on_while_its_subscribers_node_dies_and_returns() {
+fn publisher_continues_while_a_subscriber_crashes_and_returns() {
     let user = User::new();
     let [a, b, c] = three(&user);
     wait_for_peers_on_disk(&user, "c", &a.id());
@@ -100,14 +102,14 @@ fn a_publisher_goes_on_while_its_subscribers_node_dies_and_returns() {
 
     let addr = c.addr();
     c.kill();
-    // Dead or not yet known to be: no publication fails, and the living miss none.
+    // Publishing succeeds and live subscribers miss nothing, even before the crash is detected.
     for _ in 0..20 {
         let (n, sent) = publish(&user);
         assert!(sent["peers"].as_u64() >= Some(1), "{sent}");
         assert_eq!(at_b.json()["payload"], n);
     }
     user.wait_for_members("a", 2);
-    user.until("nothing is sent to the dead", || {
+    wait_until("nothing is sent to the dead node", || {
         let (n, sent) = publish(&user);
         assert_eq!(at_b.json()["payload"], n);
         sent["peers"] == 1 && sent["dropped"] == 0 && sent["failed"] == 0
@@ -117,9 +119,9 @@ fn a_publisher_goes_on_while_its_subscribers_node_dies_and_returns() {
     });
     let _c = launch(&user, "c", &addr, None);
     user.wait_for_members("a", 3);
-    // Subscriptions are the application's: it makes them again, as this one does.
+    // The application is responsible for subscribing again.
     let mut at_c = user.stream(&["--node", "c", "subscribe", "ticks", "-o", "ndjson"], "subscribed");
-    user.until("both get it again", || {
+    wait_until("both subscribers receive again", || {
         let (n, sent) = publish(&user);
         assert_eq!(at_b.json()["payload"], n);
         sent["peers"] == 2
@@ -132,7 +134,7 @@ fn a_publisher_goes_on_while_its_subscribers_node_dies_and_returns() {
 }
 
 #[test]
-fn a_procedure_goes_with_the_client_that_serves_it() {
+fn procedure_is_withdrawn_when_its_client_dies() {
     let user = User::new();
     let [_a, _b, _c] = three(&user);
     let script = user.script("yes.sh", "#!/bin/sh\necho true\n");
@@ -140,14 +142,14 @@ fn a_procedure_goes_with_the_client_that_serves_it() {
     let serving = user.stream(&["--node", "b", "serve", "x.yes", "--exec", exec], "serving x.yes");
     assert_eq!(user.json(&["--node", "a", "call", "x.yes"])["payload"], true);
     assert_eq!(user.json(&["--node", "b", "registrations"])[0]["procedure"], "x.yes");
-    // Dropping kills it with SIGKILL.
+    // Dropping the stream sends SIGKILL.
     drop(serving);
     user.wait_for(&["--node", "b", "registrations"], "empty", |rows| rows == &json!([]));
-    user.until("nobody offers it any more", || user.ctl(&["--node", "a", "call", "x.yes"]).code() == 4);
+    wait_until("the procedure has no provider", || user.ctl(&["--node", "a", "call", "x.yes"]).code() == 4);
 }
 
 #[test]
-fn calls_fail_over_to_a_living_provider_after_a_kill() {
+fn calls_fail_over_to_a_live_provider() {
     let user = User::new();
     let [_a, b, c] = three(&user);
     let script = user.script("who.sh", "#!/bin/sh\necho \"\\\"$1\\\"\"\n");
@@ -160,10 +162,10 @@ fn calls_fail_over_to_a_living_provider_after_a_kill() {
     let _at_c = serve("c");
     user.json(&["--node", "a", "call", "x.who"]);
     c.kill();
-    // A call that may have run at the dead provider is reported, not repeated. Once its connection counts as dead
-    // (two and a half keep-alives), all calls go to the other.
+    // A call that may have run on the dead provider fails instead of being retried. Once the connection times
+    // out (2.5 keep-alive intervals), all calls go to the other provider.
     let mut in_a_row = 0;
-    user.until("calls go to the living provider alone", || {
+    wait_until("calls go only to the live provider", || {
         let call = user.ctl(&["--node", "a", "call", "x.who", "--idempotent", "--timeout", "500ms"]);
         assert!([0, 3, 5].contains(&call.code()), "{}", call.stderr());
         in_a_row = if call.code() == 0 { in_a_row + 1 } else { 0 };
@@ -174,7 +176,7 @@ fn calls_fail_over_to_a_living_provider_after_a_kill() {
 }
 
 #[test]
-fn a_paused_node_is_confirmed_dead_and_is_back_everywhere_when_it_goes_on() {
+fn paused_node_is_declared_dead_and_recovers() {
     let user = User::new();
     let [a, b, c] = three(&user);
     let before = user.json(&["--node", "a", "members"]);
@@ -194,14 +196,14 @@ fn a_paused_node_is_confirmed_dead_and_is_back_everywhere_when_it_goes_on() {
         user.wait_for_members(&node.name, 3);
     }
     let after = user.json(&["--node", "a", "members"]);
-    assert!(incarnation(&after) > incarnation(&before), "it refuted its own death: {after:#}");
+    assert!(incarnation(&after) > incarnation(&before), "the node refuted its death: {after:#}");
     let mut sub = user.stream(&["--node", "c", "subscribe", "x", "-o", "ndjson"], "subscribed");
     user.wait_for(&["--node", "a", "publish", "x", "1"], "reaching c", |sent| sent["peers"] == 1);
     assert_eq!(sub.json()["payload"], 1);
 }
 
 #[test]
-fn stop_ends_the_process_whatever_its_clients_do() {
+fn stop_ends_the_process_despite_busy_clients() {
     let user = User::new();
     let [_a, b, _c] = three(&user);
     let script = user.script("hang.sh", "#!/bin/sh\nexec sleep 600\n");
@@ -214,7 +216,7 @@ fn stop_ends_the_process_whatever_its_clients_do() {
     b.signal("TERM");
     assert_eq!(b.wait(), Some(0));
     assert!(begun.elapsed().as_secs() < 20, "each stage has its deadline: {:?}", begun.elapsed());
-    // The caller is told; it does not wait for its own deadline.
+    // The call fails immediately instead of waiting for its deadline.
     assert!(!call.wait().unwrap().success());
     assert!(begun.elapsed().as_secs() < 30, "{:?}", begun.elapsed());
     assert!(!Path::new(&user.home().join("run/macula/b.sock")).exists(), "the socket's file is gone");

@@ -1,26 +1,23 @@
-//! TLS files, passphrase files and scripts as people save them, and changes to them while a node runs.
+//! TLS files, passphrase files and scripts in various encodings, and changes to them at run time.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use macula_testkit::blocking::wait_until;
+
 use crate::support::User;
-use crate::typed::{prints, says};
+use crate::typed::{ctl_prints, prints};
 
 const START: [&str; 5] = ["start", "--listen", "127.0.0.1:0", "-o", "ndjson"];
 
-/// Creates `NAME.pem` and `NAME.key` for each name, or returns `false` if openssl is missing.
-fn make_pairs(user: &User, names: &[&str]) -> bool {
-    if Command::new("openssl").arg("version").output().is_err() {
-        eprintln!("openssl is not installed: nothing was tested");
-        return false;
-    }
+/// Creates `NAME.pem` and `NAME.key` for each name.
+fn make_pairs(user: &User, names: &[&str]) {
     for name in names {
         let key = format!("-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key");
         prints(user, &format!("openssl req -x509 {key} -out {name}.pem -days 300 -subj /CN={name}"), 0, &[]);
     }
-    true
 }
 
 /// Returns whether the listener at `addr` presents the certificate in `NAME.pem`.
@@ -34,15 +31,26 @@ fn utf16(text: &str) -> Vec<u8> {
     format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
-/// Changes the pair of a listener, first by command and then by replacing one file after the other.
+/// Replaces a listener's certificate and key, first by command and then by overwriting the files one at a
+/// time.
 fn change_pair(user: &User, addr: &str, chain_setting: &str, key_setting: &str) {
-    says(user, &format!("config set {chain_setting} first.pem {key_setting} first.key"), 0, &["first.key"]);
+    ctl_prints(
+        user,
+        &format!("config set {chain_setting} first.pem {key_setting} first.key"),
+        0,
+        &["first.key"],
+    );
     assert!(presents(user, addr, "first"));
 
-    says(user, &format!("config set {chain_setting} second.pem"), 9, &["does not match", "together"]);
-    says(user, &format!("config set {key_setting} second.key"), 9, &["does not match", "together"]);
-    says(user, &format!("config set {chain_setting} second.key {key_setting} second.pem"), 2, &["swapped"]);
-    says(user, &format!("config get {chain_setting}"), 0, &["first.pem"]);
+    ctl_prints(user, &format!("config set {chain_setting} second.pem"), 9, &["does not match", "together"]);
+    ctl_prints(user, &format!("config set {key_setting} second.key"), 9, &["does not match", "together"]);
+    ctl_prints(
+        user,
+        &format!("config set {chain_setting} second.key {key_setting} second.pem"),
+        2,
+        &["swapped"],
+    );
+    ctl_prints(user, &format!("config get {chain_setting}"), 0, &["first.pem"]);
     assert!(presents(user, addr, "first"));
 
     let save = |from: &str, to: &str| {
@@ -51,7 +59,7 @@ fn change_pair(user: &User, addr: &str, chain_setting: &str, key_setting: &str) 
     };
     save("second.pem", "live.pem");
     save("second.key", "live.key");
-    says(user, &format!("config set {key_setting} live.key {chain_setting} live.pem"), 0, &[]);
+    ctl_prints(user, &format!("config set {key_setting} live.key {chain_setting} live.pem"), 0, &[]);
     assert!(presents(user, addr, "second"));
 
     save("first.pem", "live.pem");
@@ -59,37 +67,30 @@ fn change_pair(user: &User, addr: &str, chain_setting: &str, key_setting: &str) 
     assert!(presents(user, addr, "second"));
     assert!(user.ctl(&["health", "-o", "json"]).stdout().contains("does not match"));
     save("first.key", "live.key");
-    user.until("the renewed certificate is presented", || presents(user, addr, "first"));
+    wait_until("the renewed certificate is presented", || presents(user, addr, "first"));
 }
 
 #[test]
-fn the_gateway_changes_certificate_and_key_together() {
+fn gateway_swaps_certificate_and_key_atomically_needs_openssl() {
     let user = User::new();
-    if make_pairs(&user, &["first", "second"]) {
-        let _node = user.launch("node", &START, &[("MACULA_GATEWAY_MQTT_TLS", "127.0.0.1:0")]);
-        let status = user.json(&["status"]);
-        change_pair(
-            &user,
-            status["doors"][0]["addr"].as_str().unwrap(),
-            "gateway.cert_file",
-            "gateway.key_file",
-        );
-    }
+    make_pairs(&user, &["first", "second"]);
+    let _node = user.launch("node", &START, &[("MACULA_GATEWAY_MQTT_TLS", "127.0.0.1:0")]);
+    let status = user.json(&["status"]);
+    change_pair(&user, status["doors"][0]["addr"].as_str().unwrap(), "gateway.cert_file", "gateway.key_file");
 }
 
 #[test]
-fn the_admin_port_changes_certificate_and_key_together() {
+fn admin_port_swaps_certificate_and_key_atomically_needs_openssl() {
     let user = User::new();
-    if make_pairs(&user, &["first", "second"]) {
-        let _node = user.launch("node", &START, &[("MACULA_ADMIN_HTTP", "127.0.0.1:0")]);
-        let status = user.json(&["status"]);
-        let addr = status["http"].as_str().unwrap().trim_start_matches("http://");
-        change_pair(&user, addr, "admin.https_cert_file", "admin.https_key_file");
-    }
+    make_pairs(&user, &["first", "second"]);
+    let _node = user.launch("node", &START, &[("MACULA_ADMIN_HTTP", "127.0.0.1:0")]);
+    let status = user.json(&["status"]);
+    let addr = status["http"].as_str().unwrap().trim_start_matches("http://");
+    change_pair(&user, addr, "admin.https_cert_file", "admin.https_key_file");
 }
 
 #[test]
-fn several_keys_change_together_or_not_at_all() {
+fn several_keys_change_atomically() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -101,15 +102,15 @@ fn several_keys_change_together_or_not_at_all() {
         ("gateway.client_ca_file missing.pem", 2, "No such file"),
         (listener.as_str(), 9, "choose another port"),
     ] {
-        says(&user, &format!("config set rpc.default_timeout 2s {more}"), code, &[cause]);
+        ctl_prints(&user, &format!("config set rpc.default_timeout 2s {more}"), code, &[cause]);
         assert_eq!(user.json(&["config", "get", "rpc.default_timeout"])["source"], "default", "{more}");
     }
-    says(&user, "config set rpc.default_timeout 2s rpc.cache_enabled false", 0, &["2s", "false"]);
+    ctl_prints(&user, "config set rpc.default_timeout 2s rpc.cache_enabled false", 0, &["2s", "false"]);
     assert_eq!(user.json(&["config", "get", "rpc.cache_enabled"])["value"], false);
 }
 
 #[test]
-fn a_node_does_not_start_with_a_security_file_that_it_cannot_use() {
+fn unusable_security_file_prevents_startup() {
     let user = User::new();
     fs::write(user.home().join("empty"), "").unwrap();
     for variable in
@@ -117,28 +118,28 @@ fn a_node_does_not_start_with_a_security_file_that_it_cannot_use() {
     {
         let mut command = user.command(&START);
         let ended = command.env(format!("MACULA_{variable}"), user.home().join("empty")).output().unwrap();
-        let said = String::from_utf8_lossy(&ended.stderr);
-        assert!(!ended.status.success() && said.contains("is empty"), "{variable}: {said}");
+        let printed = String::from_utf8_lossy(&ended.stderr);
+        assert!(!ended.status.success() && printed.contains("is empty"), "{variable}: {printed}");
     }
 }
 
 #[test]
-fn a_passphrase_file_may_be_saved_by_windows_and_protects_a_new_key() {
+fn windows_passphrase_file_protects_a_new_key() {
     let user = User::new();
     let file = user.home().join("windows");
     fs::write(&file, utf16("correct horse\r\n")).unwrap();
     let node = user.launch("node", &START, &[("MACULA_SECURITY_PASSPHRASE_FILE", file.to_str().unwrap())]);
-    says(&user, "mesh create home", 0, &[]);
+    ctl_prints(&user, "mesh create home", 0, &[]);
     node.kill();
     let _node = user.start("node", &[]);
-    says(&user, "invite", 9, &["is locked"]);
+    ctl_prints(&user, "invite", 9, &["is locked"]);
     let unlocked =
         user.ctl_with(&["cert", "unlock", "--passphrase-file", "-"], b"\xef\xbb\xbfcorrect horse\r\n");
     assert_eq!(unlocked.code(), 0, "{}", unlocked.stderr());
 }
 
 #[test]
-fn files_that_root_creates_in_a_data_directory_belong_to_its_owner() {
+fn files_created_by_root_belong_to_the_directory_owner() {
     fn assert_owned(path: &Path) {
         assert_eq!(path.metadata().unwrap().uid(), SERVICE, "{}", path.display());
         for entry in fs::read_dir(path).into_iter().flatten() {
@@ -155,28 +156,28 @@ fn files_that_root_creates_in_a_data_directory_belong_to_its_owner() {
     }
     let data = service.join("data");
     let data = data.to_str().unwrap();
-    says(&user, &format!("mesh create home --data-dir {data}"), 0, &[]);
+    ctl_prints(&user, &format!("mesh create home --data-dir {data}"), 0, &[]);
     prints(&user, &format!("echo secret | macula_ctl user add anna --file {data}/users"), 0, &[]);
     let node = user.start("node", &["--data-dir", data]);
-    says(&user, "log append orders chair", 0, &[]);
-    says(&user, "token create --role viewer monitor", 0, &[]);
-    says(&user, "stop", 0, &[]);
+    ctl_prints(&user, "log append orders chair", 0, &[]);
+    ctl_prints(&user, "token create --role viewer monitor", 0, &[]);
+    ctl_prints(&user, "stop", 0, &[]);
     node.wait();
     assert_owned(&service);
 }
 
 #[test]
-fn a_script_with_windows_line_endings_is_refused_with_the_cause() {
+fn script_with_crlf_is_rejected_with_the_cause() {
     let user = User::new();
     let _node = user.start("node", &[]);
     user.script("dos.sh", "");
     fs::write(user.home().join("dos.sh"), "#!/bin/sh\r\necho\r\n").unwrap();
-    says(&user, "serve job --exec ./dos.sh", 2, &["./dos.sh", "Windows line endings"]);
-    says(&user, "lock run job -- ./dos.sh", 2, &["./dos.sh", "Windows line endings"]);
+    ctl_prints(&user, "serve job --exec ./dos.sh", 2, &["./dos.sh", "Windows line endings"]);
+    ctl_prints(&user, "lock run job -- ./dos.sh", 2, &["./dos.sh", "Windows line endings"]);
 }
 
 #[test]
-fn a_node_switches_to_other_files_with_its_own_key() {
+fn node_switches_to_other_files_with_the_same_key() {
     let user = User::new();
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../macula-transport/src/credential/samples");
     let copy = |sample: &str, name: &str| fs::copy(samples.join(sample), user.home().join(name)).unwrap();
@@ -190,12 +191,17 @@ fn a_node_switches_to_other_files_with_its_own_key() {
     fs::write(&config, "[quic]\ncert_file = 'old.pem'\nkey_file = 'old.key'\n").unwrap();
     let _node = user.start("node", &["--config", config.to_str().unwrap()]);
 
-    says(&user, "config set quic.cert_file other.pem", 2, &["other.pem", "for this node's key"]);
-    says(&user, "config set quic.cert_file other.pem quic.key_file other.pem", 2, &["identity", "restart"]);
-    says(&user, "config set quic.cert_file ''", 2, &["restart"]);
-    says(&user, "config set quic.cert_file new.pem quic.key_file new.key", 0, &["new.pem"]);
+    ctl_prints(&user, "config set quic.cert_file other.pem", 2, &["other.pem", "for this node's key"]);
+    ctl_prints(
+        &user,
+        "config set quic.cert_file other.pem quic.key_file other.pem",
+        2,
+        &["identity", "restart"],
+    );
+    ctl_prints(&user, "config set quic.cert_file ''", 2, &["restart"]);
+    ctl_prints(&user, "config set quic.cert_file new.pem quic.key_file new.key", 0, &["new.pem"]);
     copy("request.csr", "new.pem");
-    user.until("the new file is followed", || {
+    wait_until("the new file is watched", || {
         user.ctl(&["health", "-o", "json"]).stdout().contains("new.pem")
     });
 }

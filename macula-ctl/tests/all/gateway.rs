@@ -1,25 +1,27 @@
-//! Clients that are no nodes: where they come in, who gets in, and what operators see of them.
+//! Gateway listeners, client authentication and the related commands.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use macula_testkit::TIMEOUT;
+use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
 use crate::docs::blocks;
-use crate::support::{NodeProcess, PATIENCE, User};
+use crate::support::{NodeProcess, User};
 
 const MANUAL: &str = include_str!("../../../docs/GATEWAY.md");
 
-/// Answers to an MQTT 3.1.1 client that wants in (§3.2.2.3).
+/// MQTT 3.1.1 CONNACK return codes (§3.2.2.3).
 const ACCEPTED: u8 = 0;
 const WRONG: [u8; 2] = [4, 5];
 
-/// A connection by MQTT 3.1.1, as simple devices make it.
+/// A minimal MQTT 3.1.1 client.
 pub(crate) struct Device(TcpStream);
 
-/// The first packet of a client (§3.1).
+/// Builds a CONNECT packet (§3.1).
 fn hello(id: &str, login: Option<(&str, &str)>) -> Vec<u8> {
     let text = |text: &str| [&(text.len() as u16).to_be_bytes()[..], text.as_bytes()].concat();
     let flags = if login.is_some() { 0b1100_0010 } else { 0b0000_0010 };
@@ -31,29 +33,29 @@ fn hello(id: &str, login: Option<(&str, &str)>) -> Vec<u8> {
 }
 
 impl Device {
-    /// Connects with a user's name and password, and returns the answer as well.
+    /// Connects with optional credentials, and returns the client and the CONNACK return code.
     fn connect(addr: &str, id: &str, login: Option<(&str, &str)>) -> (Self, u8) {
         let mut stream = TcpStream::connect(addr).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&hello(id, login)).unwrap();
         let mut answer = [0; 4];
         stream.read_exact(&mut answer).unwrap();
-        assert_eq!(answer[..2], [0x20, 2], "it is a CONNACK");
+        assert_eq!(answer[..2], [0x20, 2], "expected CONNACK");
         (Self(stream), answer[3])
     }
 
-    /// Connects for a session that outlives the connection. Returns whether there was one.
-    fn come_back(addr: &str, id: &str) -> (Self, bool) {
+    /// Connects with a persistent session, and returns whether the session was present.
+    fn connect_persistent(addr: &str, id: &str) -> (Self, bool) {
         Self::resume(addr, id, None)
     }
 
-    /// Like [`come_back`](Self::come_back), optionally with a user name and password.
+    /// Like [`connect_persistent`](Self::connect_persistent), optionally with a user name and password.
     pub(crate) fn resume(addr: &str, id: &str, login: Option<(&str, &str)>) -> (Self, bool) {
         let mut hello = hello(id, login);
-        // Without the flag for a clean session.
+        // Clear the clean-session flag.
         hello[9] &= !0b10;
         let mut stream = TcpStream::connect(addr).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(&hello).unwrap();
         let mut answer = [0; 4];
         stream.read_exact(&mut answer).unwrap();
@@ -72,14 +74,14 @@ impl Device {
     /// Receives and acknowledges a short QoS 1 message (§3.3). Returns its topic and payload.
     pub(crate) fn receive(&mut self) -> (String, String) {
         let packet = self.packet();
-        assert_eq!(packet[0] & 0xf6, 0x32, "it is a PUBLISH at QoS 1");
+        assert_eq!(packet[0] & 0xf6, 0x32, "expected a QoS 1 PUBLISH");
         let (topic, rest) = packet[3..].split_at(usize::from(packet[2]));
         let (packet_id, payload) = rest.split_at(2);
         self.0.write_all(&[&[0x40, 2], packet_id].concat()).unwrap();
         (String::from_utf8_lossy(topic).into(), String::from_utf8_lossy(payload).into())
     }
 
-    /// The next packet of less than 128 bytes, without its length.
+    /// Reads a packet of less than 128 bytes, omitting its length field.
     fn packet(&mut self) -> Vec<u8> {
         let mut head = [0; 2];
         self.0.read_exact(&mut head).unwrap();
@@ -99,12 +101,12 @@ impl Device {
     }
 }
 
-/// Where a node serves MQTT.
+/// Returns the address of a node's MQTT listener.
 pub(crate) fn mqtt(user: &User, node: &str) -> String {
     let status = user.json(&["--node", node, "status"]);
     let doors = status["doors"].as_array().cloned().unwrap_or_default();
-    let door = doors.iter().find(|door| door["key"] == "gateway.mqtt").expect("the port is open");
-    door["addr"].as_str().unwrap().to_owned()
+    let listener = doors.iter().find(|listener| listener["key"] == "gateway.mqtt").expect("the port is open");
+    listener["addr"].as_str().unwrap().to_owned()
 }
 
 pub(crate) fn start(user: &User, name: &str, env: &[(&str, &str)]) -> NodeProcess {
@@ -113,11 +115,11 @@ pub(crate) fn start(user: &User, name: &str, env: &[(&str, &str)]) -> NodeProces
 }
 
 #[test]
-fn a_port_opens_moves_and_closes_while_the_node_runs() {
+fn listener_opens_moves_and_closes_at_run_time() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let set = |value: &str| user.ctl(&["config", "set", "gateway.mqtt", value]);
-    assert_eq!(user.json(&["status"])["doors"], Value::Null, "it is closed by default");
+    assert_eq!(user.json(&["status"])["doors"], Value::Null, "the listener is off by default");
     assert_eq!(set("127.0.0.1:0").code(), 0);
     let first = mqtt(&user, "node");
     let (device, answer) = Device::connect(&first, "thermostat", None);
@@ -127,7 +129,7 @@ fn a_port_opens_moves_and_closes_while_the_node_runs() {
     let refused = set(&taken.local_addr().unwrap().to_string());
     assert_eq!(refused.code(), 9, "{}", refused.stderr());
     assert!(refused.stderr().contains("`gateway.mqtt`"), "{}", refused.stderr());
-    TcpStream::connect(mqtt(&user, "node")).expect("all is as before");
+    TcpStream::connect(mqtt(&user, "node")).expect("the old listener is still open");
 
     assert_eq!(set("").code(), 0);
     assert_eq!(user.json(&["status"])["doors"], Value::Null);
@@ -135,11 +137,11 @@ fn a_port_opens_moves_and_closes_while_the_node_runs() {
 }
 
 #[test]
-fn a_refused_change_of_several_keys_ends_no_session() {
+fn rejected_config_change_keeps_sessions() {
     let user = User::new();
     let _node = start(&user, "node", &[]);
     let addr = mqtt(&user, "node");
-    let (mut device, _) = Device::come_back(&addr, "thermostat");
+    let (mut device, _) = Device::connect_persistent(&addr, "thermostat");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let busy = taken.local_addr().unwrap().to_string();
     let missing = user.home().join("missing.toml");
@@ -150,28 +152,28 @@ fn a_refused_change_of_several_keys_ends_no_session() {
         assert_ne!(refused.code(), 0, "{key}");
         device.subscribe("room");
     }
-    assert!(Device::come_back(&addr, "thermostat").1, "the session is still there");
+    assert!(Device::connect_persistent(&addr, "thermostat").1, "the session is still there");
 }
 
 #[test]
-fn a_port_that_is_taken_is_named_at_the_start() {
+fn port_in_use_is_reported_at_startup() {
     let user = User::new();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut command = user.command(&["start", "--listen", "127.0.0.1:0"]);
     command.env("MACULA_GATEWAY_MQTT", taken.local_addr().unwrap().to_string());
     let ended = command.output().unwrap();
-    let said = String::from_utf8(ended.stderr).unwrap();
-    assert_eq!(ended.status.code(), Some(9), "{said}");
-    assert!(said.contains("`gateway.mqtt`") && said.contains("choose another port"), "{said}");
+    let printed = String::from_utf8(ended.stderr).unwrap();
+    assert_eq!(ended.status.code(), Some(9), "{printed}");
+    assert!(printed.contains("`gateway.mqtt`") && printed.contains("choose another port"), "{printed}");
 }
 
 #[test]
-fn users_get_in_with_their_passwords_and_are_out_when_these_are_taken_away() {
+fn passwords_admit_users_until_removed() {
     let user = User::new();
     let _node = start(&user, "node", &[]);
     let addr = mqtt(&user, "node");
     let answer = |login| Device::connect(&addr, "x", login).1;
-    assert_eq!(answer(Some(("anna", "any"))), ACCEPTED, "nobody has a password yet");
+    assert_eq!(answer(Some(("anna", "any"))), ACCEPTED, "no users are configured yet");
 
     let added = user.ctl_with(&["user", "add", "anna"], b"secret\r\n");
     assert_eq!(added.code(), 0, "{}", added.stderr());
@@ -193,7 +195,7 @@ fn users_get_in_with_their_passwords_and_are_out_when_these_are_taken_away() {
 }
 
 #[test]
-fn operators_say_who_needs_a_password_and_disconnect_clients() {
+fn password_requirement_and_disconnect_are_configurable() {
     let user = User::new();
     let _node = start(&user, "node", &[]);
     let addr = mqtt(&user, "node");
@@ -211,7 +213,7 @@ fn operators_say_who_needs_a_password_and_disconnect_clients() {
 }
 
 #[test]
-fn a_file_of_mosquitto_is_read_and_its_bad_lines_are_named() {
+fn mosquitto_password_file_is_read_and_bad_lines_reported() {
     let user = User::new();
     let file = user.home().join("passwords");
     let anna = "anna:$7$101$OeSvI54RJcQo4747$nXsuZH6MCso71llqbtBrjFFH6AXhm+GmI4Xe/8mdHRVE96k3qmUvHQqIaoOqBjTED8x90GgO1zYK/mc6rYKueg==";
@@ -226,11 +228,11 @@ fn a_file_of_mosquitto_is_read_and_its_bad_lines_are_named() {
 
     let offline = user.ctl_with(&["user", "add", "ben", "--file", file.to_str().unwrap()], b"other");
     assert_eq!(offline.code(), 0, "{}", offline.stderr());
-    user.until("ben gets in", || Device::connect(&addr, "x", Some(("ben", "other"))).1 == ACCEPTED);
+    wait_until("ben can sign in", || Device::connect(&addr, "x", Some(("ben", "other"))).1 == ACCEPTED);
 }
 
 #[test]
-fn a_password_on_the_command_line_is_not_repeated() {
+fn password_argument_is_not_echoed() {
     let refused = User::new().ctl(&["user", "add", "carl", "hunter2"]);
     assert_eq!(refused.code(), 2);
     assert!(
@@ -240,7 +242,7 @@ fn a_password_on_the_command_line_is_not_repeated() {
 }
 
 #[test]
-fn a_users_file_that_does_not_exist_is_refused() {
+fn missing_users_file_is_rejected() {
     let user = User::new();
     let missing = user.home().join("pasword_file");
     let missing = missing.to_str().unwrap();
@@ -256,7 +258,7 @@ fn a_users_file_that_does_not_exist_is_refused() {
 }
 
 #[test]
-fn a_user_removed_from_the_file_is_out_when_the_command_returns() {
+fn removed_user_is_rejected_when_the_command_returns() {
     let user = User::new();
     let file = user.home().join("passwords");
     let file = file.to_str().unwrap();
@@ -270,14 +272,10 @@ fn a_user_removed_from_the_file_is_out_when_the_command_returns() {
 }
 
 #[test]
-fn a_certificate_is_worth_a_password() {
+fn client_certificate_replaces_a_password_needs_openssl() {
     let user = User::new();
     let made = blocks(MANUAL, "sh").find(|script| script.contains("-CAkey")).unwrap();
     let made = Command::new("sh").args(["-ec", made]).current_dir(user.home()).output();
-    if Command::new("openssl").arg("version").output().is_err() {
-        eprintln!("openssl is not installed: nothing was tested");
-        return;
-    }
     let made = made.unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     let authority = user.home().join("ca.pem");
@@ -308,7 +306,7 @@ fn a_certificate_is_worth_a_password() {
         assert_eq!(user.ctl(&["config", "set", "gateway.client_ca_file", file.to_str().unwrap()]).code(), 0);
     };
     trust("both.pem");
-    // PINGREQ and PINGRESP (§3.12): an additional authority ends no connection.
+    // PINGREQ and PINGRESP (§3.12) show that adding an authority keeps connections open.
     client.stdin.as_mut().unwrap().write_all(&[0xc0, 0]).unwrap();
     client.stdout.as_mut().unwrap().read_exact(&mut answer[..2]).unwrap();
     assert_eq!(answer[..2], [0xd0, 0]);
@@ -319,13 +317,13 @@ fn a_certificate_is_worth_a_password() {
 }
 
 #[test]
-fn what_the_policy_forbids_is_refused_and_counted() {
+fn policy_denials_are_counted() {
     let user = User::new();
     let policy = user.home().join("policy.toml");
     std::fs::write(&policy, "[user.anonymous]\npublish = [\"home.door\"]\n").unwrap();
     let _node = start(&user, "node", &[("MACULA_SECURITY_POLICY_FILE", policy.to_str().unwrap())]);
     let (mut device, _) = Device::connect(&mqtt(&user, "node"), "thermostat", None);
-    // SUBSCRIBE to `home/door` (§3.8), which the policy does not allow.
+    // SUBSCRIBE to `home/listener` (§3.8), which the policy does not allow.
     device.0.write_all(b"\x82\x0e\0\x01\0\x09home/door\0").unwrap();
     let mut answer = [0; 5];
     device.0.read_exact(&mut answer).unwrap();
@@ -335,7 +333,7 @@ fn what_the_policy_forbids_is_refused_and_counted() {
 }
 
 #[test]
-fn clients_go_when_their_node_stops() {
+fn clients_are_disconnected_when_the_node_stops() {
     let user = User::new();
     let node = start(&user, "node", &[]);
     let (device, _) = Device::connect(&mqtt(&user, "node"), "thermostat", None);
@@ -346,14 +344,14 @@ fn clients_go_when_their_node_stops() {
     drop(node);
 }
 
-/// A message of QoS 0 (§3.3).
+/// Builds a QoS 0 PUBLISH packet (§3.3).
 fn message(topic: &str, payload: &str) -> Vec<u8> {
     let length = topic.len() as u8;
     [&[0x30, length + 2 + payload.len() as u8, 0, length], topic.as_bytes(), payload.as_bytes()].concat()
 }
 
 #[test]
-fn a_greedy_client_is_read_more_slowly_and_loses_nothing() {
+fn fast_client_is_throttled_without_loss() {
     let user = User::new();
     let _node = start(&user, "node", &[("MACULA_GATEWAY_RATE_MESSAGES_MAX", "100")]);
     let addr = mqtt(&user, "node");
@@ -362,7 +360,7 @@ fn a_greedy_client_is_read_more_slowly_and_loses_nothing() {
     let (mut all, _) = Device::connect(&addr, "all", None);
     all.subscribe("load/#");
     modest.subscribe("home/#");
-    // 5 s worth of them may come at once, the others within a second.
+    // The burst allowance covers 5 s of messages, and the rest take up to a second.
     let began = Instant::now();
     for number in 0..600 {
         greedy.0.write_all(&message("load/a", &number.to_string())).unwrap();
@@ -378,13 +376,13 @@ fn a_greedy_client_is_read_more_slowly_and_loses_nothing() {
         let client = clients.as_array().unwrap().iter().find(|client| client["client"] == id).unwrap();
         client["paused_ms"].as_u64().unwrap()
     };
-    // On a busy machine, a part of that time has passed before the messages came.
+    // On a busy machine, part of that time passes before the messages arrive.
     assert!(paused("greedy") > 0 && paused("modest") == 0, "{clients}");
     assert!(user.metric("node", "macula_gateway_paused_seconds_total", "mqtt") > 0.0);
 }
 
 #[test]
-fn a_session_moves_to_another_gateway_without_a_line_in_the_policy() {
+fn session_moves_between_gateways_without_a_policy_rule() {
     let user = User::new();
     let policy = user.home().join("policy.toml");
     std::fs::write(&policy, "[everybody]\nsubscribe = [\"home.#\"]\npublish = [\"home.#\"]\n").unwrap();
@@ -396,34 +394,37 @@ fn a_session_moves_to_another_gateway_without_a_line_in_the_policy() {
     let here = mqtt(&user, "a");
     let there = mqtt(&user, "b");
     let mut probes = 0;
-    user.until("the gateways know each other", || {
+    wait_until("the gateways know each other", || {
         probes += 1;
         let probe = format!("probe{probes}");
-        drop(Device::come_back(&here, &probe));
-        Device::come_back(&there, &probe).1
+        drop(Device::connect_persistent(&here, &probe));
+        Device::connect_persistent(&there, &probe).1
     });
-    let (mut device, _) = Device::come_back(&here, "thermostat");
+    let (mut device, _) = Device::connect_persistent(&here, "thermostat");
     device.subscribe("home/door");
     drop(device);
-    let (mut device, was_there) = Device::come_back(&there, "thermostat");
+    let (mut device, was_there) = Device::connect_persistent(&there, "thermostat");
     assert!(was_there, "its session has moved");
     assert_eq!(user.ctl(&["--node", "a", "publish", "home.door", "open"]).code(), 0);
     assert!(device.packet().ends_with(b"open"));
 }
 
 #[test]
-fn a_certificate_that_does_not_count_is_told_why() {
+fn rejected_certificate_gets_a_reason_needs_openssl() {
     let user = User::new();
     let script =
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.pem -days 30 -subj /CN=House
 openssl req -newkey rsa:2048 -nodes -keyout anna.key -out anna.csr -subj /CN=anna
 openssl x509 -req -in anna.csr -CA ca.pem -CAkey ca.key -CAcreateserial -out anna.pem -days 30
+# OpenSSL 3.2 and later create version 1 certificates only on request.
+openssl x509 -in anna.pem -noout -text | grep -q 'Version: 1 ' ||
+  openssl req -config /dev/null -x509v1 -in anna.csr -CA ca.pem -CAkey ca.key -out anna.pem -days 30
 openssl x509 -in anna.pem -noout -text";
     let made = Command::new("sh").args(["-ec", script]).current_dir(user.home()).output().unwrap();
-    if !String::from_utf8_lossy(&made.stdout).contains("Version: 1 ") {
-        eprintln!("openssl makes no certificates of version 1: nothing was tested");
-        return;
-    }
+    assert!(
+        String::from_utf8_lossy(&made.stdout).contains("Version: 1 "),
+        "not a version 1 certificate: {made:?}"
+    );
     let authority = user.home().join("ca.pem");
     let env = [
         ("MACULA_GATEWAY_ANONYMOUS", "never"),
@@ -435,7 +436,7 @@ openssl x509 -in anna.pem -noout -text";
     client.args(["s_client", "-quiet", "-connect", &addr, "-cert", "anna.pem", "-key", "anna.key"]);
     let client = client.current_dir(user.home()).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut client = client.stderr(Stdio::null()).spawn().unwrap();
-    // A CONNECT of MQTT 5, which can be told (§3.1).
+    // Use an MQTT 5 CONNECT (§3.1), since only that version supports a reason string.
     client.stdin.as_mut().unwrap().write_all(b"\x10\x0e\0\x04MQTT\x05\x02\0\x3c\0\0\x01a").unwrap();
     let mut answer = Vec::new();
     client.stdout.as_mut().unwrap().read_to_end(&mut answer).unwrap();

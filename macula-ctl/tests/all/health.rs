@@ -1,18 +1,19 @@
-//! Health and metrics, as probes and scrapers get them.
+//! Health probes and metrics scraping.
 
 use std::io::{Read as _, Seek as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use macula_testkit::TIMEOUT;
 use serde_json::{Value, json};
 
-use crate::support::{NodeProcess, PATIENCE, User};
+use crate::support::{NodeProcess, User};
 
-/// Asks a node's socket, and returns status, head and body; HTTP/1.0, so that the answer ends with the connection.
+/// Sends an HTTP/1.0 GET request to the admin socket, and returns the status, headers and body.
 fn get(node: &NodeProcess, path: &str, accept: &str) -> (u16, String, String) {
     let mut stream = UnixStream::connect(node.socket()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(stream, "GET {path} HTTP/1.0\r\nHost: n\r\nAccept: {accept}\r\n\r\n").unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
@@ -22,7 +23,7 @@ fn get(node: &NodeProcess, path: &str, accept: &str) -> (u16, String, String) {
 }
 
 #[test]
-fn probes_learn_when_a_node_can_be_given_work() {
+fn probes_report_readiness() {
     let user = User::new();
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = silent.local_addr().unwrap().to_string();
@@ -50,7 +51,7 @@ fn probes_learn_when_a_node_can_be_given_work() {
 }
 
 #[test]
-fn a_scraper_gets_the_text_that_it_reads() {
+fn metrics_format_is_negotiated() {
     let user = User::new();
     let node = user.start("node", &[]);
     let (_, head, open) = get(&node, "/metrics", "*/*");
@@ -59,22 +60,22 @@ fn a_scraper_gets_the_text_that_it_reads() {
     assert!(head.contains("text/plain; version=0.0.4") && !plain.contains("# EOF"), "{head}");
     assert!(plain.contains("# TYPE macula_pubsub_published_total counter\n"), "{plain}");
     assert_eq!(get(&node, "/metrics?format=none", "*/*").0, 400);
-    let told = user.ctl(&["metrics", "--format", "prometheus"]).stdout();
-    assert!(told.contains("# TYPE macula_pubsub_published_total counter\n"), "{told}");
-    promtool_accepts(&plain);
+    let reported = user.ctl(&["metrics", "--format", "prometheus"]).stdout();
+    assert!(reported.contains("# TYPE macula_pubsub_published_total counter\n"), "{reported}");
 }
 
-/// Prometheus' own checker finds nothing to complain of, where it is installed (Debian: `apt-get install prometheus`).
-fn promtool_accepts(plain: &str) {
+/// Validates the metrics and the alert rules with Prometheus' own checker.
+#[test]
+fn metrics_and_alert_rules_are_valid_needs_promtool() {
+    let user = User::new();
+    let node = user.start("node", &[]);
+    let (_, _, plain) = get(&node, "/metrics", "text/plain");
     let input = tempfile::tempfile().map(|mut file| {
         file.write_all(plain.as_bytes()).and_then(|()| file.rewind()).unwrap();
         file
     });
     let check = Command::new("promtool").args(["check", "metrics"]).stdin(input.unwrap()).output();
-    let Ok(check) = check else {
-        eprintln!("skipped: promtool is not installed");
-        return;
-    };
+    let check = check.expect("promtool is installed");
     assert!(check.status.success(), "{}", String::from_utf8_lossy(&check.stderr));
     for args in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts_test.yml"]] {
         let checked = Command::new("promtool").args(args).current_dir(folder()).output().unwrap();

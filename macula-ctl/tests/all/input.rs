@@ -1,16 +1,16 @@
-//! Input as people have it: numbers below zero, stdin, text from Windows, long and deep JSON, paths.
+//! Real-world input: negative numbers, stdin, Windows text, large or deeply nested JSON, and paths.
 
 use crate::support::User;
 use serde_json::{Value, json};
 
-/// A message's content as it was published.
+/// Returns a message's payload as it was published.
 fn content(message: &Value) -> String {
     let written = message["text"].as_str().or(message["payload"].as_str());
     written.map_or_else(|| message["payload"].to_string(), String::from)
 }
 
 #[test]
-fn payloads_arrive_as_they_were_typed_or_saved() {
+fn payloads_arrive_unchanged() {
     let user = User::new();
     let _node = user.start("node", &[]);
 
@@ -19,7 +19,7 @@ fn payloads_arrive_as_they_were_typed_or_saved() {
         assert_eq!(user.ctl(&["publish", "t", typed]).code(), 0, "{typed}");
         assert_eq!(content(&heard.json()), typed);
     }
-    // Quotes and line breaks are escaped on the way to the node, and JSON may go deeper than readers do.
+    // Escaping enlarges the request to the node, and JSON may be nested deeper than parsers allow.
     let line = json!({ "sensor": "kitchen", "value": 21.5 }).to_string() + "\n";
     let long = json!({ "log": line.repeat(1_000_000 / (line.len() + 6)) }).to_string();
     let controls = "\u{1b}".repeat(1_000_000);
@@ -39,7 +39,7 @@ fn payloads_arrive_as_they_were_typed_or_saved() {
     let unmarked = "a\0 \0b\0";
     let sent = user.ctl_with(&["publish", "t", "-"], unmarked.as_bytes());
     assert!(sent.stderr().contains("UTF-16 text without a byte-order mark"), "{}", sent.stderr());
-    assert_eq!(content(&heard.json()), unmarked, "it may be what it is meant to be");
+    assert_eq!(content(&heard.json()), unmarked, "ambiguous input is sent unchanged");
 
     let latin = user.ctl_with(&["publish", "t", "-"], b"{\"dish\": \"p\xE2t\xE9\"}");
     assert!(latin.stderr().contains("another encoding than UTF-8"), "{}", latin.stderr());
@@ -70,13 +70,13 @@ fn payloads_arrive_as_they_were_typed_or_saved() {
     assert_eq!(user.ctl_with(&["config", "set", "rpc.default_timeout", "-"], b"1m30s\r\n").code(), 0);
     assert_eq!(user.json(&["config", "get", "rpc.default_timeout"])["value"], "90s");
     let seconds = user.ctl(&["config", "set", "rpc.default_timeout", "10"]);
-    let said = seconds.stderr();
-    assert!(said.contains("\"10ms\"") && said.contains("write 10s for seconds"), "{said}");
+    let printed = seconds.stderr();
+    assert!(printed.contains("\"10ms\"") && printed.contains("write 10s for seconds"), "{printed}");
     assert_eq!(user.ctl(&["log", "WARN"]).code(), 0);
 }
 
 #[test]
-fn a_configuration_is_checked_without_a_node() {
+fn configuration_is_checked_without_a_node() {
     let user = User::new();
     let check = |file: &str, text: &str, variable: (&str, &str)| {
         std::fs::write(user.home().join(file), text).unwrap();
@@ -96,17 +96,17 @@ fn a_configuration_is_checked_without_a_node() {
     let (code, report) = check("bad.toml", bad, ("MACULA_CA_FILE", "ca.pem"));
     assert_eq!((code, &report["valid"]), (Some(2), &json!(false)));
     let errors = report["errors"].to_string();
-    for says in ["bad.toml:2: ", "bad.toml:3: ", "as in 500ms", "did you mean `MACULA_QUIC_CA_FILE`?"] {
-        assert!(errors.contains(says), "{says}: {errors}");
+    for expected in ["bad.toml:2: ", "bad.toml:3: ", "as in 500ms", "did you mean `MACULA_QUIC_CA_FILE`?"] {
+        assert!(errors.contains(expected), "{expected}: {errors}");
     }
     let odd = user.ctl_with(&["config", "check", "-"], b"[rpcs]\n");
     let shown = odd.stdout();
     assert!(odd.code() == 0 && shown.contains("no section `[rpcs]`; did you mean `[rpc]`?"), "{shown}");
     assert!(
         shown.ends_with("\nstdin is valid, with 2 warnings\n"),
-        "that a key would be made is the other: {shown}"
+        "the second warning is about creating a key: {shown}"
     );
     let stdin = user.ctl_with(&["config", "check", "-"], b"[node]\nnmae = 1\n");
     assert!(stdin.code() == 2 && stdin.stdout().contains("`node.name`"), "{}", stdin.stdout());
-    assert!(!user.home().join(".local").exists(), "nothing was made");
+    assert!(!user.home().join(".local").exists(), "the check creates no files");
 }

@@ -3,7 +3,7 @@
 use crate::support::User;
 
 #[test]
-fn a_call_finds_the_leader_also_after_the_first_was_killed() {
+fn call_reaches_the_new_leader_after_a_crash() {
     let user = User::new();
     let a = user.start("a", &[]);
     let join = a.addr();
@@ -33,11 +33,12 @@ fn a_call_finds_the_leader_also_after_the_first_was_killed() {
     let _second = campaign("c");
     assert_eq!(user.json(&call[..8])["payload"], "b");
     b.kill();
-    // The connection was open, so the handler may have run: only a call that may run twice goes on to the next leader.
+    // The connection was open, so the handler may have run. Only an idempotent call is retried on the next
+    // leader.
     let lost = user.ctl(&call);
     assert!(lost.code() == 10 || lost.stdout().contains("\"c\""), "{}", lost.stderr());
     let again = [&call[..8], &["--idempotent"]].concat();
-    assert_eq!(user.json(&again)["payload"], "c", "it waits for the next leader");
+    assert_eq!(user.json(&again)["payload"], "c", "the call waits for the next leader");
     let both = user.ctl(&[&call[..], &["--to", &a.id()]].concat());
     assert_eq!(both.code(), 2, "{}", both.stderr());
 }

@@ -1,4 +1,4 @@
-//! Links between closed meshes, as their operators make them.
+//! Setting up links between closed meshes.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::support::{NodeProcess, User};
 
-/// The first node of a closed mesh, with a door for others.
+/// Starts the first node of a closed mesh, with an HTTPS listener for links.
 fn mesh(user: &User, name: &str) -> NodeProcess {
     let made = user.ctl(&["mesh", "create", name]);
     assert_eq!(made.code(), 0, "{}", made.stderr());
@@ -14,18 +14,18 @@ fn mesh(user: &User, name: &str) -> NodeProcess {
     user.launch("node", &args, &[("MACULA_GATEWAY_HTTP_TLS", "127.0.0.1:0")])
 }
 
-/// The link of a node that dials it, once it is as it should be.
+/// Waits until the dialling node's link satisfies `is`.
 fn link(user: &User, what: &str, is: impl Fn(&Value) -> bool) {
     user.wait_for(&["links"], what, |links| is(&links[0]));
 }
 
-/// After a start, there is no link before its file was read.
+/// Returns whether the link is up. After a restart, it is absent until its file has been read.
 fn is_up(link: &Value) -> bool {
     link.is_object() && link["trouble"].is_null()
 }
 
 #[test]
-fn closed_meshes_share_what_the_policy_allows_and_go_on_after_a_node_was_killed() {
+fn linked_meshes_share_allowed_topics_and_survive_a_crash() {
     let house = User::new();
     let garden = User::new();
     let policy = garden.home().join("policy.toml");
@@ -33,7 +33,7 @@ fn closed_meshes_share_what_the_policy_allows_and_go_on_after_a_node_was_killed(
     let there = mesh(&garden, "garden");
     let added = garden.ctl_with(&["user", "add", "house"], b"a long secret");
     assert_eq!(added.code(), 0, "{}", added.stderr());
-    let door = garden.json(&["status"])["doors"][0]["addr"].as_str().unwrap().to_owned();
+    let listener = garden.json(&["status"])["doors"][0]["addr"].as_str().unwrap().to_owned();
 
     let here = mesh(&house, "house");
     let data = |user: &User| user.home().join(".local/state/macula/node");
@@ -41,20 +41,20 @@ fn closed_meshes_share_what_the_policy_allows_and_go_on_after_a_node_was_killed(
     let write = |password: &str, receive: &str| {
         fs::write(data(&house).join("password"), password).unwrap();
         let link = format!(
-            "url = \"https://{door}\"\nuser = \"house\"\npassword_file = \"password\"\ncertificate_file = \"garden.pem\""
+            "url = \"https://{listener}\"\nuser = \"house\"\npassword_file = \"password\"\ncertificate_file = \"garden.pem\""
         );
         fs::write(data(&house).join("links.toml"), format!("[garden]\n{link}\nreceive = [\"{receive}\"]\n"))
             .unwrap();
     };
-    let says = |why: &'static str| {
+    let reports = |why: &'static str| {
         move |link: &Value| link["trouble"].as_str().is_some_and(|trouble| trouble.contains(why))
     };
     write("a wrong one", "#");
-    link(&house, "refused", says("password is wrong"));
+    link(&house, "refused", reports("password is wrong"));
     write("a long secret", "#");
     link(&house, "up", is_up);
     assert_eq!(garden.ctl(&["config", "set", "security.policy_file", policy.to_str().unwrap()]).code(), 0);
-    link(&house, "forbidden", says("the policy there does not allow the user `house` to subscribe `#`"));
+    link(&house, "forbidden", reports("the policy there does not allow the user `house` to subscribe `#`"));
     let health = house.json(&["health"]);
     assert!(health.to_string().contains("the link `garden`"), "{health}");
     write("a long secret", "garden.*");
@@ -71,6 +71,6 @@ fn closed_meshes_share_what_the_policy_allows_and_go_on_after_a_node_was_killed(
     let mut heard = house.stream(&["subscribe", "#"], "Ctrl-C");
     publish("off");
     assert_eq!(heard.line(), "garden.pump  off");
-    assert_eq!(house.json(&["members"]).as_array().unwrap().len(), 1, "nothing else is shared");
+    assert_eq!(house.json(&["members"]).as_array().unwrap().len(), 1, "membership is not shared");
     drop(there);
 }

@@ -1,11 +1,11 @@
-//! Where a node sends what it tells about itself: its log, and the spans of messages.
+//! JSON logs and trace export.
 
 use serde_json::Value;
 
 use crate::support::User;
 
 #[test]
-fn a_log_in_json_has_a_document_on_each_line() {
+fn json_log_has_one_document_per_line() {
     let user = User::new();
     let node = user.start("node", &["--log-format", "json"]);
     user.wait_for_log("node", "node is up");
@@ -20,7 +20,7 @@ fn a_log_in_json_has_a_document_on_each_line() {
 
 #[cfg(feature = "otel")]
 #[test]
-fn a_collector_gets_the_span_of_a_message() {
+fn collector_receives_message_spans() {
     use std::io::Read as _;
 
     let user = User::new();
@@ -31,7 +31,7 @@ fn a_collector_gets_the_span_of_a_message() {
     user.json(&["--node", "edge-7", "publish", "home.temp", "21"]);
     node.signal("TERM");
 
-    // A node that stops sends what it has gathered.
+    // The node flushes its spans on shutdown.
     let mut request = Vec::new();
     let mut sent = collector.accept().unwrap().0;
     let has = |request: &[u8], words: &str| request.windows(words.len()).any(|part| part == words.as_bytes());

@@ -1,7 +1,7 @@
-//! `macula_ctl` as its users meet it: real processes, a file a subject. One program, since each further one costs its own
-//! compiling; `fifty` has one for itself, since it measures.
+//! End-to-end tests of `macula_ctl` with real processes. They share one binary to save compile time, except
+//! for `fifty`, which takes measurements.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking, in its own functions too")]
+#![allow(clippy::unwrap_used, reason = "test support functions fail by panicking too")]
 
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,30 +1,31 @@
-//! What members say about themselves, and what others see of them.
+//! Member names, tags and membership events.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use crate::support;
 use crate::support::User;
+use macula_testkit::TIMEOUT;
+use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
-/// Sends a request by hand; HTTP/1.0, so that the answer ends with the connection.
+/// Sends a raw HTTP/1.0 request, so that the node closes the connection after the response.
 fn request(socket: &Path, head: &str, body: &str) -> BufReader<UnixStream> {
     let mut stream = UnixStream::connect(socket).unwrap();
-    stream.set_read_timeout(Some(support::PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let kind = "Content-Type: application/json";
     write!(stream, "{head} HTTP/1.0\r\nHost: n\r\n{kind}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
         .unwrap();
     BufReader::new(stream)
 }
 
-/// The row of a member, as a node sees it.
+/// Finds a member's row by id.
 fn row<'a>(members: &'a Value, id: &str) -> Option<&'a Value> {
     members.as_array().unwrap().iter().find(|row| row["id"] == id)
 }
 
 #[test]
-fn tags_are_seen_by_other_nodes_and_follow_changes() {
+fn tag_changes_reach_other_nodes() {
     let user = User::new();
     let a = user.start("a", &["--tag", "zone=eu-west", "--tag", "role=edge"]);
     let _b = user.start("b", &["--join", &a.addr()]);
@@ -36,12 +37,17 @@ fn tags_are_seen_by_other_nodes_and_follow_changes() {
     let table = user.ctl(&["--node", "b", "members"]).stdout();
     assert!(table.contains("role=edge,zone=eu-west"), "{table}");
     let alive_for = |members: &Value| row(members, &a.id()).and_then(|row| row["since_s"].as_u64());
-    user.wait_for(&["--node", "b", "members"], "there for 3 s", |members| alive_for(members) >= Some(3));
+    user.wait_for(&["--node", "b", "members"], "a member age of 3 s", |members| {
+        alive_for(members) >= Some(3)
+    });
 
     let set = user.ctl(&["--node", "a", "tags", "set", "zone=eu-north", "rack=7"]);
     assert_eq!(set.code(), 0, "{}", set.stderr());
     seen(json!({ "zone": "eu-north", "role": "edge", "rack": "7" }));
-    assert!(alive_for(&user.json(&["--node", "b", "members"])) >= Some(3), "it was there before");
+    assert!(
+        alive_for(&user.json(&["--node", "b", "members"])) >= Some(3),
+        "a tag change does not reset the member's age"
+    );
     let left = user.json(&["--node", "a", "tags", "remove", "role", "rack"]);
     assert_eq!(left, json!([{ "name": "zone", "value": "eu-north" }]));
     seen(json!({ "zone": "eu-north" }));
@@ -56,7 +62,7 @@ fn tags_are_seen_by_other_nodes_and_follow_changes() {
 }
 
 #[test]
-fn tags_that_break_a_rule_are_refused_and_change_nothing() {
+fn invalid_tags_are_rejected() {
     let user = User::new();
     let _a = user.start("a", &["--tag", "zone=eu-west"]);
     let too_long = format!("zone={}", "x".repeat(509));
@@ -65,7 +71,7 @@ fn tags_that_break_a_rule_are_refused_and_change_nothing() {
         (&["set", too_long.as_str()][..], 2, "names and values must have at most 512 bytes in all"),
         (&["set", "role=edge", comma], 2, "',' is not allowed in the value of `zone`"),
         (&["set", "my zone=x"], 2, "' ' is not allowed in the name of `my zone=x`"),
-        (&["set", "zone"], 2, "write a name and its value with `=` between them"),
+        (&["set", "zone"], 2, "expected NAME=VALUE"),
         (&["remove", "zone", "role"], 4, "this node has no tag `role`"),
         (&["set"], 2, "<NAME=VALUE>"),
     ] {
@@ -80,14 +86,14 @@ fn tags_that_break_a_rule_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn a_node_that_left_says_so() {
+fn departed_node_reports_its_state() {
     let user = User::new();
     let a = user.start("a", &[]);
     assert_eq!(user.json(&["--node", "a", "status"])["mesh"], "alone");
     let _b = user.start("b", &["--join", &a.addr()]);
     user.wait_for_members("a", 2);
     user.wait_for(&["--node", "b", "status"], "joined", |status| status["mesh"] == "joined");
-    // Long enough to tell the time since the start from that since the goodbye.
+    // Wait long enough to distinguish the uptime from the time since leaving.
     user.wait_for(&["--node", "b", "status"], "up for 3 s", |status| status["uptime_s"].as_u64() >= Some(3));
     assert_eq!(user.ctl(&["--node", "b", "leave"]).code(), 0);
     let status = user.json(&["--node", "b", "status"]);
@@ -103,7 +109,7 @@ fn a_node_that_left_says_so() {
 }
 
 #[test]
-fn members_are_watched_as_they_come_and_go() {
+fn watch_reports_joins_and_departures() {
     let user = User::new();
     let a = user.start("a", &[]);
     let mut watch = user.stream(&["--node", "a", "members", "--watch", "-o", "ndjson"], "watching");
@@ -140,20 +146,20 @@ fn members_are_watched_as_they_come_and_go() {
         let log = std::fs::read_to_string(user.log("a")).unwrap();
         log.lines().any(|line| line.contains(" INFO ") && line.contains(what) && line.contains(&id[..10]))
     };
-    user.until("both ends are logged", || logged("has left", &b_id) && logged("is dead", &c_id));
+    wait_until("both departures are logged", || logged("has left", &b_id) && logged("is dead", &c_id));
 
     assert_eq!(user.json(&["--node", "a", "members"]).as_array().unwrap().len(), 1);
     let all = user.json(&["--node", "a", "members", "--all"]);
     let states = [&b_id, &c_id].map(|id| row(&all, id).map(|row| row["state"].clone()));
     assert_eq!(states, [Some(json!("left")), Some(json!("dead"))], "{all:#}");
-    assert_eq!(row(&all, &b_id).unwrap()["addrs"], json!([b.addr()]), "where it was last");
+    assert_eq!(row(&all, &b_id).unwrap()["addrs"], json!([b.addr()]), "the last known address is kept");
     assert_eq!(user.ctl(&["members", "--all", "--watch"]).code(), 2);
     let _c = user.start("c", &["--join", &a.addr()]);
-    user.until("its return is logged", || logged("is back", &c_id));
+    wait_until("its return is logged", || logged("is back", &c_id));
 }
 
 #[test]
-fn a_watcher_that_does_not_read_is_told_how_much_it_missed() {
+fn slow_watcher_is_told_how_much_it_missed() {
     let user = User::new();
     let node = user.start("node", &[]);
     let mut idle = request(&node.socket(), "GET /v1/members/events", "");
@@ -192,7 +198,7 @@ fn a_watcher_that_does_not_read_is_told_how_much_it_missed() {
 }
 
 #[test]
-fn a_copy_of_a_running_node_stands_by_until_it_has_a_key_of_its_own() {
+fn duplicate_node_stands_by_until_it_has_its_own_key() {
     let user = User::new();
     let hub = user.start("hub", &[]);
     let dirs = [user.home().join("a"), user.home().join("b")];
@@ -202,7 +208,7 @@ fn a_copy_of_a_running_node_stands_by_until_it_has_a_key_of_its_own() {
     };
     let original = start(0);
     user.wait_for_members("hub", 2);
-    // Of two that start within half a second of each other, either may count as the first.
+    // If two nodes start within half a second, either may be treated as the original.
     user.wait_for(&["--node", "a", "status"], "a second old", |status| {
         status["uptime_s"].as_u64() >= Some(1)
     });
@@ -211,11 +217,11 @@ fn a_copy_of_a_running_node_stands_by_until_it_has_a_key_of_its_own() {
     let copy = start(1);
     assert_eq!(original.id(), copy.id());
     let health = |node: &str| user.json(&["--node", node, "status"])["health"].as_str().unwrap().to_owned();
-    user.until("the copy stands by", || health("b").starts_with("unhealthy"));
-    let told = health("b");
+    wait_until("the copy stands by", || health("b").starts_with("unhealthy"));
+    let reported = health("b");
     let key = dirs[1].join("node.key");
     for word in ["another process uses this node's key", &original.addr(), key.to_str().unwrap()] {
-        assert!(told.contains(word), "{told}: no {word}");
+        assert!(reported.contains(word), "{reported}: no {word}");
     }
     assert_eq!((health("a").as_str(), health("hub").as_str()), ("healthy", "healthy"));
     let members = user.json(&["--node", "hub", "members"]).to_string();
@@ -227,7 +233,7 @@ fn a_copy_of_a_running_node_stands_by_until_it_has_a_key_of_its_own() {
 }
 
 #[test]
-fn names_stand_beside_ids_and_pick_nodes_where_they_are_unambiguous() {
+fn unambiguous_names_select_nodes() {
     let user = User::new();
     let other = User::new();
     let edge = user.start("edge", &[]);

@@ -1,15 +1,17 @@
-//! A mesh that lets in only whom its operator invites, from three commands.
+//! Creating and operating a closed mesh.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
+use macula_testkit::blocking::wait_until;
+
 use crate::support::{NodeProcess, User, alive};
 
-/// The first node of a closed mesh.
+/// Starts the first node of a closed mesh, on a reserved port.
 fn first(user: &User) -> NodeProcess {
     let made = user.ctl(&["mesh", "create", "home"]);
     assert_eq!(made.code(), 0, "{}", made.stderr());
-    user.start("node", &[])
+    user.start_reserved("node", &[])
 }
 
 fn ticket(user: &User, args: &[&str]) -> String {
@@ -18,23 +20,24 @@ fn ticket(user: &User, args: &[&str]) -> String {
     made.stdout().trim().to_owned()
 }
 
-/// Why a node did not start.
+/// Starts a node that must fail, and returns its exit code and error output.
 fn refusal(user: &User, name: &str, join: &str) -> (i32, String) {
     let started = user.ctl(&["start", "--name", name, "--listen", "127.0.0.1:0", "--join", join]);
     (started.code(), started.stderr())
 }
 
 #[test]
-fn three_commands_make_a_closed_mesh_and_each_bad_ticket_says_what_is_wrong() {
+fn closed_mesh_admits_valid_tickets_and_explains_bad_ones() {
     let user = User::new();
-    let door = first(&user);
+    let listener = first(&user);
     let good = ticket(&user, &["--role", "sensor"]);
     let b = user.start("b", &["--join", &good]);
     user.wait_for_members("node", 2);
     let certificate = user.json(&["--node", "b", "cert", "show"]);
     assert_eq!(certificate["roles"][0], "sensor");
 
-    // As a service manager does: the ticket is used up, and the node is certified.
+    // Restart with the same arguments, like a service manager. The ticket is spent, but the node has a
+    // certificate.
     b.kill();
     let b = user.start("b", &["--join", &good]);
     user.wait_for(&["--node", "b", "members"], "both", |members| alive(members).len() == 2);
@@ -45,24 +48,24 @@ fn three_commands_make_a_closed_mesh_and_each_bad_ticket_says_what_is_wrong() {
     assert_eq!(user.ctl(&["invite", "withdraw", &withdrawn]).code(), 0);
     let mistyped = format!("{}a", &good[..good.len() - 1]);
     let mistyped = if mistyped == good { format!("{}b", &good[..good.len() - 1]) } else { mistyped };
-    for (ticket, code, says) in [
+    for (ticket, code, expected) in [
         (&good, 6, "used up"),
         (&late, 6, "has expired"),
         (&withdrawn, 6, "was withdrawn"),
         (&mistyped, 2, "mistyped or cut short"),
     ] {
-        let (found, said) = refusal(&user, "c", ticket);
-        assert!(said.contains(says) && found == code, "{says}: {found}: {said}");
-        assert!(!said.contains(&ticket[10..30]), "it tells the secret: {said}");
+        let (found, printed) = refusal(&user, "c", ticket);
+        assert!(printed.contains(expected) && found == code, "{expected}: {found}: {printed}");
+        assert!(!printed.contains(&ticket[10..30]), "the error reveals the ticket: {printed}");
     }
-    // Used at a member of another mesh by mistake, a ticket is still good.
+    // A ticket stays valid after being presented to the wrong mesh.
     let other = User::new();
     let _other = other.start("node", &[]);
     assert_eq!(other.ctl(&["mesh", "create", "elsewhere"]).code(), 0);
     let kept = ticket(&user, &[]);
     assert_eq!(other.ctl(&["mesh", "join", &kept]).code(), 9);
     drop(user.start("c", &["--join", &kept]));
-    let stranger = user.start("stranger", &["--join", &door.addr()]);
+    let stranger = user.start("stranger", &["--join", &listener.addr()]);
     user.wait_for(&["--node", "stranger", "status"], "refused", |status| {
         status["join_failure"]
             .as_str()
@@ -73,7 +76,7 @@ fn three_commands_make_a_closed_mesh_and_each_bad_ticket_says_what_is_wrong() {
 }
 
 #[test]
-fn a_ticket_is_accepted_from_an_email_and_never_printed() {
+fn reformatted_ticket_is_accepted_and_never_printed() {
     let user = User::new();
     let _first = first(&user);
     let ticket = ticket(&user, &[]);
@@ -90,18 +93,18 @@ fn a_ticket_is_accepted_from_an_email_and_never_printed() {
         &["-o", "json", &ticket],
     ] {
         let outcome = user.ctl(&[&["--node", "b"], args].concat());
-        let said = outcome.stdout() + &outcome.stderr();
-        assert!(said.contains("ticket") && !said.contains(&ticket[10..30]), "{args:?}: {said}");
+        let printed = outcome.stdout() + &outcome.stderr();
+        assert!(printed.contains("ticket") && !printed.contains(&ticket[10..30]), "{args:?}: {printed}");
     }
 }
 
 #[test]
-fn a_running_mesh_is_closed_without_a_restart() {
+fn running_mesh_is_closed_without_a_restart() {
     let user = User::new();
     let first = user.start("node", &[]);
-    let door = first.addr();
-    let _b = user.start("b", &["--join", &door]);
-    let _c = user.start("c", &["--join", &door]);
+    let listener = first.addr();
+    let _b = user.start("b", &["--join", &listener]);
+    let _c = user.start("c", &["--join", &listener]);
     user.wait_for_members("node", 3);
     let made = user.ctl(&["mesh", "create", "home"]);
     assert!(made.code() == 0 && made.stderr().contains("2 members have no certificate yet"), "{made:?}");
@@ -111,28 +114,28 @@ fn a_running_mesh_is_closed_without_a_restart() {
     let refused = user.ctl(&["mesh", "close"]);
     assert!(refused.code() == 9 && refused.stderr().contains("1 node is"), "{refused:?}");
     assert_eq!(user.ctl(&["--node", "c", "mesh", "join", &ticket]).code(), 0);
-    user.until("all have certificates", || user.ctl(&["mesh", "close"]).code() == 0);
+    wait_until("all have certificates", || user.ctl(&["mesh", "close"]).code() == 0);
     user.wait_for(&["--node", "c", "mesh", "show"], "closed", |mesh| mesh["closed"] == true);
     user.wait_for_members("c", 3);
-    let (code, said) = refusal(&user, "d", "macula1tooshort");
-    assert!(code == 2 && said.contains("macula1tooshort"), "{said}");
+    let (code, printed) = refusal(&user, "d", "macula1tooshort");
+    assert!(code == 2 && printed.contains("macula1tooshort"), "{printed}");
 }
 
 #[test]
-fn a_node_has_one_kind_of_certificate() {
+fn node_has_one_kind_of_certificate() {
     let user = User::new();
     drop(first(&user));
     let file = user.home().join("node.toml");
     fs::write(&file, "[quic]\ncert_file = \"a.pem\"\nkey_file = \"a.key\"\n").unwrap();
     let started = user.ctl(&["start", "--listen", "127.0.0.1:0", "--config", file.to_str().unwrap()]);
-    let said = started.stderr();
-    assert!(said.contains("quic.cert_file") && said.contains("node/mesh"), "{said}");
+    let printed = started.stderr();
+    assert!(printed.contains("quic.cert_file") && printed.contains("node/mesh"), "{printed}");
 }
 
 #[test]
-fn a_revoked_node_is_out_everywhere_and_at_any_address_until_it_is_let_in_again() {
+fn revoked_node_is_excluded_until_readmitted() {
     let user = User::new();
-    let door = first(&user);
+    let listener = first(&user);
     let pass = ticket(&user, &["--count", "2"]);
     let _b = user.start("b", &["--join", &pass]);
     let c = user.start("c", &["--join", &pass]);
@@ -145,28 +148,28 @@ fn a_revoked_node_is_out_everywhere_and_at_any_address_until_it_is_let_in_again(
 
     let id = c.id();
     c.kill();
-    let _c = user.start("c", &["--join", &door.addr()]);
+    let _c = user.start("c", &["--join", &listener.addr()]);
     user.wait_for(&["--node", "c", "status"], "refused", |status| {
         status["join_failure"].as_str().is_some_and(|why| why.contains("revoked"))
     });
-    user.until("the refusal is logged", || {
+    wait_until("the refusal is logged", || {
         let log = fs::read_to_string(user.log("node")).unwrap();
         log.lines().any(|line| line.contains("revoked") && line.contains(&id[..10]))
     });
     assert_eq!(alive(&user.json(&["--node", "b", "members"])).len(), 2);
-    for args in [&["mesh", "join", &pass][..], &["join", &door.addr()], &["cert", "renew"]] {
+    for args in [&["mesh", "join", &pass][..], &["join", &listener.addr()], &["cert", "renew"]] {
         let refused = user.ctl(&[&["--node", "c"], args].concat());
         assert!(refused.code() == 6 && refused.stderr().contains("revoked"), "{refused:?}");
     }
 
     assert_eq!(user.ctl(&["cert", "revoke", "--undo", &id[..10]]).code(), 0);
-    user.until("it may join again", || user.ctl(&["--node", "c", "join", &door.addr()]).code() == 0);
+    wait_until("the node can rejoin", || user.ctl(&["--node", "c", "join", &listener.addr()]).code() == 0);
     user.wait_for_members("b", 3);
 }
 
-/// As in Kubernetes, where all pods have one ticket, and another address after each restart.
+/// In Kubernetes, all pods share one ticket and get a new address on each restart.
 #[test]
-fn a_ticket_is_good_at_a_seed_after_its_issuer_has_moved() {
+fn ticket_works_at_a_seed_after_its_issuer_moved() {
     let user = User::new();
     let issuer = first(&user);
     let ticket = ticket(&user, &[]);
@@ -176,18 +179,18 @@ fn a_ticket_is_good_at_a_seed_after_its_issuer_has_moved() {
     let _successor = user.launch("successor", &successor, &[]);
     let issuer = user.start("node", &["--join", &ticket]);
     let log = user.wait_for_log("node", "node is up");
-    assert!(!log.contains("could not use the ticket"), "it has looked for itself: {log}");
+    assert!(!log.contains("could not use the ticket"), "the issuer tried to redeem its own ticket: {log}");
 
     let _b = user.start("b", &["--join", &ticket, "--join", &issuer.addr()]);
     user.wait_for_members("node", 2);
 }
 
 #[test]
-fn nodes_that_join_with_a_ticket_found_no_group_of_their_own() {
+fn nodes_joining_by_ticket_found_no_second_group() {
     let user = User::new();
     let _issuer = first(&user);
     let ticket = ticket(&user, &["--count", "2"]);
-    // With this key, a node looks for its group at once.
+    // This setting makes a node look for its group at startup.
     let start = |name| {
         let args = ["start", "--name", name, "--listen", "127.0.0.1:0", "--join", &ticket, "-o", "ndjson"];
         user.launch(name, &args, &[("MACULA_PLATFORM_FOUNDERS_EXPECTED", "3")])

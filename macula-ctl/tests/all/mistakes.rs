@@ -1,4 +1,4 @@
-//! What is typed or set up wrongly is refused, with what to do instead.
+//! Invalid arguments and setups are rejected with a suggested fix.
 
 use std::fs;
 use std::io::{self, Read as _, Write as _};
@@ -7,103 +7,103 @@ use std::os::unix::net::UnixListener;
 use std::thread;
 
 use crate::support::User;
-use crate::typed::{prints, says};
+use crate::typed::{ctl_prints, prints};
 
 #[test]
-fn a_node_is_picked_that_is_none() {
+fn invalid_node_selection_is_rejected() {
     let user = User::new();
     let long = "x".repeat(120);
     prints(&user, &format!("touch plain {long}"), 0, &[]);
-    says(&user, "--node ./gone.sock status", 3, &["no node is running behind ./gone.sock"]);
-    says(&user, "--node ./plain/node.sock status", 3, &["Not a directory"]);
-    says(&user, &format!("--node ./{long} status"), 3, &["is longer than 107 bytes"]);
-    says(&user, "context set ./plain", 2, &["./plain: not a socket"]);
+    ctl_prints(&user, "--node ./gone.sock status", 3, &["no node is running behind ./gone.sock"]);
+    ctl_prints(&user, "--node ./plain/node.sock status", 3, &["Not a directory"]);
+    ctl_prints(&user, &format!("--node ./{long} status"), 3, &["is longer than 107 bytes"]);
+    ctl_prints(&user, "context set ./plain", 2, &["./plain: not a socket"]);
 
     let node = user.start("edge", &[]);
-    says(&user, &format!("context set {}", node.addr()), 0, &[]);
-    says(&user, "status", 0, &[&node.id()]);
-    says(&user, "stop --all -o ndjson", 0, &[r#"{"node":"edge","stopped":true}"#]);
-    says(&user, "status", 3, &["no node of this machine and user listens on", "context clear"]);
+    ctl_prints(&user, &format!("context set {}", node.addr()), 0, &[]);
+    ctl_prints(&user, "status", 0, &[&node.id()]);
+    ctl_prints(&user, "stop --all -o ndjson", 0, &[r#"{"node":"edge","stopped":true}"#]);
+    ctl_prints(&user, "status", 3, &["no node of this machine and user listens on", "context clear"]);
     fs::write(user.home().join(".config/macula/context"), b"\xff\xfe\xfd").unwrap();
-    says(&user, "status", 2, &["save it as UTF-8", "`macula_ctl context clear` forgets"]);
-    says(&user, "context clear", 0, &[]);
-    says(&user, "status", 3, &["no node `node` is running"]);
+    ctl_prints(&user, "status", 2, &["save it as UTF-8", "`macula_ctl context clear` removes"]);
+    ctl_prints(&user, "context clear", 0, &[]);
+    ctl_prints(&user, "status", 3, &["no node `node` is running"]);
 }
 
 #[test]
-fn the_place_of_a_port_or_socket_is_taken() {
+fn port_or_socket_in_use_is_reported() {
     let user = User::new();
     let node = user.start("node", &[]);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap();
     let start = |variable: &str| format!("{variable} macula_ctl start --name b");
     prints(&user, &start(&format!("MACULA_ADMIN_HTTP={port}")), 9, &["`admin.http`", "choose another port"]);
-    says(&user, &format!("config set admin.http {port}"), 9, &["`admin.http`", "choose another port"]);
+    ctl_prints(&user, &format!("config set admin.http {port}"), 9, &["`admin.http`", "choose another port"]);
     let socket = format!("MACULA_ADMIN_SOCKET={}", node.socket().display());
     prints(&user, &start(&socket), 9, &["another node answers there"]);
     prints(&user, "touch plain", 0, &[]);
     let below_a_file = "MACULA_ADMIN_SOCKET=$HOME/plain/b.sock";
     prints(&user, &start(below_a_file), 1, &["a file is where the directory should be"]);
-    assert_eq!(user.json(&["status"])["id"], node.id(), "it still has its socket");
+    assert_eq!(user.json(&["status"])["id"], node.id(), "the running node keeps its socket");
 }
 
 #[test]
-fn a_wrong_setting_is_named_with_its_source() {
+fn invalid_setting_is_reported_with_its_source() {
     let user = User::new();
     prints(&user, "echo junk > junk.pem && touch plain", 0, &[]);
     for (args, code) in [("start", 2), ("check 'no address'", 1)] {
         let line = format!("MACULA_NODE_REALMS='A B' macula_ctl {args}");
         prints(&user, &line, code, &["environment variable MACULA_NODE_REALMS", "docs/CONFIGURATION.md"]);
     }
-    says(&user, "check 'no address'", 1, &["dns failure", "give an address as host:port"]);
-    says(&user, "start --advertise 127.0.0.1:0", 2, &["--advertise \"127.0.0.1:0\"", "has no port"]);
+    ctl_prints(&user, "check 'no address'", 1, &["dns failure", "give an address as host:port"]);
+    ctl_prints(&user, "start --advertise 127.0.0.1:0", 2, &["--advertise \"127.0.0.1:0\"", "has no port"]);
     let file = "[quic]\nca_file = \"junk.pem\"\ncert_file = \"junk.pem\"\nkey_file = \"junk.pem\"\n";
     fs::write(user.home().join("node.toml"), file).unwrap();
     let errors = ["node.toml:2: `quic.ca_file`", "neither PEM nor DER", "node.toml:4: `quic.key_file`"];
-    says(&user, "config check node.toml", 2, &errors);
+    ctl_prints(&user, "config check node.toml", 2, &errors);
     prints(&user, "MACULA_NODE_DATA_DIR=plain macula_ctl config check", 2, &["plain is not a directory"]);
 }
 
 #[test]
-fn arguments_and_input_that_cannot_be_used() {
+fn unusable_arguments_and_input_are_rejected() {
     let user = User::new();
     let _node = user.start("node", &[]);
     prints(&user, "touch plain", 0, &[]);
-    says(&user, "state add guests ann", 0, &[]);
+    ctl_prints(&user, "state add guests ann", 0, &[]);
     for (args, words) in [
         ("call text.same - --parts", "stdin cannot be both the arguments and the parts"),
-        ("lock run stock -- ./none", "give a program that can be run"),
-        ("serve text.same --exec plain", "`--exec ./plain` is the file in this directory"),
-        ("serve text.same --exec no-such-program", "give the path of an executable file"),
-        ("state get guests --raw", "--raw is for a single value"),
+        ("lock run stock -- ./none", "pass an executable program"),
+        ("serve text.same --exec plain", "`--exec ./plain` for the file in this directory"),
+        ("serve text.same --exec no-such-program", "pass the path of an executable file"),
+        ("state get guests --raw", "--raw only works for a single value"),
         ("bench pubsub --publishers 0 --subscribers 0", "neither publishers nor subscribers"),
         ("bench pubsub --realm 'A B'", "lists the realms of a node"),
         (&format!("config get {}", "x".repeat(70_000)), "an argument is too long"),
     ] {
-        says(&user, args, 2, &[words]);
+        ctl_prints(&user, args, 2, &[words]);
     }
     let given = |input: &[u8], args: &str, code, words: &[&str]| {
         fs::write(user.home().join("input"), input).unwrap();
-        says(&user, &format!("{args} < input"), code, words);
+        ctl_prints(&user, &format!("{args} < input"), code, words);
     };
-    given(&vec![b'x'; 2 << 20], "publish home.photo -", 2, &["send larger data in parts"]);
+    given(&vec![b'x'; 2 << 20], "publish home.photo -", 2, &["split larger data into parts"]);
     given(b"\xff\xfe\xfd", "config check -", 2, &["stdin is not text"]);
     given(
         &vec![b'x'; macula::APPEND_BYTES_MAX + 1],
         "log append notes",
         2,
-        &["keep large content elsewhere"],
+        &["store large content elsewhere"],
     );
     given(b"caf\xe9\n", "log append notes", 0, &["another encoding than UTF-8", "appended at offset 0"]);
 }
 
-/// Another program at the socket `name`, which gives this answer to every request.
+/// Serves a fixed response on the socket `name`, imitating an unrelated program.
 fn other_program(user: &User, name: &str, status: &str, body: &str) {
     let listener = UnixListener::bind(user.home().join(name)).unwrap();
     let answer = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
-            // Once a request has begun. Some clients only look whether somebody listens.
+            // Wait for a request, since some clients only probe the socket.
             if client.read(&mut [0]).is_ok_and(|read| read == 1) {
                 let _ = client.write_all(answer.as_bytes());
                 let _ = io::copy(&mut client, &mut io::sink());
@@ -113,11 +113,11 @@ fn other_program(user: &User, name: &str, status: &str, body: &str) {
 }
 
 #[test]
-fn the_socket_is_that_of_another_program() {
+fn foreign_socket_is_reported() {
     let user = User::new();
     other_program(&user, "pages.sock", "200 OK", "<html>");
     other_program(&user, "proxy.sock", "502 Bad Gateway", "no upstream");
-    says(&user, "--node ./pages.sock status", 1, &["its answer is not understood", "macula_ctl nodes"]);
-    says(&user, "--node ./proxy.sock status", 1, &["502 Bad Gateway: no upstream"]);
-    says(&user, "stop ./proxy.sock", 1, &["`./proxy.sock` may not have stopped"]);
+    ctl_prints(&user, "--node ./pages.sock status", 1, &["cannot parse the response", "macula_ctl nodes"]);
+    ctl_prints(&user, "--node ./proxy.sock status", 1, &["502 Bad Gateway: no upstream"]);
+    ctl_prints(&user, "stop ./proxy.sock", 1, &["`./proxy.sock` may not have stopped"]);
 }

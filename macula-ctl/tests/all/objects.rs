@@ -1,4 +1,4 @@
-//! A program and `macula_ctl` share objects of each kind: what one of them changes, the other one sees.
+//! An embedded node and `macula_ctl` see each other's changes to every kind of state object.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::{Changes, Edit, Error, Kind, Node, StateError, View};
-use tokio::time::timeout;
+use macula_testkit::in_time;
 
-use crate::support::{NodeProcess, PATIENCE, User};
-use crate::typed::{says, soon_says};
+use crate::support::{NodeProcess, User};
+use crate::typed::{ctl_prints, eventually_prints};
 
-/// A node in a process, and the one of a program in its mesh, which has a thread of its own.
+/// Starts a node process and an embedded node in the same mesh.
 async fn both(user: &User) -> (NodeProcess, Node) {
     let process = user.start("node", &[]);
     let program = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
@@ -20,10 +20,10 @@ async fn both(user: &User) -> (NodeProcess, Node) {
     (process, program)
 }
 
-/// Follows an object until this is in it.
+/// Waits until an object has the value `wanted`.
 async fn becomes<T: PartialEq + Debug>(changes: &mut Changes<T>, wanted: T) {
     let waiting = async { while changes.next().await.unwrap() != wanted {} };
-    timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("it never became {wanted:?}"));
+    in_time(&format!("the value {wanted:?}"), waiting).await;
 }
 
 #[tokio::test]
@@ -34,18 +34,18 @@ async fn registers_and_counters() {
 
     let colour = state.lww("lamp.colour").await.unwrap();
     let mut colours = colour.changes();
-    says(&user, "state set lamp.colour red", 0, &[]);
+    ctl_prints(&user, "state set lamp.colour red", 0, &[]);
     becomes(&mut colours, Some(Bytes::from("red"))).await;
     colour.clear().await.unwrap();
     assert_eq!(colour.get(), None);
     colour.set_for("green", Duration::from_secs(3_600)).await.unwrap();
-    soon_says(&user, "state get lamp.colour", 0, &["green"]);
+    eventually_prints(&user, "state get lamp.colour", 0, &["green"]);
 
     let title = state.mv("page.title").await.unwrap();
     let mut titles = title.changes();
     title.set("draft").await.unwrap();
-    soon_says(&user, "state get page.title", 0, &["draft"]);
-    says(&user, "state set page.title final", 0, &["changed page.title"]);
+    eventually_prints(&user, "state get page.title", 0, &["draft"]);
+    ctl_prints(&user, "state set page.title final", 0, &["changed page.title"]);
     becomes(&mut titles, vec![Bytes::from("final")]).await;
     title.clear().await.unwrap();
     assert_eq!(title.get(), Vec::<Bytes>::new());
@@ -53,7 +53,7 @@ async fn registers_and_counters() {
     let visits = state.counter("page.visits").await.unwrap();
     let mut counts = visits.changes();
     visits.add(2).await.unwrap();
-    says(&user, "state incr page.visits", 0, &[]);
+    ctl_prints(&user, "state incr page.visits", 0, &[]);
     becomes(&mut counts, 3).await;
     let unkept = visits.clone().on_keepers(4).add(1).await;
     assert!(matches!(unkept, Err(Error::State(StateError::TooFewKeepers { wanted: 4, .. }))), "{unkept:?}");
@@ -70,12 +70,12 @@ async fn sets_and_maps() {
     let mut lists = guests.changes();
     guests.add_all(["ann", "bob"]).await.unwrap();
     assert!(guests.add_all(["cy".to_owned(), "x".repeat(5_000)]).await.is_err());
-    assert!(!guests.contains("cy"), "all of them, or none");
-    soon_says(&user, "state get party.guests", 0, &["ann bob"]);
-    says(&user, "state remove party.guests ann", 0, &["removed 1 element"]);
+    assert!(!guests.contains("cy"), "the change is atomic");
+    eventually_prints(&user, "state get party.guests", 0, &["ann bob"]);
+    ctl_prints(&user, "state remove party.guests ann", 0, &["removed 1 element"]);
     becomes(&mut lists, BTreeSet::from([Bytes::from("bob")])).await;
     guests.remove("bob").await.unwrap();
-    soon_says(&user, "state get party.guests", 0, &["none"]);
+    eventually_prints(&user, "state get party.guests", 0, &["none"]);
 
     let house = state.map("house").await.unwrap();
     let mut fields = house.changes();
@@ -85,9 +85,9 @@ async fn sets_and_maps() {
     hall.set("guests").add("ann").await.unwrap();
     house.shared().edit(Edit::Field("rings".into(), Kind::Counter, Box::new(Edit::Count(2)))).await.unwrap();
     let shown = ["hall/guests set ann", "hall/lamp lww on", "hall/note mv wet", "rings counter 2"];
-    soon_says(&user, "state get house", 0, &shown);
+    eventually_prints(&user, "state get house", 0, &shown);
     house.remove("hall").await.unwrap();
-    says(&user, "state incr house --field rings", 0, &["3"]);
+    ctl_prints(&user, "state incr house --field rings", 0, &["3"]);
     becomes(&mut fields, [(("rings".to_owned(), Kind::Counter), View::Counter(3))].into()).await;
     assert_eq!((house.fields().len(), house.counter("rings").value()), (1, 3));
     program.shutdown().await;

@@ -1,14 +1,15 @@
-//! What an operator meets when things are not as they should be.
+//! Behaviour and messages that operators see when something goes wrong.
 
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
 use crate::support::User;
+use macula_testkit::blocking::wait_until;
 use rustix::io::ioctl_fionbio;
 use serde_json::{Value, json};
 
 #[test]
-fn a_node_that_hangs_hides_no_other_and_is_said_to_hang() {
+fn hung_node_is_reported_and_hides_no_others() {
     let user = User::new();
     let _a = user.start("a", &[]);
     let b = user.start("b", &[]);
@@ -34,45 +35,45 @@ fn a_node_that_hangs_hides_no_other_and_is_said_to_hang() {
 }
 
 #[test]
-fn a_new_node_is_named_and_not_picked() {
+fn start_takes_name_instead_of_node() {
     let user = User::new();
     for args in [&["--node", "zz", "start"][..], &["start", "-n", "zz"]] {
         let start = user.ctl(args);
         assert_eq!(start.code(), 2, "{args:?}: {}", start.stderr());
-        assert!(start.stderr().contains("`start --name NAME` names the new one"), "{}", start.stderr());
+        assert!(start.stderr().contains("`start --name NAME` to name a new one"), "{}", start.stderr());
     }
     assert!(!user.ctl(&["start", "--help"]).stdout().contains("--node"));
     assert!(user.ctl(&["stop", "--help"]).stdout().contains("--node"));
-    // The environment picks one for other commands.
+    // `MACULA_NODE` may be set for other commands.
     let args = ["start", "--listen", "127.0.0.1:0", "-o", "ndjson"];
     let _node = user.launch("node", &args, &[("MACULA_NODE", "zz")]);
     assert_eq!(user.json(&["status"])["name"], "node");
     assert!(
         user.command(&["status"]).env("MACULA_NODE", "").status().unwrap().success(),
-        "an empty one picks none"
+        "an empty MACULA_NODE is ignored"
     );
 }
 
 #[test]
-fn commands_that_ask_no_node_refuse_to_be_given_one() {
+fn local_commands_reject_the_node_option() {
     let user = User::new();
-    for (args, says) in [
+    for (args, expected) in [
         (&["--node", "a", "nodes"][..], "`nodes` lists all"),
         (&["dev", "--node", "a"], "`dev` starts nodes of its own"),
         (&["--node", "a", "context", "show"], "`context set NAME`"),
-        (&["-n", "a", "completions", "bash"], "nothing is asked of a node"),
-        (&["-n", "a", "bench", "lookup", "--alone"], "say where to measure"),
+        (&["-n", "a", "completions", "bash"], "does not contact a node"),
+        (&["-n", "a", "bench", "lookup", "--alone"], "already select the mesh"),
     ] {
         let refused = user.ctl(args);
         assert_eq!((refused.code(), refused.stdout()), (2, String::new()), "{args:?}: {}", refused.stderr());
-        assert!(refused.stderr().contains(says), "{args:?}: {}", refused.stderr());
+        assert!(refused.stderr().contains(expected), "{args:?}: {}", refused.stderr());
     }
     let nodes = user.command(&["nodes", "-o", "json"]).env("MACULA_NODE", "a").output().unwrap();
-    assert!(nodes.status.success(), "the environment picks one for other commands");
+    assert!(nodes.status.success(), "MACULA_NODE is ignored");
 }
 
 #[test]
-fn a_first_start_has_nothing_to_warn_of_and_a_lost_key_is_a_warning() {
+fn first_start_is_quiet_and_a_lost_key_warns() {
     let user = User::new();
     let node = user.start("node", &[]);
     assert_eq!(user.ctl(&["log", "append", "orders", "one chair"]).code(), 0);
@@ -88,7 +89,7 @@ fn a_first_start_has_nothing_to_warn_of_and_a_lost_key_is_a_warning() {
 }
 
 #[test]
-fn a_node_that_cannot_join_says_why() {
+fn join_failure_is_explained() {
     let user = User::new();
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let silent = silent.local_addr().unwrap().to_string();
@@ -108,7 +109,7 @@ fn a_node_that_cannot_join_says_why() {
 }
 
 #[test]
-fn the_first_node_of_a_shared_list_of_seeds_says_once_that_it_is_the_first() {
+fn node_that_is_its_own_seed_logs_it_once() {
     let user = User::new();
     let node = user.start("node", &[]);
     assert_eq!(user.ctl(&["seeds", "add", &node.addr()]).code(), 0);
@@ -116,18 +117,18 @@ fn the_first_node_of_a_shared_list_of_seeds_says_once_that_it_is_the_first() {
         let log = std::fs::read_to_string(user.log("node")).unwrap();
         log.lines().filter(|line| line.contains(what)).count()
     };
-    user.until("it is said", || lines("this node is its own seed") > 0);
-    // It is tried again within seconds.
+    wait_until("the message is logged", || lines("this node is its own seed") > 0);
+    // The seed is retried within seconds.
     let up = user.json(&["status"])["uptime_s"].as_u64().unwrap();
     user.wait_for(&["status"], "up for longer", |status| status["uptime_s"].as_u64() >= Some(up + 6));
     assert_eq!((lines("this node is its own seed"), lines("could not join")), (1, 0));
 }
 
 #[test]
-fn a_long_call_is_waited_for_as_long_as_its_node_lives() {
+fn long_call_waits_while_the_node_is_alive() {
     let user = User::new();
     let _node = user.start("node", &[]);
-    // Longer than it takes to find that a node hangs.
+    // Longer than it takes to detect a hung node.
     let slow = user.script("slow.sh", "#!/bin/sh\nsleep 7\necho 42\n");
     let _serving = user.stream(&["serve", "x.slow", "--exec", slow.to_str().unwrap()], "serving x.slow");
     let called = user.ctl(&["call", "x.slow", "--timeout", "50s"]);
@@ -135,7 +136,7 @@ fn a_long_call_is_waited_for_as_long_as_its_node_lives() {
 }
 
 #[test]
-fn nothing_that_others_write_reaches_the_terminal_as_a_control() {
+fn control_characters_never_reach_the_terminal() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let evil = "red\u{1b}[31m\r\u{9b}2J\tend\nnext";
@@ -160,7 +161,7 @@ fn nothing_that_others_write_reaches_the_terminal_as_a_control() {
 }
 
 #[test]
-fn binary_results_come_out_as_they_are() {
+fn binary_results_are_written_unchanged() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let bytes = user.script("bytes.sh", "#!/bin/sh\nprintf '\\000\\377\\033x'\n");
@@ -170,18 +171,18 @@ fn binary_results_come_out_as_they_are() {
 }
 
 #[test]
-fn many_nodes_of_one_process_stop_together_and_say_so() {
+fn nodes_of_one_process_stop_together() {
     let user = User::new();
     let mut dev = user.command(&["dev", "--nodes", "12", "-o", "ndjson"]).spawn().unwrap();
-    user.until("all run", || user.json(&["nodes"]).as_array().unwrap().len() == 12);
+    wait_until("all nodes are running", || user.json(&["nodes"]).as_array().unwrap().len() == 12);
     assert_eq!(user.ctl(&["--node", "dev1", "stop"]).code(), 0);
     let ended = Instant::now();
-    user.until("the process has ended", || dev.try_wait().unwrap().is_some());
+    wait_until("the process has ended", || dev.try_wait().unwrap().is_some());
     assert!(ended.elapsed() < Duration::from_secs(30), "{:?}", ended.elapsed());
-    let said = dev.wait_with_output().unwrap();
-    assert!(said.status.success());
-    let said = String::from_utf8_lossy(&said.stderr).into_owned();
-    assert!(said.contains("stopping 12 nodes"), "{said}");
+    let printed = dev.wait_with_output().unwrap();
+    assert!(printed.status.success());
+    let printed = String::from_utf8_lossy(&printed.stderr).into_owned();
+    assert!(printed.contains("stopping 12 nodes"), "{printed}");
 }
 
 #[test]
@@ -189,9 +190,9 @@ fn nodes_are_stopped_by_name_or_all_at_once() {
     let user = User::new();
     let [a, b, c] = ["a", "b", "c"].map(|name| user.start(name, &[]));
     let mut dev = user.command(&["dev", "--nodes", "2", "-o", "ndjson"]).spawn().unwrap();
-    user.until("all run", || user.json(&["nodes"]).as_array().unwrap().len() == 5);
+    wait_until("all nodes are running", || user.json(&["nodes"]).as_array().unwrap().len() == 5);
     assert_eq!(user.ctl(&["stop", "a", "nosuch"]).code(), 3);
-    assert_eq!(user.json(&["nodes"]).as_array().unwrap().len(), 5, "a mistyped name stops nobody");
+    assert_eq!(user.json(&["nodes"]).as_array().unwrap().len(), 5, "a mistyped name stops no node");
     assert_eq!(user.ctl(&["--node", "a", "stop", "b"]).code(), 2);
     let stopped = user.ctl(&["stop", "b", &a.addr()]);
     assert_eq!((stopped.code(), a.wait(), b.wait()), (0, Some(0), Some(0)), "{}", stopped.stderr());
@@ -203,7 +204,7 @@ fn nodes_are_stopped_by_name_or_all_at_once() {
 }
 
 #[test]
-fn a_context_is_checked_when_it_is_saved_and_named_when_it_fails() {
+fn context_is_validated_on_save_and_named_on_failure() {
     let user = User::new();
     let shown = |user: &User| user.json(&["context", "show"]);
     assert_eq!(shown(&user), json!({ "node": "node", "source": "default" }));
@@ -224,7 +225,7 @@ fn a_context_is_checked_when_it_is_saved_and_named_when_it_fails() {
 }
 
 #[test]
-fn a_start_that_fails_names_the_cause_and_a_way_out() {
+fn failed_start_reports_cause_and_fix() {
     let user = User::new();
     let a = user.start("a", &[]);
     let shared = user.home().join("shared");
@@ -233,7 +234,7 @@ fn a_start_that_fails_names_the_cause_and_a_way_out() {
     let file = user.script("file", "");
     let file = file.to_str().unwrap();
     let any = "127.0.0.1:0";
-    for (args, code, says, hints) in [
+    for (args, code, expected, hints) in [
         (&["--name", "c", "--listen", &a.addr()][..], 9, "taken", "--listen"),
         (&["--name", "c", "--listen", any, "--data-dir", shared], 9, "in use", "--data-dir"),
         (&["--name", "a", "--listen", any], 9, "in use", "--node a status"),
@@ -248,16 +249,16 @@ fn a_start_that_fails_names_the_cause_and_a_way_out() {
     ] {
         let outcome = user.ctl(&[&["start"], args].concat());
         assert_eq!(outcome.code(), code, "{args:?}: {}", outcome.stderr());
-        let said = outcome.stderr();
-        let (error, hint) = said.split_once("  try: ").unwrap_or_else(|| panic!("{args:?}: {said}"));
-        assert!(error.contains(says), "{args:?}: {said}");
-        assert!(hint.contains(hints), "{args:?}: {said}");
-        assert!(!said.contains("program:"), "{args:?}: {said}");
+        let printed = outcome.stderr();
+        let (error, hint) = printed.split_once("  try: ").unwrap_or_else(|| panic!("{args:?}: {printed}"));
+        assert!(error.contains(expected), "{args:?}: {printed}");
+        assert!(hint.contains(hints), "{args:?}: {printed}");
+        assert!(!printed.contains("program:"), "{args:?}: {printed}");
     }
 }
 
 #[test]
-fn configuration_as_json_has_values_of_their_own_type() {
+fn json_configuration_has_typed_values() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let value = |key: &str| user.json(&["config", "get", key])["value"].clone();
@@ -273,23 +274,23 @@ fn configuration_as_json_has_values_of_their_own_type() {
     let values: Vec<_> = entries.as_array().unwrap().iter().map(|entry| &entry["value"]).collect();
     assert!(values.iter().any(|value| value.is_number()) && values.contains(&&Value::Null));
     assert_eq!(user.ctl(&["config", "get", "rpc.default_timeout"]).stdout(), "\"5s\"\n");
-    for (args, code, says) in [
+    for (args, code, expected) in [
         (&["metrics", "-o", "json"][..], 2, "text format"),
         (&["config", "get", "no.key"], 4, "error: unknown key `no.key`"),
         (&["publish", "a.b", "x", "--realm", "NO PE"], 2, "realms look like"),
         (&["call", "a.b", "--timeout", "0s"], 2, "duration"),
         (&["call", "a.b", "--timeout", "1h"], 4, "nobody"),
         (&["seeds", "add", &silent], 0, "is a seed"),
-        (&["seeds", "remove", &silent], 0, "is not a seed any more"),
+        (&["seeds", "remove", &silent], 0, "is no longer a seed"),
     ] {
         let outcome = user.ctl(args);
         assert_eq!(outcome.code(), code, "{args:?}: {}", outcome.stderr());
-        assert!(outcome.stderr().contains(says), "{args:?}: {}", outcome.stderr());
+        assert!(outcome.stderr().contains(expected), "{args:?}: {}", outcome.stderr());
     }
 }
 
 #[test]
-fn a_node_does_not_join_itself() {
+fn node_does_not_join_itself() {
     let user = User::new();
     let a = user.start("a", &[]);
     let itself = |user: &User| {
@@ -304,7 +305,7 @@ fn a_node_does_not_join_itself() {
 }
 
 #[test]
-fn a_provider_that_dies_is_not_a_missing_node() {
+fn provider_crash_differs_from_a_missing_node() {
     let user = User::new();
     let a = user.start("a", &[]);
     let b = user.start("b", &["--join", &a.addr()]);
@@ -315,16 +316,16 @@ fn a_provider_that_dies_is_not_a_missing_node() {
     let serve = ["--node", "b", "serve", "x.slow", "--exec", slow.to_str().unwrap()];
     let _serving = user.stream(&serve, "serving x.slow");
     let calling = user.command(&["--node", "a", "call", "x.slow", "--timeout", "50s"]).spawn().unwrap();
-    user.until("the program runs", || ran.exists());
+    wait_until("the program runs", || ran.exists());
     b.kill();
     let called = calling.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&called.stderr);
-    assert_eq!(called.status.code(), Some(10), "{said}");
-    assert!(said.contains("the handler may have run"), "{said}");
+    let printed = String::from_utf8_lossy(&called.stderr);
+    assert_eq!(called.status.code(), Some(10), "{printed}");
+    assert!(printed.contains("the handler may have run"), "{printed}");
 }
 
 #[test]
-fn refusals_say_what_is_wrong_once_and_with_the_right_exit_code() {
+fn errors_are_printed_once_with_their_exit_code() {
     let user = User::new();
     let other = user.start("other", &["--realm", "another"]);
     let _node = user.start("node", &[]);
@@ -349,7 +350,7 @@ fn refusals_say_what_is_wrong_once_and_with_the_right_exit_code() {
 }
 
 #[test]
-fn a_file_that_cannot_be_written_is_logged_once_and_so_is_a_join_through_several_seeds() {
+fn save_failure_and_multi_seed_join_are_logged_once() {
     let user = User::new();
     let a = user.start("a", &[]);
     let b = user.start("b", &["--join", &a.addr()]);
@@ -365,8 +366,8 @@ fn a_file_that_cannot_be_written_is_logged_once_and_so_is_a_join_through_several
         let log = std::fs::read_to_string(user.log("c")).unwrap();
         log.lines().filter(|line| line.contains(what)).map(str::to_owned).collect::<Vec<_>>()
     };
-    user.until("it is logged", || !lines("could not be saved").is_empty());
-    // Each change is to be saved within a second.
+    wait_until("the failure is logged", || !lines("could not be saved").is_empty());
+    // Each change triggers a save within a second.
     let mut change = 0;
     let until_up = |seconds: u64| {
         user.wait_for(&["--node", "c", "status"], "up", |status| status["uptime_s"].as_u64() >= Some(seconds))
@@ -378,12 +379,12 @@ fn a_file_that_cannot_be_written_is_logged_once_and_so_is_a_join_through_several
         until_up(up + n);
     }
     std::fs::remove_dir(&in_the_way).unwrap();
-    user.until("it is saved", || {
+    wait_until("the file is saved", || {
         change += 1;
         user.ctl(&["--node", "a", "tags", "set", &format!("n={change}")]);
         in_the_way.is_file()
     });
-    user.until("that is logged", || !lines("can be saved again").is_empty());
+    wait_until("the recovery is logged", || !lines("can be saved again").is_empty());
     let warned = lines("could not be saved");
     assert!(warned.len() == 1 && warned[0].contains(in_the_way.to_str().unwrap()), "{warned:#?}");
     let joined = lines("joined");
@@ -391,7 +392,7 @@ fn a_file_that_cannot_be_written_is_logged_once_and_so_is_a_join_through_several
 }
 
 #[test]
-fn a_voter_whose_data_directory_is_deleted_says_so() {
+fn voter_reports_a_deleted_data_directory() {
     let user = User::new();
     let _a = user.start("a", &[]);
     user.json(&["--node", "a", "log", "append", "orders", "one chair"]);
@@ -402,7 +403,7 @@ fn a_voter_whose_data_directory_is_deleted_says_so() {
 }
 
 #[test]
-fn a_damaged_store_is_said_to_be_damaged_and_no_panic_is_shown() {
+fn damaged_store_is_reported_without_a_panic() {
     let user = User::new();
     let node = user.start("node", &[]);
     user.json(&["log", "append", "orders", "one chair"]);
@@ -417,7 +418,7 @@ fn a_damaged_store_is_said_to_be_damaged_and_no_panic_is_shown() {
 }
 
 #[test]
-fn a_log_that_nobody_reads_holds_up_no_node() {
+fn unread_log_does_not_block_the_node() {
     let user = User::new();
     let (mut log, mut unread) = std::io::pipe().unwrap();
     ioctl_fionbio(&unread, true).unwrap();
@@ -427,23 +428,23 @@ fn a_log_that_nobody_reads_holds_up_no_node() {
     let node = user.launched_with(unread, "node", start);
     assert_eq!(user.json(&["status"])["health"], "healthy");
     let reading = std::thread::spawn(move || {
-        let mut said = String::new();
-        log.read_to_string(&mut said).unwrap();
-        said
+        let mut printed = String::new();
+        log.read_to_string(&mut printed).unwrap();
+        printed
     });
     assert_eq!(user.ctl(&["stop"]).code(), 0);
     assert_eq!(node.wait(), Some(0));
-    let said = reading.join().unwrap();
-    assert!(said.contains("created a new identity"), "{}", said.trim());
+    let printed = reading.join().unwrap();
+    assert!(printed.contains("created a new identity"), "{}", printed.trim());
 }
 
 #[test]
-fn a_node_whose_admin_socket_is_deleted_is_found_again() {
+fn deleted_admin_socket_is_recreated() {
     let user = User::new();
     let node = user.start("node", &[]);
-    // As systemd does at a user's last logout.
+    // systemd does this when the user's last session ends.
     std::fs::remove_dir_all(user.home().join("run")).unwrap();
-    user.until("it is found", || user.ctl(&["--node", "node", "status"]).code() == 0);
+    wait_until("the node is reachable again", || user.ctl(&["--node", "node", "status"]).code() == 0);
     let log = user.wait_for_log("node", "deleted the admin socket");
     assert_eq!(log.matches("deleted the admin socket").count(), 1, "{log}");
     let socket = node.socket();
@@ -453,14 +454,14 @@ fn a_node_whose_admin_socket_is_deleted_is_found_again() {
 }
 
 #[test]
-fn where_nobody_founds_a_group_it_is_said_what_to_do() {
+fn missing_founder_is_explained() {
     let user = User::new();
     let first = user.start("first", &[]);
     let _node = user.start("node", &["--join", &first.addr()]);
     first.kill();
     let lock = ["--node", "node", "lock", "run", "inventory", "--", "true"];
     let _waits = user.stream(&lock, "platform.founders");
-    user.wait_for(&["--node", "node", "status"], "its health says so too", |status| {
+    user.wait_for(&["--node", "node", "status"], "the problem in its health", |status| {
         status["health"].to_string().contains("platform.founders")
     });
 }

@@ -1,9 +1,10 @@
-//! `cargo macula` begins projects and runs them. A script stands in for cargo: `cargo xtask installed` compiles them.
+//! `cargo macula`, with a script in place of Cargo. `cargo xtask installed` compiles the generated projects.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use macula_testkit::blocking::wait_until;
 use serde_json::json;
 
 use crate::support::{User, send_signal};
@@ -20,19 +21,19 @@ fn cargo_macula(user: &User, args: &str, code: i32, words: &[&str]) -> String {
     prints(user, &format!("CARGO=$HOME/cargo cargo-macula macula {args}"), code, words)
 }
 
-/// A cargo that notes its arguments and prints this.
+/// Installs a fake Cargo that records its arguments and prints `text`.
 fn cargo_prints(user: &User, text: &str) {
     user.script("cargo", &format!("#!/bin/sh\necho \"$@\" > \"$HOME/asked\"\ncat <<'END'\n{text}\nEND\n"));
 }
 
-/// A cargo that finds the crate `macula` in this checkout.
+/// Installs a fake Cargo that locates the `macula` crate in this checkout.
 fn cargo_finds_macula(user: &User) {
     let package =
         |name: &str| json!({ "name": name, "manifest_path": checkout().join(name).join("Cargo.toml") });
     cargo_prints(user, &json!({ "packages": [package("macula-proto"), package("macula")] }).to_string());
 }
 
-/// A cargo that has built a library and these programs.
+/// Installs a fake Cargo that reports a library and these executables.
 fn cargo_builds(user: &User, programs: &[&Path]) {
     let built = programs.iter().map(|program| format!("\n{}", json!({ "executable": program })));
     cargo_prints(user, &format!("{}{}", json!({ "executable": null }), built.collect::<String>()));
@@ -43,7 +44,7 @@ fn read(user: &User, file: &str) -> String {
 }
 
 #[test]
-fn a_new_project_takes_crates_and_versions_from_the_checkout() {
+fn new_project_uses_the_checkouts_crates_and_lock_file() {
     let user = User::new();
     cargo_macula(&user, "new work/shop", 0, &["created work/shop"]);
     let manifest = read(&user, "work/shop/Cargo.toml");
@@ -67,11 +68,11 @@ fn a_new_project_takes_crates_and_versions_from_the_checkout() {
     fs::write(user.home().join("work/shop/src/main.rs"), "mine").unwrap();
     cargo_macula(&user, "new work/shop", 1, &["work/shop: File exists"]);
     assert_eq!(read(&user, "work/shop/src/main.rs"), "mine");
-    cargo_macula(&user, "new Shop", 1, &["`Shop` cannot be a project's name"]);
+    cargo_macula(&user, "new Shop", 1, &["`Shop` is not a valid project name"]);
 }
 
 #[test]
-fn another_checkout_is_named_by_its_whole_path() {
+fn other_checkout_is_referenced_by_absolute_path() {
     let user = User::new();
     cargo_macula(&user, "new shop --source nowhere", 1, &["nowhere: No such file"]);
     cargo_macula(&user, "new shop --source .", 1, &["has no macula/Cargo.toml"]);
@@ -83,11 +84,11 @@ fn another_checkout_is_named_by_its_whole_path() {
     let manifest = read(&user, "shop/Cargo.toml");
     let line = format!("\"{}/a\\\"b/macula\"", home.display());
     assert!(manifest.contains(&line), "{manifest}");
-    assert!(!home.join("shop/Cargo.lock").exists(), "that checkout has none");
+    assert!(!home.join("shop/Cargo.lock").exists(), "that checkout has no lock file");
 }
 
 #[test]
-fn each_example_becomes_a_project_that_needs_no_other_file() {
+fn each_example_becomes_a_standalone_project() {
     let user = User::new();
     cargo_finds_macula(&user);
     for example in EXAMPLES {
@@ -106,7 +107,7 @@ fn each_example_becomes_a_project_that_needs_no_other_file() {
 }
 
 #[test]
-fn a_project_whose_example_is_not_found_leaves_nothing_behind() {
+fn missing_example_leaves_no_project_behind() {
     let user = User::new();
     let fails = |example: &str, words: &str| {
         cargo_macula(&user, &format!("new shop --template {example}"), 1, &[words]);
@@ -114,9 +115,9 @@ fn a_project_whose_example_is_not_found_leaves_nothing_behind() {
     };
     fails("arcade", "cannot run cargo");
     cargo_prints(&user, "");
-    fails("arcade", "cargo does not find the crate `macula`");
+    fails("arcade", "cargo cannot find the crate `macula`");
     cargo_prints(&user, r#"{"packages": []}"#);
-    fails("arcade", "cargo does not know where the crate `macula` is");
+    fails("arcade", "cargo did not report the location of the crate `macula`");
     cargo_finds_macula(&user);
     fails("shared", "there is no example `shared`");
     fails("arkade", &format!("there is no example `arkade`, only {}", EXAMPLES.join(", ")));
@@ -124,7 +125,7 @@ fn a_project_whose_example_is_not_found_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_program_in_the_foreground_gets_its_arguments_and_gives_its_exit_code() {
+fn foreground_program_gets_arguments_and_returns_its_exit_code() {
     let user = User::new();
     cargo_macula(&user, "console", 1, &["cannot run cargo"]);
     let program = user.script("shop", "#!/bin/sh\necho \"got $*\"\nexit 7\n");
@@ -135,28 +136,28 @@ fn a_program_in_the_foreground_gets_its_arguments_and_gives_its_exit_code() {
     assert!(read(&user, "asked").starts_with("build ") && read(&user, "asked").contains("--release"));
 
     cargo_builds(&user, &[]);
-    cargo_macula(&user, "console", 1, &["this project has no program"]);
+    cargo_macula(&user, "console", 1, &["this project has no binary target"]);
     cargo_builds(&user, &[&program, &program]);
-    cargo_macula(&user, "console", 1, &["several programs"]);
+    cargo_macula(&user, "console", 1, &["several binary targets"]);
     cargo_builds(&user, &[&user.home().join("gone")]);
-    cargo_macula(&user, "console", 1, &["cannot run it"]);
+    cargo_macula(&user, "console", 1, &["cannot run the program"]);
     user.script("cargo", "#!/bin/sh\necho 'error: expected `;`' >&2\nexit 101\n");
     cargo_macula(&user, "console", 1, &["expected `;`", "cargo could not build the program"]);
 }
 
 #[test]
-fn a_program_in_the_background_outlives_the_command_or_is_said_to_have_ended() {
+fn background_program_outlives_the_command_or_reports_its_exit() {
     let user = User::new();
     let program = user.script("shop", "#!/bin/sh\necho 'the port is taken' >&2\nexit 3\n");
     cargo_builds(&user, &[&program]);
     cargo_macula(&user, "start", 1, &["it ended with exit status: 3", "the port is taken"]);
 
     user.script("shop", "#!/bin/sh\necho \"process $$ got $*\"\nexec timeout 120 tail -f /dev/null\n");
-    let said = cargo_macula(&user, "start -- --join there", 0, &["shop.log"]);
+    let printed = cargo_macula(&user, "start -- --join there", 0, &["shop.log"]);
     let pid: u32 =
-        said.split_once("It runs as process ").unwrap().1.split(';').next().unwrap().parse().unwrap();
-    user.until("its output is in the file", || read(&user, "shop.log").ends_with("there\n"));
+        printed.split_once("It runs as process ").unwrap().1.split(';').next().unwrap().parse().unwrap();
+    wait_until("its output is in the file", || read(&user, "shop.log").ends_with("there\n"));
     send_signal("TERM", pid);
     assert_eq!(read(&user, "shop.log"), format!("the port is taken\nprocess {pid} got --join there\n"));
-    assert!(!said.contains("the port is taken"), "that was the run before: {said}");
+    assert!(!printed.contains("the port is taken"), "output of the previous run is shown: {printed}");
 }

@@ -1,13 +1,14 @@
-//! What publish and subscribe offer beyond plain topics, between real processes.
+//! Filters, queue groups, acknowledgements and retained values between real processes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::support;
 use crate::support::{NodeProcess, User};
+use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
-/// Nodes of these names, in one mesh.
+/// Starts a mesh of nodes with these names.
 fn mesh(user: &User, names: &[&str]) -> Vec<NodeProcess> {
     let first = user.start(names[0], &[]);
     let join = first.addr();
@@ -18,7 +19,7 @@ fn mesh(user: &User, names: &[&str]) -> Vec<NodeProcess> {
 }
 
 #[test]
-fn a_filter_lets_through_what_it_says_and_spares_the_network_the_rest() {
+fn filters_are_applied_at_the_publisher() {
     let user = User::new();
     let _nodes = mesh(&user, &["a", "b"]);
     let filter = r#"header.kind == "order" && json.amount > 10"#;
@@ -31,9 +32,9 @@ fn a_filter_lets_through_what_it_says_and_spares_the_network_the_rest() {
         let order = json!({ "amount": amount }).to_string();
         user.json(&["--node", "a", "publish", topic, &order, "--header", "kind=order"])
     };
-    assert_eq!(publish("shop.web", 3)["peers"], 0, "nobody's filter lets it through");
+    assert_eq!(publish("shop.web", 3)["peers"], 0, "no filter matches");
     assert_eq!(publish("shop.web", 30)["peers"], 1);
-    assert_eq!(publish("shop.till", 4)["peers"], 1, "somebody there wants all of it");
+    assert_eq!(publish("shop.till", 4)["peers"], 1, "an unfiltered subscription matches");
     assert_eq!(publish("shop.till", 40)["peers"], 1);
     for (topic, amount) in [("shop.web", 30), ("shop.till", 40)] {
         let message = large.json();
@@ -51,7 +52,7 @@ fn a_filter_lets_through_what_it_says_and_spares_the_network_the_rest() {
 }
 
 #[test]
-fn a_group_shares_the_work_and_goes_on_when_a_member_is_killed() {
+fn queue_group_shares_messages_and_survives_a_crash() {
     let user = User::new();
     let mut nodes = mesh(&user, &["a", "b", "c"]);
     let member = |node: &str| {
@@ -90,7 +91,7 @@ fn a_group_shares_the_work_and_goes_on_when_a_member_is_killed() {
 }
 
 #[test]
-fn an_acknowledged_message_says_who_took_it_and_who_did_not() {
+fn acknowledged_publish_lists_its_recipients() {
     let user = User::new();
     let nodes = mesh(&user, &["a", "b", "c"]);
     let mut first = user.stream(&["--node", "b", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
@@ -104,12 +105,14 @@ fn an_acknowledged_message_says_who_took_it_and_who_did_not() {
     let silent = user.ctl(&["--node", "a", "publish", "t", "2", "--ack", "--timeout", "1s"]);
     let publish = ["--node", "a", "publish", "t", "3"];
     user.wait_for(&publish, "aware of who is silent", |sent| sent["silent"][0]["node"] == nodes[2].id());
-    let said = user.ctl(&publish);
+    let printed = user.ctl(&publish);
     nodes[2].signal("CONT");
-    assert!(said.stderr().contains("sent to 2 remote nodes"), "{}", said.stderr());
-    let may_miss =
-        said.stderr().lines().any(|line| line.starts_with("may miss it") && line.contains("1 remote node"));
-    assert!(may_miss, "{}", said.stderr());
+    assert!(printed.stderr().contains("sent to 2 remote nodes"), "{}", printed.stderr());
+    let may_miss = printed
+        .stderr()
+        .lines()
+        .any(|line| line.starts_with("may miss it") && line.contains("1 remote node"));
+    assert!(may_miss, "{}", printed.stderr());
     assert_eq!(silent.code(), 10, "{}", silent.stderr());
     assert!(silent.stderr().contains(&format!("{}: no answer", nodes[2].id())), "{}", silent.stderr());
     assert_eq!(first.json()["payload"], 2);
@@ -117,7 +120,7 @@ fn an_acknowledged_message_says_who_took_it_and_who_did_not() {
 }
 
 #[test]
-fn a_message_that_another_node_publishes_again_comes_once() {
+fn republished_message_is_delivered_once() {
     let user = User::new();
     let mut nodes = mesh(&user, &["a", "b", "c"]);
     let mut subscriber = user.stream(&["--node", "b", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
@@ -138,7 +141,7 @@ fn a_message_that_another_node_publishes_again_comes_once() {
 }
 
 #[test]
-fn who_waits_for_acknowledgements_joins_first() {
+fn acknowledged_publish_waits_for_the_join() {
     let user = User::new();
     let a = user.start("a", &[]);
     let mut subscription = user.stream(&["--node", "a", "subscribe", "t", "-o", "ndjson"], "subscribed to t");
@@ -148,22 +151,22 @@ fn who_waits_for_acknowledgements_joins_first() {
         user.command(&["--node", "b", "publish", "t", payload, "--ack", "--timeout", timeout])
     };
     let early = publish("1", "300ms").output().unwrap();
-    let said = String::from_utf8_lossy(&early.stderr);
-    assert_eq!(early.status.code(), Some(10), "{said}");
-    assert!(said.contains("this node has not joined a mesh within 300ms"), "{said}");
+    let printed = String::from_utf8_lossy(&early.stderr);
+    assert_eq!(early.status.code(), Some(10), "{printed}");
+    assert!(printed.contains("this node has not joined a mesh within 300ms"), "{printed}");
     let waiting = publish("2", "50s").spawn().unwrap();
     a.signal("CONT");
     let taken = waiting.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&taken.stderr);
-    assert!(taken.status.success() && said.contains("taken by 1 node and 0 queue groups"), "{said}");
-    assert_eq!(subscription.json()["payload"], 2, "what failed was not sent");
+    let printed = String::from_utf8_lossy(&taken.stderr);
+    assert!(taken.status.success() && printed.contains("taken by 1 node and 0 queue groups"), "{printed}");
+    assert_eq!(subscription.json()["payload"], 2, "the failed message was not sent");
 
     let unheard = user.ctl(&["--node", "b", "publish", "unheard", "3", "--ack"]);
     assert_eq!(unheard.code(), 0, "{}", unheard.stderr());
-    assert!(unheard.stderr().contains("nobody subscribes to it"), "{}", unheard.stderr());
+    assert!(unheard.stderr().contains("the topic has no subscribers"), "{}", unheard.stderr());
 }
 
-/// Publishes numbers from `from` on, each to be acknowledged, until `stop`; returns those that everybody took.
+/// Publishes increasing numbers with `--ack` until `stop`. Returns the next number and the acknowledged ones.
 fn publish_until(user: &User, node: &str, from: u64, stop: &AtomicBool) -> (u64, Vec<u64>) {
     let mut next = from;
     let mut acknowledged = Vec::new();
@@ -186,7 +189,7 @@ fn payloads(text: &str) -> Vec<u64> {
 }
 
 #[test]
-fn what_was_acknowledged_was_delivered_whenever_either_side_is_killed() {
+fn acknowledged_messages_are_delivered_despite_crashes() {
     let user = User::new();
     let seed = user.start("seed", &[]);
     let join = seed.addr();
@@ -202,7 +205,7 @@ fn what_was_acknowledged_was_delivered_whenever_either_side_is_killed() {
         let stop = AtomicBool::new(false);
         let (next, acknowledged) = std::thread::scope(|scope| {
             let publishing = scope.spawn(|| publish_until(&user, "a", numbers, &stop));
-            // tidy: allow(sleep): the moment of the kill is what is varied
+            // tidy: allow(sleep): varies the moment of the kill
             std::thread::sleep(Duration::from_millis(after_ms));
             if kills == "a" { &a } else { &b }.signal("KILL");
             stop.store(true, Ordering::Relaxed);
@@ -222,7 +225,7 @@ fn what_was_acknowledged_was_delivered_whenever_either_side_is_killed() {
     assert!(total > 20, "only {total} were acknowledged");
 }
 
-/// Publishes large messages, each with its number in the headers, to a client that does not read.
+/// Publishes `count` large messages, numbered in a header, to a subscriber that does not read.
 fn publish_large(user: &User, count: u32) {
     let text = "x".repeat(90_000);
     for n in 0..count {
@@ -233,7 +236,7 @@ fn publish_large(user: &User, count: u32) {
 }
 
 #[test]
-fn a_subscriber_that_lags_loses_the_oldest_or_holds_up_its_publisher() {
+fn lagging_subscriber_drops_oldest_or_blocks_the_publisher() {
     const MESSAGES: u32 = 110;
     let user = User::new();
     let _nodes = mesh(&user, &["a", "b"]);
@@ -249,7 +252,7 @@ fn a_subscriber_that_lags_loses_the_oldest_or_holds_up_its_publisher() {
     patient.signal("STOP");
     std::thread::scope(|scope| {
         let publishing = scope.spawn(|| publish_large(&user, MESSAGES));
-        user.until("its queue is full", || queued() == Some(4) || publishing.is_finished());
+        wait_until("its queue is full", || queued() == Some(4) || publishing.is_finished());
         patient.signal("CONT");
         for n in 0..MESSAGES {
             assert_eq!(number(&patient.json()), Some(n), "nothing is lost");
@@ -261,7 +264,7 @@ fn a_subscriber_that_lags_loses_the_oldest_or_holds_up_its_publisher() {
     let mut hasty = subscribe("drop-oldest");
     hasty.signal("STOP");
     publish_large(&user, MESSAGES);
-    user.until("the last is there", || {
+    wait_until("the last message is queued", || {
         user.metric("b", "macula_pubsub_received_total", "") >= f64::from(2 * MESSAGES)
     });
     hasty.signal("CONT");
@@ -274,7 +277,7 @@ fn a_subscriber_that_lags_loses_the_oldest_or_holds_up_its_publisher() {
 }
 
 #[test]
-fn a_retained_value_is_there_for_those_who_come_later_also_when_its_publisher_is_killed() {
+fn retained_value_outlives_its_publisher() {
     let user = User::new();
     let mut nodes = mesh(&user, &["a", "b", "c"]);
     let retain = |topic: &str, value: &str| {
@@ -304,7 +307,7 @@ fn a_retained_value_is_there_for_those_who_come_later_also_when_its_publisher_is
     assert_eq!((&late["topic"], &late["payload"], &late["retained"]), expected);
     assert_eq!(user.metric("b", "macula_pubsub_retained_delivered_total", ""), 2.0);
     let cleared = user.json(&["--node", "b", "retained", "home.hall", "--clear"]);
-    assert_eq!(cleared, json!({ "cleared": true }), "though its publisher is gone");
+    assert_eq!(cleared, json!({ "cleared": true }), "the value is cleared without its publisher");
     assert_eq!(user.json(&["--node", "c", "retained", "home.#"])["values"], json!([]));
 
     let large = "x".repeat(64 * 1_024 + 1);
@@ -316,7 +319,7 @@ fn a_retained_value_is_there_for_those_who_come_later_also_when_its_publisher_is
 }
 
 #[test]
-fn what_a_restarted_member_of_a_group_wanted_before_takes_nothing_from_the_others() {
+fn stale_queue_group_membership_takes_no_messages() {
     let user = User::new();
     let mut nodes = mesh(&user, &["a", "b", "c"]);
     let join = nodes[0].addr();

@@ -1,6 +1,10 @@
-//! What a first user does, in real processes. The README itself is run by `docs`.
+//! The commands that a new user tries first. The `docs` module runs the README itself.
 
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
+use std::time::{Duration, Instant};
 
 use crate::support::{User, alive};
 use serde_json::json;
@@ -50,7 +54,7 @@ fn two_nodes_meet_publish_and_call() {
 }
 
 #[test]
-fn a_running_node_joins_later_and_leaves_at_once() {
+fn running_node_joins_and_leaves() {
     let user = User::new();
     let a = user.start("a", &[]);
     let _b = user.start("b", &[]);
@@ -63,7 +67,7 @@ fn a_running_node_joins_later_and_leaves_at_once() {
 }
 
 #[test]
-fn names_addresses_sockets_and_contexts_pick_the_node() {
+fn node_is_selected_by_name_address_socket_or_context() {
     let user = User::new();
     let a = user.start("a", &[]);
     for choice in ["a".to_owned(), a.addr(), a.socket().display().to_string()] {
@@ -71,14 +75,14 @@ fn names_addresses_sockets_and_contexts_pick_the_node() {
     }
     let nobody = user.ctl(&["status"]);
     assert_eq!(nobody.code(), 3);
-    assert!(nobody.stderr().contains("--node picks one of: a"), "{}", nobody.stderr());
+    assert!(nobody.stderr().contains("select one of these with --node: a"), "{}", nobody.stderr());
     assert_eq!(user.ctl(&["context", "set", "a"]).code(), 0);
     assert_eq!(user.json(&["status"])["name"], "a");
     assert_eq!(user.json(&["nodes"])[0]["name"], "a");
 }
 
 #[test]
-fn the_admin_socket_is_its_users_alone() {
+fn admin_socket_is_private() {
     let user = User::new();
     let a = user.start("a", &[]);
     let mode = |path: &std::path::Path| path.metadata().unwrap().permissions().mode() & 0o777;
@@ -87,10 +91,10 @@ fn the_admin_socket_is_its_users_alone() {
 }
 
 #[test]
-fn errors_say_what_and_what_to_try_and_have_their_exit_codes() {
+fn errors_have_hints_and_exit_codes() {
     let user = User::new();
     let a = user.start("node", &[]);
-    for (args, code, says) in [
+    for (args, code, expected) in [
         (&["publish", "a..b", "x"][..], 2, "empty segment"),
         (&["subscribe", "a.b*"], 2, "b*"),
         (&["call", "nobody.home"], 4, "nobody offers procedure"),
@@ -104,7 +108,7 @@ fn errors_say_what_and_what_to_try_and_have_their_exit_codes() {
     ] {
         let outcome = user.ctl(args);
         assert_eq!(outcome.code(), code, "{args:?}: {}", outcome.stderr());
-        assert!(outcome.stderr().contains(says), "{args:?}: {}", outcome.stderr());
+        assert!(outcome.stderr().contains(expected), "{args:?}: {}", outcome.stderr());
         assert_eq!(outcome.stdout(), "", "{args:?}");
     }
     let second = user.ctl(&["start", "--name", "node", "--listen", "127.0.0.1:0"]);
@@ -128,7 +132,7 @@ fn configuration_and_log_level_change_at_run_time() {
 }
 
 #[test]
-fn signals_end_a_node_in_order() {
+fn signals_stop_a_node_gracefully() {
     let user = User::new();
     let a = user.start("a", &[]);
     let b = user.start("b", &["--join", &a.addr()]);
@@ -137,11 +141,11 @@ fn signals_end_a_node_in_order() {
     assert_eq!(b.wait(), Some(0));
     let members =
         user.wait_for(&["--node", "a", "members"], "without b", |members| alive(members).len() == 1);
-    assert!(!members.to_string().contains("\"dead\""), "it left, it did not die: {members:#}");
+    assert!(!members.to_string().contains("\"dead\""), "the node left instead of dying: {members:#}");
 }
 
 #[test]
-fn a_failing_program_is_the_handlers_failure() {
+fn failing_program_is_a_handler_error() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let fails = user.script("fails.sh", "#!/bin/sh\necho no such room >&2\nexit 3\n");
@@ -152,4 +156,46 @@ fn a_failing_program_is_the_handlers_failure() {
     let slow = user.script("slow.sh", "#!/bin/sh\nexec sleep 60\n");
     let _serving = user.stream(&["serve", "x.slow", "--exec", slow.to_str().unwrap()], "serving x.slow");
     assert_eq!(user.ctl(&["call", "x.slow", "--timeout", "300ms"]).code(), 5);
+}
+
+#[test]
+fn dev_runs_a_mesh_and_prints_the_console_address() {
+    let user = User::new();
+    let mut command = user.command(&["dev", "--nodes", "3", "--alone"]);
+    let mut dev = command.stderr(File::create(user.log("dev")).unwrap()).spawn().unwrap();
+    let printed = user.wait_for_log("dev", "Ctrl-C");
+    user.wait_for_members("dev1", 3);
+
+    let link = printed.lines().find_map(|line| line.strip_prefix("web console: http://")).unwrap();
+    let (addr, _code) = link.split_once("/#code=").unwrap();
+    let mut browser = TcpStream::connect(addr).unwrap();
+    write!(browser, "GET / HTTP/1.0\r\nHost: {addr}\r\n\r\n").unwrap();
+    let mut status = String::new();
+    BufReader::new(browser).read_line(&mut status).unwrap();
+    assert_eq!(user.ctl(&["--node", "dev1", "stop"]).code(), 0);
+    assert!(dev.wait().unwrap().success());
+    assert!(status.contains(" 200 "), "{status}");
+}
+
+#[test]
+fn start_announces_the_node_before_its_log() {
+    let user = User::new();
+    let mut command = user.command(&["start", "--listen", "127.0.0.1:0"]);
+    let mut node = command.stderr(File::create(user.log("node")).unwrap()).spawn().unwrap();
+    let started = Instant::now();
+    user.wait_for_log("node", " listens on ");
+    let startup = started.elapsed();
+    let log = user.wait_for_log("node", "node is up");
+    node.kill().unwrap();
+    node.wait().unwrap();
+    // The log is held back for two seconds at most, which a loaded machine may exceed.
+    assert!(log.starts_with("node `node` ") || startup >= Duration::from_secs(2), "{log}");
+}
+
+#[test]
+fn help_topics_are_printed() {
+    let user = User::new();
+    let topic = user.ctl(&["help", "exit-codes"]);
+    assert!(topic.code() == 0 && topic.stdout().starts_with("Exit codes:"), "{topic:?}");
+    assert_eq!(user.ctl(&["help", "no-such-topic"]).code(), 2);
 }

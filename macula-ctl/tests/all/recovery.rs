@@ -1,10 +1,11 @@
-//! A group that lost its quorum, between real processes.
+//! Recovery of a Raft group that has lost its quorum or data.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::support::{NodeProcess, User};
 use macula::FencingToken;
+use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -21,7 +22,7 @@ fn voters(user: &User) -> Vec<NodeProcess> {
 }
 
 fn all_vote(user: &User, node: &str) {
-    user.wait_for(&["--node", node, "raft", "status"], "all vote", |groups| {
+    user.wait_for(&["--node", node, "raft", "status"], "all nodes as voters", |groups| {
         groups[0]["voters"].as_array().unwrap().len() == 3
     });
 }
@@ -43,7 +44,7 @@ fn says_that_two_of_three_are_silent(user: &User, node: &str) {
     assert!(health.contains("has no majority: 2 of its 3 voters are silent"), "{health}");
 }
 
-/// Runs a program under the lock, and returns the token that it found.
+/// Runs a program under the lock and returns its fencing token.
 fn token(user: &User, node: &str) -> FencingToken {
     let file = user.home().join("token");
     let text = format!("#!/bin/sh\necho $MACULA_LOCK_TOKEN > {}\n", file.display());
@@ -54,7 +55,7 @@ fn token(user: &User, node: &str) -> FencingToken {
 }
 
 #[test]
-fn the_last_voter_goes_on_with_everything_and_those_who_come_join_it() {
+fn last_voter_recovers_the_group_and_others_join() {
     let user = User::new();
     let mut nodes = voters(&user);
     let mut expected = Vec::new();
@@ -66,17 +67,17 @@ fn the_last_voter_goes_on_with_everything_and_those_who_come_join_it() {
     let before = token(&user, "c");
     let held = user.script("held.sh", "#!/bin/sh\nexec tail -f /dev/null\n").display().to_string();
     let holder = user.stream(&["--node", "b", "lock", "run", "other", "--", &held], "");
-    user.wait_for(&["--node", "a", "lock", "list"], "it is held", |locks| locks[0]["holders"] == 1);
-    user.until("all have applied the same", || {
+    user.wait_for(&["--node", "a", "lock", "list"], "the lock as held", |locks| locks[0]["holders"] == 1);
+    wait_until("all voters have applied the same index", || {
         let applied = NAMES.map(|name| status(&user, name)["applied"].clone());
         applied.iter().all(|index| *index == applied[0])
     });
     let group = status(&user, "a")["group"].as_str().unwrap().to_owned();
     let well = user.ctl(&["--node", "a", "raft", "recover", "--yes"]);
     assert_ne!(well.code(), 0, "nothing is lost: {}", well.stdout());
-    assert!(user.ctl(&["--node", "a", "raft", "recover"]).stderr().contains("nothing is lost"));
+    assert!(user.ctl(&["--node", "a", "raft", "recover"]).stderr().contains("needs no recovery"));
 
-    // Two of three are gone; one of them with its disk.
+    // Two of three voters crash, and one of them loses its disk.
     nodes.drain(1..).for_each(NodeProcess::kill);
     drop(holder);
     std::fs::remove_dir_all(user.home().join(".local/state/macula/b")).unwrap();
@@ -95,7 +96,7 @@ fn the_last_voter_goes_on_with_everything_and_those_who_come_join_it() {
     assert_eq!(recovering["recovering"], true);
     assert!(recovering["grants_in_ms"].as_u64().is_some_and(|left| left <= 60_000), "{recovering}");
 
-    // One comes new, one with the old group on its disk.
+    // One node returns empty, and one with the old group on its disk.
     let join = nodes[0].addr();
     nodes.push(user.start("b", &["--join", &join]));
     nodes.push(user.start("c", &["--join", &join]));
@@ -108,7 +109,11 @@ fn the_last_voter_goes_on_with_everything_and_those_who_come_join_it() {
     assert_eq!(kinship("a", "older")[0]["foreign"]["node"], nodes[2].id());
     let health = user.json(&["--node", "c", "status"])["health"].to_string();
     assert!(health.contains("recovered from a lost quorum without this node"), "{health}");
-    assert_ne!(user.ctl(&["--node", "c", "log", "append", "orders", "no"]).code(), 0, "it serves nobody");
+    assert_ne!(
+        user.ctl(&["--node", "c", "log", "append", "orders", "no"]).code(),
+        0,
+        "the replaced group rejects writes"
+    );
     assert_eq!(user.ctl(&["--node", "c", "raft", "abandon", "--yes"]).code(), 0);
     all_vote(&user, "a");
     let after = token(&user, "b");
@@ -120,13 +125,13 @@ fn the_last_voter_goes_on_with_everything_and_those_who_come_join_it() {
     }
     let stored = status(&user, "c");
     assert_eq!((&stored["group"], &stored["foreign"]), (&recovered["group"], &Value::Null));
-    // The first of them dies, and the others go on without it.
+    // The recovered node crashes, and the others continue without it.
     nodes.remove(0).kill();
     assert_eq!(user.json(&["--node", "c", "log", "append", "orders", "without a"])["first"], 13);
 }
 
 #[test]
-fn nobody_is_asked_to_confirm_what_the_node_would_refuse() {
+fn impossible_requests_fail_before_the_prompt() {
     let user = User::new();
     let _node = user.start("node", &[]);
     for command in [&["raft", "recover"][..], &["raft", "abandon", "--force"], &["log", "delete", "orders"]] {
@@ -136,9 +141,9 @@ fn nobody_is_asked_to_confirm_what_the_node_would_refuse() {
     }
 }
 
-/// A voter was killed, and a single entry of what it kept is another one when it starts again.
+/// One entry in a voter's store is corrupted while the voter is down.
 #[test]
-fn a_flipped_bit_keeps_a_node_from_nothing_and_its_vote_comes_back() {
+fn voter_recovers_from_a_corrupted_store() {
     let user = User::new();
     let mut nodes = voters(&user);
     let entry = "an entry that can be found";
@@ -148,7 +153,7 @@ fn a_flipped_bit_keeps_a_node_from_nothing_and_its_vote_comes_back() {
         let found = bytes.windows(entry.len()).enumerate().filter(|(_, part)| *part == entry.as_bytes());
         found.map(|(at, _)| at).collect()
     };
-    user.until("it is in the tables", || !places(&std::fs::read(&store).unwrap()).is_empty());
+    wait_until("the entry is in the store file", || !places(&std::fs::read(&store).unwrap()).is_empty());
     nodes.pop().unwrap().kill();
     let mut bytes = std::fs::read(&store).unwrap();
     places(&bytes).into_iter().for_each(|at| bytes[at] ^= 1);
@@ -158,23 +163,23 @@ fn a_flipped_bit_keeps_a_node_from_nothing_and_its_vote_comes_back() {
     let begun = Instant::now();
     token(&user, "c");
     assert!(begun.elapsed() <= Duration::from_secs(10), "{:?}", begun.elapsed());
-    user.wait_for(&["--node", "b", "raft", "status"], "all vote", |groups| {
+    user.wait_for(&["--node", "b", "raft", "status"], "all nodes as voters", |groups| {
         groups[0]["voters"].as_array().unwrap().len() == 3 && groups[0]["silent"] == json!([])
     });
-    user.wait_for(&["--node", "c", "status"], "it is well", |status| status["health"] == "healthy");
+    user.wait_for(&["--node", "c", "status"], "a healthy node", |status| status["health"] == "healthy");
     assert_eq!(entries(&user, "c", "orders"), [json!(entry)]);
-    assert!(store.with_extension("redb.damaged").exists(), "nothing is thrown away");
+    assert!(store.with_extension("redb.damaged").exists(), "the damaged store is preserved");
 }
 
-/// The only other voter that has the last entry is down when it is started again.
+/// The only other voter with the last entry is down when the restored voter starts.
 #[test]
-fn a_backup_that_is_copied_over_the_files_of_a_voter_takes_nothing_back() {
+fn restoring_an_old_backup_loses_no_entries() {
     let user = User::new();
     let mut nodes = voters(&user);
     let state = user.home().join(".local/state/macula");
     let copy = |from: &str, to: &str| {
-        // A file that is replaced meanwhile may be gone when its turn comes.
-        user.until("all is copied", || {
+        // The copy can fail if the node replaces a file in the meantime.
+        wait_until("the backup is complete", || {
             let copied = Command::new("cp").arg("-r").arg(state.join(from)).arg(state.join(to)).status();
             copied.unwrap().success()
         });
@@ -182,20 +187,20 @@ fn a_backup_that_is_copied_over_the_files_of_a_voter_takes_nothing_back() {
     copy("b/.", "backup");
     nodes.pop().unwrap().kill();
     user.json(&["--node", "a", "log", "append", "orders", "acknowledged"]);
-    // What is written right after a backup is stamped some time later.
+    // Writes made right after the backup are stamped with a delay.
     let stamp = |node: &str| std::fs::read(state.join(node).join("groups.redb.stamp")).ok();
-    user.until("the store is stamped", || stamp("b") != stamp("backup"));
+    wait_until("the store is stamped", || stamp("b") != stamp("backup"));
     nodes.pop().unwrap().kill();
     copy("backup/.", "b");
     nodes.pop().unwrap().kill();
 
     let c = user.start("c", &[]);
     let _b = user.start("b", &["--join", &c.addr()]);
-    user.wait_for(&["--node", "b", "status"], "it knows what was done", |status| {
+    user.wait_for(&["--node", "b", "status"], "the latest entries", |status| {
         status["health"].to_string().contains("copied over newer files")
     });
     let _a = user.start("a", &["--join", &c.addr()]);
-    user.wait_for(&["--node", "b", "status"], "it votes again", |status| status["health"] == "healthy");
+    user.wait_for(&["--node", "b", "status"], "the node as a voter", |status| status["health"] == "healthy");
     user.json(&["--node", "c", "log", "append", "orders", "after that"]);
     assert_eq!(entries(&user, "b", "orders"), [json!("acknowledged"), json!("after that")]);
 }

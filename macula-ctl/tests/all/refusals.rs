@@ -1,4 +1,4 @@
-//! Every refusal by the policy exits with code 6 and names the cause.
+//! Every policy denial exits with code 6 and states the cause.
 
 use crate::support::User;
 

@@ -9,20 +9,21 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use macula_testkit::TIMEOUT;
 use serde_json::{Value, json};
 
 use crate::gateway::Device;
-use crate::support::{NodeProcess, PATIENCE, User};
+use crate::support::{NodeProcess, User};
 
-/// The nodes in the data of `fb0b506`: three voters that lost power together, after their group had acknowledged 203 entries of the
-/// log `orders` and 5,000 of `numbers`.
+/// Nodes in the `fb0b506` data: three voters that lost power together after committing 203 entries to the log
+/// `orders` and 5,000 to `numbers`.
 const NODES: [(&str, &str); 3] = [
     ("a", "4wquu6kgqzwoiopet6nkzkzdwnc5i6qiubuh5gajcuodjlq4n37a"),
     ("b", "jbipxwpycz3ufindnpbksfvaj5xx5t77bx4tdglzkzwuvb5iwqjq"),
     ("c", "wzltoh3kxatl367co3fuxpwre6jzgze4r2yuhnq62rmxfev464vq"),
 ];
 
-/// All entries of a log, page by page.
+/// Reads all entries of a log.
 fn entries(user: &User, node: &str, log: &str) -> Vec<String> {
     let mut entries: Vec<String> = Vec::new();
     loop {
@@ -54,7 +55,7 @@ fn start(user: &User, place: &Path, name: &str, seed: Option<&NodeProcess>) -> N
 }
 
 #[test]
-fn three_released_voters_come_back_with_all_that_they_acknowledged() {
+fn three_released_voters_keep_all_acknowledged_entries() {
     let user = User::new();
     let place = unpacked(&user, "fb0b506");
     let a = start(&user, &place, "a", None);
@@ -110,7 +111,7 @@ fn status(response: &str) -> u16 {
 }
 
 #[test]
-fn a_killed_mesh_keeps_its_state_retained_values_log_and_tickets() {
+fn killed_mesh_keeps_state_retained_values_log_and_tickets() {
     let user = User::new();
     let _nodes = start_closed_mesh(&user);
     let text = |payload: &str| json!({ "encoding": "text", "payload": payload });
@@ -140,7 +141,7 @@ fn a_killed_mesh_keeps_its_state_retained_values_log_and_tickets() {
 }
 
 #[test]
-fn a_killed_gateway_keeps_its_users_tokens_and_queued_messages() {
+fn killed_gateway_keeps_users_tokens_and_queued_messages() {
     let user = User::new();
     let _nodes = start_closed_mesh(&user);
     let mqtt = listener(&user, "gateway.mqtt");
@@ -159,7 +160,7 @@ fn a_killed_gateway_keeps_its_users_tokens_and_queued_messages() {
     let token = std::fs::read_to_string(user.home().join("released/token")).unwrap();
     let get = |token: &str| {
         let stream = TcpStream::connect(&addr).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         status(&request(stream, "GET /v1/status", &format!("Authorization: Bearer {token}\r\n")))
     };
     assert_eq!(get(token.trim()), 200);
@@ -170,7 +171,7 @@ fn a_killed_gateway_keeps_its_users_tokens_and_queued_messages() {
 fn assert_routes<S: Read + Write>(routes: &str, connect: impl Fn() -> S) {
     for line in routes.lines() {
         let (method, path) = line.split_once(' ').unwrap();
-        // No route takes this method, so the response lists those that the path takes.
+        // No route supports TRACE, so the response lists the methods that the path allows.
         let response = request(connect(), &format!("TRACE {}", path.replace(['{', '}'], "")), "");
         assert_eq!(status(&response), 405, "{path}");
         let allowed = response.lines().find_map(|line| line.strip_prefix("allow: ")).unwrap_or_default();
@@ -193,7 +194,7 @@ fn every_released_route_and_metric_exists() {
         TcpStream::connect(&http).unwrap()
     });
 
-    // Metrics with labels appear with their first event.
+    // Labelled metrics only appear after their first event.
     let (mut device, _) =
         Device::resume(&listener(&user, "gateway.mqtt"), "away", Some(("anna", "a long secret")));
     device.receive();

@@ -5,10 +5,11 @@ use std::path::Path;
 use macula::{LogOffset, Node};
 use macula_console::WithAdmin as _;
 use macula_gateway::WithGateway as _;
+use macula_testkit::reserve_addr;
 
 use crate::gateway::Device;
 
-/// The addresses that a node listens on.
+/// Listen addresses of a node.
 struct Addrs {
     mesh: String,
     mqtt: String,
@@ -31,10 +32,8 @@ async fn start(dir: &Path, addrs: &Addrs, on_this_runtime: bool) -> Node {
 #[tokio::test]
 async fn shutdown_releases_files_and_ports_while_handles_are_alive() {
     let dir = tempfile::tempdir().unwrap();
-    // A loopback address that no other test uses, so that none can take a port between two runs.
-    let addr =
-        |port: u16| format!("127.77.{}.{}:{port}", std::process::id() >> 8 & 255, std::process::id() & 255);
-    let addrs = Addrs { mesh: addr(24_000), mqtt: addr(21_883), admin: addr(28_080) };
+    let addr = || reserve_addr().to_string();
+    let addrs = Addrs { mesh: addr(), mqtt: addr(), admin: addr() };
     let mut stale_handles = Vec::new();
     for run in 0..4 {
         let node = start(dir.path(), &addrs, run >= 2).await;

@@ -1,23 +1,25 @@
-//! Procedures from the shell: programs that hang, flood, and leave others behind.
+//! `serve` with programs that hang, produce too much output or leave child processes.
 
 use std::time::{Duration, Instant};
+
+use macula_testkit::blocking::wait_until;
 
 use crate::support;
 use crate::support::{Outcome, User};
 
-/// Calls, and says how long that took.
+/// Makes a call and returns its outcome and duration.
 fn call(user: &User, procedure: &str, timeout: &str) -> (Outcome, Duration) {
     let started = Instant::now();
     (user.ctl(&["call", procedure, "--timeout", timeout]), started.elapsed())
 }
 
-/// Whether a process runs. One that has ended and was not waited for yet does not.
+/// Returns whether a process is running. Zombies do not count.
 fn runs(pid: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(") ").next().is_some_and(|fields| !fields.is_empty() && !fields.starts_with('Z'))
 }
 
-/// A script that starts a `sleep` of its own, writes down its process id, and waits for it.
+/// Writes a script that starts `sleep`, records its process id and waits for it.
 fn sleeper(user: &User) -> (std::path::PathBuf, impl Fn() -> Vec<String>) {
     let pids = user.home().join("pids");
     let text = format!("#!/bin/sh\nsleep 1000 &\necho $! >>{}\nwait\n", pids.display());
@@ -29,37 +31,37 @@ fn sleeper(user: &User) -> (std::path::PathBuf, impl Fn() -> Vec<String>) {
 }
 
 #[test]
-fn a_call_that_is_given_up_leaves_nothing_running() {
+fn timed_out_call_leaves_no_processes() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let (script, started) = sleeper(&user);
     let _serving = user.stream(&["serve", "x.sleep", "--exec", script.to_str().unwrap()], "serving x.sleep");
     for calls in 1..=2 {
-        // Long enough for the program to have started for certain.
+        // The timeout leaves enough time for the program to start.
         let (called, _) = call(&user, "x.sleep", "3s");
         assert_eq!(called.code(), 5, "{}", called.stderr());
         assert_eq!(started().len(), calls, "the program ran");
-        user.until("the sleep is killed", || !started().iter().any(|pid| runs(pid)));
+        wait_until("the sleep is killed", || !started().iter().any(|pid| runs(pid)));
     }
 }
 
 #[test]
-fn the_end_of_serve_is_the_end_of_its_programs() {
+fn stopping_serve_kills_its_programs() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let (script, started) = sleeper(&user);
     let serve = ["serve", "x.sleep", "--exec", script.to_str().unwrap()];
     let serving = user.stream(&serve, "serving x.sleep");
     let mut calling = user.command(&["call", "x.sleep", "--timeout", "30s"]).spawn().unwrap();
-    user.until("the program runs", || started().len() == 1);
+    wait_until("the program runs", || started().len() == 1);
     serving.signal("TERM");
     assert_eq!(serving.wait(), Some(0));
-    user.until("the sleep is killed", || !runs(&started()[0]));
-    assert_eq!(calling.wait().unwrap().code(), Some(10), "the caller is told at once");
+    wait_until("the sleep is killed", || !runs(&started()[0]));
+    assert_eq!(calling.wait().unwrap().code(), Some(10), "the call fails immediately");
 }
 
 #[test]
-fn a_provider_whose_program_is_killed_was_lost_and_has_not_failed() {
+fn killed_provider_is_reported_as_unreachable() {
     let user = User::new();
     let a = user.start("a", &[]);
     let _b = user.start("b", &["--join", &a.addr()]);
@@ -70,22 +72,22 @@ fn a_provider_whose_program_is_killed_was_lost_and_has_not_failed() {
         let serving = user.stream(&serve, "serving x.sleep");
         let call = ["--node", caller, "call", "x.sleep", "--timeout", "50s"];
         let calling = user.command(&call).spawn().unwrap();
-        user.until("the program runs", || started().len() == calls + 1);
+        wait_until("the program runs", || started().len() == calls + 1);
         serving.signal("KILL");
         let called = calling.wait_with_output().unwrap();
-        let said = String::from_utf8_lossy(&called.stderr);
-        assert_eq!(called.status.code(), Some(10), "{caller}: {said}");
-        assert!(said.contains("the handler may have run"), "{caller}: {said}");
+        let printed = String::from_utf8_lossy(&called.stderr);
+        assert_eq!(called.status.code(), Some(10), "{caller}: {printed}");
+        assert!(printed.contains("the handler may have run"), "{caller}: {printed}");
         user.wait_for(&["--node", "a", "registrations"], "withdrawn", |rows| rows == &serde_json::json!([]));
     }
-    // Nobody else ends what `serve` had started.
+    // Clean up the processes that the killed `serve` left behind.
     for pid in started() {
         support::send_signal("KILL", pid.parse().unwrap());
     }
 }
 
 #[test]
-fn a_program_is_looked_for_in_path() {
+fn program_is_found_in_path() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let _serving = user.stream(&["serve", "x.cat", "--exec", "cat"], "serving x.cat");
@@ -93,7 +95,7 @@ fn a_program_is_looked_for_in_path() {
 }
 
 #[test]
-fn what_a_program_leaves_behind_ends_with_it() {
+fn leftover_processes_are_killed() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let pid = user.home().join("pid");
@@ -104,11 +106,11 @@ fn what_a_program_leaves_behind_ends_with_it() {
     let (called, _) = call(&user, "x.leaves", "30s");
     assert_eq!((called.code(), called.stdout().trim()), (0, "done"), "{}", called.stderr());
     let pid = std::fs::read_to_string(pid).unwrap();
-    user.until("the sleep is killed", || !runs(pid.trim()));
+    wait_until("the sleep is killed", || !runs(pid.trim()));
 }
 
 #[test]
-fn a_program_that_writes_too_much_is_said_so_at_once() {
+fn oversized_output_fails_immediately() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let flood = user.script("flood.sh", "#!/bin/sh\nhead -c 100000000 /dev/zero\nsleep 1000\n");
@@ -120,7 +122,7 @@ fn a_program_that_writes_too_much_is_said_so_at_once() {
 }
 
 #[test]
-fn a_result_may_have_a_mebibyte_and_its_line_break() {
+fn result_may_be_one_mebibyte_plus_a_newline() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let text = "#!/bin/sh\nread -r bytes\nhead -c $bytes /dev/zero | tr '\\0' y\necho\n";
@@ -139,7 +141,7 @@ fn a_result_may_have_a_mebibyte_and_its_line_break() {
 }
 
 #[test]
-fn a_program_that_floods_stderr_still_gives_its_result() {
+fn stderr_flood_does_not_block_the_result() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let chatty = user.script("chatty.sh", "#!/bin/sh\nhead -c 20000000 /dev/zero >&2\necho 42\n");
@@ -150,7 +152,7 @@ fn a_program_that_floods_stderr_still_gives_its_result() {
 }
 
 #[test]
-fn a_call_that_comes_with_the_registration_gets_its_result() {
+fn call_racing_the_registration_succeeds() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let script = user.script("early.sh", "#!/bin/sh\necho done\n");
@@ -158,6 +160,7 @@ fn a_call_that_comes_with_the_registration_gets_its_result() {
         let procedure = format!("x.early{n}");
         let serve = ["serve", procedure.as_str(), "--exec", script.to_str().unwrap()];
         let mut serving = user.command(&serve).spawn().unwrap();
+        // Retry without a pause, so that the call races the registration.
         let called = loop {
             let (called, _) = call(&user, &procedure, "3s");
             if called.code() != 4 {
@@ -171,7 +174,7 @@ fn a_call_that_comes_with_the_registration_gets_its_result() {
 }
 
 #[test]
-fn a_deadline_has_one_exit_code() {
+fn timeouts_share_one_exit_code() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let slow = user.script("slow.sh", "#!/bin/sh\nsleep 1000\n");
@@ -182,14 +185,14 @@ fn a_deadline_has_one_exit_code() {
         .collect();
     for called in calls {
         let called = called.wait_with_output().unwrap();
-        let said = String::from_utf8_lossy(&called.stderr);
-        assert_eq!(called.status.code(), Some(5), "{said}");
-        assert!(said.contains("no result within"), "{said}");
+        let printed = String::from_utf8_lossy(&called.stderr);
+        assert_eq!(called.status.code(), Some(5), "{printed}");
+        assert!(printed.contains("no result within"), "{printed}");
     }
 }
 
 #[test]
-fn streams_end_with_their_node_and_say_so() {
+fn streams_report_that_their_node_stopped() {
     let user = User::new();
     let node = user.start("node", &[]);
     let echo = user.script("echo.sh", "#!/bin/sh\ncat\n");
@@ -198,9 +201,9 @@ fn streams_end_with_their_node_and_say_so() {
     let both = streams();
     assert_eq!(user.ctl(&["stop"]).code(), 0);
     for stream in both {
-        let (code, said) = stream.end();
-        assert!(said.contains("the node has stopped"), "{said}");
-        assert_eq!(code, Some(3), "{said}");
+        let (code, printed) = stream.end();
+        assert!(printed.contains("the node has stopped"), "{printed}");
+        assert_eq!(code, Some(3), "{printed}");
     }
     assert_eq!(node.wait(), Some(0));
 
@@ -208,9 +211,9 @@ fn streams_end_with_their_node_and_say_so() {
     let both = streams();
     node.kill();
     for stream in both {
-        let (code, said) = stream.end();
-        assert!(said.contains("the node has stopped"), "{said}");
-        assert_eq!(code, Some(3), "{said}");
+        let (code, printed) = stream.end();
+        assert!(printed.contains("the node has stopped"), "{printed}");
+        assert_eq!(code, Some(3), "{printed}");
     }
 
     let _node = user.start("node", &[]);

@@ -1,15 +1,16 @@
-//! One machine, many sessions: services, terminals that close, limits of the system.
+//! Nodes and commands across login sessions, closed terminals and resource limits.
 
 use std::io::Write as _;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use crate::support::{NodeProcess, User, send_signal};
+use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
 const START: [&str; 6] = ["start", "--listen", "127.0.0.1:0", "-o", "ndjson", "--name"];
 
-/// Starts a node without these variables.
+/// Starts a node with these environment variables unset.
 fn start_without(user: &User, name: &str, variables: &[&str]) -> NodeProcess {
     let mut start = user.command(&[&START[..], &[name]].concat());
     start.arg("--data-dir").arg(user.home().join(name));
@@ -18,7 +19,7 @@ fn start_without(user: &User, name: &str, variables: &[&str]) -> NodeProcess {
 }
 
 #[test]
-fn a_node_is_found_whatever_session_started_it() {
+fn node_is_found_from_any_session() {
     let user = User::new();
     let sessions: [&[&str]; 3] = [&[], &["XDG_RUNTIME_DIR"], &["XDG_RUNTIME_DIR", "HOME"]];
     let names = ["login", "service", "bare"];
@@ -28,8 +29,9 @@ fn a_node_is_found_whatever_session_started_it() {
         let ask = |args: &[&str]| {
             let mut command = user.command(&[args, &["-o", "json"]].concat());
             without.iter().for_each(|variable| _ = command.env_remove(variable));
-            let said = command.output().unwrap();
-            serde_json::from_slice::<Value>(&said.stdout).unwrap_or_else(|_| panic!("{args:?}: {said:?}"))
+            let printed = command.output().unwrap();
+            serde_json::from_slice::<Value>(&printed.stdout)
+                .unwrap_or_else(|_| panic!("{args:?}: {printed:?}"))
         };
         for (name, node) in names.iter().zip(&nodes) {
             assert_eq!(ask(&["--node", name, "status"])["id"], node.id(), "{name} without {without:?}");
@@ -46,7 +48,7 @@ fn a_node_is_found_whatever_session_started_it() {
 }
 
 #[test]
-fn nodes_with_a_socket_elsewhere_are_listed_also_without_a_home_and_with_one_name() {
+fn nodes_with_custom_sockets_are_listed() {
     let user = User::new();
     let start = |place: &str| {
         let data = user.home().join(place);
@@ -62,7 +64,7 @@ fn nodes_with_a_socket_elsewhere_are_listed_also_without_a_home_and_with_one_nam
     let usual = user.start("edge", &[]);
     let listed = user.json(&["nodes"]);
     assert_eq!((&listed[0]["name"], &listed[0]["id"]), (&json!("edge"), &json!(usual.id())));
-    assert_eq!(listed[1]["name"], listed[1]["socket"], "nothing else picks it");
+    assert_eq!(listed[1]["name"], listed[1]["socket"], "only the socket path selects this node");
     for node in listed.as_array().unwrap() {
         assert_eq!(user.json(&["--node", node["name"].as_str().unwrap(), "status"])["id"], node["id"]);
     }
@@ -74,7 +76,7 @@ fn nodes_with_a_socket_elsewhere_are_listed_also_without_a_home_and_with_one_nam
 }
 
 #[test]
-fn a_socket_may_have_as_long_a_path_as_the_system_takes() {
+fn socket_path_may_have_the_maximum_length() {
     let user = User::new();
     let path = |bytes: usize| {
         let room = bytes - user.home().as_os_str().len() - 1;
@@ -82,16 +84,16 @@ fn a_socket_may_have_as_long_a_path_as_the_system_takes() {
     };
     let start = [&START[..], &["a"]].concat();
     let _node = user.launch("a", &start, &[("MACULA_ADMIN_SOCKET", &path(107))]);
-    assert_eq!(user.json(&["--node", "a", "status"])["name"], "a", "also by its name");
+    assert_eq!(user.json(&["--node", "a", "status"])["name"], "a", "the name also selects it");
     assert_eq!(user.json(&["nodes"])[0]["name"], "a");
     let too_long =
         user.command(&[&START[..], &["b"]].concat()).env("MACULA_ADMIN_SOCKET", path(108)).output();
-    let said = String::from_utf8(too_long.unwrap().stderr).unwrap();
-    assert!(said.contains("108 bytes") && said.contains("`admin.socket`"), "{said}");
+    let printed = String::from_utf8(too_long.unwrap().stderr).unwrap();
+    assert!(printed.contains("108 bytes") && printed.contains("`admin.socket`"), "{printed}");
 }
 
 #[test]
-fn a_closed_terminal_ends_commands_in_order_unless_they_are_to_outlive_it() {
+fn hangup_stops_commands_unless_ignored() {
     let user = User::new();
     let node = user.launched(
         "node",
@@ -103,26 +105,26 @@ fn a_closed_terminal_ends_commands_in_order_unless_they_are_to_outlive_it() {
     let job = user.script("job.sh", &text);
     let serve = ["serve", "x.job", "--exec", job.to_str().unwrap()];
     let serving = user.streamed(user.command_by(&["env", "--default-signal=HUP"], &serve), "serving");
-    // As by `nohup`, and in the background of a script.
+    // Ignore signals like `nohup` or a background job in a script.
     let deaf = user.command_by(&["env", "--ignore-signal=HUP,INT,QUIT"], &["subscribe", "a.b"]);
     let staying = user.streamed(deaf, "subscribed");
     let mut calling = user.command(&["call", "x.job", "--timeout", "30s"]).spawn().unwrap();
-    user.until("the program runs", || ran.exists());
+    wait_until("the program runs", || ran.exists());
     let started = Instant::now();
     ["HUP", "INT", "QUIT"].iter().for_each(|signal| staying.signal(signal));
     serving.signal("HUP");
     assert_eq!(serving.wait(), Some(0));
-    assert_eq!(calling.wait().unwrap().code(), Some(10), "the caller is told");
-    user.until("the program had the time to end", || started.elapsed() > Duration::from_secs(3));
-    assert!(!ended.exists(), "it was killed");
-    assert_eq!(user.json(&["subscriptions"])[0]["pattern"], "a.b", "what was ignored stays ignored");
+    assert_eq!(calling.wait().unwrap().code(), Some(10), "the call fails");
+    wait_until("the program would have finished", || started.elapsed() > Duration::from_secs(3));
+    assert!(!ended.exists(), "the program was killed");
+    assert_eq!(user.json(&["subscriptions"])[0]["pattern"], "a.b", "ignored signals stay ignored");
     node.signal("HUP");
     assert_eq!(node.wait(), Some(0));
     assert_eq!(staying.wait(), Some(3));
 }
 
 #[test]
-fn a_service_that_a_script_starts_does_not_hold_up_its_answer() {
+fn background_service_does_not_delay_the_result() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let script = user.script("restart.sh", "#!/bin/sh\nsleep 1000 &\necho restarted\n");
@@ -135,32 +137,32 @@ fn a_service_that_a_script_starts_does_not_hold_up_its_answer() {
         assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
     }
     serving.signal("TERM");
-    let (_, said) = serving.end();
-    assert_eq!(said.matches("killed what the program left running").count(), 1, "{said}");
+    let (_, printed) = serving.end();
+    assert_eq!(printed.matches("killed what the program left running").count(), 1, "{printed}");
 
-    // Whoever writes through another program gets all of it.
+    // Output that is piped through another process arrives in full.
     let through = user.script("tee.sh", "#!/bin/bash\nexec > >(cat)\necho all\n");
     let _serving = user.stream(&["serve", "x.tee", "--exec", through.to_str().unwrap()], "serving");
     assert_eq!(user.ctl(&["call", "x.tee"]).stdout().trim(), "all");
 }
 
 #[test]
-fn a_lost_lock_a_lost_node_and_a_failed_program_are_told_apart() {
+fn lost_lock_lost_node_and_failed_program_are_distinguished() {
     let user = User::new();
     let mut node = user.start("node", &[]);
     assert_eq!(user.ctl(&["lock", "run", "q", "--", "sh", "-c", "exit 5"]).code(), 5);
     let held = user.home().join("held");
     let program = format!("touch {}; exec sleep 1000", held.display());
-    for (signal, code, says) in
+    for (signal, code, expected) in
         [("STOP", 11, "the lock was lost, so sh was killed"), ("KILL", 12, "lost with its node")]
     {
         let holding = user.command(&["lock", "run", "q", "--", "sh", "-c", &program]).spawn().unwrap();
-        user.until("the lock is held", || held.exists());
+        wait_until("the lock is held", || held.exists());
         node.signal(signal);
         let ended = holding.wait_with_output().unwrap();
-        let said = String::from_utf8_lossy(&ended.stderr);
-        assert_eq!(ended.status.code(), Some(code), "{said}");
-        assert!(said.contains(says), "{said}");
+        let printed = String::from_utf8_lossy(&ended.stderr);
+        assert_eq!(ended.status.code(), Some(code), "{printed}");
+        assert!(printed.contains(expected), "{printed}");
         std::fs::remove_file(&held).unwrap();
         node.kill();
         node = user.start("node", &[]);
@@ -168,7 +170,7 @@ fn a_lost_lock_a_lost_node_and_a_failed_program_are_told_apart() {
 }
 
 #[test]
-fn who_ends_an_append_is_told_how_far_it_came() {
+fn interrupted_append_reports_its_progress() {
     let user = User::new();
     let _node = user.start("node", &[]);
     for (signal, code) in [("TERM", 143), ("INT", 130)] {
@@ -176,7 +178,9 @@ fn who_ends_an_append_is_told_how_far_it_came() {
         let mut append = user.command(&args).stdin(Stdio::piped()).spawn().unwrap();
         let mut lines = append.stdin.take().unwrap();
         writeln!(lines, "one\ntwo").unwrap();
-        user.until("both are there", || user.ctl(&["log", "read", signal]).stdout().contains("two"));
+        wait_until("both entries are appended", || {
+            user.ctl(&["log", "read", signal]).stdout().contains("two")
+        });
         send_signal(signal, append.id());
         let ended = append.wait_with_output().unwrap();
         assert_eq!(ended.status.code(), Some(code));
@@ -184,13 +188,13 @@ fn who_ends_an_append_is_told_how_far_it_came() {
             serde_json::from_slice::<Value>(&ended.stdout).unwrap(),
             json!({ "first": 0, "count": 2 })
         );
-        let said = String::from_utf8(ended.stderr).unwrap();
-        assert!(said.contains("appended 2 entries from offset 0 on"), "{said}");
+        let printed = String::from_utf8(ended.stderr).unwrap();
+        assert!(printed.contains("appended 2 entries from offset 0 on"), "{printed}");
     }
 }
 
 #[test]
-fn a_node_without_file_descriptors_says_so_and_goes_on() {
+fn node_survives_running_out_of_file_descriptors() {
     let user = User::new();
     let limited = ["sh", "-c", "ulimit -n 48; exec \"$0\" \"$@\""];
     let node = user.launched("node", user.command_by(&limited, &[&START[..], &["node"]].concat()));
@@ -199,7 +203,7 @@ fn a_node_without_file_descriptors_says_so_and_goes_on() {
     let refused = |clients: &mut Vec<std::process::Child>| {
         clients.iter_mut().find_map(|client| client.try_wait().unwrap()).map(|status| status.code())
     };
-    user.until("somebody is refused", || refused(&mut clients) == Some(Some(8)));
+    wait_until("a client is rejected", || refused(&mut clients) == Some(Some(8)));
     let status = user.json(&["status"]);
     let health = status["health"].as_str().unwrap();
     assert!(health.contains("its limit of 48 open files") && !health.contains(['\\', '\n']), "{health}");
@@ -217,7 +221,7 @@ fn a_node_without_file_descriptors_says_so_and_goes_on() {
 }
 
 #[test]
-fn the_soft_limit_of_open_files_is_raised() {
+fn soft_open_file_limit_is_raised() {
     let user = User::new();
     let limited = ["sh", "-c", "ulimit -S -n 64; exec \"$0\" \"$@\""];
     let node = user.launched("node", user.command_by(&limited, &[&START[..], &["node"]].concat()));

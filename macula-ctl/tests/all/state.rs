@@ -1,10 +1,11 @@
-//! Shared state between real processes: every kind, partitions, and what a user gets wrong.
+//! Shared state between real processes: all kinds, partitions and usage errors.
 
+use macula_testkit::blocking::wait_until;
 use serde_json::{Value, json};
 
 use crate::support::{NodeProcess, User};
 
-/// Three nodes that know each other.
+/// Starts a mesh of three nodes.
 fn mesh(user: &User) -> [NodeProcess; 3] {
     let a = user.start("a", &[]);
     let b = user.start("b", &["--join", &a.addr()]);
@@ -13,27 +14,27 @@ fn mesh(user: &User) -> [NodeProcess; 3] {
     [a, b, c]
 }
 
-/// Runs a command at a node, which must succeed, and returns what it prints.
+/// Runs a `state` command that must succeed, and returns its output.
 fn state(user: &User, node: &str, args: &[&str]) -> String {
     let outcome = user.ctl(&[&["--node", node, "state"], args].concat());
     assert_eq!(outcome.code(), 0, "{args:?}: {}", outcome.stderr());
     outcome.stdout().trim_end().to_owned()
 }
 
-/// Waits until a node knows what others did.
+/// Repeats a `state` command until it prints `expected`.
 fn until(user: &User, node: &str, args: &[&str], expected: &str) {
-    user.until(&format!("{node} {args:?} {expected}"), || {
+    wait_until(&format!("{node} {args:?} {expected}"), || {
         let outcome = user.ctl(&[&["--node", node, "state"], args].concat());
         outcome.stdout().trim_end() == expected
     });
 }
 
 #[test]
-fn what_both_sides_of_a_partition_changed_comes_together() {
+fn changes_merge_after_a_partition() {
     let user = User::new();
     let nodes = mesh(&user);
-    // It may take a moment until each node knows that the others are keepers.
-    user.until("two other nodes have it on their disks", || {
+    // Nodes need a moment to discover each other as replicas.
+    wait_until("two other nodes have it on their disks", || {
         user.ctl(&["--node", "a", "state", "set", "greeting", "hello", "--keepers", "2"]).code() == 0
     });
     state(&user, "b", &["add", "present", "ada", "ben"]);
@@ -46,7 +47,11 @@ fn what_both_sides_of_a_partition_changed_comes_together() {
         state(&user, node, &["set", "greeting", node]);
         state(&user, node, &["set", "plan", plan, "--kind", "mv"]);
         state(&user, node, &["incr", "visits"]);
-        assert_eq!(state(&user, node, &["get", "visits"]), "6", "it does not hear of the other one");
+        assert_eq!(
+            state(&user, node, &["get", "visits"]),
+            "6",
+            "the partition hides the other side's change"
+        );
     }
     state(&user, "a", &["remove", "present", "ada", "ben"]);
     state(&user, "c", &["add", "present", "ben"]);
@@ -60,7 +65,7 @@ fn what_both_sides_of_a_partition_changed_comes_together() {
 }
 
 #[test]
-fn a_process_that_was_stopped_gets_what_it_missed() {
+fn paused_node_catches_up() {
     let user = User::new();
     let nodes = mesh(&user);
     state(&user, "c", &["set", "room", "green", "--field", "colour"]);
@@ -74,7 +79,7 @@ fn a_process_that_was_stopped_gets_what_it_missed() {
 }
 
 #[test]
-fn what_was_set_is_there_after_kill_9_of_every_node() {
+fn state_survives_killing_every_node() {
     let user = User::new();
     let nodes = mesh(&user);
     state(&user, "a", &["set", "greeting", "hello"]);
@@ -90,7 +95,7 @@ fn each_kind_is_changed_shown_watched_and_deleted() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let mut watch = user.stream(&["state", "watch", "room"], "watching room");
-    for (line, told) in [
+    for (line, reported) in [
         ("set room green --field colour", &["colour  green"][..]),
         ("add room ceiling desk --field lamps", &["lamps  + ceiling", "lamps  + desk"]),
         ("remove room desk --field lamps", &["lamps  - desk"]),
@@ -98,12 +103,12 @@ fn each_kind_is_changed_shown_watched_and_deleted() {
         ("delete room --field colour", &["colour  (nothing)"]),
     ] {
         state(&user, "node", &line.split(' ').collect::<Vec<_>>());
-        told.iter().for_each(|told| assert_eq!(watch.line(), *told, "{line}"));
+        reported.iter().for_each(|reported| assert_eq!(watch.line(), *reported, "{line}"));
     }
 
     state(&user, "node", &["set", "plan", "one", "--kind", "mv"]);
     state(&user, "node", &["set", "plan", "two"]);
-    assert_eq!(state(&user, "node", &["get", "plan"]), "two", "it stays what it is");
+    assert_eq!(state(&user, "node", &["get", "plan"]), "two", "the object keeps its kind");
     let all = user.json(&["state", "list"]);
     let kinds: Vec<_> = all.as_array().unwrap().iter().map(|row| (&row["name"], &row["kind"])).collect();
     assert_eq!(kinds, [(&json!("plan"), &json!("mv")), (&json!("room"), &json!("map"))]);
@@ -114,7 +119,7 @@ fn each_kind_is_changed_shown_watched_and_deleted() {
 }
 
 #[test]
-fn values_are_bytes_and_do_nothing_to_a_terminal() {
+fn binary_values_are_preserved_and_escaped() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let picture: Vec<u8> = (0..=255).cycle().take(60_000).collect();
@@ -134,7 +139,7 @@ fn values_are_bytes_and_do_nothing_to_a_terminal() {
 }
 
 #[test]
-fn a_value_expires_when_its_time_is_over() {
+fn value_expires() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let mut watch = user.stream(&["state", "watch", "here", "-o", "ndjson"], "watching here");
@@ -152,7 +157,7 @@ fn mistakes_are_explained() {
     state(&user, "node", &["set", "greeting", "hello"]);
     state(&user, "node", &["set", "room", "green", "--field", "colour"]);
     let long = "x".repeat(65_537);
-    for (args, code, says) in [
+    for (args, code, expected) in [
         (&["incr", "greeting"][..], 9, "`greeting` is a register (lww), not a counter"),
         (&["set", "greeting", "x", "--field", "colour"], 9, "not a map"),
         (&["add", "room", "x", "--field", "colour"], 9, "`colour` is a register (lww), not a set"),
@@ -166,13 +171,13 @@ fn mistakes_are_explained() {
     ] {
         let outcome = user.ctl(&[&["state"], args].concat());
         assert_eq!(outcome.code(), code, "{args:?}: {}", outcome.stderr());
-        assert!(outcome.stderr().contains(says), "{args:?}: {}", outcome.stderr());
+        assert!(outcome.stderr().contains(expected), "{args:?}: {}", outcome.stderr());
     }
-    assert_eq!(state(&user, "node", &["get", "greeting"]), "hello", "nothing of that changed it");
+    assert_eq!(state(&user, "node", &["get", "greeting"]), "hello", "failed commands changed nothing");
 }
 
 #[test]
-fn stop_and_leave_warn_of_data_that_no_remaining_node_keeps() {
+fn stop_and_leave_warn_of_unreplicated_data() {
     let user = User::new();
     let keeper = user.start("keeper", &[]);
     let start =

@@ -1,10 +1,10 @@
-//! Twelve processes: strangers find each other through the directory, and nobody else gets a copy.
+//! Among twelve processes, publishers find subscribers through the directory, and other nodes get no copies.
 
 use crate::support::{NodeProcess, User};
 
 const NODES: usize = 12;
 
-/// A small directory (each record on three nodes, not on all twelve) and short periods.
+/// A small directory that stores each record on three nodes, and short timeouts.
 const SPARSE: &[(&str, &str)] = &[
     ("MACULA_ROUTING_K", "3"),
     ("MACULA_ROUTING_ALPHA", "2"),
@@ -14,13 +14,13 @@ const SPARSE: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn strangers_find_each_other_and_the_unconcerned_get_no_copy() {
+fn messages_reach_only_subscribing_nodes() {
     let user = User::new();
     let mut nodes: Vec<NodeProcess> = Vec::new();
     for n in 0..NODES {
         let name = format!("n{n}");
         let mut args = vec!["start", "--name", &name, "--listen", "127.0.0.1:0", "-o", "ndjson"];
-        // Each knows only its predecessor: the mesh is a chain of introductions.
+        // Each node is seeded with its predecessor only.
         let seed = nodes.last().map(NodeProcess::addr);
         if let Some(seed) = &seed {
             args.extend(["--join", seed]);
@@ -45,7 +45,7 @@ fn strangers_find_each_other_and_the_unconcerned_get_no_copy() {
         let published =
             user.json(&["--node", publisher, "publish", "factory.line1.temperature", &n.to_string()]);
         assert_eq!(published["peers"], 2, "message {n}");
-        // Each arrives before the next one is published: messages that wait together share a frame.
+        // Wait for each message before sending the next, because queued messages would share a frame.
         assert_eq!(exact.json()["payload"], n);
         assert_eq!(pattern.json()["payload"], n);
     }
@@ -59,9 +59,9 @@ fn strangers_find_each_other_and_the_unconcerned_get_no_copy() {
         assert_eq!(received, expected, "copies that reached {}", node.name);
     }
     let sent: f64 = nodes.iter().map(|node| publish_frames(node, "sent")).sum();
-    assert_eq!(sent, 2.0 * MESSAGES as f64, "one copy a subscribing node, all from the publisher");
+    assert_eq!(sent, 2.0 * MESSAGES as f64, "the publisher sends one copy per subscribing node");
 
-    // Nobody is connected to everybody: what the directory and the join opened closes when it is idle.
+    // Connections opened for joining and lookups close when idle, so no node stays connected to all others.
     for node in &nodes {
         let peers = user.wait_for(&["--node", &node.name, "peers"], "a sparse mesh", |peers| {
             peers.as_array().is_some_and(|peers| peers.len() < NODES - 2)

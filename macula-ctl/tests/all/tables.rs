@@ -1,11 +1,13 @@
-//! What commands show to people, who ask for no JSON.
+//! Human-readable output of the commands.
 
 use std::fs;
 
-use crate::support::{NodeProcess, User};
-use crate::typed::{Dialogue, prints, says, soon_says};
+use macula_testkit::blocking::wait_until;
 
-/// `node` and `b`, and how tables call them.
+use crate::support::{NodeProcess, User};
+use crate::typed::{Dialogue, ctl_prints, eventually_prints, prints};
+
+/// Starts `node` and `b`, and returns them with their labels in tables.
 fn two(user: &User) -> ([NodeProcess; 2], [String; 2]) {
     let node = user.start("node", &[]);
     let b = user.start("b", &["--join", &node.addr()]);
@@ -23,63 +25,78 @@ fn connections_subscriptions_and_providers() {
     let _wanted = user.stream(&subscribe, "Ctrl-C");
     let offer = ["--node", "b", "serve", "text.same", "--concurrency", "3", "--exec", "cat"];
     let _offered = user.stream(&offer, "Ctrl-C");
-    soon_says(&user, "peers", 0, &["ID REMOTE DIR RTT", &format!("{b} {at}")]);
-    soon_says(&user, "routing-table", 0, &["SHARED BITS CONTACTS", &format!("1 0 {b} {at} seen")]);
-    says(&user, "--node b subscriptions", 0, &["default home.temp all json.t > 10 0 0 0"]);
-    soon_says(&user, "providers text.same", 0, &[&format!("{b} {at} 3 0 ready")]);
-    soon_says(&user, "--node b providers text.same", 0, &[&format!("{b} {at} 3 0 this node")]);
-    soon_says(
+    eventually_prints(&user, "peers", 0, &["ID REMOTE DIR RTT", &format!("{b} {at}")]);
+    eventually_prints(&user, "routing-table", 0, &["SHARED BITS CONTACTS", &format!("1 0 {b} {at} seen")]);
+    ctl_prints(&user, "--node b subscriptions", 0, &["default home.temp all json.t > 10 0 0 0"]);
+    eventually_prints(&user, "providers text.same", 0, &[&format!("{b} {at} 3 0 ready")]);
+    eventually_prints(&user, "--node b providers text.same", 0, &[&format!("{b} {at} 3 0 this node")]);
+    eventually_prints(
         &user,
         "lookup --procedure text.same --trace",
         0,
         &["ROUND AT ASKED", &format!("{b} {at}"), "1 record in"],
     );
-    says(&user, "config list", 0, &["node.name \"node\" program restart"]);
-    says(&user, &format!("--at {at} members"), 0, &[&format!("{b} {at} alive")]);
+    ctl_prints(&user, "config list", 0, &["node.name \"node\" program restart"]);
+    ctl_prints(&user, &format!("--at {at} members"), 0, &[&format!("{b} {at} alive")]);
 }
 
 #[test]
-fn elections_locks_and_the_members_of_their_group() {
+fn elections_locks_and_group_members() {
     let user = User::new();
     let (nodes, [node, b]) = two(&user);
     let mut candidate = user.stream(&["election", "campaign", "boss", "--value", "hello"], "");
     while !candidate.line().starts_with("this node leads, token ") {}
     let mut observer = user.stream(&["--node", "b", "election", "observe", "boss"], "");
     while observer.line() != format!("{node} leads  hello") {}
-    soon_says(&user, "--node b election list", 0, &[&format!("WAITING boss {node} hello")]);
+    eventually_prints(&user, "--node b election list", 0, &[&format!("WAITING boss {node} hello")]);
     let listed = format!("stock exclusive {node} 1 0");
-    says(&user, "lock run stock -- macula_ctl lock list", 0, &[&listed]);
-    says(&user, "--node b election resign boss", 0, &["this node was not a candidate"]);
-    says(&user, "election resign boss", 0, &["this node resigned"]);
+    ctl_prints(&user, "lock run stock -- macula_ctl lock list", 0, &[&listed]);
+    ctl_prints(&user, "--node b election resign boss", 0, &["this node was not a candidate"]);
+    ctl_prints(&user, "election resign boss", 0, &["this node resigned"]);
     assert_eq!((candidate.wait(), observer.line()), (Some(0), "nobody leads".into()));
 
-    says(&user, "raft members --realm other", 2, &["not in realm `other`"]);
-    soon_says(&user, "raft members", 0, &["node leader", &format!("{} b learner", nodes[1].id())]);
-    soon_says(&user, "raft add b", 0, &["it has a vote once it has caught up"]);
-    soon_says(&user, "raft members", 0, &[&format!("{} b voter", nodes[1].id())]);
-    soon_says(&user, "raft abandon", 2, &["has a vote in a healthy group", "raft remove ID"]);
-    soon_says(&user, "raft transfer b", 0, &[&format!("{b} leads")]);
+    ctl_prints(&user, "raft members --realm other", 2, &["not in realm `other`"]);
+    eventually_prints(&user, "raft members", 0, &["node leader", &format!("{} b learner", nodes[1].id())]);
+    eventually_prints(&user, "raft add b", 0, &["the node becomes a voter once it has caught up"]);
+    eventually_prints(&user, "raft members", 0, &[&format!("{} b voter", nodes[1].id())]);
+    eventually_prints(&user, "raft abandon", 2, &["is a voter in a healthy group", "raft remove ID"]);
+    eventually_prints(&user, "raft transfer b", 0, &[&format!("{b} leads")]);
 }
 
 #[test]
-fn a_group_without_a_majority_says_what_its_operator_can_do() {
+fn group_without_a_majority_suggests_recovery() {
     let user = User::new();
     let ([_node, other], [node, b]) = two(&user);
-    says(&user, "log append orders first", 0, &[]);
-    soon_says(&user, "raft add b", 0, &[]);
-    soon_says(&user, "raft members", 0, &["b voter"]);
+    ctl_prints(&user, "log append orders first", 0, &[]);
+    eventually_prints(&user, "raft add b", 0, &[]);
+    eventually_prints(&user, "raft members", 0, &["b voter"]);
     other.kill();
-    soon_says(&user, "raft status", 0, &["none: no majority", &b, "`macula_ctl raft recover` continues"]);
-    soon_says(&user, "raft abandon", 2, &["may be all that is left"]);
-    prints(&user, "echo no | macula_ctl raft abandon --force", 2, &["Go on? [yes/no]", "nothing was done"]);
-    let said = prints(&user, "echo yes | macula_ctl raft recover", 0, &["[yes/no]", "alone, with all up to"]);
-    assert!(!said.contains("waiting:"), "it waits for no group: {said}");
-    soon_says(&user, "raft status", 0, &["leader, recovering: grants in", &node]);
-    says(&user, "log read orders", 0, &["0 first"]);
+    eventually_prints(
+        &user,
+        "raft status",
+        0,
+        &["none: no majority", &b, "`macula_ctl raft recover` continues"],
+    );
+    eventually_prints(&user, "raft abandon", 2, &["may hold the only remaining copy"]);
+    prints(
+        &user,
+        "echo no | macula_ctl raft abandon --force",
+        2,
+        &["Continue? [yes/no]", "nothing was changed"],
+    );
+    let printed = prints(
+        &user,
+        "echo yes | macula_ctl raft recover",
+        0,
+        &["[yes/no]", "only member, keeping everything up to"],
+    );
+    assert!(!printed.contains("waiting:"), "recovery does not wait for the group: {printed}");
+    eventually_prints(&user, "raft status", 0, &["leader, recovering: grants in", &node]);
+    ctl_prints(&user, "log read orders", 0, &["0 first"]);
 }
 
 #[test]
-fn users_are_kept_in_a_file_without_a_node() {
+fn users_file_is_edited_without_a_node() {
     let user = User::new();
     let add = |password: &str, args: &str| format!("echo {password} | macula_ctl user add {args}");
     let file = || fs::read_to_string(user.home().join("users")).unwrap();
@@ -87,14 +104,14 @@ fn users_are_kept_in_a_file_without_a_node() {
     let before = file();
     let typed =
         Dialogue::begin(&user, "user add ann --file users").answer("Password of ann: ", "other-secret\r");
-    typed.answer("The same again: ", "other-secret\r").ends(0, "user ann has another password");
+    typed.answer("Repeat to confirm: ", "other-secret\r").ends(0, "user ann has another password");
     assert!(file() != before && !file().contains("secret"), "{}", file());
     prints(&user, &add("x", "a:b --file users"), 2, &["`a:b` cannot be the name of a user"]);
     prints(&user, &add("''", "bob --file users"), 2, &["the password is empty"]);
-    assert_eq!(says(&user, "user list --file users", 0, &[]), "USER ann");
-    says(&user, "user list --file .", 1, &["Is a directory"]);
-    says(&user, "user remove ann --file users", 0, &["user ann is removed"]);
-    says(
+    assert_eq!(ctl_prints(&user, "user list --file users", 0, &[]), "USER ann");
+    ctl_prints(&user, "user list --file .", 1, &["Is a directory"]);
+    ctl_prints(&user, "user remove ann --file users", 0, &["user ann is removed"]);
+    ctl_prints(
         &user,
         "user remove ann --file users",
         4,
@@ -103,43 +120,63 @@ fn users_are_kept_in_a_file_without_a_node() {
 }
 
 #[test]
-fn two_groups_of_one_realm() {
+fn two_groups_in_one_realm() {
     let user = User::new();
     let [node, b] = ["node", "b"].map(|name| user.start(name, &[]));
-    says(&user, "log append orders here", 0, &[]);
-    says(&user, "--node b log append orders there", 0, &[]);
+    ctl_prints(&user, "log append orders here", 0, &[]);
+    ctl_prints(&user, "--node b log append orders there", 0, &[]);
     let other = user.json(&["--node", "b", "raft", "status"])[0]["group"].as_str().unwrap().to_owned();
-    soon_says(&user, &format!("--node b join {}", node.addr()), 0, &[]);
-    soon_says(&user, "raft status", 0, &[&format!("{other} at {} b: one must be abandoned", &b.id()[..10])]);
+    eventually_prints(&user, &format!("--node b join {}", node.addr()), 0, &[]);
+    eventually_prints(
+        &user,
+        "raft status",
+        0,
+        &[&format!("{other} at {} b: one must be abandoned", &b.id()[..10])],
+    );
 }
 
 #[test]
-fn a_policy_that_is_doubtful_and_then_broken() {
+fn policy_warnings_and_errors() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let file = user.home().join("policy.toml");
-    says(&user, "authz show", 0, &["there is no policy"]);
+    ctl_prints(&user, "authz show", 0, &["there is no policy"]);
     fs::write(&file, "[everybody]\npublish = [\"home.#\"]\n[role.idle]\n").unwrap();
-    says(&user, "authz check - < policy.toml", 0, &["allows nothing", "stdin is valid, with 2 warnings"]);
-    says(&user, "authz explain lamp publish home.a --policy policy.toml", 2, &["is not the id of a node"]);
-    says(&user, "config set security.policy_file policy.toml", 0, &[]);
-    says(&user, "authz show", 0, &["rules 1", "shows 2 warnings"]);
-    says(&user, "authz explain node publish garden.a -o json", 6, &["\"allowed\": false"]);
+    ctl_prints(
+        &user,
+        "authz check - < policy.toml",
+        0,
+        &["allows nothing", "stdin is valid, with 2 warnings"],
+    );
+    ctl_prints(
+        &user,
+        "authz explain lamp publish home.a --policy policy.toml",
+        2,
+        &["is not the id of a node"],
+    );
+    ctl_prints(&user, "config set security.policy_file policy.toml", 0, &[]);
+    ctl_prints(&user, "authz show", 0, &["rules 1", "shows 2 warnings"]);
+    ctl_prints(&user, "authz explain node publish garden.a -o json", 6, &["\"allowed\": false"]);
 
     prints(&user, "echo '[' > next && mv next policy.toml", 0, &[]);
-    soon_says(&user, "authz show", 0, &["rules 1", "not in force the file as it is now", "not valid TOML"]);
-    soon_says(&user, "health", 0, &["policy warning the policy changed", "try: correct the file"]);
+    eventually_prints(
+        &user,
+        "authz show",
+        0,
+        &["rules 1", "not in force the current file is invalid", "not valid TOML"],
+    );
+    eventually_prints(&user, "health", 0, &["policy warning the policy changed", "try: correct the file"]);
     let events = ["TIME LEVEL LAYER EVENT", "info node policy is in force", "warn node the policy changed"];
-    soon_says(&user, "events --level info", 0, &events);
+    eventually_prints(&user, "events --level info", 0, &events);
 }
 
 #[test]
-fn top_goes_from_list_to_list_and_outlives_its_node() {
+fn top_switches_views_and_outlives_its_node() {
     let user = User::new();
     let ([node, b], _) = two(&user);
     let _wanted = user.stream(&["subscribe", "home.temp"], "Ctrl-C");
     let _offered = user.stream(&["serve", "text.same", "--exec", "cat"], "Ctrl-C");
-    says(&user, "top --once", 0, &["1 subscription 1 procedure"]);
+    ctl_prints(&user, "top --once", 0, &["1 subscription 1 procedure"]);
     let top = Dialogue::begin(&user, "top").answer("[1 members]", "").answer(&b.addr(), "2");
     let top = top.answer("REMOTE", "\t").answer("home.temp", "\u{1b}[C").answer("text.same", "5");
     let top = top.answer("none known", "6").answer("LAYER", "");
@@ -148,39 +185,39 @@ fn top_goes_from_list_to_list_and_outlives_its_node() {
 }
 
 #[test]
-fn a_terminal_gets_values_that_fit_its_width() {
+fn values_are_truncated_to_the_terminal_width() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let long = "x".repeat(200);
-    says(&user, &format!("state set note {long}"), 0, &[]);
-    says(&user, "state list", 0, &[&long]);
+    ctl_prints(&user, &format!("state set note {long}"), 0, &[]);
+    ctl_prints(&user, "state list", 0, &[&long]);
     let narrow = "script --quiet --return --command 'stty cols 40 rows 20; macula_ctl state list' /dev/null";
     let shown = prints(&user, narrow, 0, &["note lww xxx", "x…"]);
     assert!(!shown.contains(&long[..40]), "{shown}");
 }
 
 #[test]
-fn the_console_is_opened_in_a_browser_or_its_address_is_printed() {
+fn console_opens_a_browser_or_prints_its_link() {
     let user = User::new();
     let _node = user.start("node", &[]);
     let opened = user.home().join("opened");
     user.script("browser", "#!/bin/sh\necho \"$1\" > \"$HOME/opened\"\n");
-    let said = prints(&user, "BROWSER=$HOME/browser macula_ctl console", 0, &["is open in your browser"]);
-    assert!(!said.contains("#code="), "{said}");
-    user.until("the browser has the address", || {
+    let printed = prints(&user, "BROWSER=$HOME/browser macula_ctl console", 0, &["is open in your browser"]);
+    assert!(!printed.contains("#code="), "{printed}");
+    wait_until("the browser has the address", || {
         fs::read_to_string(&opened)
             .is_ok_and(|url| url.starts_with("http://127.0.0.1:") && url.contains("#code="))
     });
     for before in ["BROWSER=$HOME/none", ""] {
-        prints(&user, &format!("{before} macula_ctl console"), 0, &["#code=", "open this address", "ssh -L"]);
+        prints(&user, &format!("{before} macula_ctl console"), 0, &["#code=", "open this link", "ssh -L"]);
     }
-    says(&user, "token create ann --role viewer --expires 30m", 0, &["shown only now"]);
-    says(&user, "token create bob --role operator", 0, &[]);
-    says(&user, "token list", 0, &["ann viewer", "bob operator", "ago - -"]);
+    ctl_prints(&user, "token create ann --role viewer --expires 30m", 0, &["shown only once"]);
+    ctl_prints(&user, "token create bob --role operator", 0, &[]);
+    ctl_prints(&user, "token list", 0, &["ann viewer", "bob operator", "ago - -"]);
 }
 
 #[test]
-fn the_figures_of_look_ups() {
-    let figures = ["looked up 30 keys among", "3 at a time", "failed 0", "nodes a key", "latency"];
-    says(&User::new(), "bench lookup --lookups 30 --in-flight 3 --alone", 0, &figures);
+fn lookup_benchmark_results() {
+    let figures = ["looked up 30 keys among", "3 at a time", "failed 0", "nodes per key", "latency"];
+    ctl_prints(&User::new(), "bench lookup --lookups 30 --in-flight 3 --alone", 0, &figures);
 }

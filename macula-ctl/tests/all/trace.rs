@@ -1,11 +1,11 @@
-//! Why a message or a call does not arrive, as a user finds out with one command.
+//! Diagnosing failed messages and calls with `trace`.
 
 use serde_json::{Value, json};
 
 use crate::support::User;
 
 #[test]
-fn one_command_says_why_nothing_arrives() {
+fn trace_explains_failed_deliveries() {
     let user = User::new();
     let a = user.start("a", &[]);
     let b = user.start("b", &["--join", &a.addr()]);
@@ -31,13 +31,13 @@ fn one_command_says_why_nothing_arrives() {
     assert_eq!((&answered["reply"]["payload"], code), (&json!("HI"), 0), "{answered:#}");
     let (unknown, code) = trace(&["call", "text.uper", "hi"]);
     assert_eq!((&unknown["reasons"][0]["instead"], code), (&json!("text.upper"), 4), "{unknown:#}");
-    let said = user.ctl(&["--node", "a", "trace", "call", "text.uper"]);
-    assert!(said.stdout().contains("why: node `b` offers `text.upper`"), "{said:?}");
-    assert!(said.stderr().contains("try: call `text.upper`"), "{said:?}");
+    let printed = user.ctl(&["--node", "a", "trace", "call", "text.uper"]);
+    assert!(printed.stdout().contains("why: node `b` offers `text.upper`"), "{printed:?}");
+    assert!(printed.stderr().contains("try: call `text.upper`"), "{printed:?}");
     let found = user.ctl(&["--node", "a", "survey"]);
     assert!(["home.temp", "text.upper"].iter().all(|name| found.stdout().contains(name)), "{found:?}");
 
-    // Nobody has noticed yet that it is dead.
+    // The crash has not been detected yet.
     b.kill();
     let dry = |what, name| [what, name, "--dry-run"];
     for args in [dry("call", "text.upper"), dry("publish", "home.temp"), ["publish", "home.temp", "23"]] {
@@ -46,12 +46,15 @@ fn one_command_says_why_nothing_arrives() {
         assert_ne!(lost["outcome"], "arrived", "{lost:#}");
         let nodes = lost["nodes"].as_array().unwrap().iter();
         let mut entries = nodes.flat_map(|node| node["entries"].as_array().unwrap());
-        assert!(entries.all(|entry| entry["cause"].is_string()), "nobody gets it: {lost:#}");
+        assert!(
+            entries.all(|entry| entry["cause"].is_string()),
+            "no subscriber receives the message: {lost:#}"
+        );
     }
 }
 
 #[test]
-fn what_a_script_causes_belongs_to_its_trace() {
+fn script_inherits_the_trace_context() {
     const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let user = User::new();
     let _node = user.start("node", &[]);

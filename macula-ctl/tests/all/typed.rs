@@ -1,18 +1,20 @@
-//! Lines as people type them, and what they read then: for the tests of the modules beside this one.
+//! Support for tests that run shell command lines and check their output.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Stdio};
 
+use macula_testkit::blocking::wait_until;
+
 use crate::support::User;
 
-/// Runs a line in the user's home directory. Returns its exit code, and all that it printed with one blank between words.
+/// Runs a line in the user's home directory. Returns its exit code and its output with whitespace collapsed.
 fn run(user: &User, line: &str) -> (Option<i32>, String) {
     let ended = user.shell(line).output().unwrap();
     let printed = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
     (ended.status.code(), printed.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// The line must end with this exit code, and print all of these words. Returns what it printed.
+/// Asserts that the line exits with `code` and prints all of `words`. Returns the output.
 #[track_caller]
 pub(crate) fn prints(user: &User, line: &str, code: i32, words: &[&str]) -> String {
     let (found, printed) = run(user, line);
@@ -23,19 +25,19 @@ pub(crate) fn prints(user: &User, line: &str, code: i32, words: &[&str]) -> Stri
     printed
 }
 
-/// The same for the arguments of `macula_ctl`.
+/// Like [`prints`], for the arguments of `macula_ctl`.
 #[track_caller]
-pub(crate) fn says(user: &User, args: &str, code: i32, words: &[&str]) -> String {
+pub(crate) fn ctl_prints(user: &User, args: &str, code: i32, words: &[&str]) -> String {
     prints(user, &format!("macula_ctl {args}"), code, words)
 }
 
-/// Repeats a command until it says so: for what depends on other nodes.
-pub(crate) fn soon_says(user: &User, args: &str, code: i32, words: &[&str]) -> String {
+/// Repeats a command until it exits with `code` and prints all of `words`.
+pub(crate) fn eventually_prints(user: &User, args: &str, code: i32, words: &[&str]) -> String {
     let mut last = (None, String::new());
-    user.until(&format!("`{args}` ends with {code} and says {words:?}"), || {
+    wait_until(&format!("`{args}` ends with {code} and says {words:?}"), || {
         let now = run(user, &format!("macula_ctl {args}"));
         if now != last {
-            // For whoever reads why it has failed.
+            // Record each change to help diagnose a failure.
             eprintln!("{args}: {now:?}");
         }
         last = now;
@@ -44,7 +46,7 @@ pub(crate) fn soon_says(user: &User, args: &str, code: i32, words: &[&str]) -> S
     last.1
 }
 
-/// `macula_ctl` in a terminal, at which somebody reads, and then types.
+/// An interactive `macula_ctl` session in a pseudo-terminal.
 pub(crate) struct Dialogue {
     child: Child,
     screen: Vec<u8>,
@@ -57,7 +59,7 @@ impl Dialogue {
         Self { child: user.shell(&line).stdin(Stdio::piped()).spawn().unwrap(), screen: Vec::new() }
     }
 
-    /// Waits for the question, and types these keys.
+    /// Waits for the prompt `question`, then types `keys`.
     pub(crate) fn answer(mut self, question: &str, keys: &str) -> Self {
         let asked = self.screen.len();
         let shown = self.child.stdout.as_mut().unwrap();
@@ -71,7 +73,7 @@ impl Dialogue {
         self
     }
 
-    /// The command must end with this exit code and these words. Returns all that the terminal has shown.
+    /// Asserts the exit code and the expected output. Returns everything shown on the terminal.
     #[track_caller]
     pub(crate) fn ends(mut self, code: i32, words: &str) -> String {
         self.child.stdout.as_mut().unwrap().read_to_end(&mut self.screen).unwrap();

@@ -1,29 +1,27 @@
-//! Real nodes in real processes, and `macula_ctl` as a user runs it.
+//! Test harness that runs `macula_ctl` and its nodes as real processes.
 
-// Each test binary uses its own part of this module.
+// Each test binary uses only part of this module.
 #![allow(dead_code)]
-// The lint lets tests unwrap, but not what they share.
+// Clippy allows `unwrap` in test functions, but not in the functions they call.
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
-use std::time::{Duration, Instant};
 
+use macula_testkit::{blocking, reserve_addr};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_macula_ctl");
 
-/// How long anything in these tests may take before it counts as hung.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Lines of each node's log that a failed test shows.
+/// Number of log lines per node that are printed when a test fails.
 const LINES_SHOWN: usize = 40;
 
-/// A user of one machine: a home of their own, so that tests do not see each other's nodes.
+/// A simulated user with a private home directory, which isolates a test's nodes from other tests.
 pub(crate) struct User {
     home: tempfile::TempDir,
 }
@@ -37,15 +35,15 @@ impl User {
         self.home.path()
     }
 
-    /// `macula_ctl` with these arguments, not started yet.
+    /// Builds a `macula_ctl` command with these arguments.
     pub(crate) fn command<A: AsRef<OsStr>>(&self, args: &[A]) -> Command {
-        // Whoever tests in the background of a script ignores some signals, and all that he starts would.
+        // Reset ignored signals, which are inherited when the tests run in the background of a script.
         let mut command = self.bare(Command::new("env"));
         command.arg("--default-signal=HUP,INT,QUIT").arg(BINARY).args(args);
         command
     }
 
-    /// The same, run by another program: `before` is that program and its own arguments.
+    /// Builds a `macula_ctl` command that runs under the wrapper command `before`.
     pub(crate) fn command_by(&self, before: &[&str], args: &[&str]) -> Command {
         let mut command = self.bare(Command::new(before[0]));
         command.args(&before[1..]).arg(BINARY).args(args);
@@ -55,7 +53,7 @@ impl User {
     fn bare(&self, mut command: Command) -> Command {
         command
             .env_clear()
-            // For `cargo xtask coverage`.
+            // Needed by `cargo xtask coverage`.
             .envs(std::env::vars_os().filter(|(name, _)| name == "LLVM_PROFILE_FILE"))
             .env("HOME", self.home.path())
             .env("TMPDIR", self.home.path())
@@ -67,7 +65,8 @@ impl User {
         command
     }
 
-    /// A line as it is typed into a shell, in the home directory and with `macula_ctl` in PATH. Nodes take free ports of the loopback.
+    /// Builds a shell command that runs in the home directory with `macula_ctl` in PATH. Nodes use free
+    /// loopback ports.
     pub(crate) fn shell(&self, line: &str) -> Command {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let built = Path::new(BINARY).parent().unwrap().to_owned();
@@ -78,17 +77,17 @@ impl User {
         command
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion.
     pub(crate) fn ctl<A: AsRef<OsStr>>(&self, args: &[A]) -> Outcome {
         Outcome(self.command(args).output().unwrap())
     }
 
-    /// Runs a command to its end with this on its stdin.
+    /// Runs a command to completion with `input` on its stdin.
     pub(crate) fn ctl_with<A: AsRef<OsStr>>(&self, args: &[A], input: &[u8]) -> Outcome {
         Outcome(self.command(args).stdin(file_of(input)).output().unwrap())
     }
 
-    /// Runs a line of arguments to its end in a terminal, at which somebody types this. All that it prints is on stdout.
+    /// Runs a command in a pseudo-terminal with `typed` as keyboard input. All output is returned as stdout.
     pub(crate) fn ctl_in_terminal(&self, args: &str, typed: &str) -> Outcome {
         let line = format!("'{BINARY}' {args}");
         let mut command = self.bare(Command::new("script"));
@@ -96,7 +95,7 @@ impl User {
         Outcome(command.stdin(file_of(typed.as_bytes())).output().unwrap())
     }
 
-    /// Runs a command that must succeed, and reads its JSON.
+    /// Runs a command that must succeed, and parses its JSON output.
     pub(crate) fn json(&self, args: &[&str]) -> Value {
         let outcome = self.ctl(&[args, &["-o", "json"]].concat());
         assert_eq!(outcome.code(), 0, "{args:?}: {}", outcome.stderr());
@@ -104,25 +103,32 @@ impl User {
             .unwrap_or_else(|error| panic!("{args:?}: {error}: {outcome:?}"))
     }
 
-    /// Starts a node on a free port of the loopback and waits until it is ready.
+    /// Starts a node on a free loopback port and waits until it is ready.
     pub(crate) fn start(&self, name: &str, args: &[&str]) -> NodeProcess {
         let given = [&["start", "--name", name, "--listen", "127.0.0.1:0", "-o", "ndjson"], args].concat();
         self.launch(name, &given, &[])
     }
 
-    /// Starts a node with a command line and an environment, and waits until it is ready.
+    /// Starts a node on a reserved port, for tests that bind the same address again later.
+    pub(crate) fn start_reserved(&self, name: &str, args: &[&str]) -> NodeProcess {
+        let listen = reserve_addr().to_string();
+        let given = [&["start", "--name", name, "--listen", &listen, "-o", "ndjson"], args].concat();
+        self.launch(name, &given, &[])
+    }
+
+    /// Starts a node with the given arguments and environment, and waits until it is ready.
     pub(crate) fn launch(&self, name: &str, args: &[&str], env: &[(&str, &str)]) -> NodeProcess {
         let mut command = self.command(args);
         command.envs(env.iter().copied());
         self.launched(name, command)
     }
 
-    /// Starts a node with a command of `start`, and waits until it is ready.
+    /// Spawns a prepared `start` command and waits until the node is ready.
     pub(crate) fn launched(&self, name: &str, command: Command) -> NodeProcess {
         self.launched_with(File::create(self.log(name)).unwrap(), name, command)
     }
 
-    /// The same with a log of its own.
+    /// Like [`launched`](Self::launched), but sends the node's log to `log`.
     pub(crate) fn launched_with(
         &self,
         log: impl Into<Stdio>,
@@ -143,53 +149,37 @@ impl User {
         NodeProcess { name: name.into(), child, ready, _stdout: lines }
     }
 
-    /// The file of a node's log.
+    /// Returns the path of a node's log file.
     pub(crate) fn log(&self, name: &str) -> PathBuf {
         self.home.path().join(format!("{name}.log"))
     }
 
-    /// Waits until a node has logged these words, and returns its log. A node may answer before its log is written.
+    /// Waits until the node's log contains `words`, and returns the log. Log output can lag behind responses.
     pub(crate) fn wait_for_log(&self, name: &str, words: &str) -> String {
         let mut log = String::new();
-        self.until(&format!("{name} logs `{words}`"), || {
+        blocking::wait_until(&format!("{name} logs `{words}`"), || {
             log = std::fs::read_to_string(self.log(name)).unwrap();
             log.contains(words)
         });
         log
     }
 
-    /// Asks until the answer is as it should be.
+    /// Repeats a command until its JSON output satisfies `is`.
     pub(crate) fn wait_for(&self, args: &[&str], what: &str, is: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
+        blocking::wait_for(&format!("{args:?} reports {what}"), || {
             let answer = self.json(args);
-            if is(&answer) {
-                return answer;
-            }
-            assert!(Instant::now() < deadline, "{args:?}: still not {what}: {answer:#}");
-            // tidy: allow(sleep): polling another process, which has no event to wait for
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            if is(&answer) { Ok(answer) } else { Err(answer) }
+        })
     }
 
-    /// Waits until something is so.
-    pub(crate) fn until(&self, what: &str, mut is: impl FnMut() -> bool) {
-        let deadline = Instant::now() + PATIENCE;
-        while !is() {
-            assert!(Instant::now() < deadline, "still not so: {what}");
-            // tidy: allow(sleep): polling another process, which has no event to wait for
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-
-    /// Waits until a node sees exactly so many live members.
+    /// Waits until a node sees exactly `count` live members.
     pub(crate) fn wait_for_members(&self, node: &str, count: usize) {
         self.wait_for(&["--node", node, "members"], &format!("{count} members"), |members| {
             alive(members).len() == count
         });
     }
 
-    /// One of a node's counters; zero if it is not shown. `filter` is part of the labels.
+    /// Returns the sum of a metric's samples whose line contains `filter`, or zero if there are none.
     pub(crate) fn metric(&self, node: &str, name: &str, filter: &str) -> f64 {
         let outcome = self.ctl(&["--node", node, "metrics"]);
         assert_eq!(outcome.code(), 0, "{}", outcome.stderr());
@@ -198,24 +188,28 @@ impl User {
         lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
     }
 
-    /// Starts a command that goes on, such as `subscribe`, and waits until it says that it stands.
-    pub(crate) fn stream(&self, args: &[&str], stands: &str) -> Stream {
-        self.streamed(self.command(args), stands)
+    /// Starts a long-running command such as `subscribe`, and waits until it prints `ready_message` on stderr.
+    pub(crate) fn stream(&self, args: &[&str], ready_message: &str) -> Stream {
+        self.streamed(self.command(args), ready_message)
     }
 
-    /// The same for a command that is made already.
-    pub(crate) fn streamed(&self, mut command: Command, stands: &str) -> Stream {
+    /// Like [`stream`](Self::stream), for a prepared command.
+    pub(crate) fn streamed(&self, mut command: Command, ready_message: &str) -> Stream {
         let mut child = command.spawn().unwrap();
-        let mut said = BufReader::new(child.stderr.take().unwrap());
+        let mut printed = BufReader::new(child.stderr.take().unwrap());
         let mut line = String::new();
-        while !line.contains(stands) {
+        while !line.contains(ready_message) {
             line.clear();
-            assert_ne!(said.read_line(&mut line).unwrap(), 0, "{command:?} ended before it said `{stands}`");
+            assert_ne!(
+                printed.read_line(&mut line).unwrap(),
+                0,
+                "{command:?} exited before printing `{ready_message}`"
+            );
         }
-        // What it says later is drained, so that it never blocks on a full pipe.
+        // Drain the rest of stderr, so that the command never blocks on a full pipe.
         let later = std::thread::spawn(move || {
             let mut later = String::new();
-            let _ = said.read_to_string(&mut later);
+            let _ = printed.read_to_string(&mut later);
             later
         });
         let lines = BufReader::new(child.stdout.take().unwrap());
@@ -238,7 +232,7 @@ impl User {
     }
 }
 
-/// An unnamed file that holds this, at its beginning.
+/// Returns an anonymous file that contains `input`, positioned at its start.
 fn file_of(input: &[u8]) -> File {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(input).unwrap();
@@ -246,14 +240,55 @@ fn file_of(input: &[u8]) -> File {
     file
 }
 
-/// The ids of the members that are alive or only suspected.
+/// Returns the ids of the members that are alive or suspected.
 pub(crate) fn alive(members: &Value) -> Vec<String> {
     let rows = members.as_array().unwrap().iter();
     let live = rows.filter(|row| matches!(row["state"].as_str(), Some("alive" | "suspect")));
     live.map(|row| row["id"].as_str().unwrap().to_owned()).collect()
 }
 
-/// A node in a process of its own; killed when dropped.
+/// A set of node processes that share one environment and can be restarted at their addresses.
+pub(crate) struct Mesh {
+    /// Declared before `user`, so that the nodes are killed before their home is deleted.
+    pub(crate) nodes: Vec<NodeProcess>,
+    pub(crate) user: User,
+    env: Vec<(&'static str, &'static str)>,
+}
+
+impl Mesh {
+    pub(crate) fn new(env: &[(&'static str, &'static str)]) -> Self {
+        Self { nodes: Vec::new(), user: User::new(), env: env.to_vec() }
+    }
+
+    /// Starts a node on a newly reserved port.
+    pub(crate) fn start(&mut self, name: &str, seed: Option<String>) {
+        self.start_at(name, &reserve_addr().to_string(), seed);
+    }
+
+    /// Starts a node at `listen`, which is the address of an earlier node or another reserved one.
+    pub(crate) fn start_at(&mut self, name: &str, listen: &str, seed: Option<String>) {
+        let mut args = vec!["start", "--name", name, "--listen", listen, "-o", "ndjson"];
+        args.extend(seed.iter().flat_map(|seed| ["--join", seed]));
+        let node = self.user.launch(name, &args, &self.env);
+        self.nodes.push(node);
+    }
+
+    pub(crate) fn node(&self, name: &str) -> &NodeProcess {
+        self.nodes.iter().find(|node| node.name == name).unwrap()
+    }
+
+    /// Removes a node from the set without stopping it.
+    pub(crate) fn take(&mut self, name: &str) -> NodeProcess {
+        let index = self.nodes.iter().position(|node| node.name == name).unwrap();
+        self.nodes.remove(index)
+    }
+
+    pub(crate) fn ids(&self) -> BTreeSet<String> {
+        self.nodes.iter().map(NodeProcess::id).collect()
+    }
+}
+
+/// A node process, which is killed on drop.
 pub(crate) struct NodeProcess {
     pub(crate) name: String,
     child: Child,
@@ -266,7 +301,7 @@ impl NodeProcess {
         self.ready["id"].as_str().unwrap().to_owned()
     }
 
-    /// Where it listens.
+    /// Returns the node's first listen address.
     pub(crate) fn addr(&self) -> String {
         let addr: SocketAddr = self.ready["listen"][0].as_str().unwrap().parse().unwrap();
         addr.to_string()
@@ -280,51 +315,43 @@ impl NodeProcess {
         self.child.id()
     }
 
-    /// SIGKILL: no goodbye.
+    /// Kills the node with SIGKILL, so that it cannot leave the mesh.
     pub(crate) fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Another signal, by its name.
+    /// Sends the named signal.
     pub(crate) fn signal(&self, signal: &str) {
         send_signal(signal, self.child.id());
     }
 
-    /// Waits for the end of the process; returns its exit code.
+    /// Waits for the process to exit and returns its exit code.
     pub(crate) fn wait(mut self) -> Option<i32> {
         wait_for_end(&mut self.child, &self.name)
     }
 }
 
-/// A signal to a process, by its name.
+/// Sends the named signal to a process.
 pub(crate) fn send_signal(signal: &str, pid: u32) {
     let sent = Command::new("kill").args(["-s", signal, &pid.to_string()]).status().unwrap();
     assert!(sent.success());
 }
 
 fn wait_for_end(child: &mut Child, name: &str) -> Option<i32> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status.code();
-        }
-        assert!(Instant::now() < deadline, "{name} does not end");
-        // tidy: allow(sleep): the standard library has no wait with a deadline
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    blocking::wait_for(&format!("{name} exits"), || child.try_wait().unwrap().ok_or("still running")).code()
 }
 
 impl Drop for NodeProcess {
     fn drop(&mut self) {
-        // Already dead is what is wanted.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
 impl Drop for User {
-    /// What the nodes said last, if a test failed: there may be no second chance to see it.
+    /// Prints the end of each node's log if the test failed, since the logs are about to be deleted.
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;
@@ -339,7 +366,7 @@ impl Drop for User {
     }
 }
 
-/// A running client; killed when dropped.
+/// A long-running client command, which is killed on drop.
 pub(crate) struct Stream {
     child: Child,
     lines: BufReader<ChildStdout>,
@@ -347,36 +374,36 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// The next line of stdout.
+    /// Reads the next line of stdout.
     pub(crate) fn line(&mut self) -> String {
         let mut line = String::new();
         assert_ne!(self.lines.read_line(&mut line).unwrap(), 0, "the stream ended");
         line.trim_end().to_owned()
     }
 
-    /// The next line of stdout as JSON.
+    /// Reads the next line of stdout as JSON.
     pub(crate) fn json(&mut self) -> Value {
         let line = self.line();
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"))
     }
 
-    /// A signal, by its name.
+    /// Sends the named signal.
     pub(crate) fn signal(&self, signal: &str) {
         send_signal(signal, self.child.id());
     }
 
-    /// Waits for the end of the process; returns its exit code.
+    /// Waits for the process to exit and returns its exit code.
     pub(crate) fn wait(mut self) -> Option<i32> {
         wait_for_end(&mut self.child, "the stream")
     }
 
-    /// Waits for the end of the process; returns its exit code and what it said since it stood.
+    /// Waits for the process to exit. Returns its exit code and its stderr since the ready message.
     pub(crate) fn end(mut self) -> (Option<i32>, String) {
         let code = wait_for_end(&mut self.child, "the stream");
         (code, self.later.take().unwrap().join().unwrap())
     }
 
-    /// Everything until the end.
+    /// Reads stdout to the end.
     pub(crate) fn rest(&mut self) -> String {
         let mut rest = String::new();
         self.lines.read_to_string(&mut rest).unwrap();
@@ -391,7 +418,7 @@ impl Drop for Stream {
     }
 }
 
-/// What a finished command left.
+/// Exit status and output of a finished command.
 #[derive(Debug)]
 pub(crate) struct Outcome(Output);
 

@@ -1,4 +1,4 @@
-//! Peers that mean harm: plain UDP, and QUIC clients with valid certificates and bad manners.
+//! Hostile peers: raw UDP senders, and QUIC clients with valid certificates that violate the protocol.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-/// Bytes that look like nothing in particular, the same in each run.
+/// A deterministic generator of pseudo-random bytes.
 pub(crate) struct Noise(u64);
 
 impl Noise {
@@ -35,7 +35,7 @@ impl Noise {
     }
 }
 
-/// Sends noise of all sizes from many ports, for a while; returns how many packets.
+/// Sends random packets of varying size from many ports for `time`, and returns the number sent.
 pub(crate) fn garbage(to: SocketAddr, time: Duration) -> usize {
     let sockets: Vec<_> = (0..64).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
     let mut noise = Noise::new(1);
@@ -44,14 +44,14 @@ pub(crate) fn garbage(to: SocketAddr, time: Duration) -> usize {
     while begun.elapsed() < time {
         for socket in &sockets {
             let len = (noise.next() % 1_400) as usize;
-            // A full socket buffer is part of a flood.
+            // Send errors from a full socket buffer are expected.
             sent += usize::from(socket.send_to(&noise.bytes(len), to).is_ok());
         }
     }
     sent
 }
 
-/// Packets that begin like a QUIC handshake and are none.
+/// Sends packets with a QUIC Initial header and an invalid body.
 pub(crate) fn initials(to: SocketAddr, count: usize) {
     let sockets: Vec<_> = (0..64).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
     let mut noise = Noise::new(2);
@@ -67,7 +67,7 @@ pub(crate) fn initials(to: SocketAddr, count: usize) {
     }
 }
 
-/// A QUIC client with an identity of its own.
+/// A QUIC client with its own identity.
 pub(crate) struct Client {
     pub(crate) identity: Identity,
     endpoint: Endpoint,
@@ -83,7 +83,7 @@ impl Client {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(BelievesAll))
+            .with_custom_certificate_verifier(Arc::new(TrustAll))
             .with_client_auth_cert(identity.chain().to_vec(), key)
             .unwrap();
         tls.alpn_protocols = vec![ALPN.into()];
@@ -92,7 +92,7 @@ impl Client {
         Self { identity, endpoint: Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap(), config }
     }
 
-    /// Completes the TLS handshake and says nothing.
+    /// Completes the TLS handshake without sending a hello.
     pub(crate) async fn connect(&self, to: SocketAddr) -> Option<Connection> {
         tokio::time::timeout(Duration::from_secs(5), self.begin(to)).await.ok()?.ok()
     }
@@ -101,7 +101,7 @@ impl Client {
         self.endpoint.connect_with(self.config.clone(), to, "macula").unwrap()
     }
 
-    /// Behaves until it is let in. The streams of the hello come back with it, so that they stay open.
+    /// Completes the hello exchange. The hello streams are returned to keep them open.
     pub(crate) async fn enter(&self, to: SocketAddr) -> Option<(Connection, SendStream, RecvStream)> {
         let connection = self.connect(to).await?;
         let (mut tx, mut rx) = connection.open_bi().await.ok()?;
@@ -139,40 +139,40 @@ fn frame(kind: FrameKind, header: &impl Message) -> Bytes {
     Frame::new(kind, header, Bytes::new()).unwrap().to_bytes()
 }
 
-/// What becomes of a handshake that was begun.
+/// How an unfinished handshake ends.
 #[derive(Clone, Copy)]
 pub(crate) enum Ending {
-    /// The other side is told.
-    BrokenOff,
-    /// The client is silent from then on.
+    /// The client closes the connection.
+    Aborted,
+    /// The client stops responding.
     Hanging,
 }
 
-/// Begins handshakes from one port and finishes none.
+/// Starts `count` handshakes from one port and finishes none.
 pub(crate) fn begin_handshakes(to: SocketAddr, count: usize, ending: Ending) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let client = Client::new();
         let begun: Vec<Connecting> = (0..count).map(|_| client.begin(to)).collect();
-        // So long it answers what the node asks back, and then says goodbye.
-        // tidy: allow(sleep): the pace of the attack; nothing is hoped for
+        // Gives the client time to answer the node before it closes.
+        // tidy: allow(sleep): paces the attack, and waits for no condition
         let exchange = || tokio::time::sleep(Duration::from_millis(5));
         exchange().await;
         match ending {
-            Ending::BrokenOff => {
+            Ending::Aborted => {
                 drop(begun);
                 exchange().await;
             }
-            // Nobody will send for them any more.
+            // Leak the connections, so that no close frame is sent.
             Ending::Hanging => std::mem::forget(begun),
         }
     });
 }
 
-/// A frame that claims 2⁶² − 1 bytes, and one that claims as many as are allowed; both end after a few.
+/// Truncated frames that declare 2⁶² − 1 bytes and the maximum allowed length.
 pub(crate) const GIANT: [&[u8]; 2] = [&[0xff; 8], &[0x80, 0x10, 0xff, 0xff, 33, 0]];
 
-/// Opens streams without end, begins a frame on each and abandons it; returns how many it was allowed.
+/// Opens up to `count` streams and abandons each in the middle of a frame. Returns how many were opened.
 pub(crate) async fn abandon_streams(connection: &Connection, count: usize) -> usize {
     let mut held = Vec::new();
     for n in 0..count {
@@ -189,9 +189,9 @@ pub(crate) async fn abandon_streams(connection: &Connection, count: usize) -> us
 }
 
 #[derive(Debug)]
-struct BelievesAll;
+struct TrustAll;
 
-impl ServerCertVerifier for BelievesAll {
+impl ServerCertVerifier for TrustAll {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
